@@ -277,7 +277,14 @@ class IngressManager(ConnectionManager):
         backend = self._backends.get((rule, at))
         if backend is None:
             pool = self.engine.outbound[rule.splits[at].target].pool
-            backend = OutboundManager(self.outbox, pool, self.telemetry, self._service, self.engine.mirror)
+            backend = OutboundManager(
+                self.outbox,
+                pool,
+                self.telemetry,
+                self._service,
+                self.engine.mirror,
+                health=self.engine.health,
+            )
             self._configure_backend(backend, rule, at)
             self._backends[rule, at] = backend
         if not self.port.is_tcp:

@@ -60,10 +60,10 @@ class InstanceHealth:
     """The methods are events, and each brings `state` up to date."""
 
     __slots__ = (
-        "_busy_until", "_contact_until", "_failed_at", "_idle", "_is_failing", "_is_passing", "_is_reachable",
-        "_is_unknown", "_passes_check", "_penalty", "_rejections", "_report", "_report_until", "_returned_at",
-        "answered_at", "answered_up_to", "ejection", "ejections", "errors", "extra_load", "rank", "slowness",
-        "state", "timeouts",
+        "_busy_until", "_contact_until", "_failed_at", "_failed_checks", "_idle", "_is_failing",
+        "_is_passing", "_is_reachable", "_is_unknown", "_penalty", "_rejections", "_report", "_report_until",
+        "_returned_at", "answered_at", "answered_up_to", "ejection", "ejections", "errors", "extra_load",
+        "rank", "slowness", "state", "timeouts",
     )  # fmt: skip
 
     def __init__(self, is_passing: bool = True, is_unknown: bool = False) -> None:
@@ -71,7 +71,7 @@ class InstanceHealth:
         self._is_unknown = is_unknown and not is_passing  # the registry has only lost its agent
         self._contact_until = LONG_AGO  # for so long an unknown instance counts as answering
         self._is_reachable = True  # False while every dial to an instance in another cluster fails
-        self._passes_check = True  # according to our own active check
+        self._failed_checks: tuple[object, ...] = ()  # our active check, and the application's Watch calls
         self._report = State.SERVING  # what its sidecar has said, or the silence of that sidecar
         self._report_until = self._busy_until = LONG_AGO
         self.errors: Run | None = None  # since its last success
@@ -97,7 +97,7 @@ class InstanceHealth:
             return State.UNREACHABLE
         if self._report is not State.SERVING:
             return self._report
-        if not self._passes_check:
+        if self._failed_checks:
             return State.CHECK_FAILED
         if self.ejection is not None:
             return State.EJECTED
@@ -176,10 +176,12 @@ class InstanceHealth:
         self._is_reachable = is_reachable
         self._update()
 
-    def set_check_result(self, passes: bool) -> None:
-        if passes and not self._passes_check:
+    def set_check_result(self, passes: bool, check: object = None) -> None:
+        """`check` tells several checks apart. The instance must pass them all."""
+        if passes and self._failed_checks == (check,):
             self.start_anew()
-        self._passes_check = passes
+        others = tuple(it for it in self._failed_checks if it is not check)
+        self._failed_checks = others if passes else (*others, check)
         self._update()
 
     def on_report(self, state: State, now: float) -> None:

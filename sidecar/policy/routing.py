@@ -1,6 +1,7 @@
 """Sans-IO. Matches a route, picks a split and rewrites the path. The switch and `weft explain` share this."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from ..config.traffic import Route, Split, TextKind
 from ..h2.block import Field, Head
@@ -9,6 +10,7 @@ from .hashing import to_fraction
 from .header_edits import with_path
 from .match import Matcher
 from .paths import count_dotdot
+from .permissions import matches_on_path
 from .split import SplitWeights
 
 SPLIT_SALT = b"split"  # keeps the choice of a split independent of the choice of an instance
@@ -37,6 +39,17 @@ class RouteRule:
 
     def split_index(self, key: int) -> int:
         return self._shares.pick(to_fraction(key))
+
+    @property
+    def selects_paths(self) -> bool:
+        match = self.route.match
+        return match is not None and matches_on_path(match) and match.path != "/"
+
+    def matches_with_some_path(self, head: Head) -> bool:
+        """Whether the request's sender could take this route by calling another method."""
+        match = self.route.match
+        any_path = match and replace(match, path_kind=None, grpc_service=None, grpc_method=None)
+        return Matcher(any_path).matches(head)
 
     def escapes_prefix(self, head: Head) -> bool:
         """Whether the rewrite creates a dot segment: `/a` -> `/b/` turns `/a../c` into `/b/../c`."""

@@ -36,6 +36,7 @@ from .egress import DESTINATION, EgressManager
 from .endpoint import Endpoint
 from .exchange import Exchange, cancel_upstream, mark_drain_timeout
 from .ext_authz import Authorizers, CheckingDownstream
+from .grpc_replies import end_health_watches
 from .health_checker import HealthChecker
 from .inbound import InboundManager
 from .inbound_ports import InboundPorts
@@ -48,6 +49,7 @@ from .peer_pool import PeerPool
 from .pool import Pool
 from .redirected import Delayed, Redirected, close_misrouted, upstreams_by_destination
 from .request_observer import RequestObserver
+from .service_health import ServiceHealth
 from .sidecar_pool import SidecarPool
 from .timers import Timers
 from .upstream import Upstream as UpstreamConnection
@@ -104,6 +106,7 @@ class Engine:
         )
         self._listeners = ListenerSet(binder or Sockets(), self._tasks, telemetry)
         self.mirror = MirrorSender(self.outbox, telemetry, snapshot.identity.service)
+        self.health = ServiceHealth(self.outbox)
         self.timers = Timers(self.outbox, self._all_exchanges, on_timer)
         self.pools: dict[str, Pool] = {}  # by target id
         self._configured: Snapshot | None = None  # what the pools have
@@ -132,6 +135,7 @@ class Engine:
         self.snapshot = snapshot
         self._apply(snapshot)
         connection_checks.drop_revoked(self._tls_connections(), snapshot)
+        self.health.refresh()
         self._listeners.update(self._listener_specs(snapshot))
         self.outbox.flush()
 
@@ -153,6 +157,7 @@ class Engine:
         self._listeners.close()
         for manager in list(self._managers()):
             manager.drain_for_shutdown()
+        self._end_health_watches()
         self.outbox.flush()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(grace_s):
@@ -173,6 +178,7 @@ class Engine:
             self.telemetry.gauge_sources.remove(self._add_gauges)
         self.timers.close()
         self.mirror.close()
+        self.health.close()
         for downstream in self._internal_downstreams():
             downstream.cancel_all()
         await self._tasks.close()
@@ -203,7 +209,13 @@ class Engine:
                 default = self.pools[upstream.default_target]
                 source = snapshot.identity.service
                 manager = OutboundManager(
-                    self.outbox, default, self.telemetry, source, self.mirror, snapshot.instance_key
+                    self.outbox,
+                    default,
+                    self.telemetry,
+                    source,
+                    self.mirror,
+                    snapshot.instance_key,
+                    self.health,
                 )
                 self.outbound[name] = manager
             manager.configure(upstream, self.pools)
@@ -397,6 +409,8 @@ class Engine:
         windows.release_ended_streams(self.outbox)
         for pool in self._pools():
             pool.tick(monotonic)
+        self.health.tick()
+        self._end_health_watches()
         self._draining = {manager for manager in self._draining if manager.connections}
         self._draining_pools = {pool for pool in self._draining_pools if pool.connections()}
         self._listeners.retry_binds()
@@ -409,6 +423,13 @@ class Engine:
                 exchange = cast(Exchange, it.streams[it.sid].peer)
                 cancel_upstream(exchange, ErrorCode.CANCEL)
                 exchange.conn.reset_stream(exchange, ErrorCode.NO_ERROR if it.got_eof else ErrorCode.CANCEL)
+
+    def _end_health_watches(self) -> None:
+        for manager in self._managers():
+            if manager.shutting_down or (self.snapshot.draining and isinstance(manager, InboundManager)):
+                end_health_watches(
+                    cast(Exchange, it) for conn in manager.connections for it in conn.streams.values()
+                )
 
     def _free_buffers(self) -> None:
         """Frees buffers at the expense of the caller that holds the most bytes."""
@@ -463,6 +484,7 @@ class Engine:
         checkers = (checker.downstream for checker in self._health_checkers.values())
         return [
             self.mirror.downstream,
+            self.health.downstream,
             self.authorizers.downstream,
             *checkers,
             *self._app_health.downstreams(),

@@ -38,6 +38,7 @@ DENIED = LOCAL_REPLIES[CallerDenied]
 DENIAL_CODE = ErrorCode.INADEQUATE_SECURITY
 _NO_SHADOWS: Mapping["Pool", "Plan"] = {}
 _CONNECT = b":method", b"CONNECT"
+GRPC_HEAD = (b":status", b"200"), (b"content-type", b"application/grpc")
 SENT_AS_HTTP1 = b"x-weft-http1", b"1"  # passes only between sidecars; see `h2.settings.VERSIONS`
 NO_FAST_PATH = -2  # a `Plan.ok_status` that no call has, so `abnormal_completion` counts every call
 HANDED_BACK = "handed_back"  # the `reason` of a request that another instance will count
@@ -230,7 +231,7 @@ def reply_locally(exchange: Exchange, reply: LocalReply, message: str = "", *, s
     if reply.reset_code != NOT_RESET and not exchange.responded:
         exchange.conn.reset_stream(exchange, reply.reset_code)
     elif fields := _local_reply_fields(exchange, reply, message or reply.grpc_message):
-        _write_local_head(exchange, fields, frames.END_STREAM)
+        write_local_head(exchange, fields, frames.END_STREAM)
         exchange.state |= SENT_DONE
         if exchange.state == CLOSED:
             exchange.conn.on_stream_closed(exchange)
@@ -241,7 +242,7 @@ def reply_locally(exchange: Exchange, reply: LocalReply, message: str = "", *, s
         reset_caller(exchange, code, reply.grpc_status)
 
 
-def _write_local_head(exchange: Exchange, fields: tuple[Field, ...], end: int) -> None:
+def write_local_head(exchange: Exchange, fields: tuple[Field, ...], end: int) -> None:
     extra = NO_EXTRA
     if exchange.response_filter is not None and not exchange.responded:
         block = exchange.response_filter.edit_head(Block(response_head(fields), extra))
@@ -253,7 +254,7 @@ def respond(exchange: Exchange, response: Response) -> None:
     """Ends an unanswered exchange with a whole response, as fast as the caller's windows allow."""
     has_length = response.status not in (204, 304)
     length = ((b"content-length", b"%d" % len(response.body)),) if has_length else ()
-    _write_local_head(exchange, ((b":status", b"%d" % response.status), *length, *response.fields), 0)
+    write_local_head(exchange, ((b":status", b"%d" % response.status), *length, *response.fields), 0)
     exchange.http_status, exchange.responded = response.status, True
     _finish_response(exchange, response.body if has_length and not exchange.plan.head_only else b"")
 
@@ -302,7 +303,7 @@ def _local_reply_fields(exchange: Exchange, reply: LocalReply, message: str) -> 
     )
     if exchange.responded:
         return trailers
-    return ((b":status", b"200"), (b"content-type", b"application/grpc"), *trailers)
+    return (*GRPC_HEAD, *trailers)
 
 
 def cancel_upstream(exchange: Exchange, code: ErrorCode) -> None:

@@ -8,7 +8,7 @@ from typing import NamedTuple, cast
 
 from ..config.admission import ExtAuthz
 from ..errors import AuthorizerFailed, ConnectionsFull, NotAuthorized, PendingFull, RequestsFull
-from ..h2.block import NO_EXTRA, Block, Extra, Field
+from ..h2.block import NO_EXTRA, Block, Field
 from ..h2.codec import BlockDecoder, BlockEncoder
 from ..h2.connection import NO_LIMIT
 from ..h2.decoder import Decoder
@@ -36,6 +36,7 @@ from .cuts import log_throttled
 from .downstream import Downstream
 from .exchange import Exchange, attach_placeholder, count_call, needs_placeholder, reply_locally, respond
 from .http1_downstream import Http1Downstream
+from .internal_downstream import FieldRecorder
 from .outbound import OutboundManager
 from .request_state import arm_timer, request_state_of
 from .start import start_request
@@ -70,14 +71,6 @@ class _Check:
     body: bytes = b""
 
 
-class _FieldRecorder(BlockEncoder):
-    last: tuple[Field, ...] = ()
-
-    def encode(self, fields: tuple[Field, ...], extra: Extra | None = None) -> bytes:
-        self.last = all_fields(fields, extra or NO_EXTRA)
-        return b""
-
-
 class CheckingDownstream(Downstream):
     """The caller of all checks. It has no socket, and collects each response."""
 
@@ -87,7 +80,7 @@ class CheckingDownstream(Downstream):
         self._checks: dict[int, _Check] = {}
 
     def make_codec(self, manager: ConnectionManager) -> tuple[BlockDecoder, BlockEncoder]:
-        return Decoder(requests=True), _FieldRecorder()
+        return Decoder(requests=True), FieldRecorder()
 
     def send_check(self, manager: OutboundManager, check: _Check) -> None:
         head, body = ext_authz.build_request(check.authorizer, check.request, manager.authority)
@@ -107,7 +100,7 @@ class CheckingDownstream(Downstream):
             self.on_data(call, piece, 0 if body else END_STREAM, len(piece))
 
     def write_block(self, sid: int, block: bytes, end: int) -> None:
-        fields = cast(_FieldRecorder, self.encoder).last
+        fields = cast(FieldRecorder, self.encoder).last
         if fields and fields[0][0] == b":status":
             self._checks[sid].fields = fields
 

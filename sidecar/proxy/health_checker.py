@@ -15,6 +15,7 @@ from ..config.traffic import HealthCheck, ProbeKind
 from ..errors import DeadlineExceeded
 from ..h2.block import NO_EXTRA, Block, Field, Head, Kind
 from ..h2.outbox import Outbox
+from ..policy.grpc_health import CHECK, PREFIX_BYTES, SERVING, frame_message
 from ..policy.local_replies import LOCAL_REPLIES
 from ..policy.retry import NO_RETRY
 from ..telemetry.stats import CallLabels, Direction, Series
@@ -23,9 +24,6 @@ from .exchange import Exchange, Plan
 from .internal_downstream import InternalDownstream
 from .pool import Pool
 
-SERVING = b"\x08\x01"  # grpc.health.v1.HealthCheckResponse{status: SERVING}
-_GRPC_PATH = b"/grpc.health.v1.Health/Check"
-_MESSAGE_HEAD_BYTES = 5  # compressed flag and length, before each gRPC message
 _TIMEOUT = LOCAL_REPLIES[DeadlineExceeded]
 CONCURRENCY_MAX = 64  # concurrent checks per target
 
@@ -87,7 +85,7 @@ class ProbeClient:
         if answer.done():
             return
         if self._check.kind is ProbeKind.GRPC:
-            has_passed = exchange.grpc_status == 0 and body[_MESSAGE_HEAD_BYTES:].startswith(SERVING)
+            has_passed = exchange.grpc_status == 0 and body[PREFIX_BYTES:].startswith(SERVING)
         else:
             has_passed = 200 <= exchange.http_status < 400
         if exchange.responded and has_passed:
@@ -155,7 +153,7 @@ def _grpc_fields(authority: str) -> tuple[Field, ...]:
     return (
         (b":method", b"POST"),
         (b":scheme", b"http"),
-        (b":path", _GRPC_PATH),
+        (b":path", CHECK),
         (b":authority", authority.encode()),
         (b"te", b"trailers"),
         (b"content-type", b"application/grpc"),
@@ -177,4 +175,4 @@ def _grpc_message(service: str) -> bytes:
     """Encodes a grpc.health.v1.HealthCheckRequest. `service` must be shorter than 128 octets."""
     name = service.encode()
     message = b"\x0a" + bytes((len(name),)) + name if name else b""
-    return b"\0" + len(message).to_bytes(4, "big") + message
+    return frame_message(message)

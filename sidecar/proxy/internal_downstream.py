@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import cast
 
-from ..h2.block import Block, Extra, Field
+from ..h2.block import NO_EXTRA, Block, Extra, Field
 from ..h2.codec import BlockEncoder
 from ..h2.connection import Connection
 from ..h2.decoder import Decoder
@@ -12,6 +12,7 @@ from ..h2.flow import drop_parked
 from ..h2.frames import DATA, FRAME_BYTES_MAX, HEADER
 from ..h2.outbox import Outbox
 from ..h2.stream import CLOSED, CLOSED_STREAM, RECV_DONE, Stream
+from ..policy.response_filter import all_fields
 from .exchange import Exchange, Plan, cancel_upstream, release_replay
 
 # A practically unlimited flow-control window, because the responses are discarded.
@@ -23,6 +24,14 @@ Ended = Callable[[Exchange, bytes], None]
 
 class NullEncoder(BlockEncoder):
     def encode(self, fields: tuple[Field, ...], extra: Extra | None = None) -> bytes:
+        return b""
+
+
+class FieldRecorder(BlockEncoder):
+    last: tuple[Field, ...] = ()
+
+    def encode(self, fields: tuple[Field, ...], extra: Extra | None = None) -> bytes:
+        self.last = all_fields(fields, extra or NO_EXTRA)
         return b""
 
 

@@ -13,14 +13,16 @@ from ..errors import NoRoute
 from ..h2.block import Field, Head
 from ..h2.outbox import Outbox
 from ..h2.placement import missing_from_head, path_prefix_keys
+from ..policy.grpc_health import CHECK, WATCH
 from ..policy.hashing import RouteHashes, caller_key, hash_connection, route_hashes
 from ..policy.header_edits import HeaderEditor, make_editor
 from ..policy.hedging import RecentAnswers
 from ..policy.local_replies import LOCAL_REPLIES
 from ..policy.match import Matcher
+from ..policy.normalize import full_head
 from ..policy.retry import NO_POLICY, RetryBudget
 from ..policy.routing import LEAVES_PREFIX, RouteRule
-from ..policy.timeouts import TIMEOUT, parse_timeout
+from ..policy.timeouts import TIMEOUT, parse_timeout, request_timeout
 from ..policy.upstreams import target_ids
 from ..telemetry.stats import Direction, Series, Telemetry
 from .connection_manager import ConnectionManager, is_grpc
@@ -31,9 +33,10 @@ from .exchange import SENT_AS_HTTP1, Exchange, Plan, count_call
 from .http1_downstream import Http1Downstream
 from .mirror import MirrorSender
 from .pool import Pool
-from .request_state import request_state_of
+from .request_state import request_state_of, set_deadline
 from .route_action import MirrorTarget, RouteAction, source_ip
 from .route_choice import RouteChoice
+from .service_health import ServiceHealth
 from .silent_clients import AwaitedRequest, PresumedTcp
 from .tcp import TcpDownstream
 
@@ -85,12 +88,14 @@ class OutboundManager(ConnectionManager):
         source: str,
         mirror: MirrorSender | None = None,
         instance_key: str = "",
+        health: ServiceHealth | None = None,
     ) -> None:
         """`instance_key` stands for the callers in a SourceIP hash, if they are all on this machine."""
         super().__init__(outbox, pool, telemetry)
         self._source = source
         self._instance_key = caller_key(instance_key)
         self._mirror = mirror or MirrorSender(outbox, telemetry, source)
+        self._health = health
         self._answers = RecentAnswers()
         self._configured: object = None
         self._protocol = Protocol.HTTP2
@@ -220,7 +225,10 @@ class OutboundManager(ConnectionManager):
         if isinstance(conn, Http1Downstream):
             for it in plans:
                 it.http1_fields = (*it.fields, SENT_AS_HTTP1)
-        if timeout_s or len(plans) > 1 or not compiled.is_plain():
+        answer_health = self._health_answerer(conn, head, plans)
+        if answer_health and head.path == WATCH and conn.manager is self:
+            plans[0].on_request = partial(_start_watch, answer_health)
+        elif answer_health or timeout_s or len(plans) > 1 or not compiled.is_plain():
             plans[0].on_request = RouteAction(
                 compiled.rule,
                 compiled.hashes,
@@ -230,8 +238,35 @@ class OutboundManager(ConnectionManager):
                 self.pool.random,
                 self._mirror,
                 compiled.mirror_targets,
+                answer_health,
             )
         return plans[0]
+
+    def _health_answerer(
+        self, conn: Downstream, head: Head, plans: Sequence[Plan]
+    ) -> Callable[[Exchange], None] | None:
+        """What answers the request for the whole service, if it asks for gRPC's health."""
+        plan = plans[0]
+        is_health = plan.grpc and head.path in (CHECK, WATCH) and (b":path", head.path) in plan.fields
+        if not (self._health and is_health) or plan.pool.is_one_instance or isinstance(conn, Http1Downstream):
+            return None
+        # An ingress must keep to the route whose guards it has checked.
+        return partial(self._health.answer, self._health_plans if conn.manager is self else lambda _: plans)
+
+    def _health_plans(self, exchange: Exchange) -> list[Plan]:
+        """Plans for the route of a health call, and for the routes of its sender's other methods.
+        A route that selects the health call by its path stands alone."""
+        head, whole = exchange.block.head, full_head(exchange.block)
+        others: list[Plan] = []
+        for route in self._routes:
+            if route.rule.matcher.matches(whole):
+                own = [
+                    self._plan_split(route, it, route.rule.rewrite_prefix(head), head) for it in route.splits
+                ]
+                return own if route.rule.selects_paths else own + others
+            if route.rule.matches_with_some_path(whole):
+                others += [self._plan_split(route, it, head.fields, head) for it in route.splits]
+        return others or [exchange.plan]
 
     def _plan_split(
         self, compiled: CompiledRoute, split: CompiledSplit, fields: tuple[Field, ...], head: Head
@@ -248,6 +283,14 @@ class OutboundManager(ConnectionManager):
             plan.retry = retry
             plan.replay_max = retry.body_bytes_max
         return plan
+
+
+def _start_watch(answer: Callable[[Exchange], None], exchange: Exchange) -> None:
+    """No limit of a route applies, because a client makes no call while its Watch is down."""
+    count_call(exchange)
+    if timeout_s := request_timeout(exchange.block):
+        set_deadline(exchange, exchange.started + timeout_s)
+    answer(exchange)
 
 
 def _send_hashed(key: int, exchange: Exchange) -> None:

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import ssl
 from collections.abc import Callable, Collection, Iterable, Sequence
-from itertools import islice
+from itertools import compress, islice
 from typing import cast
 
 from weft.kernel import open_files
@@ -23,7 +23,7 @@ from ..h2.outbox import NEVER, Outbox
 from ..h2.stream import CLOSED_STREAM, RECV_DONE
 from ..policy.balance import least_request
 from ..policy.balancers import HASHED, Balancer, balancer_for
-from ..policy.failover import Capacity
+from ..policy.failover import Capacity, load_shares
 from ..policy.hash_balancers import HashBalancer
 from ..policy.host_set import HostSet, Selection
 from ..policy.instance_wait import PAUSE_S, InstanceWait
@@ -67,10 +67,10 @@ class Pool:
         "_handshaking", "_instance_wait", "_is_failing_over", "_lifo_until", "_planned", "_proportional",
         "_resend_scheduled", "_selection", "_sibling", "_streams_max", "_tasks", "_unassigned",
         "answers_to_sample", "connect_timeout_s", "contacts", "dialer", "dials", "endpoints", "failover",
-        "hand_backs", "hash", "health", "hosts", "is_watching", "keep_alive_s", "latencies", "live",
-        "may_wait", "name", "on_busy", "only_live", "outbox", "pending_max", "prologue", "proxy_protocol",
-        "random", "requests", "requests_max", "separates_callers", "series", "serves_grpc", "telemetry",
-        "unreachable_reply",
+        "hand_backs", "hash", "health", "hosts", "is_closed", "is_one_instance", "is_watching",
+        "keep_alive_s", "latencies", "live", "may_wait", "name", "on_busy", "only_live", "outbox",
+        "pending_max", "prologue", "proxy_protocol", "random", "requests", "requests_max",
+        "separates_callers", "series", "serves_grpc", "telemetry", "unreachable_reply",
     )  # fmt: skip
 
     is_remote = False  # whether the instances are in another cluster
@@ -118,6 +118,8 @@ class Pool:
         self.unreachable_reply = LOCAL_REPLIES[no_connection]  # the reply when no instance took a request
         self._balancer: Balancer | None = None  # None: least request, by two random choices
         self._planned: object = None  # the balancer, instances and weights at the last `Balancer.rebuild`
+        self.is_closed = False
+        self.is_one_instance = False  # the caller has named an instance
         self.hosts = HostSet()
         self.latencies = Latencies()
         self.answers_to_sample = 0  # counts good answers down to the next one for `latencies`; 0: none
@@ -149,8 +151,9 @@ class Pool:
 
         `policy` is None for the pools to the application. `here` is this proxy's locality.
         """
+        self.is_one_instance = policy is not None and policy.subset.startswith(ONE_INSTANCE)
         # A client that dials one member has others to try, and must learn at once that this one is away.
-        self._can_wait = policy is not None and not policy.subset.startswith(ONE_INSTANCE)
+        self._can_wait = policy is not None and not self.is_one_instance
         new = {endpoint.key: endpoint for endpoint in wanted}
         were_eligible = [it.health.is_eligible for it in self.endpoints.values()]
         for key, old in list(self.endpoints.items()):
@@ -239,7 +242,7 @@ class Pool:
 
     def close(self) -> None:
         """Removes all endpoints. Open requests may finish."""
-        self.failover = ()
+        self.failover, self.is_closed = (), True
         self.configure(())
 
     # --- choosing ------------------------------------------------------------------------------------
@@ -322,6 +325,17 @@ class Pool:
         key = request_state_of(exchange).hash_key
         chosen = failover.pick_endpoint(self, key) if self._proportional else None
         return chosen or self._pick_failover(key)
+
+    def pools_in_use(self) -> list["Pool"]:
+        """This pool, and those to which it fails over now."""
+        if self._is_failing_over:
+            shares = load_shares([it.health for it in (self, *self.failover)])
+            return [self, *compress(self.failover, shares[1:])]
+        return (
+            [self]
+            if self.live
+            else [it for it in sorted(self.failover, key=_has_no_preferred) if it.live][:1]
+        )
 
     def endpoint_if_live(self, endpoint: Endpoint | None) -> Endpoint | None:
         return endpoint if endpoint in self.live else None
@@ -742,9 +756,9 @@ class Pool:
                     self._dequeue(exchange, endpoint)
                     exchange.plan.pool.send(exchange)
 
-    def set_check_result(self, endpoint: Endpoint, sick: bool) -> None:
+    def set_check_result(self, endpoint: Endpoint, sick: bool, check: object = None) -> None:
         before = endpoint.health.state
-        endpoint.health.set_check_result(not sick)
+        endpoint.health.set_check_result(not sick, check)
         self.on_evidence(endpoint.health.state is not before)
 
     def count_failure(self, endpoint: Endpoint) -> None:

@@ -15,6 +15,7 @@ from ..h2.block import Block
 from ..h2.errors import ErrorCode
 from ..h2.outbox import Outbox
 from ..h2.stream import RECV_DONE
+from ..policy import grpc_health
 from ..policy.local_replies import LOCAL_REPLIES
 from ..policy.request_queue import RequestQueue
 from ..policy.timeouts import parse_timeout
@@ -37,7 +38,6 @@ PROBES_PER_S = 5
 ABANDONED_WAITS = 10
 CHECK_S = 0.05  # how often the waiting requests and the held places are checked, while any request waits
 _CHECKERS = b"weft-health-check", b"Envoy/HC"
-_GRPC_HEALTH = b"/grpc.health.v1.Health/"
 _OVERLOADED, _TIMEOUT = LOCAL_REPLIES[Overloaded], LOCAL_REPLIES[DeadlineExceeded]
 
 
@@ -115,7 +115,7 @@ class RequestLimit:
     def _is_health_check(self, exchange: Exchange) -> bool:
         block = exchange.block
         if exchange.plan.grpc:
-            return block.path().startswith(_GRPC_HEALTH)
+            return block.path().startswith(grpc_health.PATH_PREFIX)
         agent = block.head.value(b"user-agent") or block.extra.value(b"user-agent")
         if agent not in _CHECKERS or not exchange.state & RECV_DONE:
             return False

@@ -30,8 +30,9 @@ class RequestState:
 
     __slots__ = (
         "backoff_offset", "budget_deadline", "counted", "deadline", "delayed_reply", "hash_key",
-        "idle_check_at", "idle_s", "last_progress", "moves", "place", "previous_attempts", "quiet_since",
-        "resume_at", "retrying", "send_mirrors", "throttle", "throttle_at", "tried", "try_deadline",
+        "idle_check_at", "idle_s", "last_progress", "moves", "on_end", "place", "previous_attempts",
+        "quiet_since", "resume_at", "retrying", "send_mirrors", "throttle", "throttle_at", "tried",
+        "try_deadline",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -53,11 +54,15 @@ class RequestState:
         self.backoff_offset = 0  # retries that no longer count towards the back-off
         self.counted = False  # counted among its pool's requests
         self.send_mirrors: Callable[[Exchange], None] | None = None  # None once they are sent
+        self.on_end: Callable[[], None] | None = None
         self.moves = 0  # how often a full instance has handed it back
         self.place: Place | None = None  # under `MaxInboundRequests`, while it waits for one or holds it
 
     def on_request_end(self, exchange: Exchange) -> None:
         plan = exchange.plan
+        if self.on_end is not None:
+            self.on_end()
+            self.on_end = None
         if self.place is not None:
             self.place.on_request_end()
         if self.retrying and plan.budget is not None:

@@ -36,7 +36,7 @@ class RouteAction:
 
     __slots__ = (
         "_encoded_timeout", "_hashes", "_head", "_head_timeout", "_mirror", "_mirror_targets", "_plans",
-        "_random", "_route", "_rule", "_source", "_sticky",
+        "_random", "_route", "_rule", "_send", "_source", "_sticky",
     )  # fmt: skip
 
     def __init__(
@@ -49,8 +49,10 @@ class RouteAction:
         random: Callable[[], float],
         mirror: MirrorSender,
         mirror_targets: Sequence[MirrorTarget],
+        send: Callable[[Exchange], None] | None = None,
     ) -> None:
-        """`source` stands for the caller in a hash. At an ingress, `head` has the edits of its rule."""
+        """`source` stands for the caller in a hash. At an ingress, `head` has the edits of its rule.
+        `send` takes the requests in place of their pool."""
         self._rule, self._route = rule, rule.route
         self._sticky: HashPolicy = hashes.sticky if len(plans) > 1 else ()
         self._hashes = hashes.targets
@@ -58,6 +60,7 @@ class RouteAction:
         self._source = source
         self._plans = plans
         self._random = random
+        self._send = send
         self._mirror = mirror
         self._mirror_targets = mirror_targets
         self._head_timeout = parse_timeout(head.value(TIMEOUT) or b"")
@@ -93,7 +96,10 @@ class RouteAction:
                 return
             pool.requests += 1
             request_state.counted = True
-        pool.send(exchange)
+        if self._send is None:
+            pool.send(exchange)
+        else:
+            self._send(exchange)
 
     def _hash(
         self, policy: HashPolicy, exchange: Exchange, source: str, salt: bytes, cookies: Cookies

@@ -28,6 +28,7 @@ from ..policy.response_filter import all_fields
 from . import attempts, evidence, reports
 from .cuts import report_cut
 from .exchange import Exchange, end_grpc_web, is_grpc_web, release_replay
+from .grpc_replies import end_health_watches
 from .peer_replies import attribute_error
 from .request_state import on_response_head, update_grpc_timeout
 
@@ -424,6 +425,8 @@ class Upstream(Connection, asyncio.Protocol):
         for stream in [stream for sid, stream in self.streams.items() if sid > last_sid]:
             attempts.on_goaway(self, stream)
         self.pool.sort_pending(self.endpoint)
+        if self.tls_peer is None:  # a server that stops gracefully waits for its open streams
+            end_health_watches([cast(Exchange, it.peer) for it in self.streams.values()])
 
     def detach_for_retry(self, stream: Stream, code: int = -1) -> None:
         """Closes the stream so that the request can be retried. Sends RST_STREAM if `code` is given."""

@@ -31,6 +31,7 @@ from sidecar.config.traffic import (
     TextKind,
 )
 from sidecar.control_plane.identity import TlsContexts, tls_contexts
+from sidecar.gateways.roles import engine_for
 from sidecar.proxy.downstream import Downstream
 from sidecar.proxy.engine import Engine
 from sidecar.proxy.outbound import OutboundManager
@@ -168,7 +169,7 @@ class Mesh:
         )
 
     async def engine(self, snapshot: Snapshot, tls: TlsContexts | None = None) -> Engine:
-        engine = Engine(
+        engine = engine_for(snapshot.role)(
             snapshot=snapshot,
             tls=tls or self.tls(snapshot.identity.service),
             telemetry=Telemetry(),

@@ -93,9 +93,7 @@ class Mesh(Edge):
 
     def _snapshot(self, name):
         state = self.client.registry.log.view()
-        return compile_snapshot(
-            compile_proxy(state, f"dc1/n1/{name}-sidecar-proxy", Settings(True)), state.index
-        )
+        return compile_snapshot(compile_proxy(state, f"dc1/n1/{name}", Settings(True)), state.index)
 
     async def start(self, definition):
         await self.client.put("/v1/agent/service/register", definition)

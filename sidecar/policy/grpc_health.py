@@ -1,0 +1,107 @@
+"""Sans-IO. Reads what instances answer to grpc.health.v1, and ranks their answers (gRFC A17)."""
+
+import zlib
+from dataclasses import dataclass
+from enum import IntEnum
+
+from weft.kernel.grpc_status import HEALTH_SERVICE
+from weft.kernel.outcomes import CANCELLED, NO_GRPC_STATUS, OK
+
+from ..errors import FaultInjected
+from ..h2.block import Field
+from ..h2.errors import ErrorCode
+from .local_replies import (
+    DEADLINE_EXCEEDED,
+    LOCAL_REPLIES,
+    PERMISSION_DENIED,
+    RESOURCE_EXHAUSTED,
+    UNAUTHENTICATED,
+    UNAVAILABLE,
+    UNIMPLEMENTED,
+)
+
+PATH_PREFIX = f"/{HEALTH_SERVICE}/".encode()
+CHECK, WATCH = PATH_PREFIX + b"Check", PATH_PREFIX + b"Watch"
+SERVING, NOT_SERVING = b"\x08\x01", b"\x08\x02"  # as a HealthCheckResponse
+PREFIX_BYTES = 5  # before each gRPC message: the compressed flag and the length
+MESSAGE_BYTES_MAX = 4096  # a request holds a service's name, and a response one number
+_GZIP_OR_DEFLATE = 32 + zlib.MAX_WBITS
+_REFUSALS = PERMISSION_DENIED, UNAUTHENTICATED, UNIMPLEMENTED, RESOURCE_EXHAUSTED
+_LOSSES = UNAVAILABLE, DEADLINE_EXCEEDED, CANCELLED
+_INJECTED = LOCAL_REPLIES[FaultInjected].reason
+
+
+class Grade(IntEnum):
+    """The caller gets the answer with the highest grade."""
+
+    UNREACHABLE = 0
+    ERROR = 1  # such as NOT_FOUND, for a name that the instance does not know
+    UNKNOWN = 2  # a message with a status such as SERVICE_UNKNOWN
+    NOT_SERVING = 3
+    REFUSED = 4  # the call itself is refused, so asking again or elsewhere is useless
+    SERVING = 5
+
+
+def frame_message(message: bytes) -> bytes:
+    return len(message).to_bytes(PREFIX_BYTES, "big") + message
+
+
+@dataclass(slots=True)
+class Answer:
+    """What one instance has sent on one call so far."""
+
+    head: tuple[Field, ...] = ()
+    message: bytes = b""  # the last one, with its prefix
+    trailers: tuple[Field, ...] = ()  # only if they have a gRPC status
+    http_status: int = 0
+    grpc_status: int = NO_GRPC_STATUS
+    reason: str = ""  # set if a sidecar has answered
+    reset_code: int = ErrorCode.INTERNAL_ERROR
+    _unread: bytes = b""
+
+    def add_block(self, fields: tuple[Field, ...]) -> None:
+        if any(name == b"grpc-status" for name, _ in fields):
+            self.trailers = _without(fields, b":status", b"content-type", b"content-length")
+        elif fields[:1] == ((b":status", b"200"),):
+            self.head = _without(fields, b"content-length")
+
+    def add_data(self, data: bytes) -> None:
+        """Reads nothing from a message above MESSAGE_BYTES_MAX on."""
+        unread = self._unread + data
+        while self.head and (length := int.from_bytes(unread[1:PREFIX_BYTES], "big")) <= MESSAGE_BYTES_MAX:
+            end = PREFIX_BYTES + length
+            if len(unread) < end:
+                break
+            self.message, unread = _decompress(unread[:end]), unread[end:]
+        self._unread = unread[: PREFIX_BYTES + MESSAGE_BYTES_MAX]
+
+    def grade(self, *, is_watch: bool) -> Grade:
+        """A Watch that has broken off keeps the grade of its last message, until it is opened again."""
+        if self.grpc_status in _REFUSALS or self.reason == _INJECTED:
+            return Grade.REFUSED
+        if self.message and (is_watch or self.grpc_status == OK):
+            return _grade_message(self.message)
+        is_cut = not self.trailers and self.http_status in (0, 200)
+        return Grade.UNREACHABLE if is_cut or self.grpc_status in _LOSSES else Grade.ERROR
+
+
+def _grade_message(framed: bytes) -> Grade:
+    """A message in a compression that we cannot read is passed on for the caller to judge."""
+    is_compressed, message = framed[0], framed[PREFIX_BYTES:]
+    if is_compressed or message.startswith(SERVING):
+        return Grade.SERVING
+    return Grade.NOT_SERVING if message.startswith(NOT_SERVING) else Grade.UNKNOWN
+
+
+def _decompress(framed: bytes) -> bytes:
+    if not framed[0]:
+        return framed
+    try:
+        inflater = zlib.decompressobj(_GZIP_OR_DEFLATE)
+        return frame_message(inflater.decompress(framed[PREFIX_BYTES:], MESSAGE_BYTES_MAX))
+    except zlib.error:
+        return framed
+
+
+def _without(fields: tuple[Field, ...], *names: bytes) -> tuple[Field, ...]:
+    return tuple(it for it in fields if it[0] not in names)

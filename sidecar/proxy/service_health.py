@@ -1,0 +1,306 @@
+"""Answers grpc.health.v1 for a whole service, by the best of the instances that the caller would use.
+
+A client takes its sidecar for one server, and would stop calling at one instance's NOT_SERVING. Each instance
+is asked with the caller's own request, so its sidecar applies the intentions as to any call.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from ..h2.errors import ErrorCode
+from ..h2.frames import DATA
+from ..h2.outbox import NEVER, Outbox
+from ..h2.stream import RECV_DONE, Stream
+from ..policy.grpc_health import MESSAGE_BYTES_MAX, NOT_SERVING, WATCH, Grade, frame_message
+from ..policy.local_replies import Response
+from ..policy.retry import NO_RETRY
+from .endpoint import Endpoint
+from .exchange import (
+    GRPC_HEAD,
+    Exchange,
+    Plan,
+    attach_placeholder,
+    cancel_upstream,
+    is_grpc_web,
+    needs_placeholder,
+    reset_caller,
+    respond,
+)
+from .grpc_replies import end_health_watches, send_message, send_trailers
+from .inquiries import Inquiry, InquiryDownstream
+from .request_state import arm_timer, request_state_of
+
+INSTANCES_MAX = 32  # that one call asks at a time
+OPEN_MAX = 4096  # health calls, and inquiries, of one process; a further call goes to one instance
+HEDGE_S = 0.25  # after so long without an answer, a second instance is asked
+PATIENCE_S = 3.0  # how long a bad answer is held back for an instance that has yet to answer
+
+Plans = Callable[[Exchange], Sequence[Plan]]
+"""Gives a plan for each target that the sender of a health call would use now."""
+
+
+class ServiceHealth:
+    """The open health calls of one process."""
+
+    def __init__(self, outbox: Outbox) -> None:
+        self.downstream = InquiryDownstream(outbox)
+        self.calls: set[HealthCall] = set()
+
+    @property
+    def room(self) -> int:
+        return OPEN_MAX - max(len(self.calls), len(self.downstream.streams))
+
+    def answer(self, plans: Plans, exchange: Exchange) -> None:
+        """Takes a counted request in place of its pool."""
+        if is_grpc_web(exchange):
+            exchange.plan.pool.send(exchange)
+            return
+        if needs_placeholder(exchange):
+            attach_placeholder(exchange)
+        exchange.buffer = _RequestReader(exchange, partial(self._start, plans))
+        exchange.buffer.on_parked(exchange)
+
+    def _start(self, plans: Plans, exchange: Exchange, body: bytes) -> None:
+        if self.room <= 0 or len(body) > MESSAGE_BYTES_MAX:
+            exchange.plan.pool.send(exchange)
+            return
+        cancel_upstream(exchange, ErrorCode.CANCEL)
+        kind = Watch if (b":path", WATCH) in exchange.plan.fields else Check
+        call = kind(self, exchange, body, plans)
+        self.calls.add(call)
+        request_state_of(exchange).on_end = call.close
+        call.start()
+
+    def tick(self) -> None:
+        for call in self.calls:
+            call.tick()
+
+    def refresh(self) -> None:
+        """Called when the instances or routes may have changed."""
+        for call in self.calls:
+            call.schedule_update()
+
+    def close(self) -> None:
+        for call in list(self.calls):
+            call.close()
+
+
+class _RequestReader:
+    """Waits until a request is complete, or too long."""
+
+    def __init__(self, exchange: Exchange, on_done: Callable[[Exchange, bytes], None]) -> None:
+        self._exchange = exchange
+        self._on_done = on_done
+
+    def on_parked(self, source: Stream) -> None:
+        exchange = self._exchange
+        if exchange.state & RECV_DONE or exchange.peer.parked_bytes > MESSAGE_BYTES_MAX:
+            exchange.buffer = None
+            body = b"".join(value for kind, value, _ in exchange.peer.parked or () if kind == DATA)
+            self._on_done(exchange, body)
+
+
+class HealthCall:
+    """What Check and Watch share. An inquiry under the key None goes where an ordinary call would."""
+
+    def __init__(self, owner: ServiceHealth, exchange: Exchange, body: bytes, plans: Plans) -> None:
+        self._owner = owner
+        self._exchange = exchange
+        self._outbox = exchange.conn.outbox
+        self._body = body
+        self._plans = plans
+        self._inquiries: dict[Endpoint | None, Inquiry] = {}
+        self._is_update_due = False
+        self._width = 1  # how many instances may be asked while none has answered
+        self._hedge = asyncio.get_running_loop().call_later(HEDGE_S, self._widen)
+
+    def start(self) -> None:
+        raise NotImplementedError
+
+    def _update(self) -> None:
+        raise NotImplementedError
+
+    def tick(self) -> None:
+        self._widen()
+
+    def close(self) -> None:
+        self._owner.calls.discard(self)
+        self._hedge.cancel()
+        for key in list(self._inquiries):
+            self._forget(key)
+
+    def _forget(self, key: Endpoint | None) -> None:
+        self._inquiries.pop(key).cancel()
+
+    def _widen(self) -> None:
+        self._width = min(self._width + 1, INSTANCES_MAX)
+        self.schedule_update()
+
+    def schedule_update(self) -> None:
+        """Answers arrive in the middle of another connection's work, and often several at once."""
+        if not self._is_update_due:
+            self._is_update_due = True
+            self._outbox.call_soon(self._run_update)
+
+    def _run_update(self) -> None:
+        self._is_update_due = False
+        if self in self._owner.calls and self._exchange.grpc_status < 0:
+            self._outbox.now = self._outbox.clock()
+            self._update()
+            self._outbox.flush()
+
+    def _usable_instances(self) -> dict[Endpoint, Plan]:
+        plans = self._plans(self._exchange)
+        return {it: plan for plan in plans for pool in plan.pool.pools_in_use() for it in pool.live}
+
+    def _ask_more(self, unasked: dict[Endpoint, Plan], count: int) -> None:
+        """Asks instances at random, until `count` inquiries exist."""
+        left = list(unasked)
+        while left and len(self._inquiries) < count and (self._owner.room > 0 or not self._inquiries):
+            endpoint = left.pop(int(left[0].pool.random() * len(left)))
+            self._ask(endpoint, unasked[endpoint])
+
+    def _ask(self, endpoint: Endpoint | None, plan: Plan) -> None:
+        inquiry = self._owner.downstream.copy_call(self._exchange, self._body, plan, self.schedule_update)
+        self._inquiries[endpoint] = inquiry
+        state, own = request_state_of(inquiry.exchange), request_state_of(self._exchange)
+        state.hash_key, state.try_deadline = own.hash_key, own.try_deadline
+        own.try_deadline = NEVER  # only the copies make attempts
+        arm_timer(inquiry.exchange, state)
+        if endpoint is None:
+            plan.pool.enqueue(inquiry.exchange, plan.pool.pick(state.hash_key))
+        else:
+            inquiry.exchange.attempts = NO_RETRY
+            endpoint.pool.enqueue(inquiry.exchange, endpoint)
+
+    def _is_worth_waiting_for(self, inquiry: Inquiry) -> bool:
+        return self._outbox.now - inquiry.exchange.started < PATIENCE_S
+
+    def _end_as(self, inquiry: Inquiry) -> None:
+        exchange, answer = self._exchange, inquiry.answer
+        exchange.endpoint, exchange.attempts = inquiry.exchange.endpoint, inquiry.attempts
+        exchange.reason = answer.reason
+        if answer.trailers:
+            send_trailers(exchange, answer.trailers)
+        elif answer.http_status > 200 and not exchange.responded:
+            respond(exchange, Response(answer.http_status))
+        else:
+            reset_caller(exchange, answer.reset_code, answer.grpc_status)
+
+
+class Check(HealthCall):
+    """Begins as an ordinary call. Other instances are asked only if its answer is late, or not SERVING."""
+
+    def start(self) -> None:
+        self._ask(None, self._exchange.plan)
+
+    def close(self) -> None:
+        if not self._exchange.responded and None in self._inquiries:  # that instance has let it expire
+            self._exchange.endpoint = self._inquiries[None].exchange.endpoint
+        super().close()
+
+    def _update(self) -> None:
+        grades = {it: it.answer.grade(is_watch=False) for it in self._inquiries.values() if it.has_ended}
+        best = max(grades, key=grades.__getitem__, default=None)
+        if best is None or grades[best] < Grade.REFUSED:
+            first = self._inquiries[None].exchange
+            asked = {*self._inquiries, first.endpoint, first.queued_on}
+            unasked = {it: plan for it, plan in self._usable_instances().items() if it not in asked}
+            self._ask_more(unasked, self._width if best is None else INSTANCES_MAX)
+        awaited = (it for it in self._inquiries.values() if it not in grades)
+        if best and (grades[best] is Grade.SERVING or not any(map(self._is_worth_waiting_for, awaited))):
+            if best.answer.message:
+                send_message(self._exchange, best.answer.message, best.answer.head)
+            self._end_as(best)
+
+
+class Watch(HealthCall):
+    """Follows the instances as they come and go, and sends each change of their best answer.
+
+    Our own application would watch every instance, and avoid those that say NOT_SERVING. So do we.
+    An ingress's visitor steers nobody, and needs only one instance that serves.
+    """
+
+    def __init__(self, owner: ServiceHealth, exchange: Exchange, body: bytes, plans: Plans) -> None:
+        super().__init__(owner, exchange, body, plans)
+        self._steers = exchange.conn.manager.is_local
+        self._answered: dict[Endpoint | None, Inquiry] = {}  # the last inquiry of each that has an answer
+        self._sent = b""
+        self._may_repeat = False  # inquiries are repeated and replaced only once a second
+
+    def start(self) -> None:
+        self.schedule_update()
+
+    def tick(self) -> None:
+        self._may_repeat = True
+        super().tick()
+
+    def _forget(self, key: Endpoint | None) -> None:
+        super()._forget(key)
+        self._answered.pop(key, None)
+        if key is not None:
+            key.pool.set_check_result(key, False, self)
+
+    def _grade(self, key: Endpoint | None) -> Grade | None:
+        return self._answered[key].answer.grade(is_watch=True) if key in self._answered else None
+
+    def _update(self) -> None:
+        plans = self._plans(self._exchange)
+        if any(it.pool.is_closed for it in plans) and self._exchange.responded:
+            end_health_watches([self._exchange])
+            return
+        self._take_answers()
+        usable = self._usable_instances()
+        wanted: dict[Endpoint | None, Plan] = dict(usable.items()) if usable else {None: plans[0]}
+        self._drop_unwanted(wanted, plans)
+        self._ask_wanted(usable, plans[0])
+        self._may_repeat = False
+        self._send_best(
+            [it for it in self._inquiries if it in wanted or self._grade(it) is Grade.NOT_SERVING]
+        )
+
+    def _take_answers(self) -> None:
+        for key, inquiry in self._inquiries.items():
+            if inquiry.has_ended or inquiry.answer.message:
+                self._answered[key] = inquiry
+                # At MaxConnections, a pool sends an inquiry to another instance.
+                if self._steers and key is not None and inquiry.exchange.endpoint in (key, None):
+                    key.pool.set_check_result(key, self._grade(key) is Grade.NOT_SERVING, self)
+
+    def _drop_unwanted(self, wanted: dict[Endpoint | None, Plan], plans: Sequence[Plan]) -> None:
+        """Keeps the inquiries of avoided instances, to hear of their recovery."""
+        pools = {it for plan in plans for it in (plan.pool, *plan.pool.failover)}
+        for key in [it for it in self._inquiries if it not in wanted]:
+            if key is None or key.removed or key.pool not in pools or not key.health.is_eligible:
+                self._forget(key)
+
+    def _ask_wanted(self, usable: dict[Endpoint, Plan], default: Plan) -> None:
+        for key, inquiry in list(self._inquiries.items()):
+            if self._may_repeat and inquiry.has_ended and self._grade(key) is not Grade.REFUSED:
+                self._ask(key, default if key is None else usable.get(key, inquiry.exchange.plan))
+        if not usable and None not in self._inquiries:
+            self._ask(None, default)
+        is_serving = any(self._grade(it) is Grade.SERVING for it in self._answered if it in usable)
+        if is_serving and (not self._steers or len(self._inquiries) >= INSTANCES_MAX):
+            return
+        unasked = {it: plan for it, plan in usable.items() if it not in self._inquiries}
+        if unasked and self._may_repeat and len(self._inquiries) >= INSTANCES_MAX:
+            self._forget(next(iter(self._inquiries)))
+        self._ask_more(unasked, INSTANCES_MAX if self._steers or self._answered else self._width)
+
+    def _send_best(self, keys: list[Endpoint | None]) -> None:
+        grades = {key: grade for key in keys if (grade := self._grade(key)) is not None}
+        if not grades or self._exchange.parked is not None:  # a caller that reads late gets only the newest
+            return
+        best = max(grades, key=grades.__getitem__)
+        awaited = (self._inquiries[it] for it in keys if it not in grades)
+        if grades[best] is not Grade.SERVING and any(map(self._is_worth_waiting_for, awaited)):
+            return
+        answer = self._answered[best].answer
+        message = answer.message or frame_message(NOT_SERVING)
+        if grades[best] in (Grade.REFUSED, Grade.ERROR):
+            self._end_as(self._answered[best])
+        elif message != self._sent:
+            self._sent = message
+            send_message(self._exchange, message, answer.head or GRPC_HEAD)
