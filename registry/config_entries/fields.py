@@ -28,6 +28,7 @@ PUBLIC_FIELDS_LEVEL = 30  # adds named ports, and what a public ingress needs
 DIRECT_FIELDS_LEVEL = 32  # adds DialedDirectly and KeepPath
 BUFFERING_FIELDS_LEVEL = 37  # adds an ingress's buffering, its size limit, and rewrites beyond the prefix
 OVERLOAD_FIELDS_LEVEL = 38  # adds MaxInboundRequests
+GRPC_FIELDS_LEVEL = 40  # adds AccessLogs.GRPCMessage
 
 Check = Callable[[str, str], None]  # a validator: takes a value and its path, and raises InvalidEntry
 
@@ -377,6 +378,10 @@ def at_buffering_level(declared: Any) -> Any:
 
 def at_overload_level(declared: Any) -> Any:
     return field(replace(spec_of(declared), level=OVERLOAD_FIELDS_LEVEL), declared.default)
+
+
+def at_grpc_level(declared: Any) -> Any:
+    return field(replace(spec_of(declared), level=GRPC_FIELDS_LEVEL), declared.default)
 
 
 def port_name(doc: str, *, name: str = "Port", may_be_any: bool = False) -> Any:

@@ -16,6 +16,7 @@ from .ext_authz import ExtAuthz, ext_authz
 from .fields import (
     DAY_MS,
     at_direct_level,
+    at_grpc_level,
     at_overload_level,
     at_peering_level,
     at_port_level,
@@ -450,6 +451,9 @@ class AccessLogs:
     path: str = text("Path", "The log file, for Type `file`.")
     sample_percent: float = number("SamplePercent", "Share of requests to log.", 0, 100, default=100.0)
     errors: bool = flag("Errors", "Logs every failed or given-up request, even if Enabled is false.")
+    grpc_message: bool = at_grpc_level(
+        flag("GRPCMessage", "Adds the message of each gRPC error, which may hold private data.")
+    )
     listener_logs: None = unsupported("DisableListenerLogs", _ENVOY)
     json_format: None = unsupported("JSONFormat", "the access log has a fixed format")
     text_format: None = unsupported("TextFormat", "the access log has a fixed format")

@@ -142,6 +142,7 @@ def telemetry_to_pb(shared: ProxyDefaults) -> pb.Telemetry:
     if logs:
         telemetry.access_log_ppm = to_ppm(logs.sample_percent) if logs.enabled else 0
         telemetry.access_log_errors, telemetry.access_log_path = logs.errors, logs.path
+        telemetry.access_log_grpc_message = logs.grpc_message
     return telemetry
 
 

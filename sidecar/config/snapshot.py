@@ -109,6 +109,7 @@ class TelemetryPolicy:
     otlp_endpoint: str = ""  # http, https, grpc or grpcs URL; "" exports nothing
     access_log_ppm: int = 0
     access_log_errors: bool = False  # log failed requests even if they are not sampled
+    access_log_grpc_message: bool = False
     access_log_path: str = ""  # "": standard output
     method_metrics: bool = False  # /metrics has inbound gRPC calls by caller and method
 

@@ -97,5 +97,6 @@ def _parse_telemetry(message: mesh_pb2.Telemetry) -> TelemetryPolicy:
         otlp_endpoint=message.otlp_endpoint,
         access_log_ppm=message.access_log_ppm,
         access_log_errors=message.access_log_errors,
+        access_log_grpc_message=message.access_log_grpc_message,
         access_log_path=message.access_log_path,
     )

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Sequence
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
 from weft.kernel.instance_states import Rank, State
+from weft.kernel.outcomes import NO_GRPC_STATUS
 
 from ..config.traffic import NO_LOCALITY, EjectionPolicy, Locality, Target
 from .instance_health import ANY_KIND, InstanceHealth
@@ -171,10 +172,14 @@ class HostSet:
             it.count_spared(share, now)
         return any(it.is_due_for_trial(now) for it in waiting)
 
-    def record_error(self, health: InstanceHealth, call: Call, http_status: int) -> bool:
+    def record_error(
+        self, health: InstanceHealth, call: Call, http_status: int, grpc_status: int = NO_GRPC_STATUS
+    ) -> bool:
         """Returns whether the instance is ejected for it. `http_status` is 0 if there was no response."""
         is_shared = self._calls.fails_elsewhere(call.kind, health, self.policy)
-        health.on_error(call.kind, http_status, call.started, call.ended, is_shared=is_shared)
+        health.on_error(
+            call.kind, http_status, call.started, call.ended, is_shared=is_shared, grpc_status=grpc_status
+        )
         if call.kind == ANY_KIND and call.ended - call.started < WAITED_MIN_S and not self.policy.base_s:
             health.advance_trial(call.ended + FREE_TRIAL_S)  # a trial that is refused at once costs no call
         return self._record_bad(health, call, Result.FAILED)

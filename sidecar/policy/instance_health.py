@@ -8,7 +8,9 @@ instance does not answer us. All other evidence ranks it, and expires unless it 
 from collections import Counter
 from dataclasses import dataclass, field
 
+from weft.kernel.grpc_status import STATUSES
 from weft.kernel.instance_states import State
+from weft.kernel.outcomes import NO_GRPC_STATUS
 
 from ..config.traffic import EjectionPolicy
 from .failures import GATEWAY_STATUSES, NO_RESPONSE
@@ -37,14 +39,20 @@ class Run:
     count: int = 0
     gateway_errors: int = 0  # 502, 503, 504 or no response, in a row
     last_status: int = 0  # 0: there was no response
+    last_grpc_status: int = NO_GRPC_STATUS
     kinds: Counter[bytes] = field(default_factory=Counter)
 
-    def add(self, kind: bytes, http_status: int) -> None:
+    def add(self, kind: bytes, http_status: int, grpc_status: int = NO_GRPC_STATUS) -> None:
         self.count += 1
         is_gateway_error = http_status == NO_RESPONSE or http_status in GATEWAY_STATUSES
         self.gateway_errors = self.gateway_errors + 1 if is_gateway_error else 0
-        self.last_status = http_status
+        self.last_status, self.last_grpc_status = http_status, grpc_status
         self.kinds[kind if kind in self.kinds or len(self.kinds) < RUN_KINDS_MAX else ANY_KIND] += 1
+
+    def describe_last(self) -> str:
+        if self.last_grpc_status != NO_GRPC_STATUS:
+            return STATUSES[self.last_grpc_status]
+        return f"status {self.last_status}" if self.last_status else "no answer"
 
 
 @dataclass(slots=True)
@@ -217,11 +225,20 @@ class InstanceHealth:
         self._failed_at = now
         self.add_load()
 
-    def on_error(self, kind: bytes, http_status: int, started: float, now: float, *, is_shared: bool) -> None:
+    def on_error(
+        self,
+        kind: bytes,
+        http_status: int,
+        started: float,
+        now: float,
+        *,
+        is_shared: bool,
+        grpc_status: int = NO_GRPC_STATUS,
+    ) -> None:
         """`is_shared` says that the peers fail such calls too."""
         if self.errors is None:
             self.errors = Run(started, is_repeated=self.has_failed_lately(now))
-        self.errors.add(kind, http_status)
+        self.errors.add(kind, http_status, grpc_status)
         self._failed_at, self._is_failing = now, self.errors.count > SHORT_RUN_MAX
         # A first short run adds no load, so that a broken instance is soon ejected.
         self.add_load(int(not is_shared and (self._is_failing or self.errors.is_repeated)))

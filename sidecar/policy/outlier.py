@@ -145,9 +145,9 @@ class RecentCalls:
     def outlier_cause(self, health: InstanceHealth, policy: EjectionPolicy, now: float) -> str:
         """Why the instance is an outlier, or "" if it is none."""
         if (run := health.errors) and (strength := error_strength(run, policy)) >= 1:
-            last = f"status {run.last_status}" if run.last_status else "no answer"
-            if strength * self._weigh(run, health, _ERRORS, 1, policy) >= run.count:
-                return f"{run.count} failures in a row, the last with {last}"
+            weight = strength * self._weigh(run, health, _ERRORS, 1, policy)
+            if weight >= run.count:
+                return f"{run.count} failures in a row, the last with {run.describe_last()}"
         run = health.timeouts
         if run is None or run.count < TIMEOUTS_MIN or not health.answered_at <= run.since < now - SILENT_S:
             return ""

@@ -5,7 +5,7 @@
 
 from typing import TYPE_CHECKING, cast
 
-from weft.kernel.outcomes import CANCELLED, class_of, outcome
+from weft.kernel.outcomes import CANCELLED, NO_GRPC_STATUS, class_of, outcome
 
 from ..errors import DeadlineExceeded, HeadersTooLarge, UpstreamLost
 from ..h2.block import Block
@@ -287,7 +287,7 @@ def _record_status(
             evidence.record_refusal(exchange, endpoint)
         return True
     blame = failures.final_outlier_status(grpc_status, http_status, reason)
-    _record_failure(exchange, endpoint, blame)
+    _record_failure(exchange, endpoint, blame, grpc_status)
     return blame is not None
 
 
@@ -334,7 +334,7 @@ def on_per_try_timeout(exchange: Exchange) -> None:
     half, endpoint = exchange.peer, exchange.endpoint or exchange.queued_on
     failure = Failure(FailureKind.TIMED_OUT)
     if not _awaits_upload(exchange):
-        _record_failure(exchange, endpoint, _TIMEOUT.http_status)
+        _record_failure(exchange, endpoint, _TIMEOUT.http_status, _TIMEOUT.grpc_status)
     # The attempt is still running. For a retry, cancel it first, and let `_retry_or_fail` pick the instance.
     if (reply := failures.evaluate_failure(_Attempt(exchange, endpoint), failure).reply) is not None:
         reply_locally(exchange, reply)
@@ -406,9 +406,16 @@ def _reply_with_body(exchange: Exchange, reply: LocalReply) -> None:
     respond(exchange, Response(reply.http_status, fields, text))
 
 
-def _record_failure(exchange: Exchange, endpoint: "Endpoint | None", http_status: int | None) -> None:
+def _record_failure(
+    exchange: Exchange,
+    endpoint: "Endpoint | None",
+    http_status: int | None,
+    grpc_status: int = NO_GRPC_STATUS,
+) -> None:
     if endpoint is not None and http_status is not None:
-        evidence.record_failure(exchange, endpoint, http_status)
+        evidence.record_failure(
+            exchange, endpoint, http_status, grpc_status if exchange.plan.grpc else NO_GRPC_STATUS
+        )
 
 
 def _retry_delay_s(exchange: Exchange, request_state: RequestState, decision: Decision) -> float:

@@ -3,6 +3,8 @@
 from itertools import islice
 from typing import TYPE_CHECKING, cast
 
+from weft.kernel.outcomes import NO_GRPC_STATUS
+
 from ..h2.block import Head
 from ..policy.failures import is_failure, is_refusal_for_load
 from ..policy.instance_health import ANY_KIND
@@ -62,7 +64,12 @@ def record_error_head(exchange: Exchange, endpoint: "Endpoint", head: Head) -> N
 
 
 def record_failure(
-    exchange: Exchange, endpoint: "Endpoint", http_status: int, *, was_refused: bool = False
+    exchange: Exchange,
+    endpoint: "Endpoint",
+    http_status: int,
+    grpc_status: int = NO_GRPC_STATUS,
+    *,
+    was_refused: bool = False,
 ) -> None:
     """`http_status` is 0 if there was no response. `was_refused` means that the stream was not processed."""
     call, pool = _call_of(exchange, endpoint), endpoint.pool
@@ -73,7 +80,7 @@ def record_failure(
             record_refusal(exchange, endpoint, is_proof=is_working)
             return
     call = call._replace(kind=ANY_KIND) if was_refused else call
-    pool.on_evidence(pool.hosts.record_error(endpoint.health, call, http_status))
+    pool.on_evidence(pool.hosts.record_error(endpoint.health, call, http_status, grpc_status))
 
 
 def record_refusal(exchange: Exchange, endpoint: "Endpoint", *, is_proof: bool = True) -> None:

@@ -87,11 +87,12 @@ class CallDetails:
     """Extra facts for the metrics of a long or failed call."""
 
     __slots__ = (
-        "is_cut", "is_drained", "is_lost_hedge", "is_stalled", "request_bytes", "response_bytes", "sent_at",
-        "waited_for",
+        "grpc_message", "is_cut", "is_drained", "is_lost_hedge", "is_stalled", "request_bytes",
+        "response_bytes", "sent_at", "waited_for",
     )  # fmt: skip
 
     def __init__(self) -> None:
+        self.grpc_message = b""  # as it was sent; kept only while a tap or the access log may want it
         self.is_cut = False  # the caller got a reset instead of a complete response
         self.is_drained = False  # our own drain cut it, so no instance is to blame
         self.is_lost_hedge = False  # the caller cancelled it because another attempt was answered
@@ -180,6 +181,11 @@ def get_details(exchange: Exchange) -> CallDetails:
     if exchange.details is None:
         exchange.details = CallDetails()
     return exchange.details
+
+
+def keep_grpc_message(exchange: Exchange, message: bytes) -> None:
+    if exchange.on_end is not None:
+        get_details(exchange).grpc_message = message
 
 
 def reset_caller(exchange: Exchange, code: int, grpc_status: int) -> None:
@@ -296,9 +302,11 @@ def _local_reply_fields(exchange: Exchange, reply: LocalReply, message: str) -> 
             (b"x-weft-reason", reply.reason.encode()),
             *reply.fields,
         )
+    quoted = quote(message, safe=_PRINTABLE).encode()
+    keep_grpc_message(exchange, quoted)
     trailers = (
         (b"grpc-status", b"%d" % reply.grpc_status),
-        (b"grpc-message", quote(message, safe=_PRINTABLE).encode()),
+        (b"grpc-message", quoted),
         (b"x-weft-reason", reply.reason.encode()),
     )
     if exchange.responded:

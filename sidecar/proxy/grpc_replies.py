@@ -11,7 +11,7 @@ from ..h2.flow import on_end_stream_sent, park_body, park_frame, send_parked
 from ..h2.frames import END_STREAM, HEADERS
 from ..h2.stream import RECV_DONE
 from ..policy.grpc_health import WATCH
-from .exchange import GRPC_HEAD, Exchange, cancel_upstream, is_grpc_web, write_local_head
+from .exchange import GRPC_HEAD, Exchange, cancel_upstream, is_grpc_web, keep_grpc_message, write_local_head
 
 _WATCH_AGAIN = (b"grpc-status", b"%d" % CANCELLED), (b"grpc-message", b"weft: draining; watch again")
 
@@ -29,6 +29,7 @@ def send_trailers(exchange: Exchange, fields: tuple[Field, ...]) -> None:
     """Ends a call whose request is complete."""
     trailers = trailers_head(fields)
     exchange.http_status, exchange.grpc_status = 200, trailers.grpc_status
+    keep_grpc_message(exchange, trailers.value(b"grpc-message") or b"")
     if exchange.responded:
         park_frame(exchange, HEADERS, Block(trailers, NO_EXTRA), END_STREAM)
         send_parked(exchange)

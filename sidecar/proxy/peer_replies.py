@@ -8,7 +8,7 @@ from ..h2.block import Block, Literal
 from ..h2.primitives import encode_raw
 from ..policy.local_replies import LOCAL_REPLIES
 from ..telemetry.stats import Direction
-from .exchange import Exchange
+from .exchange import Exchange, keep_grpc_message
 
 RELAYED = b"x-weft-relayed"
 _MARK = Literal(RELAYED, encode_raw(b"1"), never_indexed=False).to_hpack()
@@ -21,6 +21,8 @@ def attribute_error(exchange: Exchange, error: Block, from_sidecar: bool) -> Blo
 
     If our application only passed such an error on, returns it with the RELAYED header added.
     """
+    if error.head.grpc_status > 0:
+        keep_grpc_message(exchange, _header_value(error, b"grpc-message"))
     reason = own_reply_reason(error)
     if not reason:
         return error

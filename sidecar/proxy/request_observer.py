@@ -4,6 +4,8 @@ A listener has an observer only while one of these is on. Otherwise a request pa
 """
 
 import random
+from dataclasses import replace
+from urllib.parse import unquote_to_bytes
 
 from weft.kernel.addresses import join_host_port
 from weft.kernel.clock import Clock
@@ -55,9 +57,9 @@ class RequestObserver:
         if exported:
             sinks.spans.offer(ended)
         if logged:
-            sinks.log.offer(ended)
+            sinks.log.offer(_with_message(ended, exchange) if policy.access_log_grpc_message else ended)
         for tap in taps:
-            tap.offer(ended)
+            tap.offer(_with_message(ended, exchange) if tap.filter.grpc_message else ended)
 
     def _matching_taps(self, exchange: Exchange, failed: bool) -> list[Tap]:
         head, call = exchange.block.head, exchange.plan.series.call
@@ -98,6 +100,12 @@ class RequestObserver:
             headers=redacted_headers(exchange.block),
             trace_state=get_tracestate(exchange.block.extra) if exchange.span else "",
         )
+
+
+def _with_message(ended: EndedCall, exchange: Exchange) -> EndedCall:
+    if exchange.details is None:
+        return ended
+    return replace(ended, grpc_message=to_text(unquote_to_bytes(exchange.details.grpc_message)))
 
 
 def _is_error(outcome: Outcome, exchange: Exchange) -> bool:

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
+from weft.kernel.grpc_status import STATUSES
 from weft.kernel.outcomes import Outcome
 
 from ..h2.block import Block
@@ -50,6 +51,7 @@ class EndedCall:
     parent_id: str
     headers: tuple[tuple[str, str], ...]
     trace_state: str = ""
+    grpc_message: str = ""  # only for a reader who has asked, since it may hold private data
 
     def to_json(self) -> dict[str, Any]:
         call = self.call
@@ -65,6 +67,8 @@ class EndedCall:
             "authority": self.authority,
             "http_status": self.http_status,
             "grpc_status": self.grpc_status if self.grpc_status >= 0 else None,
+            "grpc_status_name": STATUSES[self.grpc_status] if self.grpc_status >= 0 else None,
+            "grpc_message": self.grpc_message,
             "outcome": self.outcome.value,
             "duration_ms": round(self.seconds * 1000, 3),
             "attempts": self.attempts,

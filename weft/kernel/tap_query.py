@@ -2,7 +2,7 @@
 
 The filters are `status`, `method`, `path` (a prefix), `source`, `destination`, `direction` and `failed`.
 `status` is a comma-separated list of gRPC statuses (names or numbers), HTTP statuses and classes like `5xx`.
-`rate` (requests a second) and `seconds` limit the tap.
+`rate` (requests a second) and `seconds` limit the tap. `grpc_message` adds the messages of gRPC errors.
 """
 
 import math
@@ -19,7 +19,7 @@ VALUE_CHARS_MAX = 1024
 FIELDS_MAX = 16
 _TEXTS = {"method": "method", "path": "path_prefix", "source": "source", "destination": "destination"}
 _CLASSES = {f"{first}xx": range(first * 100, first * 100 + 100) for first in range(1, 6)}
-FIELDS = ("status", *_TEXTS, "direction", "failed", "rate", "seconds")
+FIELDS = ("status", *_TEXTS, "direction", "failed", "grpc_message", "rate", "seconds")
 
 
 class InvalidTapQuery(UsageError):
@@ -38,6 +38,7 @@ class TapFilter:
     destination: str = ""
     direction: str = ""  # "inbound", "outbound"
     failed: bool = False  # only calls that failed or were given up
+    grpc_message: bool = False  # selects no request, but adds that field
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +75,8 @@ def _parse_filter(fields: dict[str, str]) -> TapFilter:
     if "status" in fields:
         wanted |= _parse_statuses(fields.pop("status"))
     wanted["direction"] = _parse_choice(fields, "direction", ("inbound", "outbound"), "")
-    wanted["failed"] = _parse_choice(fields, "failed", ("", "true", "false"), "false") != "false"
+    for flag in "failed", "grpc_message":
+        wanted[flag] = _parse_choice(fields, flag, ("", "true", "false"), "false") != "false"
     if fields:
         raise InvalidTapQuery(f"field {next(iter(fields))[:40]!r} must be one of {', '.join(FIELDS)}")
     return TapFilter(**wanted)

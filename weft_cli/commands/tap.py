@@ -32,6 +32,9 @@ LIMIT = 100
 @click.option("--outbound", is_flag=True, help="Show calls from SERVICE instead of calls to it.")
 @click.option("--failed", is_flag=True, help="Only failed or given-up requests, and gRPC errors.")
 @click.option(
+    "--grpc-message", is_flag=True, help="Show the message of each gRPC error. It may hold private data."
+)
+@click.option(
     "--limit",
     type=click.IntRange(1, 100_000),
     default=LIMIT,
@@ -61,6 +64,7 @@ def command(
     destination: str | None,
     outbound: bool,
     failed: bool,
+    grpc_message: bool,
     limit: int,
     duration: str,
     rate: float,
@@ -84,6 +88,7 @@ def command(
         "destination": destination,
         "direction": "outbound" if outbound else "inbound",
         "failed": "true" if failed else None,
+        "grpc_message": "true" if grpc_message else None,
         "rate": f"{rate:g}",
         "seconds": f"{parse_seconds(duration, '--for'):g}",
     }
@@ -152,5 +157,6 @@ def _format_event(event: dict[str, Any]) -> str:
         f"{event.get('duration_ms', 0)}ms",
         f"({event['reason']})" if event.get("reason") else "",
         f"at {event.get('sidecar', '').rpartition('/')[2]}",
+        printable_json(orjson.dumps(event["grpc_message"])) if "grpc_message" in event else "",
     )
     return "  ".join(filter(None, words))

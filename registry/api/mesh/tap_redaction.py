@@ -24,6 +24,8 @@ def redact_request(request: bytes, may: Authorizer) -> bytes:
     hidden += [
         it for it in ("instance", "sidecar") if not can_read.instance_key(may, str(fields.get(it, "")))
     ]
+    if fields.get("reason") and any(map(fields.get, hidden)):  # a sidecar's message may name them
+        hidden.append("grpc_message")
     return orjson.dumps(fields | {name: HIDDEN for name in hidden if fields.get(name)})
 
 

@@ -8,6 +8,7 @@ parameters:
   direction: enum(inbound,outbound) The side of the sidecar, `inbound` by default.
   edges: bool With `false`, leave out the edges.
   failed: bool Only calls that failed or were given up.
+  grpc_message: bool Adds the message of each gRPC error, which may hold private data.
   focus: string Only this service and its neighbours.
   idle: flag Also draw services without calls.
   instance: string The instance. The default is one of the service's.
@@ -61,7 +62,7 @@ operations:
     about: A sidecar also serves up to 16 taps at `/tap` on its admin port, with the same filters.
     rights: '`service:write` on the service, or `operator:write`'
     sees: the names of other services and nodes with `service:read` and `node:read`
-    takes: status method path source destination direction failed rate limit seconds
+    takes: status method path source destination direction failed grpc_message rate limit seconds
     200: bytes(application/x-ndjson) JSON lines, and empty lines as keep-alives. Lines with the key `tap` describe the tap itself.
   GET /v1/internal/ui/metrics-proxy/{path}:
     summary: Query the configured Prometheus

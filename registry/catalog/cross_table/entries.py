@@ -9,7 +9,7 @@ from ...config_entries.acme_certificate import AcmeCertificate
 from ...config_entries.canary import ServiceCanary
 from ...config_entries.entry import Entry
 from ...config_entries.errors import InvalidEntry
-from ...config_entries.fields import OVERLOAD_FIELDS_LEVEL
+from ...config_entries.fields import GRPC_FIELDS_LEVEL
 from ...config_entries.kinds import KINDS, decode_entry, encode_entry
 from ...config_entries.levels import required_level
 from ...config_entries.mesh_wide import JwtProvider
@@ -34,7 +34,7 @@ from .entry_rules import check_cas_index, check_routing
 
 _KIND_LEVELS = {name: kind.LEVEL for name, kind in KINDS.items()}
 NEWEST_KIND_LEVEL = Level(max(_KIND_LEVELS.values()))
-NEWEST_FIELD_LEVEL = Level(OVERLOAD_FIELDS_LEVEL)
+NEWEST_FIELD_LEVEL = Level(GRPC_FIELDS_LEVEL)
 
 
 def set_config_entry(stamp: Stamp, body: bytes, expected_index: int | None = None) -> Command:

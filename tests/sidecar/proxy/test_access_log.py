@@ -21,6 +21,7 @@ from tests.support.proxy_engines import Plain
 from tests.support.waiting import until
 from tests.support.wire import END_HEADERS, END_STREAM, GRPC, HEAD_OK, HEADERS, TRAILERS_OK, frame
 from weft.kernel.clock import SystemClock
+from weft.kernel.tap_query import parse_tap
 
 EVERY, ERRORS = TelemetryPolicy(access_log_ppm=1_000_000), TelemetryPolicy(access_log_errors=True)
 
@@ -59,7 +60,7 @@ async def call(plain: Plain, policy: TelemetryPolicy, sinks: Sinks, *, status: i
     app = await plain.app.wire()
     sid = (await app.asked(before + 1))[-1]
     if status:
-        app.headers(sid, (*HEAD_OK, ("grpc-status", str(status))), end=True)
+        app.headers(sid, (*HEAD_OK, ("grpc-status", str(status)), ("grpc-message", "no Zo%C3%AB")), end=True)
     else:
         app.headers(sid, HEAD_OK)
         app.headers(sid, TRAILERS_OK, end=True)
@@ -83,6 +84,21 @@ async def test_errors_only_mode_logs_only_failed_requests(plain: Plain, logged: 
         await call(plain, ERRORS, logged.sinks, status=status)
     seen = [(line["grpc_status"], line["outcome"]) for line in await logged.lines()]
     assert seen == [(14, "failed"), (7, "client_error")]
+
+
+async def test_grpc_message_reaches_only_readers_who_ask(plain: Plain, logged: Logged) -> None:
+    sinks = logged.sinks
+    with (
+        sinks.open_tap(parse_tap("grpc_message=true").filter, 10) as asking,
+        sinks.open_tap(parse_tap("").filter, 10) as other,
+    ):
+        await call(plain, ERRORS, sinks, status=5)
+        await call(
+            plain, TelemetryPolicy(access_log_errors=True, access_log_grpc_message=True), sinks, status=5
+        )
+    lines = [(it["grpc_status_name"], it.get("grpc_message")) for it in await logged.lines()]
+    assert lines == [("NOT_FOUND", None), ("NOT_FOUND", "no Zoë")]
+    assert [it.grpc_message for it in asking.take_queued() + other.take_queued()] == ["no Zoë"] * 2 + [""] * 2
 
 
 async def test_log_is_sampled_at_configured_rate(logged: Logged) -> None:

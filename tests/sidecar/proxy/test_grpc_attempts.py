@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from sidecar.config.traffic import RetryOn
+from sidecar.config.traffic import EjectionPolicy, RetryOn
 from sidecar.h2.errors import ErrorCode
 from sidecar.policy.timeouts import parse_timeout
 from tests.sidecar.proxy.world import on
@@ -36,6 +36,14 @@ async def test_retries_count_the_attempts_that_an_application_has_seen(world):
     assert await calls.status() == "0"
     assert sent(world, PREVIOUS) == [None, None, "1", "2"]
     assert [name for name, _ in world.peers[0].seen[-1].fields].count(PREVIOUS) == 1
+
+
+@pytest.mark.parametrize("retry", [None, on(RetryOn.INTERNAL)])
+async def test_ejection_names_the_grpc_status(world, retry):
+    calls = await world.calls(refuses(13), serves(), retry=retry, ejection=EjectionPolicy())
+    for _ in range(40):
+        await calls.make()
+    assert world.pool.status()["instances"][0]["reason"].endswith("in a row, the last with INTERNAL")
 
 
 async def test_http_retries_carry_no_grpc_header(world):

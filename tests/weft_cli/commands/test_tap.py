@@ -18,3 +18,7 @@ from weft_cli.commands.tap import _format_event
 )
 def test_tap_line_shows_call_outcome(told: dict[str, object], words: str) -> None:
     assert f"GET /  {words}  7ms" in _format_event({"method": "GET", "path": "/", "duration_ms": 7, **told})
+
+
+def test_grpc_message_stays_on_its_line() -> None:
+    assert _format_event({"grpc_message": "no\n\x1b[2Jcart"}).endswith(r'  "no\n\u001b[2Jcart"')

@@ -368,6 +368,7 @@ async def test_tap_hides_unreadable_services_and_nodes(person: Person) -> None:
         return dict(json.loads(redact_request(json.dumps(REQUEST | fields).encode(), may)))
 
     assert shown() == REQUEST | {"source": "<hidden>", "peer": "<hidden>"}
+    assert shown(reason="denied", grpc_message="payments => web denies")["grpc_message"] == "<hidden>"
     seen = {"source": "orders", "instance": "dc1/n1/web"}
     assert shown(**seen) == REQUEST | seen
     assert shown(**seen, sidecar="dc1/vault/web")["sidecar"] == "<hidden>"

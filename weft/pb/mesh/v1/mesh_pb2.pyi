@@ -848,6 +848,7 @@ class Telemetry(_message.Message):
     ACCESS_LOG_PPM_FIELD_NUMBER: _builtins.int
     ACCESS_LOG_ERRORS_FIELD_NUMBER: _builtins.int
     ACCESS_LOG_PATH_FIELD_NUMBER: _builtins.int
+    ACCESS_LOG_GRPC_MESSAGE_FIELD_NUMBER: _builtins.int
     METHOD_METRICS_FIELD_NUMBER: _builtins.int
     trace_ppm: _builtins.int
     """Share of requests that begin a sampled trace, of 1,000,000. A trace that
@@ -860,6 +861,7 @@ class Telemetry(_message.Message):
     access_log_errors: _builtins.bool
     access_log_path: _builtins.str
     """"": standard output"""
+    access_log_grpc_message: _builtins.bool
     method_metrics: _builtins.bool
     """/metrics has inbound gRPC calls by caller and method"""
     def __init__(
@@ -870,11 +872,12 @@ class Telemetry(_message.Message):
         access_log_ppm: _builtins.int = ...,
         access_log_errors: _builtins.bool = ...,
         access_log_path: _builtins.str = ...,
+        access_log_grpc_message: _builtins.bool = ...,
         method_metrics: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_log_errors", b"access_log_errors", "access_log_path", b"access_log_path", "access_log_ppm", b"access_log_ppm", "method_metrics", b"method_metrics", "otlp_endpoint", b"otlp_endpoint", "trace_ppm", b"trace_ppm"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_log_errors", b"access_log_errors", "access_log_grpc_message", b"access_log_grpc_message", "access_log_path", b"access_log_path", "access_log_ppm", b"access_log_ppm", "method_metrics", b"method_metrics", "otlp_endpoint", b"otlp_endpoint", "trace_ppm", b"trace_ppm"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
