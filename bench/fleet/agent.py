@@ -68,7 +68,7 @@ class Agent:
         cluster, failures = self._cluster, 0
         for server in itertools.cycle(shuffled(cluster.told["agents"])):
             with contextlib.suppress(OSError):
-                async with self._cluster.lag.timeout(CONNECT_TIMEOUT_S):
+                async with cluster.agent_handshakes, cluster.lag.timeout(CONNECT_TIMEOUT_S):
                     channel = await Channel.to(server, self._tls, self.address, cluster.counts)
                 with contextlib.closing(channel):
                     await self._hold(channel)

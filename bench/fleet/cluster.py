@@ -19,7 +19,8 @@ from ..errors import LoadFailed
 from ..processes import Child
 
 ATTEMPTS, PAUSE_S = 240, 0.5
-HANDSHAKES_MAX = 64  # of sidecars at a time; more would stall the simulator for seconds
+# Of sidecars at a time, and of agents. More would stall the simulator, whose agents would lose their leases.
+HANDSHAKES_MAX = 64
 
 
 class Cluster:
@@ -36,7 +37,8 @@ class Cluster:
         self.alive = set(range(size))
         self.has_traffic = asyncio.Event()  # until then, the sidecars have nothing to report
         self.lag = LoopLag()  # of the simulator, whose delay real agents would not share
-        self.handshakes = asyncio.Semaphore(HANDSHAKES_MAX)
+        self.sidecar_handshakes = asyncio.Semaphore(HANDSHAKES_MAX)
+        self.agent_handshakes = asyncio.Semaphore(HANDSHAKES_MAX)
         self.counts = Counter[str]()
         self.roots = (folder / "weft-server-ca.pem").read_bytes()
         self.tls = ssl.create_default_context(cadata=self.roots.decode())

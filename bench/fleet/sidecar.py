@@ -143,7 +143,7 @@ class Sidecar:
         cluster, addresses, failures = self._cluster, list(shuffled(self._credential.registry_addresses)), 0
         while True:
             with contextlib.suppress(OSError):
-                async with cluster.handshakes:
+                async with cluster.sidecar_handshakes:
                     self._channel = await Channel.to(
                         addresses[0], cluster.tls, self.agent.address, cluster.counts
                     )
