@@ -26,8 +26,8 @@ class Inquiry:
     def has_ended(self) -> bool:
         return self.exchange.state == CLOSED
 
-    def cancel(self) -> None:
-        cancel_upstream(self.exchange, ErrorCode.CANCEL)
+    def cancel(self, code: ErrorCode) -> None:
+        cancel_upstream(self.exchange, code)
         self.exchange.conn.reset_stream(self.exchange, ErrorCode.CANCEL)
 
 

@@ -131,7 +131,9 @@ class HealthCall:
             self._forget(key)
 
     def _forget(self, key: Endpoint | None) -> None:
-        self._inquiries.pop(key).cancel()
+        self._inquiries.pop(key).cancel(
+            ErrorCode.LOST_HEDGE if self._exchange.responded else ErrorCode.CANCEL
+        )
 
     def _widen(self) -> None:
         self._width = min(self._width + 1, INSTANCES_MAX)
@@ -277,7 +279,9 @@ class Watch(HealthCall):
 
     def _ask_wanted(self, usable: dict[Endpoint, Plan], default: Plan) -> None:
         for key, inquiry in list(self._inquiries.items()):
-            if self._may_repeat and inquiry.has_ended and self._grade(key) is not Grade.REFUSED:
+            grade = self._grade(key)
+            is_needed = key is None or key in usable or grade is Grade.NOT_SERVING
+            if self._may_repeat and inquiry.has_ended and is_needed and grade is not Grade.REFUSED:
                 self._ask(key, default if key is None else usable.get(key, inquiry.exchange.plan))
         if not usable and None not in self._inquiries:
             self._ask(None, default)

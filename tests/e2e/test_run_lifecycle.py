@@ -43,6 +43,8 @@ for _ in range(300):
     database.sendall(b"\\0step\\n"), time.sleep(1)
     assert database.recv(99)
 """
+# An unknown field of 8 KiB. A sidecar sends so long a health request to one instance, like any other call.
+PADDED = b"\x7a\x80\x40" + bytes(8192)
 SERVERS = {
     "grpc-go": lambda port: [image.go_programs()[0], "serve", f"127.0.0.1:{port}"],
     "grpcio": lambda port: [sys.executable, "-c", GRPCIO, f"127.0.0.1:{port}"],
@@ -77,7 +79,7 @@ def test_calls_avoid_suspended_application_until_it_resumes(dev, kind):
             if kind == "http":
                 urlopen(f"http://127.0.0.1:{port}/LICENSE", timeout=1).close()
             else:
-                channel.unary_unary("/grpc.health.v1.Health/Check")(b"", timeout=1)
+                channel.unary_unary("/grpc.health.v1.Health/Check")(PADDED, timeout=1)
         except (OSError, grpc.RpcError):
             failed_at.append(time.monotonic())
             return False
@@ -95,7 +97,7 @@ def test_calls_avoid_suspended_application_until_it_resumes(dev, kind):
         stack.enter_context(running(dev, "web", ["sleep", "999"], f"--upstream=api={port}"))
         channel = stack.enter_context(grpc.insecure_channel(f"127.0.0.1:{port}"))
         if kind != "http":
-            next(watch := channel.unary_stream("/grpc.health.v1.Health/Watch")(b""))
+            next(watch := channel.unary_stream("/grpc.health.v1.Health/Watch")(PADDED))
             ending = threads.submit(list, watch)
             time.sleep(40)  # a server sends too_many_pings at the third PING
             assert not ending.done()

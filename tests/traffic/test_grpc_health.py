@@ -163,6 +163,7 @@ async def test_hanging_instance_does_not_hold_up_an_answer(mesh):
     a.answer = lambda *_: None
     assert {await client.check(grpc_timeout="1S") for _ in range(8)} == {SERVING}
     assert await client.watch() == [SERVING]
+    assert not any(it.given_up for it in mesh.engines["a"].telemetry.all_series.values())
     b.answer = a.answer
     assert await client.check(grpc_timeout="1S") == "4"
 
@@ -285,3 +286,9 @@ async def test_caller_that_may_call_a_method_may_ask_for_health(mesh):
     client, _ = await start(mesh, "a", permit(allow, {"Action": "deny", "HTTP": {"PathPrefix": "/"}}))
     assert (await client.check(), await client.watch()) == (SERVING, [SERVING])
     assert "permission 1 of" in (await client.make()).blocks[-1]["grpc-message"]
+
+
+async def test_request_that_is_too_long_to_copy_goes_to_one_instance(mesh):
+    client, a, b = await start(mesh, "ab")
+    assert await client.status(grpc(CHECK), b"x" * 5000) == "5"
+    assert [len(it.data) for it in a.seen + b.seen] == [5000]
