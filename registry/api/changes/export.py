@@ -12,7 +12,7 @@ from ...acl.access import Access
 from ...catalog.cross_table.entry_versions import encode_version
 from ...catalog.tables.changes import HISTORY_HEAD, owner_of
 from ...catalog.tables.config_entries import CONFIG_ENTRIES
-from ...catalog.tables.intentions import INTENTIONS, SERVICE_INTENTIONS
+from ...catalog.tables.intentions import INTENTION_DEFAULTS, INTENTIONS, SERVICE_INTENTIONS
 from ...config_entries.canary import ServiceCanary
 from ...config_entries.kinds import KINDS
 from ...config_entries.schema import fields_of
@@ -36,6 +36,7 @@ def _collect_entries(call: Call) -> Steps[list[Json]]:
     state, owner, rows = call.parts.log.view(), call.query.text("owner"), []
     keys = {(it.kind, it.name) for it in state[CONFIG_ENTRIES].values() if it.kind != ServiceCanary.KIND}
     keys.update((SERVICE_INTENTIONS, it.destination) for it in state[INTENTIONS].values())
+    keys.update((SERVICE_INTENTIONS, it.destination) for it in state[INTENTION_DEFAULTS].values())
     for key in sorted(keys):
         is_readable = call.read_filter.filter([key], lambda rights, it: may_access(rights, *it, Access.READ))
         if is_readable and owner in ("", owner_of(state, key)):
