@@ -17,8 +17,16 @@ def encoded(data: bytes) -> bytes:
 
 key = Ed25519PrivateKey.generate()
 now = int(time.time())
-parts = {"alg": "EdDSA"}, {"iss": "corp", "sub": "ada", "iat": now, "exp": now + 600}
+parts = {"alg": "EdDSA"}, {"iss": "corp", "aud": "weft", "sub": "ada", "iat": now, "exp": now + 600}
 signed = b".".join(encoded(json.dumps(it).encode()) for it in parts)
 Path(sys.argv[1]).write_bytes(signed + b"." + encoded(key.sign(signed)))
 pem = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
-json.dump({"JWTValidationPubKeys": [pem], "JWTSupportedAlgs": ["EdDSA"], "BoundIssuer": "corp"}, sys.stdout)
+json.dump(
+    {
+        "BoundAudiences": ["weft"],
+        "JWTValidationPubKeys": [pem],
+        "JWTSupportedAlgs": ["EdDSA"],
+        "BoundIssuer": "corp",
+    },
+    sys.stdout,
+)

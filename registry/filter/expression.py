@@ -1,6 +1,6 @@
 """Compiles a filter expression into a predicate on rows with known fields."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, cast
@@ -32,6 +32,19 @@ def compile_filter(text: str, fields: Struct) -> Filter:
     if not text.strip():
         return Filter(text, lambda row: True)
     return Filter(text, _compile_tree(parse(text), fields))
+
+
+def comparisons(text: str) -> Iterator[Comparison]:
+    """Yields each comparison of an expression. Raises InvalidFilter."""
+    trees = [parse(text)] if text.strip() else []
+    while trees:
+        tree = trees.pop()
+        if isinstance(tree, Negation):
+            trees.append(tree.inner)
+        elif isinstance(tree, Junction):
+            trees += tree.parts
+        else:
+            yield tree
 
 
 def _compile_tree(tree: Tree, fields: Struct) -> _Test:

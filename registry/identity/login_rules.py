@@ -34,8 +34,8 @@ from ..catalog.tables.acl_policies import policy_by_name
 from ..catalog.tables.acl_roles import Grants, NodeIdentity, ServiceIdentity, TemplatedPolicy, role_by_name
 from ..errors import InvalidCommand
 from ..filter.errors import InvalidFilter
-from ..filter.expression import compile_filter
-from ..filter.fields import TEXT_MAP, TEXTS, MapOf, struct
+from ..filter.expression import comparisons, compile_filter
+from ..filter.fields import IN, TEXT_MAP, TEXTS, MapOf, struct
 
 TOKEN_BYTES_MAX = 16 * 1024  # an OIDC provider's token has 1-2 KiB
 MAPPINGS_MAX = 64
@@ -315,6 +315,20 @@ def validate_binding_rule(row: BindingRule) -> None:
     for text in (row.bind_name, *row.bind_vars.values()):
         if "${" in _PLACEHOLDER.sub("", text):
             raise InvalidCommand("BindName: only ${value.<name>} can be interpolated")
+
+
+def mapped_names(config: JwtConfig) -> set[str]:
+    return {f"value.{it}" for it in config.claims.values()} | {
+        f"list.{it}" for it in config.list_claims.values()
+    }
+
+
+def unmapped_names(rule: BindingRule, config: JwtConfig) -> set[str]:
+    """The names that the selector reads, but that no login has. Negated, such a name would match all."""
+    read = (  # `name in value` reads a name too
+        (*it.selector, it.value) if it.operation == IN else it.selector for it in comparisons(rule.selector)
+    )
+    return {".".join(it[:2]) for it in read if len(it) > 1} - mapped_names(config)
 
 
 def matching_rules(rules: Iterable[BindingRule], bearer: Bearer) -> list[BindingRule]:

@@ -14,6 +14,7 @@ SANS_IO = (
     "registry.canary",
     "registry.catalog",
     "registry.identity.login_rules",
+    "registry.identity.login_warnings",
     "registry.identity.resolve",
     "weft.kernel.addresses",
     "weft.kernel.backoff",

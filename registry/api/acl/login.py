@@ -41,9 +41,11 @@ async def token_for_bearer(
     if method is None:
         raise Forbidden(f"ACL not found: auth method {name[:128]!r} not found")
     now_ms = call.parts.writer.now_ms()
-    rules = [row for row in state[BINDING_RULES].values() if row.auth_method == name]
+    config = login_rules.parse_jwt_config(method)
+    own = (it for it in state[BINDING_RULES].values() if it.auth_method == name)
+    rules = [it for it in own if not login_rules.unmapped_names(it, config)]
     try:
-        bearer = await _verify_jwt(call, bearer_token, login_rules.parse_jwt_config(method), now_ms / 1000)
+        bearer = await _verify_jwt(call, bearer_token, config, now_ms / 1000)
         grants = login_rules.apply_binding_rules(rules, bearer, state, call.parts.datacenter)
     except LoginRefused as error:
         raise Forbidden(f"Permission denied: {error}") from None

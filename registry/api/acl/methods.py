@@ -10,11 +10,13 @@ from ...catalog.acl_rules import Mode
 from ...catalog.tables.acl_auth_methods import AUTH_METHODS, AuthMethod
 from ...catalog.tables.acl_binding_rules import BINDING_RULES, BindingRule
 from ...catalog.tables.acl_tokens import TOKENS
+from ...identity.login_warnings import login_warnings
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call
 from ..http.respond import Reply
 from . import bodies, views
 from .context import generate_id, latest_state, not_found_error, remove, require_acls, store
+from .warnings import add_warnings
 
 
 async def list_methods(call: Call) -> Reply:
@@ -66,7 +68,7 @@ def _method_reply(call: Call, name: str) -> Reply:
 async def _set_method(call: Call, row: AuthMethod, mode: Mode) -> Reply:
     require_acls(call).check_method(row)
     await store(call, row, mode)
-    return _method_reply(call, row.name)
+    return add_warnings(_method_reply(call, row.name), login_warnings(latest_state(call), row))
 
 
 async def list_rules(call: Call) -> Reply:
@@ -136,4 +138,5 @@ def _rule_reply(call: Call, rule_id: str) -> Reply:
 async def _set_rule(call: Call, row: BindingRule, mode: Mode) -> Reply:
     require_acls(call).check_rule(row)
     await store(call, row, mode)
-    return _rule_reply(call, row.id)
+    reply, method = _rule_reply(call, row.id), latest_state(call)[AUTH_METHODS].get((row.auth_method,))
+    return add_warnings(reply, login_warnings(latest_state(call), method, row) if method else ())

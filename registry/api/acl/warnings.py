@@ -1,6 +1,7 @@
 """Warnings for ACL writes: unreachable peers that still hold the old object, and ignored fields."""
 
-from collections.abc import Callable, Iterator
+import json
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import wraps
 
@@ -8,7 +9,7 @@ from msgspec.structs import replace
 
 from weft.kernel.errors import WeftError
 from weft.kernel.peers import HOLDING_PEERS
-from weft.kernel.warning_header import warning_header
+from weft.kernel.warning_header import WARNINGS, warning_header
 
 from ...catalog.state import State
 from ...catalog.tables.acl_roles import ROLES
@@ -30,12 +31,16 @@ def with_warnings(handler: CallHandler, holders: Holders | None = None) -> CallH
     async def write(call: Call) -> Reply:
         peers = sorted(holders(latest_state(call), call)) if holders else []
         reply, state = await handler(call), latest_state(call)
-        headers = warning_header([*_ignored_field_warnings(call), *offline_peer_warnings(state, peers)])
         if peered := [it for it in peers if established_peer(state, it)]:
-            headers[HOLDING_PEERS] = ",".join(peered)
-        return replace(reply, headers={**reply.headers, **headers})
+            reply = replace(reply, headers={**reply.headers, HOLDING_PEERS: ",".join(peered)})
+        return add_warnings(reply, (*_ignored_field_warnings(call), *offline_peer_warnings(state, peers)))
 
     return write
+
+
+def add_warnings(reply: Reply, texts: Iterable[str]) -> Reply:
+    earlier = json.loads(reply.headers.get(WARNINGS, "[]"))
+    return replace(reply, headers={**reply.headers, **warning_header([*earlier, *texts], "see weft doctor")})
 
 
 def offline_peer_warnings(state: State, peers: list[str]) -> list[str]:

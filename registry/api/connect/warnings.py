@@ -9,6 +9,7 @@ from weft.kernel.warning_header import warning_header
 
 from ...acl.access import Access
 from ...catalog.state import State
+from ...catalog.tables.acl_auth_methods import AUTH_METHODS
 from ...catalog.tables.config_entries import CONFIG_ENTRIES
 from ...changes import warnings
 from ...changes.access.compare import access_changes
@@ -23,6 +24,7 @@ from ...config_entries.service_intentions import ServiceIntentions
 from ...config_entries.shadows import find_shadowed_rules
 from ...discovery_chain.chain import EntryKey
 from ...errors import NotFound
+from ...identity.login_warnings import login_warnings
 from ...intentions.entry import list_entries
 from ...measurements.flows import Steps
 from ...mesh.compile import ProxyCompiler, Settings
@@ -114,7 +116,18 @@ async def list_ignored(call: Call) -> Reply:
     readable = call.read_filter.filter(
         rows, lambda may, it: may_access(may, it["Kind"], it["Name"], Access.READ)
     )
-    return call.json(readable)
+    wants_logins = call.query.flag("logins") and call.caller.may.allows("acl", "", Access.READ)
+    logins = await compute_in_slices(_find_login_warnings(state)) if wants_logins else []
+    return call.json([*logins, *readable])
+
+
+def _find_login_warnings(state: State) -> Steps[list[dict[str, str]]]:
+    rows: list[dict[str, str]] = []
+    for method in state[AUTH_METHODS].values():
+        key = "auth-method", method.name
+        rows += (warnings.PlanWarning(key, "", it).document for it in login_warnings(state, method))
+        yield
+    return rows
 
 
 def _find_ignored(call: Call, state: State, entries: Collection[Entry]) -> Steps[list[dict[str, str]]]:

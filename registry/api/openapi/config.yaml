@@ -11,6 +11,7 @@ read_only: # the fields that the server adds to a config entry
   LegacyUpdateTime: time
 
 parameters:
+  logins: flag With `acl:read`, adds auth methods without `BoundAudiences`, and binding rules that match nobody.
   brief: flag Leave out the diff.
   cas: uint64 Write only if this is the `ModifyIndex`. With 0, the entry must be new.
   compile-dc: string This cluster's datacenter.
@@ -62,6 +63,7 @@ operations:
   GET /v1/mesh/ignored:
     summary: List settings that have no effect
     sees: *readable
+    takes: logins
     200: Finding[]
   GET /v1/discovery-chain/{service}: {summary: Read a service's discovery chain, takes: compile-dc, 200: DiscoveryChain}
   POST /v1/discovery-chain/{service}:

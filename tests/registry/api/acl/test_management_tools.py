@@ -103,3 +103,46 @@ async def test_intention_sources_read_back_in_written_order(api):
         await api.told("PUT", "/v1/config", intentions(**dict.fromkeys(names, "allow")))
         sources = (await api.told("GET", "/v1/config/service-intentions/orders"))["Sources"]
         assert [(it["Name"], "LegacyID" in it) for it in sources] == [(it, it == "old") for it in names]
+
+
+async def warnings_of(api, path, body):
+    status, headers, _ = await api.client.call("PUT", f"/v1/acl/{path}?token={MANAGEMENT}", body)
+    assert status == 200
+    return [it.partition("nobody: ")[2] or it for it in json.loads(headers.get("X-Weft-Warnings", "[]"))]
+
+
+@pytest.mark.parametrize(
+    ("selector", "unmapped"),
+    [
+        ("contractors not in list.groups", ""),
+        ("contractors not in list.group", "list.group"),
+        ("not (value.groups == contractors or eve in list.groups)", "value.groups"),
+        ("temporary not in value", "value.temporary"),
+    ],
+)
+async def test_rule_on_an_unmapped_name_matches_nobody_and_is_named(api, selector, unmapped):
+    config = CONFIG | {"BoundAudiences": ["weft"], "ListClaimMappings": {"groups": "groups"}}
+    assert not await warnings_of(api, "auth-method/corp", {"Config": config})
+    expected = [f"it reads {unmapped}, but the method maps list.groups"] if unmapped else []
+    assert await warnings_of(api, "binding-rule", RULE | {"Selector": selector}) == expected
+    assert await warnings_of(api, "auth-method/corp", {"Config": config}) == expected
+    assert len(await api.told("GET", "/v1/mesh/ignored?logins")) == len(expected)
+    assert await status(api, "POST", "login", login(aud="weft", groups=["staff"])) == (
+        403 if unmapped else 200
+    )
+
+
+async def test_method_without_audiences_is_named_to_those_who_may_read_it(api):
+    audiences, namespace = await warnings_of(api, "auth-method/corp", METHOD | {"Namespace": "team"})
+    assert audiences.endswith("set BoundAudiences") and namespace.startswith("Namespace is ignored")
+    assert [it["Text"] for it in await api.told("GET", "/v1/mesh/ignored?logins")] == [audiences]
+    nobody = (await api.told("PUT", "/v1/acl/token", {}))["SecretID"]
+    assert await api.told("GET", "/v1/mesh/ignored?logins", None, nobody) == []
+
+
+async def test_export_keeps_a_jwt_requirement_without_sources(api):
+    keys = {"Remote": {"URI": "https://idp.example/keys"}}
+    await api.told("PUT", "/v1/config", {"Kind": "jwt-provider", "Name": "idp", "JSONWebKeySet": keys})
+    required = {"Providers": [{"Name": "idp"}]}
+    await api.told("PUT", "/v1/config", {"Kind": "service-intentions", "Name": "orders", "JWT": required})
+    assert [it.get("JWT") for it in await api.told("GET", "/v1/mesh/entries")] == [None, required]
