@@ -13,6 +13,7 @@ from weft.kernel.troubles import TROUBLES
 from ..agent_join.member import Member
 from ..agent_join.membership_state import MembershipStatus, State
 from ..agent_sync.server_client import ServerClient
+from ..api.agent.troubles import render_troubles
 from ..catalog.tables.nodes import Node
 
 PATH = "/v1/agent/membership"
@@ -49,11 +50,7 @@ def report(
         "CertificateEnds": rfc3339_ms(membership.not_after_s * 1000) if membership else "",
         "LeaseAt": member.keepalive.lease_server if member else "",
         "ClockAheadSeconds": round(member.keepalive.clock_ahead_s) if member else 0,
-        "Troubles": [
-            {"Node": node.name, "Process": "agent", "Instance": ""}
-            | {"Part": it.part, "Fault": it.fault, "Subject": it.subject}
-            for it in TROUBLES.current()
-        ],
+        "Troubles": render_troubles(TROUBLES.current(), node.name, "agent"),
         "Servers": {
             "Configured": list(seeds),
             "HTTPS": sorted(addresses),

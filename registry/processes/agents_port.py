@@ -67,9 +67,9 @@ class AgentsPort:
             os.urandom,
         )
         self.cluster_info = ClusterInfo(log.view, lambda: tls.root_pem, needs.own)
-        self.leases = lease_table = LeaseTable(log.server_id, os.urandom(RUN_ID_BYTES))
+        self.leases = LeaseTable(log.server_id, os.urandom(RUN_ID_BYTES))
         self.liveness = AgentLiveness(
-            log, needs.writer, lease_table, needs.leader, needs.agent_timeouts, needs.lag, needs.present
+            log, needs.writer, self.leases, needs.leader, needs.agent_timeouts, needs.lag, needs.present
         )
         holders = LeaseHolders(log, needs.writer)
         agents = Agents(
@@ -78,7 +78,7 @@ class AgentsPort:
             self._proof,
             self.enroller,
             self.cluster_info,
-            lease_table,
+            self.leases,
             holders,
             clock,
             needs.lag,

@@ -19,7 +19,7 @@ def own_troubles(parts: Dependencies) -> list[Trouble]:
 
 
 def render_own(parts: Dependencies) -> list[Json]:
-    return _render(own_troubles(parts), parts.agent.node.name, "server" if parts.is_server else "agent")
+    return render_troubles(own_troubles(parts), parts.agent.node.name, "server")
 
 
 def render_connected(call: Call) -> Iterator[Json]:
@@ -27,16 +27,16 @@ def render_connected(call: Call) -> Iterator[Json]:
     server, may, state = call.parts.server, call.caller.may, call.parts.log.view()
     for lease in server.leases:
         if lease.troubles and can_read.node_name(may, lease.node):
-            yield from _render(map(Trouble._make, lease.troubles), lease.node, "agent")
+            yield from render_troubles(map(Trouble._make, lease.troubles), lease.node, "agent")
     for proxy in server.proxies.local:
         key = proxy.instance_key
         troubles = (Trouble(Part.PROCESS, Fault.HUNG),) if proxy.is_silent else proxy.troubles
         if troubles and can_read.service_name(may, proxy.service) and can_read.instance_key(may, key):
             row = get_instance(state, key)
             process = "gateway" if row and row.is_gateway else "sidecar"
-            yield from _render(troubles, split_instance_key(key)[1], process, key)
+            yield from render_troubles(troubles, split_instance_key(key)[1], process, key)
 
 
-def _render(troubles: Iterable[Trouble], node: str, process: str, instance: str = "") -> list[Json]:
+def render_troubles(troubles: Iterable[Trouble], node: str, process: str, instance: str = "") -> list[Json]:
     where = {"Node": node, "Process": process, "Instance": instance}
     return [where | {"Part": it.part, "Fault": it.fault, "Subject": it.subject} for it in troubles]
