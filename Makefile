@@ -14,7 +14,7 @@ export WEFT_BUILD_CACHE ?= $(abspath $(VENV))/extensions
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix simulations scenes soak pages lowest newest check-scripts fuzz sim sim-mutants sim-canary sim-traffic sim-changes proving proving-tests proving-figures proving-changes proving-members proving-agents proving-ingress proving-sites chains states faults lost-agents ci-long bench check fmt proto lock dist docs clean
+.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix simulations scenes soak pages lowest newest check-scripts fuzz sim sim-mutants sim-canary sim-traffic sim-changes proving proving-tests proving-figures proving-changes proving-members proving-agents proving-ingress proving-sites chains states faults lost-agents grpc-differential ci-long bench check fmt proto lock dist docs clean
 
 help:
 	@sed -nE 's/^##@ (.*)/\n\1/p; s/^([a-z-]+):[^#]*## (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
@@ -108,7 +108,7 @@ matrix: lowest python-3.12 python-3.13 newest  ## `make test` with each Python a
 
 simulations: sim sim-mutants sim-changes sim-traffic  ## the simulations of consensus, of watched changes and of traffic
 
-scenes: faults lost-agents states chains proving-agents proving-members proving-figures proving-changes  ## the scripted runs on machines of their own; needs root
+scenes: faults lost-agents grpc-differential states chains proving-agents proving-members proving-figures proving-changes  ## the scripted runs on machines of their own; needs root
 
 soak:            ## two hours of the proving ground; needs root
 	@$(MAKE) --no-print-directory proving MINUTES=120
@@ -146,6 +146,10 @@ faults: setup    ## strike each kind of process with each fault, and print the c
 
 lost-agents: setup  ## kill all agents for ten minutes: no call may fail (ARGS=--seconds=60)
 	@$(PY) -m tests.faults agents-killed $(ARGS)
+
+grpc-differential: setup  ## four gRPC libraries, directly and through the mesh, which must never be worse (ARGS='--scenes stop')
+	@tests/interop/build-grpc-programs differential-go differential-java differential-node >/dev/null
+	@$(PY) -m tests.interop.grpc_differential $(ARGS)
 
 states: setup    ## break hosts in each known way: doctor has to name and mend it; needs root (STATES=words)
 	@WEFT_STATES=all $(PY) -m pytest tests/states $(if $(STATES),-k '$(STATES)') $(ARGS)
@@ -197,7 +201,7 @@ fuzz: setup      ## fuzz each of Weft's parsers for ten minutes; needs clang (ON
 	@$(INSTALL) '.[fuzz]'
 	@$(PY) -m tests.fuzz --only '$(ONLY)' $(if $(MINUTES),--minutes $(MINUTES))
 
-sim-canary: setup  ## judge 18,000 simulated canaries, and print how they ended (ARGS='--runs 100')
+sim-canary: setup  ## judge 19,200 simulated canaries, and print how they ended (ARGS='--runs 100')
 	@$(PY) -m tests.registry.canary.simulation $(ARGS)
 
 sim-traffic: setup  ## send 1,000 seeds of generated traffic through Weft and directly, then with a request limit (ARGS='--seed 7': one timeline)

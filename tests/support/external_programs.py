@@ -48,7 +48,11 @@ BUILT = {
     "grpc-go-client": "tests/interop/build-grpc-go",
     "grpc-go-server": "tests/interop/build-grpc-go",
     "busy-grpc-go": "tests/interop/build-grpc-go",
-    **{f"xds-{it}": f"tests/interop/build-xds-clients {it}" for it in ("go", "java", "node")},
+    **{
+        f"{kind}-{language}": f"tests/interop/build-grpc-programs {kind}-{language}"
+        for kind in ("xds", "differential")
+        for language in ("go", "java", "node")
+    },
     **{it: f"tests/interop/install-consul-peers {it}" for it in ("consul", "nomad", "vault", "traefik")},
 }
 """Program -> what builds or installs it, where Debian has none."""

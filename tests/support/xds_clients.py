@@ -1,4 +1,4 @@
-"""The xds:/// programs in Go, Java and Node, which tests/interop/build-xds-clients builds.
+"""The xds:/// programs in Go, Java and Node, which tests/interop/build-grpc-programs builds.
 
 Each reads GRPC_XDS_BOOTSTRAP. It makes one unary call with an empty message for each line of its input, and
 prints one line. Tabs separate the fields:
