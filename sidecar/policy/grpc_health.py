@@ -26,7 +26,7 @@ SERVING, NOT_SERVING = b"\x08\x01", b"\x08\x02"  # as a HealthCheckResponse
 PREFIX_BYTES = 5  # before each gRPC message: the compressed flag and the length
 MESSAGE_BYTES_MAX = 4096  # a request holds a service's name, and a response one number
 _GZIP_OR_DEFLATE = 32 + zlib.MAX_WBITS
-_REFUSALS = PERMISSION_DENIED, UNAUTHENTICATED, UNIMPLEMENTED, RESOURCE_EXHAUSTED
+_REFUSALS = PERMISSION_DENIED, UNAUTHENTICATED, RESOURCE_EXHAUSTED
 _LOSSES = UNAVAILABLE, DEADLINE_EXCEEDED, CANCELLED
 _INJECTED = LOCAL_REPLIES[FaultInjected].reason
 
@@ -38,8 +38,12 @@ class Grade(IntEnum):
     ERROR = 1  # such as NOT_FOUND, for a name that the instance does not know
     UNKNOWN = 2  # a message with a status such as SERVICE_UNKNOWN
     NOT_SERVING = 3
-    REFUSED = 4  # the call itself is refused, so asking again or elsewhere is useless
-    SERVING = 5
+    REFUSED = 4  # the call itself is refused, by an intention for example
+    UNIMPLEMENTED = 5  # clients take a server without the service as healthy
+    SERVING = 6
+
+
+FINAL = Grade.REFUSED, Grade.UNIMPLEMENTED  # asking again at once, or elsewhere, is useless
 
 
 def frame_message(message: bytes) -> bytes:
@@ -77,6 +81,8 @@ class Answer:
 
     def grade(self, *, is_watch: bool) -> Grade:
         """A Watch that has broken off keeps the grade of its last message, until it is opened again."""
+        if self.grpc_status == UNIMPLEMENTED:
+            return Grade.UNIMPLEMENTED
         if self.grpc_status in _REFUSALS or self.reason == _INJECTED:
             return Grade.REFUSED
         if self.message and (is_watch or self.grpc_status == OK):

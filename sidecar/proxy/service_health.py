@@ -12,7 +12,7 @@ from ..h2.errors import ErrorCode
 from ..h2.frames import DATA
 from ..h2.outbox import NEVER, Outbox
 from ..h2.stream import RECV_DONE, Stream
-from ..policy.grpc_health import MESSAGE_BYTES_MAX, NOT_SERVING, WATCH, Grade, frame_message
+from ..policy.grpc_health import FINAL, MESSAGE_BYTES_MAX, NOT_SERVING, WATCH, Grade, frame_message
 from ..policy.local_replies import Response
 from ..policy.retry import NO_RETRY
 from .endpoint import Endpoint
@@ -229,6 +229,7 @@ class Watch(HealthCall):
         self._steers = exchange.conn.manager.is_local
         self._answered: dict[Endpoint | None, Inquiry] = {}  # the last inquiry of each that has an answer
         self._sent = b""
+        self._is_serving = False
         self._may_repeat = False  # inquiries are repeated and replaced only once a second
 
     def start(self) -> None:
@@ -256,7 +257,8 @@ class Watch(HealthCall):
         usable = self._usable_instances()
         wanted: dict[Endpoint | None, Plan] = dict(usable.items()) if usable else {None: plans[0]}
         self._drop_unwanted(wanted, plans)
-        self._ask_wanted(usable, plans[0])
+        self._repeat_ended(usable, plans[0])
+        self._ask_unasked(usable)
         self._may_repeat = False
         self._send_best(
             [it for it in self._inquiries if it in wanted or self._grade(it) is Grade.NOT_SERVING]
@@ -277,16 +279,22 @@ class Watch(HealthCall):
             if key is None or key.removed or key.pool not in pools or not key.health.is_eligible:
                 self._forget(key)
 
-    def _ask_wanted(self, usable: dict[Endpoint, Plan], default: Plan) -> None:
+    def _repeat_ended(self, usable: dict[Endpoint, Plan], default: Plan) -> None:
         for key, inquiry in list(self._inquiries.items()):
             grade = self._grade(key)
             is_needed = key is None or key in usable or grade is Grade.NOT_SERVING
-            if self._may_repeat and inquiry.has_ended and is_needed and grade is not Grade.REFUSED:
+            if self._may_repeat and inquiry.has_ended and is_needed and grade not in FINAL:
                 self._ask(key, default if key is None else usable.get(key, inquiry.exchange.plan))
         if not usable and None not in self._inquiries:
             self._ask(None, default)
-        is_serving = any(self._grade(it) is Grade.SERVING for it in self._answered if it in usable)
-        if is_serving and (not self._steers or len(self._inquiries) >= INSTANCES_MAX):
+
+    def _ask_unasked(self, usable: dict[Endpoint, Plan]) -> None:
+        was_serving = self._is_serving
+        self._is_serving = any(self._grade(it) is Grade.SERVING for it in self._answered if it in usable)
+        if was_serving and not self._is_serving:  # a refusal would end the call now, and may be out of date
+            for key in [it for it in self._answered if self._grade(it) in FINAL]:
+                self._forget(key)
+        if self._is_serving and (not self._steers or len(self._inquiries) >= INSTANCES_MAX):
             return
         unasked = {it: plan for it, plan in usable.items() if it not in self._inquiries}
         if unasked and self._may_repeat and len(self._inquiries) >= INSTANCES_MAX:
@@ -303,7 +311,7 @@ class Watch(HealthCall):
             return
         answer = self._answered[best].answer
         message = answer.message or frame_message(NOT_SERVING)
-        if grades[best] in (Grade.REFUSED, Grade.ERROR):
+        if grades[best] in (*FINAL, Grade.ERROR):
             self._end_as(self._answered[best])
         elif message != self._sent:
             self._sent = message

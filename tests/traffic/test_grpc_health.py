@@ -8,7 +8,7 @@ import pytest
 from sidecar.proxy import service_health
 from tests.support.ingress import definition, route, rule
 from tests.support.processes import free_port
-from tests.support.scripted import Calls, Peer, grpc, refuses, serves, status_of
+from tests.support.scripted import Calls, Peer, grpc, in_turn, refuses, serves, status_of
 from tests.support.wire import GOAWAY, HEAD_OK, TRAILERS_OK, dial, frame, u32
 
 CHECK, WATCH = "/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"
@@ -292,3 +292,13 @@ async def test_request_that_is_too_long_to_copy_goes_to_one_instance(mesh):
     client, a, b = await start(mesh, "ab")
     assert await client.status(grpc(CHECK), b"x" * 5000) == "5"
     assert [len(it.data) for it in a.seen + b.seen] == [5000]
+
+
+async def test_refusal_of_one_instance_does_not_stop_a_client(mesh):
+    client, a, b = await start(mesh, "ab")
+    b.answer = in_turn(refuses(8), b.answer)
+    assert await client.watch() == [SERVING]
+    a.set(NOT_SERVING)
+    assert await client.watched() == [SERVING]
+    a.answer, b.answer = refuses(7), refuses(12)
+    assert [await client.watch() for _ in range(4)] == [["12"]] * 4
