@@ -39,6 +39,7 @@ if TYPE_CHECKING:
 # A connection is aborted if its unsent bytes exceed this fraction of the buffer budget. Flow control does not
 # prevent that, as it ignores headers and control frames.
 UNSENT_SHARE = 1 / 4
+_RESET_BY_PEER = -1  # in `Connection.resets`, in place of a count of late frames
 
 
 def _fault(code: ErrorCode, reason: str) -> ConnectionFault:
@@ -148,12 +149,12 @@ def is_idle_stream(conn: "Connection", sid: int) -> bool:
 
 
 def on_stray_data(conn: "Connection", sid: int, length: int) -> None:
-    """Handles DATA on a stream that is not open. That is an error, unless we have reset the stream."""
+    """Handles DATA on a stream that is not open. That ends the connection, unless the stream was reset."""
     if not sid or is_idle_stream(conn, sid):
         raise _fault(ErrorCode.PROTOCOL_ERROR, "DATA frame received on an idle stream")
     if sid not in conn.resets:
         raise _fault(ErrorCode.STREAM_CLOSED, "DATA frame received on a closed stream")
-    if not length:
+    if not length or conn.resets[sid] == _RESET_BY_PEER:
         count_late_frame(conn, sid)
 
 
@@ -161,7 +162,10 @@ def count_late_frame(conn: "Connection", sid: int) -> None:
     """Counts a dataless frame on a closed stream towards the flood limit.
 
     The first few after our reset are exempt, or one caller's cancellations could end a shared connection.
+    A frame after the peer's own reset is only a stream error (RFC 7540 section 5.1). grpc-java sends some.
     """
+    if conn.resets.get(sid) == _RESET_BY_PEER:
+        conn.send(frames.rst_stream(sid, ErrorCode.STREAM_CLOSED))
     came = conn.resets.get(sid, LATE_FRAMES_MAX) + 1
     if came > LATE_FRAMES_MAX:
         conn.flood_guard.count_empty_frame()
@@ -246,12 +250,14 @@ def _on_rst_stream(conn: "Connection", flags: int, sid: int, payload: bytes) -> 
         raise _fault(ErrorCode.PROTOCOL_ERROR, "RST_STREAM frame received on an idle stream")
     stream = conn.streams.pop(sid, None)
     if stream is not None:
+        conn.remember_reset(sid)
+        conn.resets[sid] = _RESET_BY_PEER
         conn.on_reset(stream, int.from_bytes(payload, "big"))
     elif not conn.is_client:
         # We had closed the stream already. The reset counts fully towards the flood limit only if it came in
         # the same read as the stream's HEADERS.
         conn.flood_guard.count_reset(LATE_RESET_COST if sid <= conn.read_sid else 1)
-    elif sid in conn.resets:
+    elif sid in conn.resets and conn.resets[sid] != _RESET_BY_PEER:
         count_late_frame(conn, sid)
     else:
         conn.flood_guard.count_late_reset(conn.next_sid // 2)

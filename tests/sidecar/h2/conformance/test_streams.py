@@ -66,7 +66,7 @@ TABLE: dict[str, tuple[Error | None, ...]] = {
     "half-closed remote": (ENDED, ENDED, ENDED,  OK,      OK,   OK,      CONN,   CONN),
     "closed":            (GONE, GONE,    GONE,   OK,      OK,   OK,      CONN,   CONN),
     "reset by us":       (OK,   OK,      OK,     OK,      OK,   OK,      CONN,   CONN),
-    "reset by them":     (GONE, GONE,    GONE,   OK,      OK,   OK,      CONN,   CONN),
+    "reset by them":     (ENDED, ENDED,  ENDED,  OK,      OK,   OK,      CONN,   CONN),
 }
 # fmt: on
 
