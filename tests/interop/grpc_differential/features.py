@@ -113,6 +113,16 @@ class KeepAlive(Feature):
             await self.expect_echo(stream)
 
 
+class ShortDeadlines(KeepAlive):
+    """Calls expire while they are being sent. Only the held streams on their connection are judged."""
+
+    name = Deadlines.name
+
+    async def probe(self) -> None:
+        calls = [self.channel.call("HangFirst", timeout_s=it) for it in (0.001, 0.002, 0.003) * 7]
+        await asyncio.gather(*(it.ended() for it in calls))
+
+
 class Retries(Feature):
     """Also has unanswered calls open when the fault strikes."""
 

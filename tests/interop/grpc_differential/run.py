@@ -36,6 +36,7 @@ async def compare(
                 stack.callback(instance.signal, signal.SIGKILL)  # saves the drain
         running = [await stack.enter_async_context(running_client(it, logs)) for it in clients]
         go = await stack.enter_async_context(running_client("grpc-go", logs))  # the second caller's
+        await asyncio.gather(*(it.ensure_running() for it in sides))  # before calls compete for the CPU
         async with asyncio.TaskGroup() as tasks:
             for side in sides:
                 tasks.create_task(_play(scenes, side, running, go, table))

@@ -12,12 +12,12 @@ from typing import NamedTuple, TypeVar
 from sidecar.policy.instance_wait import REPLACEMENT_WAIT_S
 from tests.support.waiting import until
 
-from .features import FEATURES, Feature, HealthWatch, KeepAlive, WaitForHealthy, WaitForReady
+from .features import FEATURES, Feature, HealthWatch, KeepAlive, ShortDeadlines, WaitForHealthy, WaitForReady
 from .neighbour import Neighbour
 from .programs import PATIENCE_S
 from .sides import Side
 
-PAUSE_S = 0.5  # between two rounds
+PAUSE_S = 1.0  # between two rounds
 PINGED_S = 11.0  # grpc-go and grpc-java send no PING before ten seconds of silence
 OUTAGE_S = REPLACEMENT_WAIT_S + 4  # a sidecar hides a shorter one
 
@@ -68,6 +68,12 @@ async def beside(misbehave: Callable[[Neighbour], Awaitable[None]], stage: Stage
     async with stage.neighbour, stage.calling(stage.least_s):
         await misbehave(stage.neighbour)
     await stage.round()  # its leaving cancels all its streams at once
+    await stage.finish()
+
+
+async def expiry(stage: Stage) -> None:
+    for _ in range(10):
+        await stage.round()
     await stage.finish()
 
 
@@ -132,6 +138,7 @@ SCENES = {
     "cancels": Scene(partial(beside, Neighbour.cancellations)),
     "streams": Scene(partial(beside, Neighbour.open_streams)),
     "pings": Scene(partial(beside, Neighbour.eager_keep_alive)),
+    "expiry": Scene(expiry, (ShortDeadlines,)),
     "stop": Scene(graceful_stop),
     "crash": Scene(crash),
     "outage": Scene(outage, (WaitForReady, WaitForHealthy)),
