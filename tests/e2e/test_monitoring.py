@@ -127,7 +127,7 @@ def mesh(tmp_path_factory):
         server.write("/root/invitation", west.run(f"{ROOT} weft peering invite dc1"))
         server.run(f"{ROOT} weft peering accept - <invitation")
         eventually(lambda: get(vm1, TO_ORDERS, "/")[0] == 200, "a call through three services", WAIT_S)
-        vm1.start(f"for _ in $(seq 2000); do {GRPC_CALL}; {TRAFFIC}; sleep 0.5; done")
+        vm1.start(f"for _ in $(seq 2000); do {TRAFFIC}; sleep 0.5; done")
         yield SimpleNamespace(server=server, vm1=vm1, vm2=vm2, watcher=watcher, west=west)
 
 
@@ -172,8 +172,12 @@ def draws(mesh, target):
 @pytest.mark.parametrize("file", DASHBOARDS, ids=lambda it: it.stem)
 def test_every_query_of_a_dashboard_returns_data(mesh, file):
     text = file.read_text()
+    if "weft_method_" in text:
+        mesh.vm1.run(f"{GRPC_CALL}; true")
+        await_data(mesh, "weft_method_requests_total")  # a rate needs a call after the first sample
+        mesh.vm1.run(f"{GRPC_CALL}; true")
     await_metrics_of(mesh, text)
-    board = json.loads(text.replace("$datacenter", "dc1").replace("$__rate_interval", "1m"))
+    board = json.loads(text.replace("$datacenter", "dc1").replace("$__rate_interval", "5m"))
     for panel in board["panels"]:
         for target in panel["targets"]:
             eventually(lambda it=target: draws(mesh, it), f"data for {panel['title']}", WAIT_S)
