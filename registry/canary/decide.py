@@ -35,6 +35,7 @@ STRETCHED_INTERVALS = 100  # with few calls, a step's default time limit may gro
 IDLE_S = 5.0  # the leader stops measuring an old version that gets no call for this long
 REPORT_SKEW_S = 2.0  # the caller's and the instance's reports of one call arrive at most this far apart
 UNSEEN_SHARE = 0.02
+LATE_CALLS_MAX = 10  # so few unseen calls may be one late report, so they get RECENT_S beyond the timeout
 WAITING_FACTOR = 1.5
 WAITING_MIN = 0.1  # the lowest "normal" number of waiting calls; a rollback then needs at least 5 waiting
 OPEN_MIN = 1.0  # the lowest "normal" number of open calls; a rollback then needs at least 10 open
@@ -239,6 +240,11 @@ def _evaluate_step(canary: ServiceCanary, observed: Observation) -> Decision:
     if unseen := unseen or _undelivered_calls(
         recent.confirmed, recent.undelivered, min(step.span_s, RECENT_S / 2)
     ):
+        may_be_late = (
+            unseen <= LATE_CALLS_MAX and observed.waited_s < canary.step_timeout_ms / 1000 + RECENT_S
+        )
+        if may_be_late and not doubt:
+            return Decision(Action.HOLD, f"{unseen} calls for {canary.subset} did not reach it")
         doubt = doubt or f"{unseen} calls for {canary.subset} did not reach it"
     if doubt := doubt or _find_broken_instance(canary.name, new):
         return _hold_or_roll_back(canary, observed, doubt)

@@ -253,3 +253,14 @@ def test_false_rollback_probability_is_bounded_when_comparing_versions(
         tail / math.comb(new + old, both)
         <= math.exp(-excess_over_old(bad, new, old_bad, old, 0).neg_log_p) + 1e-12
     )
+
+
+@pytest.mark.parametrize(("at", "act"), [(600, HOLD), (600 + RECENT_S, BACK)])
+def test_one_late_report_at_the_timeout_causes_no_rollback(at: int, act: Action) -> None:
+    trial = Trial("v2", "v1", 0, PreviousSteps())
+    for edge in (TOLD, SEEN):
+        trial.new.add(1, edge, FINE)
+    trial.measure(HALF, 1, Trust.BOTH_SIDES, Trust.BOTH_SIDES)
+    trial.new.add(at, TOLD, calls(2))
+    decision = decide(HALF, Observation(at, 7, True, trial.measure(HALF, at, *[Trust.BOTH_SIDES] * 2)))
+    assert decision.act is act and "2 calls for v2 did not reach it" in decision.reason
