@@ -76,6 +76,7 @@ class Report(NamedTuple):
     calls: list[tuple[Edge, Tally]]
     parts: list[tuple[Part, Tally]]
     methods: Sequence[tuple[Edge, Tally]] = ()
+    unnamed: Sequence[Edge] = ()  # the inbound edges with admitted calls that have no method, such as TCP
 
 
 class CatalogCache:
@@ -145,7 +146,9 @@ class Reporter:
         """Returns the tallies that count from one sidecar message. Raises InvalidMeasurement."""
         calls = list(self.accepted_calls(state, message))
         parts, methods = list(parse_sidecar_parts(message, self.service)), message.methods[:]
-        report = Report(calls, parts, list(self._method_calls(state, methods)) if methods else ())
+        named = set(message.grpc_only_callers.split("\n", CALLS_MAX))
+        unnamed = [edge for edge, it in calls if edge.inbound and edge.source not in named and it.is_admitted]
+        report = Report(calls, parts, list(self._method_calls(state, methods)) if methods else (), unnamed)
         if received := [tally for edge, tally in report.calls if edge.inbound and not _is_refused(tally)]:
             report.parts.append((Part(INSTANCE, self.service, self.instance), Tally.merge(received)))
         for edge, tally in calls:

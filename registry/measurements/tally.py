@@ -69,8 +69,8 @@ class Edge(NamedTuple):
         return self[:3]
 
 
-PART_KINDS = "instance", "method", "trouble", "host", "unreachable"
-INSTANCE, METHOD, TROUBLE, HOST, UNREACHABLE = PART_KINDS
+PART_KINDS = "instance", "method", "trouble", "host", "unreachable", "fault"
+INSTANCE, METHOD, TROUBLE, HOST, UNREACHABLE, FAULT = PART_KINDS
 QUEUE = "queue"
 STATE_KINDS = {f"state:{code}": state for code, state in REPORTED.items()}
 
@@ -83,12 +83,12 @@ class Part(NamedTuple):
     calls of `service` that the egress rules refused. UNREACHABLE has in `open` the number of sidecars of
     `service` that cannot connect to an instance. Each of the STATE_KINDS has in `open` the number of sidecars
     of `source` that see an instance of `service` in that state. QUEUE has in `open` the number of calls from
-    `source` that wait for a place at an instance of `service`.
+    `source` that wait for a place at an instance of `service`. FAULT counts the requests that a fault hit.
     """
 
     kind: str
     service: str
-    name: str  # instance key, method, or host:port
+    name: str  # instance key, method, host:port, or fault
     source: str = ""
 
     @property

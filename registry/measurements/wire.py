@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from functools import lru_cache
-from itertools import product
+from itertools import islice, product
 
 from google.protobuf.message import DecodeError
 
@@ -18,6 +18,7 @@ from .reasons import DENIED, REFUSALS, pack_reasons, unpack_reasons
 from .tally import (
     BUCKETS,
     COARSE,
+    FAULT,
     FINE,
     HOST,
     METHOD,
@@ -104,7 +105,7 @@ def _denied_tallies(call: Measurement, edge: Edge, tally: Tally, was_allowed: bo
 
 
 def parse_sidecar_parts(message: Measurements, service: str) -> Parts:
-    """Yields a sidecar's tallies per method and per refused egress host. Raises InvalidMeasurement."""
+    """Yields a sidecar's tallies per method, refused egress host and fault. Raises InvalidMeasurement."""
     methods, hosts = message.methods, message.refused_hosts
     if max(len(methods), len(hosts), len(message.instances)) > PARTS_MAX:
         raise _invalid_error(f"more than {PARTS_MAX} methods, instances or hosts in one message")
@@ -114,6 +115,9 @@ def parse_sidecar_parts(message: Measurements, service: str) -> Parts:
         # Skip a bad host name instead of rejecting the report, because the application chooses the name.
         if len(host) <= NAME_CHARS_MAX and host.isprintable():
             yield Part(HOST, service, host), Tally(min(hosts[host], COUNT_MAX))
+    if faults := message.faults:
+        for name in islice(faults, PARTS_MAX):
+            yield _parse_part(FAULT, service, name), Tally(min(faults[name], COUNT_MAX))
 
 
 def parse_method_callers(method: Measurement, service: str, skipped: Container[str] = ()) -> Counted:

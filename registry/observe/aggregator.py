@@ -122,6 +122,8 @@ class Aggregator:
         self.on_judged_methods: Listener = lambda _: (
             None
         )  # gets all servers' `Report.methods` with a reporter
+        self.on_own_unnamed: Callable[[Sequence[Edge]], None] = lambda _: None  # gets `Report.unnamed`
+        self.on_parts: Callable[[Sequence[tuple[Part, Tally]]], None] = lambda _: None  # also forwarded ones
         self._now = now
         self._to_leader = to_leader
         self._proof = proof
@@ -197,6 +199,7 @@ class Aggregator:
 
     def on_sidecar_report(self, message: Report, sample: Sample) -> None:
         self.on_own(message.calls)
+        self.on_own_unnamed(message.unnamed)
         self.add_calls(it for it in message.calls if it[1].has_activity or it[0].reporter)
         if message.methods:
             self._add_methods(message.methods)
@@ -269,6 +272,7 @@ class Aggregator:
         if parts:
             self.store.parts.add_batch(Batch(now, [it for it, _ in parts], [it.row for _, it in parts]))
             self.store.gauges.record_responses(now, parts)
+            self.on_parts(parts)
         for sample in samples:
             self.store.gauges.put(now, sample)
 

@@ -1,4 +1,4 @@
-"""Writes to the log which services have called which, and counts and logs the calls of the audit mode.
+"""Writes to the log which services have called which methods. Counts and logs the calls of the audit mode.
 
 Each server writes what its own sidecars report, and retries. So a job that runs once is remembered even if
 it runs during an election.
@@ -9,7 +9,7 @@ import math
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import islice
+from itertools import accumulate, islice
 
 import structlog
 
@@ -20,7 +20,14 @@ from weft.pb.catalog.v1.change_pb2 import NoteCalls
 from ..catalog.feature_level import all_servers_support
 from ..catalog.state import State
 from ..catalog.tables.changes import CHANGES_LEVEL
-from ..catalog.tables.seen_calls import COUNT_MAX, PAIRS_MAX, SEEN_CALLS, can_add_caller, record_calls
+from ..catalog.tables.seen_calls import (
+    COUNT_MAX,
+    METHODS_LEVEL,
+    PAIRS_MAX,
+    SEEN_CALLS,
+    can_add_caller,
+    record_calls,
+)
 from ..config_entries.checks import NAME
 from ..config_entries.service_intentions import AUDIT
 from ..errors import OutcomeUnknown
@@ -33,6 +40,7 @@ from ..measurements.verdict import intentions_apply
 from ..mesh.gateways.egress_links import find_egress_link
 from ..replica.writer import Writer
 from .aggregator import Aggregator
+from .seen_methods import PendingMethods, knows_of_unnamed
 from .traffic import compute_in_slices
 
 log = structlog.get_logger(__name__)
@@ -43,6 +51,7 @@ AUDITED_PAIRS_PER_S = 10  # a server writes the counts of known pairs at this pa
 AUDITED_S_MIN = 5.0  # and at most this often
 LOG_S = 60.0  # a server logs each audited pair at most this often
 BATCH_PAIRS = 500
+BATCH_METHODS = 1000  # at up to 200 bytes each
 
 
 class SeenCalls:
@@ -50,13 +59,21 @@ class SeenCalls:
         self._writer = writer
         self._aggregator = aggregator
         self._reported: dict[Edge, int] = {}  # the calls since the last turn
+        self._unnamed: set[Edge] = set()  # those of them with calls that have no method
         self._due: dict[Pair, None] = {}  # to write at once, oldest first
         self._audited: dict[Pair, list[int]] = {}  # [sent, received] that the log lacks
         self._audited_s = self._logged_s = -math.inf
         self._logged: set[Pair] = set()
+        self._methods = PendingMethods()
         self._lock = asyncio.Lock()
         self.audited = 0  # all audited calls that this server's sidecars have received
         aggregator.on_own = self._on_report
+        aggregator.on_own_methods = self._methods.on_report
+        aggregator.on_own_unnamed = self._on_unnamed
+
+    def _on_unnamed(self, edges: Sequence[Edge]) -> None:
+        if len(self._unnamed) < PAIRS_MAX:
+            self._unnamed.update(edges)
 
     def _on_report(self, tallies: Sequence[tuple[Edge, Tally]]) -> None:
         reported = self._reported
@@ -84,15 +101,32 @@ class SeenCalls:
             if now - self._logged_s >= LOG_S:
                 self._logged, self._logged_s = set(), now
             await compute_in_slices(self._queue_writes(state))
+            by_method = all_servers_support(state, METHODS_LEVEL)
+            await compute_in_slices(self._queue_methods(state, by_method=by_method))
             pause_s = max(AUDITED_S_MIN, len(self._audited) / AUDITED_PAIRS_PER_S)
             if is_urgent or now - self._audited_s >= pause_s:
                 self._due |= dict.fromkeys(self._audited)
                 self._audited_s = now
             if self._due and all_servers_support(state, CHANGES_LEVEL):
-                await self._write(list(islice(self._due, BATCH_PAIRS)))
+                await self._write(self._next_batch(), by_method=by_method)
+
+    def _next_batch(self) -> list[Pair]:
+        pairs = list(islice(self._due, BATCH_PAIRS))
+        totals = accumulate(len(self._methods.due.get(it).methods) for it in pairs)
+        return [pair for pair, total in zip(pairs, totals, strict=True) if total <= BATCH_METHODS]
+
+    def _queue_methods(self, state: State, *, by_method: bool) -> Steps[None]:
+        def may_record(pair: Pair) -> bool:
+            if not (by_method and self._aggregator.rules.may_call(state, *pair)):
+                return False
+            return pair[::-1] in state[SEEN_CALLS] or _can_add_pair(state, Edge(True, *pair), *pair)
+
+        yield from self._methods.queue_writes(state, self._writer.now_ms(), may_record)
+        self._due |= dict.fromkeys(self._methods.due.pairs)
 
     def _queue_writes(self, state: State) -> Steps[None]:
         reported, self._reported = self._reported, {}
+        unnamed, self._unnamed = self._unnamed, set()
         now_ms = self._writer.now_ms()
         for edge, calls in reported.items():
             pair = source, destination = edge.source, routed_service(edge)
@@ -102,6 +136,8 @@ class SeenCalls:
             if may_queue and (row or _can_add_pair(state, edge, *pair)):
                 if row is None or now_ms - row.last_ms >= REFRESH_MS:
                     self._due[pair] = None
+                if edge in unnamed and not knows_of_unnamed(row, now_ms):
+                    self._methods.due.add(pair, (), has_unnamed=True)
                 if ruling.intention is None and default_action(state, destination, True) == AUDIT:
                     self._record_audited(pair, edge, calls)
             yield
@@ -114,22 +150,27 @@ class SeenCalls:
             self._logged.add(pair)
             log.warning("audit mode: no intention allows these calls", source=pair[0], destination=pair[1])
 
-    async def _write(self, pairs: list[Pair]) -> None:
+    async def _write(self, pairs: list[Pair], *, by_method: bool) -> None:
         rows = []
         for source, destination in pairs:
             sent, received = (min(it, COUNT_MAX) for it in self._audited.get((source, destination), (0, 0)))
             row = NoteCalls.Pair(
                 source=source, destination=destination, audited_sent=sent, audited_received=received
             )
+            if by_method:
+                called = self._methods.due.get((source, destination))
+                row.methods.extend(sorted(called.methods))
+                row.has_unnamed = called.has_unnamed
             rows.append(row)
         try:
-            await self._writer.propose(partial(record_calls, pairs=rows))
+            await self._writer.propose(partial(record_calls, pairs=rows, by_method=by_method))
         except OutcomeUnknown:  # the log may have the counts already, so the retry names only the pairs
             for pair in pairs:
                 self._audited.pop(pair, None)
             raise
         for pair in pairs:
             del self._due[pair]
+            self._methods.due.remove(pair)
             self._audited.pop(pair, None)
 
 

@@ -13,7 +13,7 @@ from weft.kernel.aio import Tasks, run_until_first
 from weft.kernel.credential import METADATA_KEY, SUSPENDED
 from weft.kernel.lineage import METADATA_KEY as LINEAGE_KEY
 from weft.kernel.pacing import FIGURES, READS, LoopLag, Pacer
-from weft.kernel.peers import CLEAN_TUNNELS
+from weft.kernel.peers import CLEAN_TUNNELS, METHOD_REPORTS
 from weft.kernel.scraping import METRICS
 from weft.mesh_client import DATA_PLANE_KEY, HEARTBEATS, ON_DEMAND, PATCHES
 from weft.pb.mesh.v1 import mesh_pb2 as pb
@@ -118,7 +118,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
                 self._stream_slot("subscriptions", record, is_serving=bool(hello.versions)),
                 self._proxies.track_subscription(key, service, version) as status,
             ):
-                known = ALL_FEATURES | {METRICS, PATCHES, ON_DEMAND, CLEAN_TUNNELS}
+                known = ALL_FEATURES | {METRICS, PATCHES, ON_DEMAND, CLEAN_TUNNELS, METHOD_REPORTS}
                 status.features = known.intersection(hello.features)
                 if hello.HasField("data_plane"):
                     status.set_data_plane(hello.data_plane)

@@ -5,12 +5,14 @@ The meter scans every series and open call once a period, so the switch does no 
 
 import struct
 from collections import Counter
+from collections.abc import Iterable, Mapping
 from itertools import islice
 
 from weft.kernel.instance_states import Rank, State
 from weft.kernel.outcomes import OUTSIDE
 from weft.pb.mesh.v1.observe_pb2 import Ended, InstanceTrouble, Measurement, Measurements
 
+from ..telemetry.counters import INJECTED
 from ..telemetry.stats import (
     CLASSES,
     INSTANCES_MAX,
@@ -26,6 +28,7 @@ from ..telemetry.stats import (
 )
 
 METHOD_NAMES_MAX = 500  # per report; servers refuse a report with over 1,024
+_TURNED_AWAY = "denied", "not_parsed"  # the reasons of calls that no new permission can cut
 _SIDES = {
     Direction.OUTBOUND: Measurement.SIDE_OUTBOUND,
     Direction.INBOUND: Measurement.SIDE_INBOUND,
@@ -40,6 +43,7 @@ class LoadMeter:
         self._telemetry = telemetry
         self._previous: dict[CallLabels, Series] = {}
         self._refused = 0
+        self._injected = Counter[str]()
         self.discard_counts()
 
     def discard_counts(self) -> None:
@@ -49,16 +53,28 @@ class LoadMeter:
     def collect(self) -> Measurements | None:
         gauges, recent = self._telemetry.collect_gauges(), self._telemetry.recent
         calls = (self._measure_series(it, gauges) for it in list(self._telemetry.all_series.values()))
+        methods = recent.methods.collect(gauges)
         message = Measurements(
             calls=[it for it in calls if it is not None],
-            methods=_method_measurements(recent.methods.collect(gauges)),
+            methods=_method_measurements(methods),
             instances=_failing_instances(recent, gauges),
             refused_hosts=recent.refused_hosts,
+            faults=self._new_injections(),
         )
+        if methods:
+            message.grpc_only_callers = "\n".join(_grpc_only_callers(message.calls, methods))
         recent.clear()
         if refused := self._refused_connections():
             message.calls.add(side=Measurement.SIDE_INBOUND, peer=OUTSIDE, refused_connections=refused)
         return message if message.ListFields() else None
+
+    def _new_injections(self) -> Mapping[str, int]:
+        if INJECTED not in self._telemetry.all_counts:
+            return {}
+        before, self._injected = self._injected, Counter[str]()
+        for (_, fault), count in self._telemetry.all_counts[INJECTED].items():
+            self._injected[fault] += count.value
+        return self._injected - before
 
     def _refused_connections(self) -> int:
         counted = (it for it in self._telemetry.all_connections.values() if it.peer in ("outside", "app"))
@@ -90,6 +106,22 @@ def _reported_counters(series: Series) -> tuple[object, ...]:
     """Returns the counters whose change triggers a report. The count of started calls is not among them."""
     events = series.retries, series.failed_mirrors, series.handed_back
     return series.ended, *events, series.request_bytes, series.response_bytes
+
+
+def _grpc_only_callers(calls: Iterable[Measurement], methods: list[tuple[Series, int, int]]) -> list[str]:
+    others = Counter[str]()
+    for call in calls:
+        if call.side == Measurement.SIDE_INBOUND:
+            others[call.peer] += (
+                sum(it.requests for it in call.ended) + call.open - _turned_away(call.reasons)
+            )
+    for delta, open_calls, _ in methods:
+        others[delta.call.source] -= sum(delta.ended) + open_calls - _turned_away(delta.reasons)
+    return [caller for caller, count in others.items() if count <= 0]
+
+
+def _turned_away(reasons: Mapping[str, int]) -> int:
+    return sum(reasons.get(it, 0) for it in _TURNED_AWAY) if reasons else 0
 
 
 def _method_measurements(rows: list[tuple[Series, int, int]]) -> list[Measurement]:

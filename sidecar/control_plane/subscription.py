@@ -8,7 +8,16 @@ from collections.abc import Awaitable, Callable
 import structlog
 
 from weft import __version__
-from weft.kernel.peers import BUFFERING, CLEAN_TUNNELS, FILTERS, GATEWAYS, PEERING, REQUEST_LIMIT, SHEDDING
+from weft.kernel.peers import (
+    BUFFERING,
+    CLEAN_TUNNELS,
+    FILTERS,
+    GATEWAYS,
+    METHOD_REPORTS,
+    PEERING,
+    REQUEST_LIMIT,
+    SHEDDING,
+)
 from weft.kernel.ports import PORTS
 from weft.kernel.scraping import METRICS
 from weft.kernel.transparent import TRANSPARENT
@@ -34,6 +43,7 @@ FEATURES = (
     BUFFERING,
     PATCHES,
     CLEAN_TUNNELS,
+    METHOD_REPORTS,
     REQUEST_LIMIT,
     SHEDDING,
 )

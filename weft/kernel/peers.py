@@ -12,6 +12,8 @@ SHEDDING = "shedding"
 """The feature of a calling proxy that tells a shed call from a failure of the instance."""
 CLEAN_TUNNELS = "clean-tunnels"
 """The feature of a sidecar that cleans the HTTP inside a TCP stream. It changes no configuration."""
+METHOD_REPORTS = "method-reports"
+"""The feature of a sidecar that reports gRPC methods by caller, and the faults that it injects."""
 
 _GROUP = "group:"  # no peer's name contains a colon
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Generator, Iterable
 from dataclasses import dataclass, replace
+from functools import lru_cache
 
 from weft.pb.catalog.v1 import change_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
@@ -12,6 +13,7 @@ from ..command import Level, Stamp, handles, new_command
 from ..draft import Draft
 from ..state import State
 from ..table import Expiry, Table
+from ..tree import Tree
 from .changes import CHANGES_LEVEL
 
 METHODS_LEVEL = Level(40)
@@ -72,9 +74,14 @@ def room_for_methods(state: State, destination: str, source: str) -> int:
     rows = state[SEEN_METHODS]
     return min(
         METHODS_MAX - len(rows),
-        METHODS_PER_DESTINATION_MAX - len(list(rows.prefix((destination,)))),
+        METHODS_PER_DESTINATION_MAX - _count_methods(rows, destination),
         METHODS_PER_PAIR_MAX - len(list(rows.prefix((destination, source)))),
     )
+
+
+@lru_cache(1)  # a report asks for each caller of a service whose record is full
+def _count_methods(rows: Tree[SeenMethod], destination: str) -> int:
+    return len(list(rows.prefix((destination,))))
 
 
 def can_add_caller(state: State, destination: str) -> bool:

@@ -568,6 +568,17 @@ async def test_unknown_and_denied_grpc_methods_do_not_fill_method_table(world: W
     assert [it.method for it in world.callee.take().methods] == ["other"]
 
 
+async def test_caller_is_grpc_only_until_it_makes_another_call(world: World):
+    calls = await world.start(serves())
+    for _ in range(3):
+        await calls.make(grpc("/a.B/Real"))
+    assert (await world.callee.ended()).grpc_only_callers == "web"
+    await calls.make(grpc("/a.B/Real"))
+    await calls.make([it for it in grpc("/a.B/Real") if it[0] not in ("content-type", b"content-type")])
+    told = await world.callee.ended()
+    assert (len(told.methods), told.grpc_only_callers) == (1, "")
+
+
 async def test_idle_methods_are_evicted_from_full_table(world: World, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(stats, "METHODS_MAX", 1)
     monkeypatch.setattr(stats, "UNPROVEN_METHODS_MAX", 0)

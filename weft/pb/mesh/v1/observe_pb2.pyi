@@ -261,10 +261,34 @@ class Measurements(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class FaultsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     CALLS_FIELD_NUMBER: _builtins.int
     METHODS_FIELD_NUMBER: _builtins.int
     INSTANCES_FIELD_NUMBER: _builtins.int
     REFUSED_HOSTS_FIELD_NUMBER: _builtins.int
+    GRPC_ONLY_CALLERS_FIELD_NUMBER: _builtins.int
+    FAULTS_FIELD_NUMBER: _builtins.int
+    grpc_only_callers: _builtins.str
+    """The callers whose admitted calls are all in `methods`, one per line. Older sidecars name none."""
     @_builtins.property
     def calls(self) -> _containers.RepeatedCompositeFieldContainer[Global___Measurement]: ...
     @_builtins.property
@@ -279,6 +303,10 @@ class Measurements(_message.Message):
     def refused_hosts(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """Calls that the egress rules refused, by `host:port`."""
 
+    @_builtins.property
+    def faults(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """Requests into which a fault was injected, by the fault's name."""
+
     def __init__(
         self,
         *,
@@ -286,10 +314,12 @@ class Measurements(_message.Message):
         methods: _abc.Iterable[Global___Measurement] | None = ...,
         instances: _abc.Iterable[Global___InstanceTrouble] | None = ...,
         refused_hosts: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        grpc_only_callers: _builtins.str = ...,
+        faults: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "instances", b"instances", "methods", b"methods", "refused_hosts", b"refused_hosts"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "faults", b"faults", "grpc_only_callers", b"grpc_only_callers", "instances", b"instances", "methods", b"methods", "refused_hosts", b"refused_hosts"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,0 +1,89 @@
+"""Sans-IO. Holds the gRPC methods that sidecars have reported, until the log has them."""
+
+import re
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+
+from ..catalog.state import State
+from ..catalog.tables.seen_calls import (
+    METHODS_MAX,
+    METHODS_PER_PAIR_MAX,
+    PAIRS_MAX,
+    SEEN_CALLS,
+    SEEN_METHODS,
+    SeenCall,
+    room_for_methods,
+)
+from ..measurements.flows import Pair, Steps
+from ..measurements.tally import Part, Tally
+
+REFRESH_MS = 6 * 60 * 60 * 1000  # the time of a method's last call is exact to this
+_METHOD = re.compile(r"[A-Za-z_][\w.]{0,127}/[A-Za-z_]\w{0,63}", re.ASCII)  # what a permission can name
+
+
+@dataclass(slots=True)
+class Called:
+    methods: set[str] = field(default_factory=set)
+    has_unnamed: bool = False
+
+
+class MethodsByPair:
+    """A method that is invalid or exceeds a limit counts as an unnamed call, so that the gap is known."""
+
+    def __init__(self) -> None:
+        self.pairs: dict[Pair, Called] = {}
+        self._size = 0
+
+    def add(self, pair: Pair, methods: Iterable[str], *, has_unnamed: bool = False) -> None:
+        if pair not in self.pairs and len(self.pairs) >= PAIRS_MAX:
+            return
+        called = self.pairs.setdefault(pair, Called())
+        called.has_unnamed |= has_unnamed
+        for method in (it for it in methods if it not in called.methods):
+            has_room = self._size < METHODS_MAX and len(called.methods) < METHODS_PER_PAIR_MAX
+            if has_room and _METHOD.fullmatch(method):
+                called.methods.add(method)
+                self._size += 1
+            else:
+                called.has_unnamed = True
+
+    def get(self, pair: Pair) -> Called:
+        return self.pairs.get(pair) or Called()
+
+    def remove(self, pair: Pair) -> None:
+        self._size -= len(self.pairs.pop(pair, Called()).methods)
+
+
+class PendingMethods:
+    def __init__(self) -> None:
+        self._reported = MethodsByPair()  # since the last turn
+        self.due = MethodsByPair()
+
+    def on_report(self, tallies: Sequence[tuple[Part, Tally]]) -> None:
+        for part, tally in tallies:
+            if part.source and tally.is_admitted:
+                self._reported.add((part.source, part.service), (part.name,))
+
+    def queue_writes(self, state: State, now_ms: int, may_record: Callable[[Pair], bool]) -> Steps[None]:
+        """Moves to `due` what the log lacks, or has not heard of for REFRESH_MS."""
+        reported, self._reported = self._reported, MethodsByPair()
+        for pair, called in reported.pairs.items():
+            news = _find_news(state, pair, called, now_ms)
+            if (news.methods or news.has_unnamed) and may_record(pair):
+                self.due.add(pair, news.methods, has_unnamed=news.has_unnamed)
+            yield
+
+
+def knows_of_unnamed(row: SeenCall | None, now_ms: int) -> bool:
+    return row is not None and now_ms - row.last_unnamed_ms < REFRESH_MS
+
+
+def _find_news(state: State, pair: Pair, called: Called, now_ms: int) -> Called:
+    source, destination = pair
+    rows = {it: state[SEEN_METHODS].get((destination, source, it)) for it in called.methods}
+    new = sorted(name for name, row in rows.items() if row is None)
+    stale = {name for name, row in rows.items() if row and now_ms - row.last_ms >= REFRESH_MS}
+    room = room_for_methods(state, destination, source) if new else 0
+    has_unnamed = called.has_unnamed or len(new) > room
+    is_new_gap = has_unnamed and not knows_of_unnamed(state[SEEN_CALLS].get((destination, source)), now_ms)
+    return Called(stale.union(new[:room]), is_new_gap)
