@@ -1,6 +1,7 @@
 """Derives intentions from the calls that the mesh has seen."""
 
 from collections import defaultdict
+from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 
 from ..catalog.state import State
@@ -9,6 +10,7 @@ from ..catalog.tables.intentions import INTENTIONS, WILDCARD, Intention
 from ..catalog.tables.seen_calls import SEEN_CALLS, SeenCall
 from ..catalog.tables.services import SERVICES_BY_CONNECT
 from ..config_entries.entry import Entry
+from ..config_entries.kinds import ENTRY_BYTES_MAX, encode_entry
 from ..config_entries.service_intentions import DefaultIntention, ServiceIntentions, SourceIntention
 from ..discovery_chain.chain import ResolverNode
 from ..intentions.entry import read_entry
@@ -16,6 +18,8 @@ from ..intentions.match import action_for
 from ..measurements.flows import Pair, Steps
 from ..measurements.preview import Change, apply_change
 from ..mesh.guards import all_authorizers, defaults_of
+from .methods.permissions import Grant, learn_grants
+from .methods.record import find_stand_ins
 from .scope import chain_of
 
 
@@ -27,6 +31,7 @@ class LearnedIntentions:
     unused: list[Intention] = field(default_factory=list)  # they admit calls, but no such call was seen
     wide: list[Intention] = field(default_factory=list)  # they admit any caller, whatever the default
     unseen: list[Pair] = field(default_factory=list)  # declared upstreams that `entries` would deny
+    grants: dict[Pair, Grant] = field(default_factory=dict)  # see `limit_to_methods`
 
 
 def learn(state: State, service: str, default_allow: bool) -> Steps[LearnedIntentions]:
@@ -63,6 +68,42 @@ def learn(state: State, service: str, default_allow: bool) -> Steps[LearnedInten
     upstreams = yield from _unused_upstreams(state, service, default_allow)
     lesson.unseen = sorted(upstreams - {*lesson.failovers})
     return lesson
+
+
+def limit_to_methods(
+    state: State, service: str, lesson: LearnedIntentions, unreported: Collection[str]
+) -> Steps[None]:
+    """Gives permissions to the lesson's callers that could call every method, also by a stored intention.
+    `unreported` are the services with a proxy that reports no methods."""
+    added = {*lesson.failovers, *((it.source, it.destination) for it in lesson.needed)}
+    callers = defaultdict[str, list[str]](list)
+    for pair in (yield from _observed_calls(state, service)):
+        _, row = action_for(state, *pair, False)
+        if pair in added or (row and row.allow and (row.source, row.destination) == pair):
+            callers[pair[1]].append(pair[0])
+        elif row and row.allow:
+            lesson.grants[pair] = Grant(obstacle=f"the intention {row.source} => {row.destination} allows it")
+        yield
+    stand_ins = yield from find_stand_ins(state)
+    entries = {it.name: it for it in lesson.entries if isinstance(it, ServiceIntentions)}
+    for name, sources in callers.items():
+        grants = yield from learn_grants(state, name, sources, stand_ins.get(name, set()), unreported)
+        if limited := {source: it for source, it in grants.items() if it.methods}:
+            entry = _with_permissions(entries.get(name) or _allow_sources(state, name, []), limited)
+            if len(encode_entry(entry)) <= ENTRY_BYTES_MAX:
+                entries[name] = entry
+            else:
+                grants |= dict.fromkeys(limited, Grant(obstacle="the permissions do not fit into one entry"))
+        lesson.grants |= {(source, name): it for source, it in grants.items()}
+    lesson.entries = [*entries.values(), *(it for it in lesson.entries if isinstance(it, DefaultIntention))]
+
+
+def _with_permissions(entry: ServiceIntentions, grants: dict[str, Grant]) -> ServiceIntentions:
+    sources = (
+        replace(it, action="", permissions=grants[it.key].permissions) if it.key in grants else it
+        for it in entry.sources
+    )
+    return replace(entry, sources=tuple(sources))
 
 
 def _observed_calls(state: State, service: str) -> Steps[dict[Pair, SeenCall | None]]:

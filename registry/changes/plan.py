@@ -55,6 +55,11 @@ class Plan:
         """The revisions that change more than an owner."""
         return [it for it in self.revisions if it.before != it.after]
 
+    @property
+    def edited_entries(self) -> list[Entry]:
+        """The new versions of `edits`, without the deletions."""
+        return [entry for it in self.edits if (entry := self.writes[it.key].entry)]
+
     def command(self) -> ApplyEntries:
         changed = {it.key for it in self.revisions}
         writes = (

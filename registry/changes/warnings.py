@@ -71,7 +71,7 @@ def live_warnings(plan: Plan, minute: Traffic, may_read: Callable[[str], bool]) 
         entry, findings = plan.writes[it.key].entry, list(_check_catalog(plan, it))
         is_of_service = it.kind.startswith("service-")
         if entry and is_of_service and may_read(it.name) and (flows := calls_to.get(it.name)):
-            old = _stored_entry(plan.before, it.key)
+            old = stored_entry(plan.before, it.key)
             known = {text for _, text in _check_traffic(plan.before, old, flows, span_s)} if old else set()
             current = _check_traffic(plan.after, entry, flows, span_s)
             findings += (new for new in current if new[1] not in known)
@@ -85,7 +85,7 @@ def live_warnings(plan: Plan, minute: Traffic, may_read: Callable[[str], bool]) 
     return hazards
 
 
-def _stored_entry(state: State, key: EntryKey) -> Entry | None:
+def stored_entry(state: State, key: EntryKey) -> Entry | None:
     intentions = read_entry(state, key[1]).rows if key[0] in INTENTION_KINDS else None
     return get_config(state, *key) or (intentions.entry if intentions else None)
 

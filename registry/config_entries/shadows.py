@@ -69,6 +69,16 @@ def as_http(match: Match | Permission) -> HttpRules:
     return replace(http, path_exact=path) if grpc.method else replace(http, path_prefix=path)
 
 
+def matches_path(rules: HttpRules, path: str) -> bool:
+    """Tests only the condition on the path. `path` is normalised, and has no escapes."""
+    if rules.path_regex:
+        return compile_pattern(rules.path_regex).matches_fully(path)
+    fold = str.lower if rules.case_insensitive else str
+    if rules.path_exact:
+        return fold(path) == fold(rules.path_exact)
+    return fold(path).startswith(fold(rules.path_prefix))
+
+
 def covers(first: HttpRules, later: HttpRules) -> bool:
     takes_methods = not first.methods or (bool(later.methods) and set(later.methods) <= set(first.methods))
     asks_less = set(first.headers) <= set(later.headers) and set(first.query) <= set(later.query)

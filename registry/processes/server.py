@@ -70,6 +70,7 @@ from ..mesh.compile import Settings as CompileSettings
 from ..observe.aggregator import Aggregator
 from ..observe.canaries import Canaries
 from ..observe.experiments import Experiments
+from ..observe.injections import Injections
 from ..observe.proxies import Proxies
 from ..observe.seen_calls import SeenCalls
 from ..observe.taps import TapHub
@@ -454,6 +455,7 @@ class Registry:
             tap_hub=tap_hub,
             canaries=self.canaries,
             seen_calls=self.seen_calls,
+            injections=Injections(self.log.view, self.aggregator),
             proxies=self.proxies,
             pusher=pusher,
             lag=self.lag,

@@ -80,12 +80,7 @@ class Shop:
         handed_back=0,
         **reasons,
     ):
-        if instance not in self._reporters:
-            row = self.state[SERVICES].get(("n1", f"{instance}-sidecar-proxy")) or self.state[SERVICES].get(
-                ("n1", instance)
-            )
-            self._reporters[instance] = Reporter(self.aggregator.rules, row)
-        reporter, telemetry = self._reporters[instance], Telemetry()
+        telemetry = Telemetry()
         meter, series = LoadMeter(telemetry), telemetry.series(side, peer, peer)
         for status, count in statuses.items():
             series.ended[OUTCOME[status] - 1] += count
@@ -96,7 +91,15 @@ class Shop:
         call.side = call.SIDE_INBOUND if side is Direction.INBOUND else call.SIDE_OUTBOUND
         call.target, call.open, call.waiting = target, open_calls, waiting
         call.queued, call.handed_back = queued, handed_back
-        read = reporter.read(self.state, message)
+        self.deliver(instance, peer, message)
+
+    def deliver(self, instance, peer, message):
+        if instance not in self._reporters:
+            row = self.state[SERVICES].get(("n1", f"{instance}-sidecar-proxy")) or self.state[SERVICES].get(
+                ("n1", instance)
+            )
+            self._reporters[instance] = Reporter(self.aggregator.rules, row)
+        read = self._reporters[instance].read(self.state, message)
         self.aggregator.on_sidecar_report(
             read, build_sample(hash((instance, peer)), 1, read.calls, read.parts)
         )

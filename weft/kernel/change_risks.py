@@ -14,6 +14,7 @@ class Risk(StrEnum):
     BLIND = "blind"
     SLOWER = "slower"
     FAILED_WATCH = "failed-watch"
+    UNMATCHED = "unmatched"
 
 
 def strict_apply_error(warnings: Iterable[Mapping[str, str]], accepted: Collection[str]) -> str:

@@ -114,7 +114,7 @@ def start(
         "StopIf": list(conditions),
         "Fault": _build_fault(**params),
     }
-    experiment: dict[str, Any] = api.call("PUT", EXPERIMENT, body=body)
+    experiment: dict[str, Any] = api.write("PUT", EXPERIMENT, body=body)
     warn_unknown_services(api, service, *params["sources"], *services_in_conditions(conditions))
     text = f"Started the experiment {experiment['Name']} on {service}. It ends at {experiment['EndsAt']}."
     hint = f"Stop it with: weft chaos stop {experiment['Name']}{api.cluster_flag}"
@@ -217,6 +217,9 @@ def list_all(api: ApiClient, form: str, ended: bool) -> None:
     ]
     columns = ("Name", "Service", "Status", "Fault", "EndsAt", "Reason")
     show(form, shown, columns, rows, "no experiments" if ended else "no experiment is running")
+    for it in shown if form != "json" else ():
+        if "Effect" in it and not it["Injected"]:
+            say(f"note: {it['Name']}: {it['Effect']}", err=True)
 
 
 @command.command()
@@ -251,6 +254,8 @@ def status(context: click.Context, api: ApiClient, form: str, name: str | None) 
         f"It was started at {experiment['StartedAt']}{owner}.",
         f"Its fault {describe_fault(experiment['Fault'])}.",
     )
+    if "Effect" in experiment:  # an older server does not count
+        say(experiment["Effect"])
     for it in experiment["Observed"]:
         say(f"It stops if {it['Condition']}. Now: {it['Told']}.")
 

@@ -2,6 +2,7 @@
 
 from pathlib import Path
 from shlex import quote
+from typing import Any
 
 import click
 
@@ -9,7 +10,7 @@ from ..client import name_completion
 from ..client.api import ApiClient, api_options
 from ..client.rows import intention_source
 from ..client.suggestions import warn_unknown_services
-from ..folders.files import EntryFile, add_callers, write_folder
+from ..folders.files import EntryFile, add_callers, entry_key, write_folder
 from ..options.changes import force_option, note_option, note_query
 from ..views.changes import section
 from ..views.output import say, show_result, takes_format
@@ -41,16 +42,26 @@ def audit(api: ApiClient, form: str, service: str, note: str) -> None:
     "directory", type=click.Path(path_type=Path, file_okay=False), metavar="[DIR]", required=False
 )
 @click.option("--service", default="*", metavar="NAME", help="Learn only the callers of this service.")
+@click.option("--methods", is_flag=True, help="Allow each caller only the gRPC methods that it has called.")
 @force_option
 @api_options
 @takes_format
-def learn(api: ApiClient, form: str, directory: Path | None, service: str, force: bool) -> None:
+def learn(
+    api: ApiClient, form: str, directory: Path | None, service: str, methods: bool, force: bool
+) -> None:
     """Write the intentions that the last month's calls need, as files for review.
 
     The files also deny all other calls, once you apply them. Without DIR, the command only lists the calls
     that have no intention, and the intentions that no call has used.
+
+    --methods also narrows the intentions that exist. A caller keeps all methods if the record may lack some
+    of its calls, and the output says why.
     """
-    learned = api.get("/v1/mesh/learned-intentions", service=service)
+    learned = api.get("/v1/mesh/learned-intentions", service=service, **({"methods": ""} if methods else {}))
+    if methods and "Methods" not in learned:
+        raise click.ClickException("the servers' Weft version lacks --methods; upgrade them")
+    limited = [it for it in learned.get("Methods", ()) if it["Methods"]]
+    unlimited = [it for it in learned.get("Methods", ()) if it["Obstacle"]]
     warn_unknown_services(api, service, only_near=True)
     failovers = learned.get("Failovers", [])
 
@@ -58,8 +69,10 @@ def learn(api: ApiClient, form: str, directory: Path | None, service: str, force
         kind, name = file.key
         if kind == "default-intention":
             return file.text.replace('"audit"', '"deny"') if file.text.count('"audit"') == 1 else None
-        pairs = learned["Calls"] + failovers
-        return add_callers(file, (it["Source"] for it in pairs if it["Destination"] == name))
+        callers = {it["Source"] for it in learned["Calls"] + failovers + limited if it["Destination"] == name}
+        entry = next(it for it in learned["Entries"] if entry_key(it) == file.key)
+        local = (it for it in entry["Sources"] if not (it.get("Peer") or it.get("SamenessGroup")))
+        return add_callers(file, [it for it in local if it["Name"] in callers], all_new=methods)
 
     files = (
         list(map(str, write_folder(directory, learned["Entries"], force=force, amend=amend)))
@@ -67,22 +80,28 @@ def learn(api: ApiClient, form: str, directory: Path | None, service: str, force
         else []
     )
     calls = [
-        f"{it['Source']} => {it['Destination']}: last on {it['LastSeen'][:10]}"
+        f"{_pair(it)}: last on {it['LastSeen'][:10]}"
         + (f", {it['Audited']:,} in audit mode" if it["Audited"] else "")
         for it in learned["Calls"]
     ]
-    calls += (f"{it['Source']} => {it['Destination']}: at a fail-over" for it in failovers)
-    unused = (f"{it['Source']} => {it['Destination']}" for it in learned["Unused"])
+    calls += (f"{_pair(it)}: at a fail-over" for it in failovers)
+    unused = map(_pair, learned["Unused"])
     review = f"Review the files, then run: weft apply {quote(str(directory))} --strict --watch 2m"
     show_result(
         form,
         learned | {"Files": files},
         *section("Calls without an intention", calls or ["none"]),
+        *section("Limited to these methods", (f"{_pair(it)}: {', '.join(it['Methods'])}" for it in limited)),
+        *section("Not limited to methods", (f"{_pair(it)}: {it['Obstacle']}" for it in unlimited)),
         *section("Intentions that no call has used", unused),
         *section("Notes", learned["Notes"]),
         *section("Files written", files or ["none"] * bool(directory)),
         review + api.cluster_flag if directory else "To get the intentions as files, name a directory.",
     )
+
+
+def _pair(row: dict[str, Any]) -> str:
+    return f"{row['Source']} => {row['Destination']}"
 
 
 COMMANDS = (audit, learn)

@@ -146,8 +146,11 @@ def write_folder(
     return list(texts)
 
 
-def add_callers(file: EntryFile, callers: Iterable[str]) -> str:
-    """Returns the text of a service-intentions file that also allows the callers that it does not name."""
+def add_callers(
+    file: EntryFile, callers: Sequence[Mapping[str, Any]], *, all_new: bool = False
+) -> str | None:
+    """Returns the text of a service-intentions file that also has those `callers` that it does not name.
+    With `all_new`, returns None if it names one."""
     entry = json.loads(file.body)
     key = next((it for it in entry if it.lower() == "sources"), "Sources")
     sources = entry.get(key) or []
@@ -156,7 +159,9 @@ def add_callers(file: EntryFile, callers: Iterable[str]) -> str:
         {canonical_key(name): value for name, value in it.items()} for it in sources if isinstance(it, dict)
     )
     named = [it.get("name") for it in fields if not (it.get("peer") or it.get("samenessgroup"))]
-    added = [{"Name": it, "Action": "allow"} for it in callers if it not in named]
+    added = [it for it in callers if it["Name"] not in named]
+    if all_new and len(added) < len(callers):
+        return None
     if not added:
         return file.text
     if file.text.lstrip().startswith("{"):

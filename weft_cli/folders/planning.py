@@ -63,8 +63,9 @@ class Folder:
         body = gzip.compress(b'{"Entries":[%s],%s' % (entries, orjson.dumps(self._options | options)[1:]), 6)
         if len(body) > PACKED_BYTES_MAX:
             raise UsageError(f"{self._path} is over {PACKED_BYTES_MAX:,} bytes when compressed; split it")
+        query = {"unmatched": ""} | ({"note": note} if note else {})
         try:
-            answer: Json = api.call(method, f"/v1/mesh/{what}", {"note": note} if note else {}, raw=body)
+            answer: Json = api.call(method, f"/v1/mesh/{what}", query, raw=body)
         except ApiError as refusal:
             if refusal.status == 404:
                 raise ApiError(404, "the servers' Weft version lacks plans; upgrade them") from None
@@ -81,8 +82,11 @@ class Folder:
             placed = [_located(it, None if it["Entry"] is None else self.files[it["Entry"]]) for it in errors]
             self._raise_invalid(placed, prints_json=prints_json)
         by_key = {it.key: it for it in self.files}
-        warnings = [_located(it, by_key.get((it.get("Kind"), it.get("Name")))) for it in plan["Warnings"]]
-        return plan | {"Warnings": warnings}
+        return plan | {
+            part: [_located(it, by_key.get((it.get("Kind"), it.get("Name")))) for it in plan[part]]
+            for part in ("Warnings", "Matches")
+            if part in plan
+        }
 
     def _raise_invalid(self, errors: list[Json], *, prints_json: bool = True) -> NoReturn:
         if self._form != "json":

@@ -32,6 +32,7 @@ def plan_lines(plan: Row) -> Iterator[str]:
     yield from section("Warnings", map(format_finding, plan["Warnings"]))
     traffic = [it["Text"] for it in plan["Traffic"]] or ["none is affected"]
     yield from section("Calls of the last hour", traffic)
+    yield from section("gRPC calls of the last month", map(format_finding, plan.get("Matches", ())))
     yield from section("Notes", plan["Notes"])
     counts = Counter(it["Action"] for it in plan["Entries"])
     yield f"Plan: {', '.join(f'{counts[it]:,} to {it}' for it in _SIGNS)}, {plan['Unchanged']:,} unchanged."

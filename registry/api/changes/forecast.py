@@ -15,6 +15,7 @@ from ...changes.baseline import RecentTraffic
 from ...changes.certificates import uncovered_hosts
 from ...changes.impact import Impact, assess_impact
 from ...changes.plan import Plan
+from ...config_entries.service_intentions import INTENTION_KINDS
 from ...measurements.flows import Steps, Traffic
 from ...measurements.history import HOUR_S
 from ...measurements.preview import NO_CUTS, Effect
@@ -27,6 +28,7 @@ from ..http.handling import Call
 from ..http.views import Json
 from ..mesh import dead_ends
 from ..mesh.traffic_view import data_start_note, render_coverage
+from .methods import denial_warnings, render_matches
 from .proposal import Proposal
 from .risks import find_risks, unmeasured_services
 from .views import caller_name, visible_source
@@ -72,8 +74,9 @@ async def forecast(call: Call, plan: Plan, proposal: Proposal) -> Json:
     )
     flows = await compute_in_slices(_visible_effects(call.caller.may, touched))
     effects = await compute_in_slices(_visible_effects(call.caller.may, reach.effects)) + flows[:FLOWS_SHOWN]
-    own_notes = _coverage_notes(call, effects, has_others=bool(others))
-    notes = render_coverage(call, recent.hour, *own_notes)["Notes"]
+    matches, method_notes = await compute_in_slices(render_matches(call, plan))
+    own_notes = _coverage_notes(call, effects, has_others=bool(others), has_matches=bool(matches))
+    notes = render_coverage(call, recent.hour, *own_notes, *method_notes)["Notes"]
     notes[:0] = (f"{it[0].upper()}{it[1:]}." for it in format_findings(access, Level.OPENED))
     if len(flows) > FLOWS_SHOWN:
         notes.append(f"{len(flows) - FLOWS_SHOWN:,} edges with less traffic are affected too.")
@@ -83,7 +86,7 @@ async def forecast(call: Call, plan: Plan, proposal: Proposal) -> Json:
         notes.append(f"The plan checks only {PROXIES_MAX} services with Envoy or proxyless gRPC.")
     uncut = {service for service, _ in others}
     traffic = [_render_effect(it, cuts=it.destination not in uncut) for it in effects]
-    return {"Warnings": warnings[:PROBLEMS_MAX], "Traffic": traffic, "Notes": notes}
+    return {"Warnings": warnings[:PROBLEMS_MAX], "Traffic": traffic, "Matches": matches, "Notes": notes}
 
 
 def _visible_effects(may: Authorizer, effects: Iterable[Effect]) -> Steps[list[Effect]]:
@@ -111,6 +114,8 @@ def _collect_warnings(call: Call, plan: Plan, reach: Impact, recent: RecentTraff
         for it in reach.rare
         if (source := visible_source(call.caller.may, Effect(it.source, it.destination, 0, "deny", 0)))
     )
+    ruled = {it.name for it in plan.edits if it.kind in INTENTION_KINDS}
+    texts += yield from denial_warnings(call, (plan.before, plan.after), reach.scope.called | ruled)
     found = yield from warnings.offline_warnings(plan)
     for flow in reach.flows:
         ports = ", ".join(map(str, sorted(reach.scope.closed.get((flow.source, flow.destination), ()))))
@@ -151,13 +156,17 @@ def _render_effect(it: Effect, *, cuts: bool) -> Json:
     }
 
 
-def _coverage_notes(call: Call, effects: list[Effect], *, has_others: bool) -> Iterator[str]:
+def _coverage_notes(
+    call: Call, effects: list[Effect], *, has_others: bool, has_matches: bool
+) -> Iterator[str]:
     aggregator = call.parts.server.aggregator
     if aggregator.now() - aggregator.collecting_since_s < HOUR_S:
         yield data_start_note(call)
     if not call.caller.may.allows_all("service", Access.READ):
         yield "This counts only the calls that the token may read."
-    if any(it.action in ("touched", "permissions") for it in effects):
+    if has_matches:
+        yield "The record has gRPC methods, but no other paths, headers or ports."
+    elif any(it.action in ("touched", "permissions") for it in effects):
         yield "The metrics have no paths or headers, so the plan cannot tell which calls match a rule."
     if has_others:
         yield "Envoy and proxyless gRPC report no calls, so calls between two of them are missing."

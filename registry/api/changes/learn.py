@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from weft.kernel.peers import METHOD_REPORTS
 from weft.kernel.timestamps import rfc3339_ms
 
 from ...acl.access import Access
@@ -9,11 +10,12 @@ from ...catalog.feature_level import all_servers_support
 from ...catalog.state import State
 from ...catalog.tables.changes import CHANGES_LEVEL
 from ...catalog.tables.intentions import WILDCARD
-from ...catalog.tables.seen_calls import RETENTION_DAYS, SEEN_CALLS, can_add_caller
-from ...changes.learn import LearnedIntentions, learn
+from ...catalog.tables.seen_calls import METHODS_LEVEL, RETENTION_DAYS, SEEN_CALLS, can_add_caller
+from ...changes.learn import LearnedIntentions, learn, limit_to_methods
 from ...config_entries.checks import service_or_wildcard
 from ...config_entries.fields import DAY_MS
 from ...config_entries.schema import to_document
+from ...errors import Conflict
 from ...measurements.flows import Steps
 from ...observe.traffic import compute_in_slices
 from ..http.errors import BadRequest
@@ -26,28 +28,36 @@ async def get_learned_intentions(call: Call) -> Reply:
     """Returns `Entries` that admit the callers seen and deny all others, for one `service` or the mesh.
 
     The token must read all services, because a hidden caller would be locked out.
+    With `?methods`, the entries allow only the gRPC methods seen, and `Methods` says where they cannot.
     """
     service = call.query.text("service") or WILDCARD
     if not call.caller.may.allows_all("service", Access.READ):
         raise call.caller.denied_error("service:read", "each service")
     call.caller.require_intention(service, Access.READ)
     service_or_wildcard(service, "service")
-    connected, _ = await call.parts.server.proxies.list_all()
+    connected, lost = await call.parts.server.proxies.list_all()
+    if lost and call.query.flag("methods"):
+        raise Conflict("a server does not answer, so some proxies are unknown; retry when it is back")
     silent = {
         it.proxy.service
         for it in connected
         if it.proxy.data_plane and service in (WILDCARD, it.proxy.service)
     }
-    return call.json(await compute_in_slices(_build_response(call, service, sorted(silent))))
+    unreported = {it.proxy.service for it in connected if METHOD_REPORTS not in it.proxy.features}
+    return call.json(await compute_in_slices(_build_response(call, service, sorted(silent), unreported)))
 
 
-def _build_response(call: Call, service: str, silent: list[str]) -> Steps[Json]:
+def _build_response(call: Call, service: str, silent: list[str], unreported: set[str]) -> Steps[Json]:
     state = call.parts.log.view()
     if not all_servers_support(state, CHANGES_LEVEL):
         raise BadRequest("calls are recorded only after all servers are upgraded")
     lesson = yield from learn(state, service, call.parts.default_allow)
+    if by_method := call.query.flag("methods"):
+        if not all_servers_support(state, METHODS_LEVEL):
+            raise BadRequest("methods are recorded only after all servers are upgraded")
+        yield from limit_to_methods(state, service, lesson, unreported)
     named = [*(it.name for it in lesson.entries), *(it.destination for it in (*lesson.unused, *lesson.wide))]
-    destinations = {*named, *(it for _, it in lesson.unseen)}
+    destinations = {*named, *(it for _, it in (*lesson.unseen, *lesson.grants))}
     if not all(call.caller.may.allows_intention(it, Access.READ) for it in destinations):
         raise call.caller.denied_error("intention:read", "each service")
     entries, calls, notes = [], [], list(_coverage_notes(state, lesson, silent))
@@ -64,7 +74,17 @@ def _build_response(call: Call, service: str, silent: list[str]) -> Steps[Json]:
         yield
     unused = [{"Source": it.source, "Destination": it.destination} for it in lesson.unused]
     failovers = [{"Source": source, "Destination": destination} for source, destination in lesson.failovers]
-    return {"Entries": entries, "Calls": calls, "Failovers": failovers, "Unused": unused, "Notes": notes}
+    shown = {"Entries": entries, "Calls": calls, "Failovers": failovers, "Unused": unused, "Notes": notes}
+    return shown | {"Methods": (yield from _render_grants(lesson))} if by_method else shown
+
+
+def _render_grants(lesson: LearnedIntentions) -> Steps[list[Json]]:
+    rows: list[Json] = []
+    for (source, destination), it in lesson.grants.items():
+        pair = {"Source": source, "Destination": destination}
+        rows.append({**pair, "Methods": list(it.methods), "Obstacle": it.obstacle})
+        yield
+    return rows
 
 
 def _coverage_notes(state: State, lesson: LearnedIntentions, silent: list[str]) -> Iterator[str]:

@@ -14,6 +14,7 @@ from ...changes.warnings import PlanWarning
 from ...observe.traffic import compute_in_slices
 from ..http.handling import Call
 from ..http.views import Json
+from .methods import rule_warnings
 from .proposal import Proposal
 from .views import unmeasured_warning
 
@@ -26,6 +27,7 @@ async def unmeasured_services(call: Call, scope: Scope) -> list[str]:
 async def find_risks(
     call: Call, plan: Plan, proposal: Proposal, access: Iterable[Finding], blind: list[str]
 ) -> list[Json]:
+    """Ends with the warnings of rules about gRPC methods, of which only some have a `Risk`."""
     risks: list[Json] = []
     if plan.revisions and not proposal.entries:
         text = f"the folder is empty, so this deletes all entries of {proposal.owner}"
@@ -41,7 +43,8 @@ async def find_risks(
     for key, change in drifted:
         text = f"has changed since the last apply, and this overwrites {_describe_change(change)}"
         risks.append(PlanWarning(key, "", text).document | {"Risk": Risk.DRIFT})
-    return risks
+    of_rules = await compute_in_slices(rule_warnings(call, (plan.before, plan.after), plan.edited_entries))
+    return risks + sorted(of_rules, key=lambda it: "Risk" not in it)
 
 
 def _describe_change(change: Change | None) -> str:

@@ -33,6 +33,7 @@ from ...mesh.gateways.ingress_status import conditions
 from ...mesh.gateways.old_ingress import effect_at_old_gateway
 from ...observe.traffic import compute_in_slices
 from ...xds.planes import XDS_FEATURES, Plane
+from ..changes.methods import denial_warnings, rule_warnings
 from ..http import can_read
 from ..http.handling import Call
 from ..http.respond import Reply
@@ -64,7 +65,10 @@ async def write_warnings(
     texts = [*first, *format_findings(await visible_findings(call, states, entries), Level.WARNING)]
     written = list(filter(None, entries.values()))
     ignored = await compute_in_slices(_find_ignored(call, states[1], written))
-    texts += (f"{it['Kind']}/{it['Name']}: {it['Text']}" for it in ignored)
+    unmatched = await compute_in_slices(rule_warnings(call, states, written))
+    texts += (f"{it['Kind']}/{it['Name']}: {it['Text']}" for it in (*ignored, *unmatched))
+    ruled = {name for kind, name in entries if kind == ServiceIntentions.KIND}
+    texts += await compute_in_slices(denial_warnings(call, states, ruled))
     for entry in filter(None, entries.values()):
         unbound = (it for it in conditions(states[1], entry) if it["Reason"] == "FailedToBind")
         texts += (f"{entry.kind}/{entry.name}: {it['Message']}" for it in unbound)

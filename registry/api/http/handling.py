@@ -55,6 +55,7 @@ if TYPE_CHECKING:  # an agent does not load these
     from ...identity.certificate_keys import CertificateKeys
     from ...identity.enroller import Enroller
     from ...identity.key_sets import KeySets
+    from ...observe.injections import Injections
     from ...observe.seen_calls import SeenCalls
     from ...push.pusher import Pusher
 
@@ -82,6 +83,7 @@ class ServerDependencies:
     tap_hub: TapHub
     canaries: Canaries
     seen_calls: "SeenCalls"
+    injections: "Injections"
     proxies: Proxies
     pusher: "Pusher"
     lag: LoopLag

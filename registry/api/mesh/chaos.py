@@ -10,6 +10,7 @@ from functools import partial
 from weft.kernel.json_fields import canonical_key
 from weft.kernel.regex import pattern_budget
 from weft.kernel.timestamps import rfc3339
+from weft.kernel.warning_header import warning_header
 
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
@@ -31,6 +32,7 @@ from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call
 from ..http.respond import Reply
 from ..http.views import Json
+from .chaos_effect import render_effects, start_warnings
 
 DURATION_MS = 5 * 60 * 1000  # an experiment's default duration
 
@@ -52,7 +54,7 @@ async def start(call: Call) -> Reply:
         call.caller.require("service", condition.watched_service(request.service), Access.READ)
     row = _build_experiment(request, call.parts.writer.now_ms(), call.caller.accessor_id)
     await call.parts.writer.propose(partial(experiments.start_experiment, row=row))
-    return call.json(_render_experiment(row, []))
+    return call.json(_render_experiment(row, []), warning_header(await start_warnings(call, row)))
 
 
 def _parse_request(call: Call) -> ExperimentRequest:
@@ -103,9 +105,9 @@ async def list_all(call: Call) -> Reply:
     aggregator = call.parts.server.aggregator
     redacted = [_redact(row, call.read_filter) for row in rows]
     shown = []
-    for row in redacted:
+    for row, effect in zip(redacted, await render_effects(call, redacted), strict=True):
         observed = evaluate_stop_conditions(aggregator, row) if _is_running(row, now_ms) else []
-        shown.append(_render_experiment(row, observed, now_ms))
+        shown.append(_render_experiment(row, observed, now_ms) | effect)
     return call.json(shown)
 
 

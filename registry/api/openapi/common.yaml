@@ -19,6 +19,7 @@ parameters:
   consistent: flag The leader asks a majority before it answers.
   dc: string This cluster's datacenter. Any other gets 500.
   filter: string An expression that rows must satisfy, such as `Meta.env == "prod"`.
+  unmatched: flag Count it as the risk `unmatched` if a new deny permission matches no gRPC method that was seen.
   gaps: flag Also warn of settings that Envoy or proxyless gRPC cannot apply.
   index: uint64 Block until the answer's `X-Consul-Index` is above this one.
   max_stale: duration Like `stale`, if the server has heard from the leader within this time.

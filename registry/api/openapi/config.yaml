@@ -91,6 +91,7 @@ operations:
     summary: Plan a change
     about: It stores nothing. Send a body over 512 KiB as a gzip file, without `Content-Encoding`.
     rights: '`intention:read`, `service:read` or `mesh:read` for each entry, by its kind as for a write'
+    takes: unmatched
     body: Proposal
     200: Plan
     409: text An entry has changed after `Since`.
@@ -98,7 +99,7 @@ operations:
     summary: Apply a change
     about: It writes all entries or none. The body may be a gzip file, as for a plan.
     rights: *write
-    takes: note gaps
+    takes: note gaps unmatched
     body: Proposal
     headers: X-Weft-Warnings
     200: Applied
@@ -235,6 +236,11 @@ answers:
     Unchanged?: int The number of entries that stay as they are.
     Warnings?: Finding[]
     Traffic?: Effect[] The calls that the change touches.
+    Matches?:
+      - about: A rule of a changed entry, with the gRPC calls of the last month that it would match. Both lists end at 100 items.
+        Kind Name Field Text: string
+        Calls:
+          - Source Method: string
     Notes?: string[]
   Applied:
     Number: int The new change, or 0 if nothing differs.

@@ -4,6 +4,7 @@ about: Which service may call which. A `service-intentions` config entry shows t
 parameters:
   by: enum(source,destination) The end that `name` is.
   destination: string The called service, or `*`.
+  methods: flag Allow each caller only the gRPC methods that it has called.
   guards: flag Add `Notes`, if the token may read the destination's intentions.
   id: string The intention's `ID`.
   name: string[] A service. Repeat it for several.
@@ -56,8 +57,9 @@ operations:
   GET /v1/mesh/learned-intentions:
     summary: Propose intentions from the calls of the last month
     rights: '`service:read` on all services, and `intention:read` on those that the answer names'
-    takes: service
+    takes: service methods
     200: LearnedIntentions
+    409: text With `methods`, a server does not answer.
   POST /v1/agent/connect/authorize:
     summary: Authorise a connection
     about: An intention with `Permissions` counts as a denial.
@@ -145,5 +147,9 @@ answers:
         Audited: int The calls that only the audit mode let pass.
         LastSeen: time
     Failovers: Pair[] Calls that a fail-over would make.
+    Methods?:
+      - extends: Pair
+        Methods: string[] The only gRPC methods that the entries allow. Empty if there is an obstacle.
+        Obstacle: string Why the caller keeps all methods.
     Unused: Pair[] Intentions without a call.
     Notes: string[]

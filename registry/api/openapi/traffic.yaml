@@ -118,6 +118,7 @@ operations:
     about: Its `Fault` has neither `Name` nor `EndsAt`.
     rights: '`service:write` on the service, and `service:read` on those in `StopIf`'
     body: ExperimentRequest
+    headers: X-Weft-Warnings
     200: Experiment
     409: text
   GET /v1/mesh/chaos/experiments:
@@ -331,6 +332,8 @@ answers:
         WindowS: number
         Value: number|null Null if there are too few calls.
     Fault: FaultRule
+    Injected?: int|null The requests that got the fault, as sidecars have reported them. Null if that is unknown.
+    Effect?: string The same as a sentence, which also names a path that matches no gRPC method.
   Stopped:
     Stopped: string[]
     Denied: string[] Those that the token may read, but not stop.

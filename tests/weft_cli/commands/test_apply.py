@@ -128,7 +128,9 @@ def test_exported_config_gives_empty_plan_and_matching_files_are_not_rewritten(w
 )
 def test_add_callers_extends_intention_file_without_overriding_existing_sources(weft, dev, text):
     (path := Path("mesh/a.hcl")).write_text(text)
-    path.write_text(files.add_callers(files.read_folder(path)[0][0], ["web", "jobs"]))
+    file, callers = files.read_folder(path)[0][0], intentions(web="allow", jobs="allow")["Sources"]
+    assert files.add_callers(file, callers, all_new=True) is None
+    path.write_text(files.add_callers(file, callers))
     assert "not yet" in path.read_text()
     weft("apply mesh")
     assert dev.ok("GET", "/v1/mesh/entries")[0]["Sources"] == intentions(jobs="deny", web="allow")["Sources"]

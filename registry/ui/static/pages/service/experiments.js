@@ -11,7 +11,7 @@ import { settings } from "./settings.js";
 /** @import { Values } from "../../lib/form.js" */
 /**
  * @typedef {Record<"Name" | "Service" | "Status" | "Reason" | "EndsAt" | "EndedAt", string> &
- * {Fault: object, StopIf: string[], Observed: {Told: string}[]}} Experiment
+ * {Fault: object, Effect?: string, StopIf: string[], Observed: {Told: string}[]}} Experiment
  */
 
 /** @param {Experiment} it */
@@ -40,7 +40,13 @@ export default async function experiments({ page, name, body, rights }) {
   const columns = [
     { title: "Experiment", value: (it) => it.Name },
     { title: "Status", value: (it) => it.Status, cell: (it) => badge(runs(it) ? "warn" : "idle", it.Status) },
-    { title: "Fault", cell: (it) => tags(settings({ ...it.Fault, Name: null, EndsAt: null })) },
+    {
+      title: "Fault",
+      cell: (it) => [
+        tags(settings({ ...it.Fault, Name: null, EndsAt: null })),
+        h("p", { class: "muted" }, it.Effect ?? ""),
+      ],
+    },
     {
       title: "Stops if",
       cell: (it) => [tags(it.StopIf), it.Observed.map(({ Told }) => h("p", { class: "muted" }, Told))],

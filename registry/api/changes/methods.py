@@ -1,0 +1,101 @@
+"""The part of a plan that comes from the seen gRPC methods."""
+
+from collections import defaultdict
+from collections.abc import Iterable
+from functools import partial
+
+from weft.kernel.change_risks import Risk
+from weft.kernel.timestamps import rfc3339_ms
+
+from ...acl.authorizer import Authorizer
+from ...catalog.state import State
+from ...changes.methods.denials import new_denials
+from ...changes.methods.evidence import Evidence
+from ...changes.methods.matches import RuleMatches, match_calls
+from ...changes.methods.warnings import method_warnings, new_rules
+from ...changes.plan import Plan
+from ...changes.warnings import PlanWarning, stored_entry
+from ...config_entries.entry import Entry
+from ...discovery_chain.chain import EntryKey
+from ...measurements.flows import Steps
+from ...measurements.preview import Effect
+from ..http import can_read
+from ..http.handling import Call
+from ..http.views import Json
+from .views import caller_name, visible_source
+
+RULES_SHOWN = 100
+CALLS_SHOWN = 100  # for each rule
+NAMES_IN_TEXT = 5
+
+
+def visible_evidence(call: Call, before: State, after: State) -> Evidence:
+    return Evidence(before, after, partial(can_read.mesh_service, call.caller.may))
+
+
+def rule_warnings(call: Call, states: tuple[State, State], entries: Iterable[Entry]) -> Steps[list[Json]]:
+    """Only `?unmatched` makes one a risk, because older clients have no way to accept that risk."""
+    evidence, rows = visible_evidence(call, *states), list[Json]()
+    risk = {"Risk": Risk.UNMATCHED} if call.query.flag("unmatched") else {}
+    for entry in entries:
+        key = entry.kind, entry.name
+        for it in (yield from method_warnings(evidence, stored_entry(evidence.before, key), entry)):
+            rows.append({**PlanWarning(key, it.place, it.text).document, **(risk if it.fails_open else {})})
+        yield
+    return rows
+
+
+def denial_warnings(call: Call, states: tuple[State, State], services: set[str]) -> Steps[list[str]]:
+    texts = []
+    for it in (yield from new_denials(*states, services, call.parts.default_allow)):
+        if source := visible_source(call.caller.may, Effect(it.source, it.destination, 0, "deny", 0)):
+            calls = f"calls of {it.method}" if it.method else "calls without a known gRPC method"
+            verb, day = "would" if it.is_sure else "may", rfc3339_ms(it.last_ms)[:10]
+            texts.append(f"{source} → {it.destination}: {calls} {verb} be denied; the last was on {day}")
+        yield
+    return list(dict.fromkeys(texts))
+
+
+def render_matches(call: Call, plan: Plan) -> Steps[tuple[list[Json], list[str]]]:
+    """Returns the plan's `Matches`, and notes on what they lack."""
+    evidence = visible_evidence(call, plan.before, plan.after)
+    rows, total, unchecked = list[Json](), 0, set[str]()
+    for entry in plan.edited_entries:
+        key = entry.kind, entry.name
+        old = stored_entry(plan.before, key)
+        matches = yield from match_calls(evidence, old, entry)
+        total += len(matches)
+        for it in matches[: RULES_SHOWN - len(rows)]:
+            rows.append(_render_match(call.caller.may, key, it))
+            yield
+        if any(it.is_grpc and not evidence.seen_by(it).calls for it in (yield from new_rules(old, entry))):
+            unchecked.add(entry.name)
+        yield
+    notes = []
+    if unchecked:
+        notes.append(
+            f"No gRPC method was seen at {_some_of(unchecked)}, so the names in rules are unchecked."
+        )
+    if total > len(rows):
+        notes.append(f"The methods that {total - len(rows):,} more rules match are left out.")
+    return rows, notes
+
+
+def _render_match(may: Authorizer, key: EntryKey, matches: RuleMatches) -> Json:
+    callers = defaultdict[str, set[str]](set)
+    for it in matches.calls:
+        if source := caller_name(may, it.source, it.destination):
+            callers[it.method].add(source)
+    named = _some_of(f"{method} ({_some_of(sources)})" for method, sources in callers.items())
+    verb = "may match" if matches.rule.is_conditional and callers else "matches"
+    calls = sorted((method, source) for method, sources in callers.items() for source in sources)
+    return {
+        **PlanWarning(key, matches.rule.place, f"{verb} {named or 'none'}").document,
+        "Calls": [{"Source": source, "Method": method} for method, source in calls[:CALLS_SHOWN]],
+    }
+
+
+def _some_of(names: Iterable[str]) -> str:
+    ordered = sorted(names)
+    more = len(ordered) - NAMES_IN_TEXT
+    return ", ".join(ordered[:NAMES_IN_TEXT]) + (f" and {more:,} more" if more > 0 else "")

@@ -1,0 +1,47 @@
+"""Says whether an experiment injects anything, and why not."""
+
+from weft.kernel.peers import METHOD_REPORTS
+
+from ...catalog.tables.experiments import Experiment, decode_fault
+from ...changes.methods.evidence import Evidence
+from ...changes.methods.rules import rules_of_part
+from ...changes.methods.warnings import explain_unmatched
+from ...mesh.gateways.egress_links import find_egress_link
+from ...observe.traffic import compute_in_slices
+from ..changes.methods import visible_evidence
+from ..http.handling import Call
+from ..http.views import Json
+
+
+async def start_warnings(call: Call, row: Experiment) -> list[str]:
+    state = call.parts.log.view()
+    text = await _unmatched_path(visible_evidence(call, state, state), row)
+    return [text] if text else []
+
+
+async def render_effects(call: Call, rows: list[Experiment]) -> list[Json]:
+    """Returns `Injected` and `Effect` for each experiment."""
+    state, injections = call.parts.log.view(), call.parts.server.injections
+    is_any_idle = not all(map(injections.count, rows))
+    connected, silent = await call.parts.server.proxies.list_all() if is_any_idle else ((), ())
+    uncounted = {it.proxy.service for it in connected if METHOD_REPORTS not in it.proxy.features}
+    evidence, effects = visible_evidence(call, state, state), list[Json]()
+    for row in rows:
+        if count := injections.count(row):
+            text = f"Sidecars have reported {count:,} injection{'s' * (count != 1)}."
+            effects.append({"Injected": count, "Effect": text})
+            continue
+        gap = ""
+        if row.service in uncounted or find_egress_link(state, row.service):
+            gap = "Envoy, proxyless gRPC, egress gateways and older sidecars report none"
+        elif silent or not injections.is_complete(row, call.parts.writer.now_ms()):
+            gap = "the leader lacks some reports"
+        text = f"No injection is known ({gap})" if gap else "It has injected nothing"
+        why = await _unmatched_path(evidence, row)
+        effects.append({"Injected": None if gap else 0, "Effect": f"{text}: {why}." if why else f"{text}."})
+    return effects
+
+
+async def _unmatched_path(evidence: Evidence, row: Experiment) -> str:
+    (rule,) = rules_of_part(row.service, "Fault", decode_fault(row.fault))
+    return await compute_in_slices(explain_unmatched(evidence, rule))

@@ -1,0 +1,1 @@
+"""Compares rules with the gRPC methods that were seen, and derives permissions from them."""

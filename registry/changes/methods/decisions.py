@@ -1,0 +1,62 @@
+"""Decides as the called sidecar does, but for all calls of a gRPC method at once."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from enum import IntEnum
+
+from weft.kernel.ports import ANY_PORT
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+from ...catalog.state import State
+from ...config_entries.matching import HttpRules
+from ...config_entries.service_intentions import Permission
+from ...mesh.health_access import add_health_permissions
+from ...mesh.matching import permissions_to_pb
+from ...mesh.ports import ports_of, protocol_of
+from .rules import Rule, permission_rule
+
+
+class Denied(IntEnum):
+    NEVER = 0
+    MAYBE = 1  # a header, a JWT or the port decides
+    ALWAYS = 2
+
+
+class Decider:
+    """The permissions of one intention at each port of `service`."""
+
+    def __init__(self, state: State, service: str, permissions: Sequence[Permission]) -> None:
+        self._by_port: list[list[Rule]] = []
+        ports = ports_of(state, service)
+        for port in {it.name for it in ports} or {""}:
+            protocol = protocol_of(state, service, port, ports)
+            written = [replace(it, port="") for it in permissions if it.port in ("", ANY_PORT, port)]
+            self._by_port.append(list(_with_health(service, written, is_grpc=protocol == "grpc")))
+
+    def denies(self, method: str) -> Denied:
+        actions = {it for rules in self._by_port for it in _possible_actions(rules, method)}
+        if len(actions) > 1:
+            return Denied.MAYBE
+        return Denied.ALWAYS if "deny" in actions else Denied.NEVER
+
+
+def _with_health(service: str, written: Sequence[Permission], *, is_grpc: bool) -> Iterator[Rule]:
+    compiled, rest = pb.Intentions.Rule(permissions=permissions_to_pb(written)), iter(written)
+    add_health_permissions(compiled, written, is_grpc=is_grpc)
+    for it in compiled.permissions:
+        if it.is_implied:
+            http = HttpRules(path_exact=it.match.path_exact)
+            yield Rule("", frozenset((service,)), http, is_conditional=it.HasField("jwt"), action="allow")
+        else:
+            for at in it.excepted:  # it skips the calls that lack the JWT of an earlier permission
+                yield replace(permission_rule(service, "", written[at]), action="deny")
+            yield permission_rule(service, "", next(rest))
+
+
+def _possible_actions(rules: Sequence[Rule], method: str) -> Iterator[str]:
+    for rule in rules:
+        if rule.matches(method):
+            yield rule.action
+            if not rule.is_conditional:
+                return
+    yield "deny"

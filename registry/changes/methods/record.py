@@ -1,0 +1,92 @@
+"""Reads the record of seen methods, and says where it is incomplete."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+
+from weft.kernel.grpc_status import HEALTH_SERVICE
+from weft.kernel.peers import qualified
+
+from ...catalog.state import State
+from ...catalog.tables.config_entries import routing_entries
+from ...catalog.tables.seen_calls import RETENTION_DAYS, SEEN_CALLS, SEEN_METHODS, SeenCall, SeenMethod
+from ...config_entries.fields import DAY_MS
+from ...discovery_chain.chain import Chain, ChainRoute, ResolverNode, RouterNode, SplitterNode
+from ...errors import ImpossibleChain
+from ...measurements.flows import Steps
+from ...mesh import health_access
+from ..scope import chain_of
+
+HEALTH = frozenset(f"{HEALTH_SERVICE}/{it}" for it in health_access.METHODS)
+REFLECTION = frozenset(
+    f"grpc.reflection.{it}.ServerReflection/ServerReflectionInfo" for it in ("v1", "v1alpha")
+)
+
+StandIns = Mapping[str, set[str]]
+"""For a service, all that might have received its calls instead. Those of peers are `NAME@PEER`."""
+
+
+def methods_at(state: State, services: Iterable[str]) -> list[SeenMethod]:
+    return [row for it in sorted(services) for row in state[SEEN_METHODS].prefix((it,))]
+
+
+def calls_at(state: State, services: Iterable[str]) -> list[SeenCall]:
+    return [row for it in sorted(services) for row in state[SEEN_CALLS].prefix((it,))]
+
+
+def last_unnamed_ms(state: State, call: SeenCall) -> int:
+    """When the pair last had a call that the record has no method for, or 0 if not in the last month."""
+    if not state[SEEN_METHODS].has_prefix((call.destination, call.source)):
+        return call.last_ms
+    is_recent = state.time_ms - call.last_unnamed_ms < RETENTION_DAYS * DAY_MS
+    return call.last_unnamed_ms if is_recent else 0
+
+
+def gets_only_grpc(state: State, services: Iterable[str]) -> bool:
+    """Whether the services were called, and the record has the method of each call."""
+    calls = calls_at(state, services)
+    return bool(calls) and not any(last_unnamed_ms(state, it) for it in calls)
+
+
+def chains_of(state: State, services: Iterable[str]) -> Iterator[Chain]:
+    for service in services:
+        with suppress(ImpossibleChain):  # an older version may have stored it, and it carries no calls
+            yield chain_of(state, service)
+
+
+def find_stand_ins(state: State) -> Steps[StandIns]:
+    stand_ins = defaultdict[str, set[str]](set)
+    for chain in chains_of(state, {it.name for it in routing_entries(state)}):
+        for group in _interchangeable(chain):
+            for service in group:
+                stand_ins[service] |= group
+            yield
+    return dict(stand_ins)
+
+
+def _interchangeable(chain: Chain) -> Iterator[set[str]]:
+    """Yields the groups of services among which chance, health or a header chooses, and not the method."""
+    start, later = chain.nodes[chain.start], set[str]()
+    choices = start.choices if isinstance(start, RouterNode) else (ChainRoute(None, chain.start),)
+    for choice in reversed(choices):
+        group = {*_services_behind(chain, choice.next), *_local_services(chain, choice.mirrors)}
+        later = later | group
+        http = choice.route and choice.route.match and choice.route.match.http
+        yield later if http and (http.headers or http.query) else group
+
+
+def _services_behind(chain: Chain, start: str) -> Iterator[str]:
+    waiting, visited = {start}, set[str]()
+    while waiting:
+        visited.add(key := waiting.pop())
+        node = chain.nodes[key]
+        if isinstance(node, SplitterNode):
+            waiting |= {it.next for it in node.shares} - visited
+        elif isinstance(node, ResolverNode):
+            yield qualified(node.leg.service, node.leg.peer)
+            yield from _local_services(chain, node.failover)
+
+
+def _local_services(chain: Chain, targets: Iterable[str]) -> Iterator[str]:
+    legs = (chain.targets[it].leg for it in targets)
+    return (it.service for it in legs if not it.peer)

@@ -1,0 +1,115 @@
+"""Warns of rules that match no gRPC method that was seen, and of retries that no gRPC status causes."""
+
+from collections.abc import Iterator
+from difflib import SequenceMatcher
+from typing import NamedTuple
+
+from weft.kernel.grpc_status import STATUSES
+
+from ...config_entries.entry import Entry
+from ...config_entries.ingress_routes import HttpRoute
+from ...config_entries.routing import ServiceRouter
+from ...config_entries.shadows import matches_path
+from ...measurements.flows import Steps
+from ...mesh.ports import protocol_of
+from .evidence import Evidence
+from .record import HEALTH, REFLECTION
+from .rules import Rule, rules_of, rules_of_part
+
+UNMATCHED_MAX = 20  # for one entry; each is compared with up to thousands of methods
+COMPARED_CHARS_MAX = 200  # of a rule's path; no method is longer
+_ON_HTTP = ("5xx", "gateway-error", "retriable-4xx")
+_ON_GRPC = frozenset(it.lower().replace("_", "-") for it in STATUSES)
+
+
+class Remark(NamedTuple):
+    place: str
+    text: str
+    fails_open: bool = False  # no failed call will reveal the mistake
+
+
+def method_warnings(evidence: Evidence, old: Entry | None, new: Entry) -> Steps[list[Remark]]:
+    """Skips the rules that `old` has too, because a deny that works keeps its method out of the record."""
+    remarks = list[Remark]()
+    added = yield from new_rules(old, new)
+    for rule in sorted(added, key=lambda it: it.action != "deny"):
+        if len(remarks) < UNMATCHED_MAX and (text := (yield from explain_unmatched(evidence, rule))):
+            remarks.append(Remark(rule.place, text, fails_open=rule.action == "deny"))
+        yield
+    for retries in _retries_of(new):
+        if text := _explain_idle_retries(evidence, new.name, retries):
+            remarks.append(Remark(retries.place, text))
+        yield
+    return remarks
+
+
+def new_rules(old: Entry | None, new: Entry) -> Steps[list[Rule]]:
+    known, added = set[Rule](), []
+    for rule in rules_of(old) if old else ():
+        known.add(rule)
+        yield
+    for rule in rules_of(new):
+        if rule not in known:
+            added.append(rule)
+        yield
+    return added
+
+
+def explain_unmatched(evidence: Evidence, rule: Rule) -> Steps[str]:
+    """Returns "" if the rule's path matches a method of any caller, or if the record cannot tell."""
+    if not rule.path or rule.rewrites:
+        return ""
+    seen = evidence.seen_by(rule)
+    if not (seen.methods and (rule.is_grpc or seen.is_complete)):
+        return ""
+    if any(matches_path(rule.http, f"/{it}") for it in (*seen.methods, *HEALTH, *REFLECTION)):
+        return ""
+    if any(matches_path(rule.http, f"/{it}") for it in (yield from evidence.methods_of_stand_ins(rule))):
+        return ""
+    written = rule.path.replace("[^/]+", "*").removeprefix("/") if rule.is_grpc else rule.path
+    nearest = yield from _find_nearest(written[:COMPARED_CHARS_MAX], seen.methods)
+    gap = "" if seen.is_complete else " (some calls have no known method)"
+    return f"{written} matches no gRPC method that was seen{gap}; the nearest is {nearest}"
+
+
+def _find_nearest(written: str, methods: list[str]) -> Steps[str]:
+    """Prefers a method that contains the text, because a long package name is often left out."""
+    text = written.lower().lstrip("*/")
+    matcher, scores = SequenceMatcher(b=text), {}
+    for method in methods:
+        matcher.set_seq1(method.lower())
+        scores[method] = text in method.lower(), matcher.ratio()
+        yield
+    return max(scores, key=scores.__getitem__)
+
+
+class _Retries(NamedTuple):
+    place: str
+    on: tuple[str, ...]
+    status_codes: tuple[int, ...]
+    route: object
+    port: str
+
+
+def _retries_of(entry: Entry) -> Iterator[_Retries]:
+    for at, route in enumerate(entry.routes if isinstance(entry, ServiceRouter) else ()):
+        if to := route.destination:
+            place = f"Routes[{at}].Destination"
+            yield _Retries(place, to.retry_on, to.retry_on_status_codes, route, route.port)
+    for at, rule in enumerate(entry.rules if isinstance(entry, HttpRoute) else ()):
+        if rule.services and (retry := rule.settings.retry):
+            yield _Retries(f"Rules[{at}]", retry.on, retry.on_status_codes, rule, rule.services[0].port)
+
+
+def _explain_idle_retries(evidence: Evidence, service: str, retries: _Retries) -> str:
+    on_http = ", ".join((*(it for it in retries.on if it in _ON_HTTP), *map(str, retries.status_codes)))
+    if not on_http or _ON_GRPC.intersection(retries.on):
+        return ""
+    if not any(_takes_grpc(evidence, it, retries.port) for it in rules_of_part(service, "", retries.route)):
+        return ""
+    return f'a retry on {on_http} never fires for a gRPC status; add "unavailable" to RetryOn'
+
+
+def _takes_grpc(evidence: Evidence, rule: Rule, port: str) -> bool:
+    declared = {protocol_of(evidence.after, it, port) for it in filter(evidence.may_read, rule.services)}
+    return rule.is_grpc or declared == {"grpc"} or evidence.seen_by(rule).is_complete
