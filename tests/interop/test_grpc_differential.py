@@ -13,7 +13,7 @@ from tests.interop.grpc_differential.table import BETTER, SAME, UNPROVEN, WORSE,
 @pytest.mark.peer("differential-java", "differential-go")
 async def test_java_client_of_go_server_fares_no_worse_in_the_mesh(tmp_path: Path) -> None:
     """Only Java's client has every feature, and Go's server starts fastest."""
-    scenes = dict.fromkeys(("metadata", "messages", "cancels", "streams", "stop", "crash"), 0)
+    scenes = dict.fromkeys(("metadata", "messages", "cancels", "streams", "expiry", "stop", "crash"), 0)
     table = await compare(["grpc-java"], ["grpc-go"], scenes, tmp_path)
     print(table)
     assert table.problems() == []
