@@ -38,7 +38,10 @@ class Instance:
         options.append(("grpc.max_reconnect_backoff_ms", 200))
         async with grpc.aio.insecure_channel(self.address, options) as channel:
             call = channel.unary_unary(f"/{SERVICE}/{method}")
-            return Reply.parse(await call(b"hello", timeout=HANG_S, wait_for_ready=True))
+            try:
+                return Reply.parse(await call(b"hello", timeout=HANG_S, wait_for_ready=True))
+            except grpc.RpcError as error:
+                raise AssertionError(f"{self.child.name} does not answer: see {self.child.log}") from error
 
     async def ensure_running(self) -> None:
         if self._is_dead():
