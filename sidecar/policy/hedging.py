@@ -3,7 +3,8 @@
 
 A client that hedges sends one request several times, and cancels the other attempts at the first answer
 (gRFC A6). So a hedge has lost if a twin has just been answered. Equal requests can be separate calls too.
-Hence one of the two must be marked as a repetition, or the loser must have had a deadline to give up by.
+Hence one of the two must be marked as a repetition, or the loser must have had a deadline to give up by,
+and have left at the first twin's answer.
 """
 
 from typing import Final
@@ -24,7 +25,7 @@ def _fingerprint(request: Block, body: list[bytes] | None) -> int:
 
 def _repetition_key(request: Block) -> int:
     """Stands for any marked call of the request's method."""
-    return ~hash(request.head.path)
+    return hash((request.head.path,))
 
 
 class RecentAnswers:
@@ -39,7 +40,10 @@ class RecentAnswers:
     def record(self, request: Block, body: list[bytes] | None, now: float) -> None:
         if len(self._newer) >= GENERATION_MAX:
             self._older, self._newer = self._newer, {}
-        self._newer[_fingerprint(request, body)] = now
+        key = _fingerprint(request, body)
+        if key in self._newer:
+            self._newer[~key] = self._newer[key]  # the answer before the last
+        self._newer[key] = now
         if PREVIOUS_ATTEMPTS in request.extra.wire:
             self._newer[_repetition_key(request)] = now
 
@@ -48,8 +52,9 @@ class RecentAnswers:
         since = max(started, now - CANCEL_WITHIN_S)
         if self._was_answered(_repetition_key(request), since):
             return True
-        may_be_hedge = bool(request.extra.timeout) or is_repetition(request)
-        return may_be_hedge and self._was_answered(_fingerprint(request, body), since)
+        key = _fingerprint(request, body)
+        left_early = bool(request.extra.timeout) and not self._was_answered(~key, started)
+        return (left_early or is_repetition(request)) and self._was_answered(key, since)
 
     def _was_answered(self, key: int, since: float) -> bool:
         return self._newer.get(key, self._older.get(key, since)) > since

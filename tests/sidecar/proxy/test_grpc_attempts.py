@@ -98,3 +98,14 @@ async def test_lost_hedge_is_not_given_up_at_either_sidecar(
         assert server.heard(slow).reset == ErrorCode.CANCEL
         for engine in engines:
             assert sum(it.given_up for it in engine.telemetry.all_series.values()) == given_up
+
+
+async def test_call_that_has_waited_through_several_equal_ones_is_given_up(world):
+    calls = await world.calls(in_turn(silent, serves()))
+    hanging = calls.begin(WITH_DEADLINE)
+    for _ in range(2):
+        await asyncio.sleep(0.2)
+        await calls.make(WITH_DEADLINE)
+    calls.wire.reset(hanging)
+    await calls.wire.pinged()
+    assert sum(it.given_up for it in world.engine.telemetry.all_series.values()) == 1
