@@ -39,6 +39,7 @@ from ..policy.admit import (
     untrusted_headers,
 )
 from ..policy.authorize import Authorizer, Verdict
+from ..policy.grpc_health import WATCH
 from ..policy.instance_health import LONG_AGO, REPORT_S
 from ..policy.local_replies import LOCAL_REPLIES, LocalReply
 from ..policy.match import Matcher, matcher_inputs
@@ -238,6 +239,8 @@ class InboundManager(ConnectionManager):
         dropped, claims = token_edits(request_verdict, self._authorizer.verifiers)
         limiters = matching_rules(self._limiters, arrived.head, source) if self._limiters else ()
         faults = matching_rules(self._faults, arrived.head, source) if self._faults else ()
+        if faults and arrived.head.path == WATCH:  # one fault would stop all calls of its client
+            faults = [it for it in faults if matches_on_path(it.match)]
         return FilterResult(refusal, request_verdict, limiters, faults, dropped, claims)
 
     def tunnel_cleaner(self, conn: Downstream) -> TunnelCleaner | None:

@@ -38,6 +38,7 @@ from .route_action import MirrorTarget, RouteAction, source_ip
 from .route_choice import RouteChoice
 from .service_health import ServiceHealth
 from .silent_clients import AwaitedRequest, PresumedTcp
+from .steering import replace_unfit_splits, send_to_fit_instance
 from .tcp import TcpDownstream
 
 _NO_ROUTE = LOCAL_REPLIES[NoRoute]
@@ -176,6 +177,8 @@ class OutboundManager(ConnectionManager):
     # --- deciding ------------------------------------------------------------------------------------
 
     def caller_key(self, conn: Downstream) -> Hashable:
+        if self._health and self._health.unfit_for(conn):
+            return None
         return source_ip(conn), conn.allows_connect, isinstance(conn, Http1Downstream)
 
     def build_plan(self, conn: Downstream, head: Head) -> Plan:
@@ -225,10 +228,14 @@ class OutboundManager(ConnectionManager):
         if isinstance(conn, Http1Downstream):
             for it in plans:
                 it.http1_fields = (*it.fields, SENT_AS_HTTP1)
-        answer_health = self._health_answerer(conn, head, plans)
-        if answer_health and head.path == WATCH and conn.manager is self:
-            plans[0].on_request = partial(_start_watch, answer_health)
-        elif answer_health or timeout_s or len(plans) > 1 or not compiled.is_plain():
+        send = self._health_answerer(conn, head, plans)
+        if send and head.path == WATCH and conn.manager is self:
+            plans[0].on_request = partial(_start_watch, send)
+            return plans[0]
+        if send is None and self._health and (unfit := self._health.unfit_for(conn)):
+            plans = replace_unfit_splits(plans, unfit)
+            send = partial(send_to_fit_instance, unfit)
+        if send or timeout_s or len(plans) > 1 or not compiled.is_plain():
             plans[0].on_request = RouteAction(
                 compiled.rule,
                 compiled.hashes,
@@ -238,7 +245,7 @@ class OutboundManager(ConnectionManager):
                 self.pool.random,
                 self._mirror,
                 compiled.mirror_targets,
-                answer_health,
+                send,
             )
         return plans[0]
 

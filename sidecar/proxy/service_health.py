@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from ..h2.block import Field
 from ..h2.errors import ErrorCode
 from ..h2.frames import DATA
 from ..h2.outbox import NEVER, Outbox
@@ -15,6 +16,7 @@ from ..h2.stream import RECV_DONE, Stream
 from ..policy.grpc_health import FINAL, MESSAGE_BYTES_MAX, NOT_SERVING, WATCH, Grade, frame_message
 from ..policy.local_replies import Response
 from ..policy.retry import NO_RETRY
+from .downstream import Downstream
 from .endpoint import Endpoint
 from .exchange import (
     GRPC_HEAD,
@@ -46,10 +48,24 @@ class ServiceHealth:
     def __init__(self, outbox: Outbox) -> None:
         self.downstream = InquiryDownstream(outbox)
         self.calls: set[HealthCall] = set()
+        self._unfit: dict[Downstream, dict[Watch, frozenset[Endpoint]]] = {}
 
     @property
     def room(self) -> int:
         return OPEN_MAX - max(len(self.calls), len(self.downstream.streams))
+
+    def unfit_for(self, client: Downstream) -> frozenset[Endpoint]:
+        """The instances that the client's calls might reach, but that do not serve what it watches."""
+        return frozenset().union(*self._unfit[client].values()) if client in self._unfit else frozenset()
+
+    def set_unfit(self, client: Downstream, watch: "Watch", unfit: frozenset[Endpoint]) -> None:
+        by_watch = self._unfit.pop(client, {})
+        if by_watch.pop(watch, frozenset()) != unfit:
+            client.manager.clear_plan_cache()
+        if unfit:
+            by_watch[watch] = unfit
+        if by_watch:
+            self._unfit[client] = by_watch
 
     def answer(self, plans: Plans, exchange: Exchange) -> None:
         """Takes a counted request in place of its pool."""
@@ -239,6 +255,10 @@ class Watch(HealthCall):
         self._may_repeat = True
         super().tick()
 
+    def close(self) -> None:
+        super().close()
+        self._owner.set_unfit(self._exchange.conn, self, frozenset())
+
     def _forget(self, key: Endpoint | None) -> None:
         super()._forget(key)
         self._answered.pop(key, None)
@@ -260,9 +280,16 @@ class Watch(HealthCall):
         self._repeat_ended(usable, plans[0])
         self._ask_unasked(usable)
         self._may_repeat = False
-        self._send_best(
-            [it for it in self._inquiries if it in wanted or self._grade(it) is Grade.NOT_SERVING]
-        )
+        if self._steers:
+            unfit = (it for it in self._answered if it in usable and self._says_unfit(it))
+            self._owner.set_unfit(self._exchange.conn, self, frozenset(unfit))
+        if not usable and not _has_unknown_instance(plans):  # our inquiry would wait for a replacement
+            self._send_status(frame_message(NOT_SERVING), GRPC_HEAD)
+        else:
+            self._send_best([it for it in self._inquiries if it in wanted or self._says_unfit(it)])
+
+    def _says_unfit(self, key: Endpoint | None) -> bool:
+        return self._grade(key) in (Grade.NOT_SERVING, Grade.UNKNOWN)
 
     def _take_answers(self) -> None:
         for key, inquiry in self._inquiries.items():
@@ -303,16 +330,26 @@ class Watch(HealthCall):
 
     def _send_best(self, keys: list[Endpoint | None]) -> None:
         grades = {key: grade for key in keys if (grade := self._grade(key)) is not None}
-        if not grades or self._exchange.parked is not None:  # a caller that reads late gets only the newest
+        if not grades:
             return
         best = max(grades, key=grades.__getitem__)
         awaited = (self._inquiries[it] for it in keys if it not in grades)
         if grades[best] is not Grade.SERVING and any(map(self._is_worth_waiting_for, awaited)):
             return
         answer = self._answered[best].answer
-        message = answer.message or frame_message(NOT_SERVING)
         if grades[best] in (*FINAL, Grade.ERROR):
             self._end_as(self._answered[best])
-        elif message != self._sent:
+        else:
+            self._send_status(answer.message or frame_message(NOT_SERVING), answer.head or GRPC_HEAD)
+
+    def _send_status(self, message: bytes, head: tuple[Field, ...]) -> None:
+        """A caller that reads late gets only the newest."""
+        if message != self._sent and self._exchange.parked is None:
             self._sent = message
-            send_message(self._exchange, message, answer.head or GRPC_HEAD)
+            send_message(self._exchange, message, head)
+
+
+def _has_unknown_instance(plans: Sequence[Plan]) -> bool:
+    """Whether an instance has lost its agent, and may yet answer."""
+    pools = (it for plan in plans for it in (plan.pool, *plan.pool.failover))
+    return any(it.health.is_unknown for pool in pools for it in pool.endpoints.values())

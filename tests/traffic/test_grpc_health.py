@@ -2,6 +2,7 @@
 
 import asyncio
 import gzip
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -302,3 +303,37 @@ async def test_refusal_of_one_instance_does_not_stop_a_client(mesh):
     assert await client.watched() == [SERVING]
     a.answer, b.answer = refuses(7), refuses(12)
     assert [await client.watch() for _ in range(4)] == [["12"]] * 4
+
+
+async def test_each_client_calls_only_instances_that_serve_the_name_it_watches(mesh):
+    first, a, b = await start(mesh, "ab")
+    second, plain = await connect(mesh), await connect(mesh)
+    a.statuses["cart"] = b.statuses["till"] = SERVING
+    assert await first.watch("cart") == await second.watch("till") == [SERVING]
+    assert [await it.served_by() for it in (first, second, plain)] == [{"a"}, {"b"}, {"a", "b"}]
+
+
+async def test_watching_client_leaves_a_split_while_it_does_not_serve(mesh):
+    splits = [{"Weight": 50, "ServiceSubset": it} for it in "ab"]
+    client, a, _ = await start(
+        mesh, "ab", SUBSETS, {"Kind": "service-splitter", "Name": "api", "Splits": splits}
+    )
+    await client.watch()
+    for status, expected in (NOT_SERVING, {"b"}), (SERVING, {"a", "b"}):
+        a.set(status)
+        assert await client.watched(0.1) == [SERVING]
+        assert await client.served_by() == expected
+
+
+async def test_watch_says_at_once_that_the_last_instance_has_left(mesh):
+    client, _ = await start(mesh, "a")
+    await client.watch()
+    await drain(mesh, "a")
+    assert await client.watched(0.1) == [SERVING, NOT_SERVING]
+
+
+async def test_fault_for_all_calls_spares_the_watch(mesh):
+    ends_at = (datetime.now(UTC) + timedelta(minutes=30)).isoformat(timespec="seconds")
+    fault = {"Name": "all", "EndsAt": ends_at, "Percent": 100, "Abort": {"HTTPStatus": 503}}
+    client, _ = await start(mesh, "a", {"Kind": "service-faults", "Name": "api", "Faults": [fault]})
+    assert (await client.watch(), await client.check()) == ([SERVING], "14")

@@ -1,0 +1,28 @@
+"""Keeps a client's calls from the instances that its own health Watch has found `unfit`.
+
+A pool's ranking cannot do that: it knows neither the other splits, nor the name that the client watches.
+"""
+
+from collections.abc import Set
+
+from .endpoint import Endpoint
+from .exchange import Exchange, Plan
+from .request_state import request_state_of
+
+
+def replace_unfit_splits(plans: list[Plan], unfit: Set[Endpoint]) -> list[Plan]:
+    """Gives the share of each split without a fit instance to the first that has one."""
+    fit = [
+        plan
+        for plan in plans
+        if any(it not in unfit for pool in plan.pool.pools_in_use() for it in pool.live)
+    ]
+    return [it if it in fit else fit[0] for it in plans] if fit else plans
+
+
+def send_to_fit_instance(unfit: Set[Endpoint], exchange: Exchange) -> None:
+    pool, key = exchange.plan.pool, request_state_of(exchange).hash_key
+    endpoint = pool.pick(key)
+    if endpoint in unfit and (fit := [it for it in pool.live if it not in unfit]):
+        endpoint = pool.pick_among(fit, key)
+    pool.enqueue(exchange, endpoint)
