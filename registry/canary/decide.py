@@ -66,6 +66,7 @@ class Observation:
     step: StepStats
     met: str = ""  # a stop condition that holds
     blind: str = ""  # a stop condition for which the leader lacks measurements
+    fails_checks: bool = False  # for some caller, every instance of the new version fails a health check
 
 
 def decide(canary: ServiceCanary, observed: Observation) -> Decision:
@@ -80,6 +81,9 @@ def decide(canary: ServiceCanary, observed: Observation) -> Decision:
         return Decision(Action.ROLL_BACK, harm)
     if not observed.has_instances:
         reason = f"{canary.subset} has no healthy instance"
+        return _hold_or_roll_back(canary, observed, reason, is_urgent=True)
+    if observed.fails_checks:
+        reason = f"every instance of {canary.subset} fails a caller's health check"
         return _hold_or_roll_back(canary, observed, reason, is_urgent=True)
     return _decide_step(canary, observed) if status.step else _decide_first_step(canary, observed)
 

@@ -4,11 +4,11 @@ Each sidecar's newest sample replaces its previous one. Summing reports over tim
 sidecars report at different intervals. Times are monotonic seconds.
 """
 
-from collections.abc import Hashable, Iterable, Mapping
+from collections.abc import Hashable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from .tally import Edge, Key, Part, Tally
+from .tally import CHECK_FAILED, Edge, Key, Part, Tally
 
 LATE_S = 3  # a sample may be this late, because followers forward samples only once a second
 STALL_S = 5  # waiting calls count as stalled if no call with the same `Key.group` is answered for this long
@@ -95,6 +95,7 @@ class Gauges:
         # stream -> (expiry, gauges)
         self._samples: dict[int, tuple[float, Mapping[Key, tuple[int, int]]]] = {}
         self._waits: dict[Hashable, _StallTracker] = {}
+        self._failed_checks: dict[int, list[Part]] = {}  # by stream; spares canaries a scan of all gauges
         self._size = 0
         self.changes = 0
 
@@ -116,6 +117,9 @@ class Gauges:
         new = sample.gauges if self._size - len(old) + len(sample.gauges) <= GAUGES_MAX else {}
         if new:
             self._samples[sample.stream] = now_s + sample.period_s + LATE_S, new
+        self._failed_checks.pop(sample.stream, None)
+        if failed := [it for it in new if isinstance(it, Part) and it.kind == CHECK_FAILED]:
+            self._failed_checks[sample.stream] = failed
         self._size += len(new) - len(old)
         self.changes += bool(new or old)
         gains: dict[Hashable, int] = {}
@@ -143,6 +147,10 @@ class Gauges:
         self._waits = {
             group: it for group, it in self._waits.items() if it.waiting or now_s - it.reported_s < MEMORY_S
         }
+
+    def failed_checks(self) -> Iterator[Part]:
+        for parts in self._failed_checks.values():
+            yield from parts
 
     def open_counts(self) -> tuple[dict[Edge, Level], dict[Part, Level]]:
         sums: dict[Key, tuple[int, int]] = {}

@@ -187,7 +187,7 @@ class Reporter:
             ejected.ejections = min(trouble.ejections, COUNT_MAX)
             if ejected.ejections and target in edges:
                 calls.append((edge, ejected))
-            if instance := _app_key_for_endpoint(state, service, trouble.instance):
+            if instance := app_key_for_endpoint(state, service, trouble.instance):
                 tally = Tally(min(trouble.failed, COUNT_MAX), min(trouble.failed, COUNT_MAX))
                 tally.ejections, tally.open = ejected.ejections, int(trouble.is_ejected)
                 yield Part(TROUBLE, service, instance), tally
@@ -318,7 +318,7 @@ def is_in_mesh(state: State, service: str) -> bool:
     return any(True for _ in state[SERVICES_BY_CONNECT].prefix((name,)))
 
 
-def _app_key_for_endpoint(state: State, service: str, endpoint: str) -> str:
+def app_key_for_endpoint(state: State, service: str, endpoint: str) -> str:
     """Returns the instance key of the application behind a mesh endpoint, or "" for an unknown endpoint."""
     name, peer = split_qualified(service)
     if peer:

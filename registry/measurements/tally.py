@@ -13,7 +13,7 @@ from weft.kernel.histogram import (
     quantile_s,
     to_coarse_buckets,
 )
-from weft.kernel.instance_states import REPORTED
+from weft.kernel.instance_states import REPORTED, State
 from weft.kernel.outcomes import CLIENT_ERRORS, NO_GRPC_STATUS
 
 from .packed import Packing
@@ -73,6 +73,7 @@ PART_KINDS = "instance", "method", "trouble", "host", "unreachable", "fault"
 INSTANCE, METHOD, TROUBLE, HOST, UNREACHABLE, FAULT = PART_KINDS
 QUEUE = "queue"
 STATE_KINDS = {f"state:{code}": state for code, state in REPORTED.items()}
+CHECK_FAILED = f"state:{State.CHECK_FAILED}"
 
 
 class Part(NamedTuple):

@@ -15,6 +15,7 @@ from ..catalog.tables.config_entries import CONFIG_ENTRIES
 from ..catalog.tables.experiments import EXPERIMENTS_BY_SERVICE
 from ..catalog.tables.intentions import Intention
 from ..config_entries.inbound import ServiceFaults, ServiceRateLimits
+from .failed_checks import FailedChecks
 from .flows import Figures, Flow
 from .reasons import DENIED, EGRESS_DENIED, FAULT, NO_INSTANCE, RATE_LIMITED, REFUSALS
 from .reporter import NO_SERVICES, CatalogCache, is_in_mesh
@@ -58,18 +59,27 @@ class HealthEvaluator:
     """Rates the health of flows, using one catalog state. `past_ms` is the Unix ms span of past flows. A
     changed intention affects a live flow's health at once, even while its counts include earlier calls."""
 
-    def __init__(self, state: State, rules: CatalogCache, past_ms: tuple[int, int] | None = None) -> None:
+    def __init__(
+        self, state: State, rules: CatalogCache, checks: FailedChecks, past_ms: tuple[int, int] | None = None
+    ) -> None:
         self._state = state
         self._rules = rules
+        self._checks = checks
         self._past_ms = past_ms
 
     def health(self, flow: Flow) -> Health:
         action = "" if self._past_ms else self._intention_action(flow)
         health = health_of(flow.figures, is_allowed=action == "allow")
+        if action != "deny" and self.fails_checks(flow):
+            return min(health, Health.DEGRADED) if flow.figures.requests else Health.FAILING
         if action != "deny" or health is Health.IDLE:
             return health
         can_still_fail = health <= Health.DEGRADED and len({it[0] for it in flow.arrivals}) > 1
         return health if can_still_fail else Health.DENIED
+
+    def fails_checks(self, flow: Flow) -> bool:
+        """Only for the present, because the history does not record which instances there were."""
+        return not self._past_ms and self._checks.all_fail(flow.source, flow.destination)
 
     def _intention_action(self, flow: Flow) -> str:
         service = flow.arrivals[0][0]

@@ -34,6 +34,7 @@ from ..config_entries.inbound import parse_time_ms
 from ..config_entries.kinds import encode_entry
 from ..config_entries.levels import required_level
 from ..measurements.evidence import Trust
+from ..measurements.failed_checks import fails_for_a_caller
 from ..measurements.meter import Meter
 from ..measurements.monitored import Version, canary_versions
 from ..measurements.stop_conditions import SPAN_S
@@ -144,6 +145,13 @@ class Canaries:
             is_up,
             trial.measure(with_default_limit(state, canary), now, new_trust, old_trust),
             *self._check_stop_conditions(canary),
+            fails_checks=self._fails_checks(state, new),
+        )
+
+    def _fails_checks(self, state: State, version: Version) -> bool:
+        failed = self._aggregator.store.gauges.failed_checks()
+        return version.subset is not None and fails_for_a_caller(
+            state, version.service, version.subset, failed
         )
 
     def _waited_s(self, canary: ServiceCanary, watched_s: float) -> float:

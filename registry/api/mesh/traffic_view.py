@@ -19,6 +19,7 @@ from ...catalog.tables.services import SERVICES_BY_CONNECT
 from ...config_entries.errors import InvalidEntry
 from ...config_entries.inbound import parse_time_ms
 from ...intentions.match import policy_tables
+from ...measurements.failed_checks import FailedChecks
 from ...measurements.flows import Figures, Flow, LeftOut, Steps, Traffic
 from ...measurements.history import HOUR_S, STEP_S
 from ...measurements.origin import failure_origins
@@ -56,7 +57,8 @@ class TrafficView:
         now = self._aggregator.now()
         self.traffic = traffic or Traffic(now, now, STEP_S, LeftOut())
         span_ms = _unix_ms(call, self.traffic.since_s), _unix_ms(call, self.traffic.until_s)
-        self.judge = HealthEvaluator(self.state, self._aggregator.rules, None if is_live else span_ms)
+        checks = FailedChecks(self.state, self.traffic.states)
+        self.judge = HealthEvaluator(self.state, self._aggregator.rules, checks, None if is_live else span_ms)
         self.may_read = cache(partial(can_read.mesh_service, call.caller.may))
 
     def flows(self, service: str = "") -> list[Flow]:
@@ -119,6 +121,8 @@ class TrafficView:
             rule = None
         missing = filter(self.may_read, self.judge.dead_ends(flow))
         details = [f"{it} has no instance: its last one has left, or none has registered" for it in missing]
+        if self.judge.fails_checks(flow):
+            details.append("every instance fails the caller's health check")
         target = flow.arrivals[0][0]
         if health is Health.DENIED and target != flow.destination and self.may_read(target):
             details.append(f"a route leads to {target}")

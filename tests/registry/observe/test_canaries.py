@@ -17,7 +17,7 @@ from registry.measurements.reporter import Report
 from registry.measurements.tally import Edge, Tally
 from registry.measurements.wire import encode_report, parse_server_calls, parse_sidecar_calls
 from registry.observe import canaries as operator
-from tests.registry.api.mesh.reporting import Mesh, follower_of, to, told
+from tests.registry.api.mesh.reporting import Mesh, follower_of, to, told, trouble
 from tests.support.canaries import CANARY, SPLITTER, V2, V2_ITSELF, bad, prepared, write
 from tests.support.canary_steps import canary, step_of
 from tests.support.clocks import DAY_S, moved_system_clock
@@ -245,3 +245,21 @@ async def test_stop_condition_on_downstream_service_rolls_back_canary():
             iter([(Edge(True, "shop", "web", reporter="web-1"), Tally(50, 10))])
         )
         assert decided(client) == Decision(Action.ROLL_BACK, "the stop condition web error-rate>5% is met")
+
+
+async def test_canary_waits_and_rolls_back_while_all_instances_fail_a_callers_check():
+    async with running_registry() as client:
+        found, mesh = await step_of(client), Mesh(client)
+        await mesh.sidecar("orders", "second")
+        web = await mesh.sidecar("web")
+        failed = [trouble("orders", it, state="check_failed") for it in ("orders", "second")]
+        held = Decision(Action.HOLD, "every instance of v2 fails a caller's health check")
+        web.tells(told(instances=failed))
+        assert decided(client) == held
+        seen = client.registry.canaries.observe(client.registry.log.view(), found)
+        assert operator.decide(found, replace(seen, waited_s=DAY_S)).act is Action.ROLL_BACK
+        web.tells(told(instances=failed[:1]))
+        assert decided(client) != held
+        await mesh.intend("web", "orders", "deny")
+        web.tells(told(instances=failed))
+        assert decided(client) != held

@@ -398,3 +398,15 @@ async def test_graph_lists_instance_while_it_is_unreachable(mesh):
     assert pick(row, "Sources", "Destination", "ID") == (["web"], "orders", "orders")
     await mesh.runs(10, (web, told(to("orders", ok=1))), period_s=10)
     assert (await mesh.get("graph"))["Unreachable"] == []
+
+
+@pytest.mark.parametrize(
+    ("failing", "calls", "health"), [("a", 0, "ok"), ("ab", 0, "failing"), ("ab", 5, "degraded")]
+)
+async def test_edge_is_not_ok_while_all_instances_fail_the_callers_check(mesh, failing, calls, health):
+    for name in "ab":
+        await mesh.sidecar("orders", name)
+    failed = [trouble("orders", it, state="check_failed") for it in failing]
+    await mesh.runs(2, (await mesh.sidecar("web"), told(to("orders", ok=calls, open=1), instances=failed)))
+    edge = await mesh.edge()
+    assert (edge["State"], "health check" in edge["Why"]) == (health, health != "ok")
