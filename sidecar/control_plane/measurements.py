@@ -13,6 +13,7 @@ from weft.kernel.outcomes import OUTSIDE
 from weft.pb.mesh.v1.observe_pb2 import Ended, InstanceTrouble, Measurement, Measurements
 
 from ..telemetry.counters import INJECTED
+from ..telemetry.recounts import apply_recounts
 from ..telemetry.stats import (
     CLASSES,
     INSTANCES_MAX,
@@ -89,6 +90,7 @@ class LoadMeter:
             return None
         self._previous[series.call] = series.copy()
         delta = series.delta_since(before)
+        apply_recounts(delta)
         message = _to_measurement(delta, gauges.open[series], gauges.waiting[series])
         direction, source, destination, message.route, message.target = series.call
         if direction is Direction.OUTBOUND:
@@ -139,6 +141,7 @@ def _method_measurement(name: str, rows: list[tuple[Series, int, int]]) -> Measu
     deltas, open_calls, waiting = zip(*rows, strict=True)
     total = method_series("", name)
     for delta in deltas:
+        apply_recounts(delta)
         total.add_ended(delta)
     message = _to_measurement(total, sum(open_calls), sum(waiting))
     message.method = name

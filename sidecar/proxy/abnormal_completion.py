@@ -11,15 +11,20 @@ from weft.kernel.grpc_status import FAILED
 from weft.kernel.histogram import FINE_BOUNDS_S
 from weft.kernel.outcomes import CANCELLED, NO_GRPC_STATUS, NO_STATUS_CLASS, OK, Outcome
 
+from ..policy import grpc_health
+from ..telemetry.recounts import OPTIONAL_METHOD, SERVER_CANCELLED, Recount
 from ..telemetry.stats import CLASSES, OUTCOME, Direction, Series
 from . import attempts, evidence, open_streams
 from .exchange import DENIED, HANDED_BACK, Exchange
+from .peer_replies import is_cancelled_by_server
 
 if TYPE_CHECKING:
     from ..telemetry.stats import MethodStats
 
 _CUT_OFF = NO_STATUS_CLASS, NO_GRPC_STATUS
 _DENIED = outcomes.CLIENT_ERRORS, NO_GRPC_STATUS
+# Clients take a server without Watch as healthy, and fall back to the reflection of v1alpha.
+_OPTIONAL_PATHS = grpc_health.WATCH, b"/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
 
 
 def record_metrics(exchange: Exchange, seconds: float) -> None:
@@ -60,9 +65,22 @@ def statuses_of(exchange: Exchange) -> tuple[int, int]:
 
 def outcome_of(exchange: Exchange, seconds: float) -> Outcome:
     """Classifies the call. A TCP client never counts as having given up, as it cannot see our CONNECT."""
+    if recount := _recount_of(exchange):
+        return outcomes.outcome(*recount.reported)
     is_tcp = exchange.plan.is_tunnel and exchange.conn.is_tcp_tunnel(exchange)
     is_lost_hedge = exchange.details is not None and exchange.details.is_lost_hedge
     return outcomes.outcome(*statuses_of(exchange), 0.0 if is_tcp or is_lost_hedge else seconds)
+
+
+def _recount_of(exchange: Exchange) -> Recount | None:
+    if exchange.grpc_status == OPTIONAL_METHOD.sent and exchange.block.path() in _OPTIONAL_PATHS:
+        recount = OPTIONAL_METHOD
+    elif is_cancelled_by_server(exchange) and not exchange.block.path().startswith(grpc_health.PATH_PREFIX):
+        recount = SERVER_CANCELLED  # not for health, because a drain ends each Watch in this way
+    else:
+        return None
+    is_delivered = statuses_of(exchange) == (outcomes.class_of(200), recount.sent)
+    return recount if is_delivered and exchange.plan.grpc and not exchange.reason else None
 
 
 def display_grpc_status(exchange: Exchange) -> int:
@@ -76,8 +94,9 @@ def _add_to_series(series: Series, exchange: Exchange, result: Outcome, seconds:
     series.ended[OUTCOME[status_class * 100] + grpc_status] += 1
     series.fine[bisect_left(FINE_BOUNDS_S, seconds)] += 1
     series.sum_s += seconds
-    if exchange.reason:
-        series.reasons[exchange.reason] = series.reasons.get(exchange.reason, 0) + 1
+    recount = _recount_of(exchange)
+    if reason := recount.name if recount else exchange.reason:
+        series.reasons[reason] = series.reasons.get(reason, 0) + 1
     if grpc_status == CANCELLED:
         series.given_up += result is Outcome.GIVEN_UP
         if not exchange.plan.grpc:

@@ -4,11 +4,13 @@ Applications often pass on the error of a call that they made. Their sidecar mar
 denial is counted only for the pair of services between which it happened.
 """
 
+from weft.kernel.outcomes import CANCELLED
+
 from ..h2.block import Block, Literal
 from ..h2.primitives import encode_raw
 from ..policy.local_replies import LOCAL_REPLIES
 from ..telemetry.stats import Direction
-from .exchange import Exchange, keep_grpc_message
+from .exchange import Exchange, get_details, keep_grpc_message
 
 RELAYED = b"x-weft-relayed"
 _MARK = Literal(RELAYED, encode_raw(b"1"), never_indexed=False).to_hpack()
@@ -21,7 +23,9 @@ def attribute_error(exchange: Exchange, error: Block, from_sidecar: bool) -> Blo
 
     If our application only passed such an error on, returns it with the RELAYED header added.
     """
-    if error.head.grpc_status > 0:
+    if error.head.grpc_status == CANCELLED:  # `is_cancelled_by_server` needs a message
+        get_details(exchange).grpc_message = _header_value(error, b"grpc-message") or b"CANCELLED"
+    elif error.head.grpc_status > 0:
         keep_grpc_message(exchange, _header_value(error, b"grpc-message"))
     reason = own_reply_reason(error)
     if not reason:
@@ -31,6 +35,11 @@ def attribute_error(exchange: Exchange, error: Block, from_sidecar: bool) -> Blo
     elif exchange.plan.series.call.direction is Direction.INBOUND:
         return Block(error.head, error.extra.with_wire(error.extra.wire + _MARK))
     return error
+
+
+def is_cancelled_by_server(exchange: Exchange) -> bool:
+    """A call that its caller cancels is recorded with the same status, but has no message."""
+    return exchange.grpc_status == CANCELLED and bool(exchange.details and exchange.details.grpc_message)
 
 
 def own_reply_reason(error: Block) -> str:

@@ -159,6 +159,41 @@ def breaks_off(code: int) -> Answer:
 # --- how calls end ---
 
 
+@pytest.mark.parametrize(
+    ("path", "status", "word"),
+    [
+        ("/s/m", 1, "failed"),
+        ("/grpc.health.v1.Health/Watch", 12, "ok"),
+        ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", 12, "ok"),
+        ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", 12, "failed"),
+    ],
+)
+async def test_status_counts_as_the_client_takes_it(world: World, path: str, status: int, word: str):
+    await (await world.start(refuses(status))).make(grpc(path))
+    sent, received = await world.caller.ended(), await world.callee.ended()
+    (by_caller,) = received.methods[0].by_caller
+    for it in (*sent.calls, *received.calls, *received.methods, Measurement.FromString(by_caller)):
+        assert outcomes(it) == {word: 1} and not it.reasons
+    assert [it.outcome for it in world.tap.take_queued()] == [word]
+    (metric,) = world.caller.lines("weft_requests_total")
+    assert f'grpc_status="{status}"' in metric and 'status_class="2xx"' in metric
+
+
+@pytest.mark.parametrize("word", ["failed", "cancelled"])
+async def test_cancelled_stream_fails_only_if_the_server_ends_it(world: World, word: str):
+    def answer(wire: Wire, sid: int) -> None:
+        begins(wire, sid)
+        if word == "failed":
+            wire.headers(sid, [("grpc-status", "1")], end=True)
+
+    calls = await world.start(answer)
+    sid = calls.begin()
+    if word == "cancelled":
+        await until(lambda: calls.wire.heard(sid).blocks, "the head has come")
+        calls.wire.reset(sid)
+    await world.agree_on(word)
+
+
 @pytest.mark.parametrize(("waits_s", "word"), [(0.14, "cancelled"), (0.16, "given_up")])
 @pytest.mark.parametrize("way", ["reset", "lost connection", "HTTP/1.1"])
 async def test_client_disconnect_after_long_wait_counts_as_abandoned_call(
