@@ -27,7 +27,7 @@ from ..measurements.meter import Meter
 from ..measurements.operations import NO_CALLS, UNNAMED, Operation, Outcomes
 from ..measurements.reasons import DENIED, unpack_reasons
 from ..measurements.report_interval import period_s
-from ..measurements.reporter import NO_SERVICES
+from ..measurements.reporter import is_placeholder
 from ..measurements.stop_conditions import REQUESTS_MIN
 from ..measurements.tally import METHOD, Edge, Tally
 from ..measurements.verdict import intentions_apply
@@ -115,7 +115,7 @@ class ChangeEvaluator:
         if edge.source == OUTSIDE:
             return
         if denied := unpack_reasons(tally.reasons).get(DENIED, 0):
-            has_intentions = intentions_apply(*arrival)
+            has_intentions = intentions_apply(state, *arrival)
             is_barred = has_intentions and action_for(state, *arrival, self._default_allow)[0] == "deny"
             if self._denials.get(arrival) is False and (is_barred or edge.inbound):
                 self._denied[edge.inbound][arrival] += denied
@@ -338,7 +338,7 @@ class ChangeEvaluator:
 
 
 def _trust_level(state: State, pair: Pair) -> Trust:
-    services = chain_of(state, pair[1]).services - NO_SERVICES
+    services = (it for it in chain_of(state, pair[1]).services if not is_placeholder(state, it))
     can_confirm = any(
         has_sidecars(state, it) or not (has_instance(state, it) or find_egress_link(state, it))
         for it in services

@@ -13,7 +13,7 @@ from ..intentions.match import action_for
 from ..measurements.flows import Flow, Pair, Steps, Traffic
 from ..measurements.history import Totals
 from ..measurements.preview import Effect, predict_effects
-from ..measurements.reporter import NO_SERVICES, is_in_mesh
+from ..measurements.reporter import is_in_mesh, is_placeholder
 from ..measurements.verdict import intentions_apply
 from ..mesh.dead_ends import reachable_targets
 from .plan import Plan
@@ -35,7 +35,8 @@ def assess_impact(
     scope = yield from compute_scope(plan, default_allow)
     # A native application asks for its intentions itself, and a service may be between two runs.
     ruled = {it.name for it in plan.edits if it.kind in INTENTION_KINDS}
-    unproxied = {it.destination for it in hour.flows} - scope.proxied - NO_SERVICES
+    called = {it.destination for it in hour.flows}
+    unproxied = {it for it in called - scope.proxied if not is_placeholder(plan.before, it)}
     scope.called |= unproxied if WILDCARD in ruled else unproxied & ruled
     flows = [it for it in hour.flows if scope.affects_edge(it.source, it.destination)]
     flows.sort(key=lambda it: (-it.figures.requests, -it.figures.open))
@@ -81,7 +82,7 @@ def _effective_intention(state: State, effect: Effect, default_allow: bool) -> t
 
 def _denying_services(state: State, flow: Flow, services: set[str], default_allow: bool) -> Iterator[str]:
     for it in sorted(services):
-        decides = intentions_apply(flow.source, it) and is_in_mesh(state, it)
+        decides = intentions_apply(state, flow.source, it) and is_in_mesh(state, it)
         if decides and action_for(state, flow.source, it, default_allow)[0] == "deny":
             yield it
 

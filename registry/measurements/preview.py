@@ -61,7 +61,7 @@ def apply_change(state: State, change: Change) -> State:
 
 def _action_after(before: State, after: State, pair: Pair, default_allow: bool) -> str:
     """Returns the pair's action after the change, or "" if the change does not affect the pair."""
-    if not intentions_apply(*pair):
+    if not intentions_apply(before, *pair):
         return ""
     old, new = (action_for(it, *pair, default_allow) for it in (before, after))
     return "" if new == old else new[0]

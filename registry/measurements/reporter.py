@@ -56,7 +56,8 @@ from .wire import (
 PAIRS_MAX = 65_536  # the size at which a cache in `CatalogCache` is cleared
 GRACE_REPORTS = 2  # after a new deny intention, this many reports may still contain earlier, allowed calls
 EGRESS = "egress"
-NO_SERVICES = frozenset((EGRESS, "other", OUTSIDE))
+OVERFLOW = "other"
+NO_SERVICES = frozenset((EGRESS, OVERFLOW, OUTSIDE))
 """Placeholder names for calls that leave or enter the mesh, and for names beyond a sidecar's limit."""
 _KINDS_BY_CODE = {state.value: kind for kind, state in STATE_KINDS.items()}
 
@@ -140,7 +141,7 @@ class Reporter:
         self._reports = 0
         self._allowed_in: dict[Edge, int] = {}  # the last report in which each edge was allowed
         self._credits: dict[Edge, Edge | None] = {}
-        self._credits_of: tuple[object, ...] = (None,) * 5
+        self._credits_of: tuple[object, ...] = (None,) * 6
 
     def read(self, state: State, message: Measurements) -> Report:
         """Returns the tallies that count from one sidecar message. Raises InvalidMeasurement."""
@@ -205,7 +206,7 @@ class Reporter:
         self._reports += 1
         monitored = self._rules.monitored(state)
         tables = *policy_tables(state), state[IMPORTED_SERVICES]
-        inputs = *tables, monitored, self._own_target(state, monitored)
+        inputs = *tables, monitored, self._own_target(state, monitored), is_placeholder(state, OVERFLOW)
         if len(self._credits) > CALLS_MAX or not all(map(is_, inputs, self._credits_of)):
             self._credits, self._credits_of = {}, inputs
         if len(self._allowed_in) > CALLS_MAX:
@@ -269,7 +270,7 @@ class Reporter:
         """Returns the edge under which the calls are counted, or None if they are not allowed."""
         monitored = self._rules.monitored(state)
         if edge.inbound:
-            if edge.source in NO_SERVICES:
+            if is_placeholder(state, edge.source):
                 return edge
             if not self._rules.may_call(state, edge.source, edge.destination):
                 return None
@@ -308,6 +309,11 @@ class Reporter:
 def _is_refused(tally: Tally) -> bool:
     """Whether all calls were refused. They never reached the instance, so must not dilute its error rate."""
     return 0 < tally.ended == tally.refused and not tally.open
+
+
+def is_placeholder(state: State, name: str) -> bool:
+    """Whether a reported name stands for no service. A real service may be named like the overflow."""
+    return name in NO_SERVICES and not (name == OVERFLOW and is_in_mesh(state, name))
 
 
 def is_in_mesh(state: State, service: str) -> bool:

@@ -18,7 +18,7 @@ from ..config_entries.inbound import ServiceFaults, ServiceRateLimits
 from .failed_checks import FailedChecks
 from .flows import Figures, Flow
 from .reasons import DENIED, EGRESS_DENIED, FAULT, NO_INSTANCE, RATE_LIMITED, REFUSALS
-from .reporter import NO_SERVICES, CatalogCache, is_in_mesh
+from .reporter import CatalogCache, is_in_mesh, is_placeholder
 
 NOTABLE, FAILING = 0.01, 0.05  # the shares of bad calls at which a flow is degraded and failing
 
@@ -83,7 +83,7 @@ class HealthEvaluator:
 
     def _intention_action(self, flow: Flow) -> str:
         service = flow.arrivals[0][0]
-        if not intentions_apply(flow.source, service) or service in self.dead_ends(flow):
+        if not intentions_apply(self._state, flow.source, service) or service in self.dead_ends(flow):
             return ""
         return self._rules.decide(self._state, flow.source, service).action
 
@@ -97,7 +97,7 @@ class HealthEvaluator:
             return self._find_experiment(flow.source, service) or entry
         if health is Health.REFUSED and "unauthenticated" not in reasons:
             return self._find_entry(ServiceRateLimits.KIND, service) if RATE_LIMITED in reasons else None
-        if not intentions_apply(flow.source, service):
+        if not intentions_apply(self._state, flow.source, service):
             return None
         action, row, _ = self._rules.decide(self._state, flow.source, service)
         is_newer = row is not None and self._past_ms is not None and row.updated_ms > self._past_ms[1]
@@ -120,8 +120,10 @@ class HealthEvaluator:
         return None
 
 
-def intentions_apply(source: str, service: str) -> bool:
-    return source not in NO_SERVICES and service not in NO_SERVICES and not split_qualified(service)[1]
+def intentions_apply(state: State, source: str, service: str) -> bool:
+    return not (
+        is_placeholder(state, source) or is_placeholder(state, service) or split_qualified(service)[1]
+    )
 
 
 def dead_ends(flow: Flow, is_known: Callable[[str], bool]) -> Sequence[str]:

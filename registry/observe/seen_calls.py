@@ -176,7 +176,7 @@ class SeenCalls:
 
 def _can_add_pair(state: State, edge: Edge, source: str, destination: str) -> bool:
     """Trusts the callee's report of the caller's name, because a short job may have left the catalog."""
-    if not intentions_apply(source, destination) or not NAME.fullmatch(split_qualified(source)[0]):
+    if not intentions_apply(state, source, destination) or not NAME.fullmatch(split_qualified(source)[0]):
         return False
     exists = edge.inbound or is_in_mesh(state, destination) or find_egress_link(state, destination)
     return bool(exists) and can_add_caller(state, destination)

@@ -14,6 +14,7 @@ from registry.config_entries.schema import canonical_json
 from registry.measurements import reporter as module
 from registry.measurements.reporter import CatalogCache, Reporter
 from registry.measurements.tally import Edge
+from registry.measurements.verdict import intentions_apply
 from tests.support.catalog import World, intention, proxy, read_instance, service, stamp
 from tests.support.imports import put_import
 from tests.support.tallies import message
@@ -202,3 +203,13 @@ def test_trap_30_peer_services_are_counted_separately_from_local_ones(world: Wor
     assert orders.called_by("web@east") is None
     world.do(set_intention(stamp(), intention("web@east", "orders")))
     assert orders.called_by("web@east").source == "web@east"
+
+
+def test_service_named_other_is_not_taken_for_the_overflow(world: World) -> None:
+    assert not intentions_apply(world.state, "other", "orders")
+    registered(world, "other", "other-1")
+    assert intentions_apply(world.state, "other", "orders") and intentions_apply(world.state, "web", "other")
+    orders = Sidecar(world, "orders-2")
+    assert orders.called_by("other") is None
+    world.do(set_intention(stamp(), intention("other", "orders")))
+    assert orders.called_by("other") == Edge(True, "other", "orders", "", V2, "dc1/n1/orders-2")
