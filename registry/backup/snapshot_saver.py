@@ -24,6 +24,7 @@ from weft.kernel.files import atomic_write
 from ..catalog import snapshot
 from ..catalog.feature_level import all_servers_support
 from ..catalog.tables.last_backup import BACKUP_LEVEL, record_backup
+from ..catalog.tables.seen_calls import rows_for_backup
 from ..cluster.servers import find_server
 from ..errors import NotReady
 from ..replica.limits import SNAPSHOT_SLICE_S
@@ -49,7 +50,8 @@ async def create_archive(replica: Log, now_ms: int) -> tuple[int, IO[bytes]]:
         raise NotReady("the cluster is not initialised yet, so there is nothing to save")
     clock = asyncio.get_running_loop().time
     with closing(StateWriter()) as writer:
-        for part in snapshot.batch_by_time(snapshot.encode(state), clock, SNAPSHOT_SLICE_S):
+        records = snapshot.encode(state, rows_for_backup(state))
+        for part in snapshot.batch_by_time(records, clock, SNAPSHOT_SLICE_S):
             await asyncio.to_thread(writer.write, part)
         meta = Meta(
             index=state.index,

@@ -6,7 +6,7 @@ affect the bytes. Encoding yields one record at a time, and the caller decides w
 """
 
 from collections import Counter
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import NamedTuple
 
@@ -58,8 +58,9 @@ _WATCH_INDEXES = Layout("watch_index", _WatchRow, take=tuple)
 _ANSWERS = Layout("answered", _AnswerRow, take=_result_row)
 
 
-def encode(state: State) -> Iterator[bytes]:
-    """The records of a snapshot, the head first. Each takes about half a millisecond."""
+def encode(state: State, other_rows: Mapping[object, Iterable[object]] | None = None) -> Iterator[bytes]:
+    """The records of a snapshot, the head first. Each takes about half a millisecond.
+    `other_rows` has rows to write in place of some tables' own."""
     head = state_pb2.SnapshotHead(
         version=SNAPSHOT_VERSION,
         index=state.index,
@@ -72,7 +73,7 @@ def encode(state: State) -> Iterator[bytes]:
     )
     yield head.SerializeToString(deterministic=True)
     for table in TABLES:
-        yield from table.layout.encode_rows(table.rows(state))
+        yield from table.layout.encode_rows((other_rows or {}).get(table, table.rows(state)))
     yield from _WATCH_INDEXES.encode_rows(_watch_rows(state))
     yield from _ANSWERS.encode_rows(state.answers.items())
 
