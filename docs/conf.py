@@ -19,6 +19,7 @@ include_patterns = [
     "*.md",
     "cluster-compose/README.md",
     "tests/FEATURES.md",
+    "tests/interop/grpc_differential/README.md",
     "tests/proving/README.md",
 ]
 exclude_patterns = [".*", "dist", "site"]
