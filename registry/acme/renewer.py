@@ -22,10 +22,8 @@ from weft.kernel.site_certificates import parse_leaf
 from ..catalog.feature_level import all_servers_support
 from ..catalog.state import State
 from ..catalog.tables.acme_orders import (
-    ACME_LEVEL,
     ACME_ORDERS,
     ORDER_TIMEOUT_MS,
-    RENEWAL_LEVEL,
     AcmeOrder,
     acme_entries,
     get_order,
@@ -35,6 +33,7 @@ from ..catalog.tables.spare_certificates import set_spare_key
 from ..config_entries.acme_certificate import AcmeCertificate
 from ..config_entries.ingress_parts import acme_label
 from ..identity.certificate_keys import ACCOUNT, CertificateKeys
+from ..levels import FeatureLevel
 from ..mesh.gateways.ingress_bindings import certificate_users
 from ..mesh.gateways.ingress_certificates import unused_spares
 from ..observe.proxies import Proxies
@@ -141,11 +140,11 @@ class Renewer:
         return ""
 
     async def _save_order(self, row: AcmeOrder) -> None:
-        level = RENEWAL_LEVEL if self._is_cluster_upgraded() else ACME_LEVEL
+        level = FeatureLevel.RENEWAL if self._is_cluster_upgraded() else FeatureLevel.PUBLIC_INGRESS
         await self._writer.propose(partial(set_acme_order, row=row, level=level))
 
     def _is_cluster_upgraded(self) -> bool:
-        return all_servers_support(self._writer.view(), RENEWAL_LEVEL, self._log.status().member_ids)
+        return all_servers_support(self._writer.view(), FeatureLevel.RENEWAL, self._log.status().member_ids)
 
     async def _order_certificate(
         self, state: State, entry: AcmeCertificate, row: AcmeOrder, hosts: list[str]

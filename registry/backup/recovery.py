@@ -22,8 +22,9 @@ from ..catalog.apply import apply
 from ..catalog.feature_level import all_servers_support
 from ..catalog.snapshot import decode, encode
 from ..catalog.state import State
-from ..catalog.tables.last_restore import LINEAGE_LEVEL, with_recovery
+from ..catalog.tables.last_restore import with_recovery
 from ..errors import LogCorrupt
+from ..levels import FeatureLevel
 from ..raft.config import EMPTY_CONFIG, Config, Member
 from ..raft.messages import EntryKind, SnapshotMeta
 from ..replica.snapshots import write_meta
@@ -67,7 +68,7 @@ def recover(data_dir: Path, entropy: Callable[[int], bytes]) -> LogEnd:
             )
         state, config = _replay_log(stored), Config((replace(member, voter=True),))
         home.save_cluster_id(str(uuid.UUID(bytes=entropy(16), version=4)))
-        if all_servers_support(state, LINEAGE_LEVEL):  # an older server could not join otherwise
+        if all_servers_support(state, FeatureLevel.LINEAGE):  # an older server could not join otherwise
             state = with_recovery(state, home.server_id, home.cluster_id, int(utc_now().timestamp() * 1000))
         _write_snapshot(home, SnapshotMeta(stored.last.index, stored.last.term, config), state, stored)
         return LogEnd(home.server_id, home.cluster_id, stored.last.term, stored.last.index, config.members)

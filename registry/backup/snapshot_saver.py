@@ -23,10 +23,11 @@ from weft.kernel.files import atomic_write
 
 from ..catalog import snapshot
 from ..catalog.feature_level import all_servers_support
-from ..catalog.tables.last_backup import BACKUP_LEVEL, record_backup
+from ..catalog.tables.last_backup import record_backup
 from ..catalog.tables.seen_calls import rows_for_backup
 from ..cluster.servers import find_server
 from ..errors import NotReady
+from ..levels import FeatureLevel
 from ..replica.limits import SNAPSHOT_SLICE_S
 from ..replica.port import Log
 from ..replica.writer import Writer
@@ -135,7 +136,7 @@ class SnapshotSaver:
                 path = await asyncio.to_thread(self._write_file, packed)
             log.info("snapshot saved", file=str(path), index=index)
             await asyncio.to_thread(self._prune)
-            if all_servers_support(self._log.view(), BACKUP_LEVEL):
+            if all_servers_support(self._log.view(), FeatureLevel.BACKUPS):
                 try:
                     writer = Writer(self._log, self._clock, os.urandom)
                     await record_backup_time(self._log, writer, index, scheduled=True)

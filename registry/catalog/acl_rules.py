@@ -9,7 +9,6 @@ from weft.pb.catalog.v1 import acl_pb2
 
 from ..acl import limits
 from ..errors import Conflict, NotFound
-from .command import Level
 from .draft import Draft
 from .rules import refuse_unless
 from .state import WatchKey
@@ -17,8 +16,6 @@ from .table import Table
 
 R = TypeVar("R")
 
-ACL_LEVEL = Level(6)
-SHARING_LEVEL = Level(35)  # adds shared roles, and logins that are not local
 WATCH_ACL: WatchKey = ("acl",)
 
 _NAME = re.compile(rf"[A-Za-z0-9\-_]{{1,{limits.NAME_CHARS_MAX}}}")

@@ -10,25 +10,10 @@ from typing import Any, NamedTuple
 
 from weft.pb.catalog.v1.command_pb2 import Command
 
+from ..levels import FeatureLevel
 from .draft import Draft
 
 REQUEST_ID_BYTES = 16
-
-
-class Level(int):
-    """The feature level that a server must support to apply a command.
-
-    A command carries the level that introduced its kind or its fields, so an older server can still apply
-    older commands. A new kind, a new field or a changed result needs `schema.COMMAND_VERSION + 1`. Write that
-    level as a number beside the command.
-    """
-
-
-RELAXED_LEVEL = Level(19)
-"""The feature level that allows more names, upper-case accessor ids and 128 operations per transaction."""
-
-MANAGED_LEVEL = Level(34)
-"""Adds a login's subject, compare-and-set for ACL objects, and the order of an entry's intentions."""
 
 
 class Stamp(NamedTuple):
@@ -41,7 +26,7 @@ class Stamp(NamedTuple):
 Builder = Callable[[Stamp], Command]
 
 
-def new_command(stamp: Stamp, level: int = 1) -> Command:
+def new_command(stamp: Stamp, level: int = FeatureLevel.BASE) -> Command:
     return Command(version=level, time_ms=stamp.time_ms, request_id=stamp.request_id)
 
 

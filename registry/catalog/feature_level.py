@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterable
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ..errors import InvalidCommand, NotReady
+from ..levels import FeatureLevel
 from .state import State
 from .tables.nodes import NODES
 from .tables.services import SERVICES, SERVICES_BY_NAME, Service
@@ -18,7 +19,7 @@ SERVER_SERVICE = "consul"  # servers list themselves under Consul's name, which 
 ID_META, LEVEL_META, PEERING_META = "server_id", "command_level", "peering_port"
 GRPC_META = "grpc_tls_port"
 
-FIRST_LEVEL = 3
+FIRST_LEVEL = FeatureLevel.AUTOPILOT
 """The feature level assumed for a server that reports none. The first version with clustering had it."""
 
 

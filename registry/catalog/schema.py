@@ -5,8 +5,9 @@ from operator import attrgetter
 from pkgutil import iter_modules
 from typing import Any, TypeVar
 
+from ..levels import FeatureLevel
 from . import cross_table, tables
-from .command import Handler, Level
+from .command import Handler
 from .draft import Draft, Relations, Trigger
 from .state import State
 from .table import Expiry, Single, Table, Watch
@@ -32,7 +33,7 @@ HANDLERS = _find_declarations(Handler)
 EXPIRIES = _find_declarations(Expiry)
 _RELATIONS = Relations(_find_declarations(Trigger), _find_declarations(Watch))
 
-COMMAND_VERSION = int(max(_find_declarations(Level)))
+COMMAND_VERSION = int(max(FeatureLevel))
 """The newest feature level whose commands this version of Weft can apply."""
 
 

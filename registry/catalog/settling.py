@@ -9,6 +9,7 @@ from dataclasses import replace
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
+from ..levels import FeatureLevel
 from .command import Stamp, handles, new_command
 from .cross_table.future_rows import clamp_timers, clamp_token_times
 from .draft import Draft
@@ -16,13 +17,13 @@ from .expiry import delete_expired
 from .state import State
 from .tables.authority import read_authority
 from .tables.leaves import LEAVES_BY_EXPIRY
-from .tables.log_time import LOG_TIME, TIME_LEVEL, LogTime, Settled, is_ahead
+from .tables.log_time import LOG_TIME, LogTime, Settled, is_ahead
 
 
 def settle_time(stamp: Stamp, ran_ms: int, expected_index: int) -> Command:
     """Builds a SettleTime command. Its result is "more" if expired rows may remain. `ran_ms` is how long the
     servers have run since the LogTime row was written at `expected_index`."""
-    command = new_command(stamp, TIME_LEVEL)
+    command = new_command(stamp, FeatureLevel.TIME)
     command.settle_time.CopyFrom(command_pb2.SettleTime(ran_ms=ran_ms, expected_index=expected_index))
     return command
 

@@ -16,7 +16,7 @@ TAGS_BYTES_MAX = 256 * 1024
 
 SHORT_TAGS_MAX = 64
 SHORT_TAG_CHARS_MAX = limits.LABEL_BYTES_MAX
-"""The tag limits of servers below the feature level LONG_TAGS_LEVEL. They also apply to imported services."""
+"""The tag limits of servers below FeatureLevel.LONG_TAGS. They also apply to imported services."""
 
 
 def are_long_tags(tags: Sequence[str]) -> bool:

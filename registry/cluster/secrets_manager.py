@@ -17,7 +17,7 @@ from ..catalog.state import State
 from ..catalog.tables.acl_tokens import TOKENS
 from ..catalog.tables.acme_orders import ACME_ORDERS
 from ..catalog.tables.authority import read_authority
-from ..catalog.tables.cluster_secrets import SECRETS, SECRETS_LEVEL
+from ..catalog.tables.cluster_secrets import SECRETS
 from ..catalog.tables.config_entries import read_config_entries
 from ..catalog.tables.join_tokens import JOIN_TOKENS, JoinToken, create_join_token
 from ..catalog.tables.peer_links import PEER_LINKS
@@ -31,6 +31,7 @@ from ..identity.cluster_secrets import REVOKED_MAX, ClusterSecrets, RotatingSecr
 from ..identity.current_secrets import CurrentSecrets, first_generation
 from ..identity.join_text import ServerJoinText
 from ..identity.management import ManagementToken
+from ..levels import FeatureLevel
 from ..replica.port import Log
 from ..replica.writer import Writer
 from .operator_token import OperatorToken
@@ -113,7 +114,7 @@ class SecretsManager:
         ca_key, keys = read_authority(state).rows.key, self.held.keyring.keys
         if ca_key is None or all(it.fingerprint != ca_key.sealed_by for it in keys):
             return None  # our keys are another cluster's, so they must not enter this log
-        if not all_servers_support(state, SECRETS_LEVEL):
+        if not all_servers_support(state, FeatureLevel.SECRETS):
             return None
         if current := self.held.rotating_secrets():
             wanted = self._desired_secrets(state, current)
@@ -206,7 +207,7 @@ class SecretsManager:
         if self.held.rotating_secrets() is None:
             raise InvalidCommand(f"this server did not get its keys from --init or --join-file: {remedy}")
         await self.sync_to_log()
-        if not all_servers_support(self._log.view(), SECRETS_LEVEL):
+        if not all_servers_support(self._log.view(), FeatureLevel.SECRETS):
             raise InvalidCommand(f"a server runs an older Weft version: upgrade all servers, or {remedy}")
 
     # New servers

@@ -12,7 +12,8 @@ from ..catalog.feature_level import all_servers_support, server_rows
 from ..catalog.settling import log_time_after, settle_time
 from ..catalog.state import State
 from ..catalog.tables.authority import read_authority
-from ..catalog.tables.log_time import LOG_TIME, SKEW_MS, TIME_LEVEL, Settled, is_ahead
+from ..catalog.tables.log_time import LOG_TIME, SKEW_MS, Settled, is_ahead
+from ..levels import FeatureLevel
 from ..replica.port import Log
 from ..replica.writer import Writer
 
@@ -66,7 +67,7 @@ class Timekeeper:
         """Whether all servers support `settle_time`. They must all have registered, because with etcd only
         the catalog shows their feature level."""
         all_registered = len(server_rows(state)) >= len(self._log.status().peers)
-        return all_registered and all_servers_support(state, TIME_LEVEL)
+        return all_registered and all_servers_support(state, FeatureLevel.TIME)
 
     def _has_clock_jumped(self) -> bool:
         state, now_ms = self._log.view(), self._writer.now_ms()

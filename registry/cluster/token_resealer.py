@@ -13,8 +13,9 @@ from ca.sealing import NONCE_BYTES
 from ..acl.secrets import SecretBox
 from ..catalog.feature_level import all_servers_support
 from ..catalog.state import State
-from ..catalog.tables.acl_tokens import RESEAL_LEVEL, TOKENS, TOKENS_BY_CODE, Token, reseal_tokens
+from ..catalog.tables.acl_tokens import TOKENS, TOKENS_BY_CODE, Token, reseal_tokens
 from ..identity.authenticator import Authenticator
+from ..levels import FeatureLevel
 from ..replica.port import Log
 from ..replica.writer import Entropy, Writer
 
@@ -43,7 +44,7 @@ class TokenResealer:
         first, *older = self._authenticator.secret_box(state).fingerprints
         if first != self._first:
             self._first, self._done = first, None
-        if not older or state[TOKENS] is self._done or not all_servers_support(state, RESEAL_LEVEL):
+        if not older or state[TOKENS] is self._done or not all_servers_support(state, FeatureLevel.RESEAL):
             return
         await self._log.read_index()
         state = self._log.view()

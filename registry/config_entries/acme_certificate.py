@@ -4,9 +4,10 @@ import re
 from dataclasses import dataclass
 from typing import ClassVar
 
+from ..levels import FeatureLevel
 from .entry import Entry
 from .errors import InvalidEntry
-from .fields import PUBLIC_FIELDS_LEVEL, flag, read_only, text, texts
+from .fields import flag, read_only, text, texts
 from .ingress_parts import ACME_CERTIFICATE, CHAIN_CHARS_MAX, check_host, normalise_host
 from .schema import refuse_unless
 
@@ -29,7 +30,7 @@ class AcmeCertificate(Entry):
     """Has the servers order and renew a certificate by ACME, for the gateways whose listeners name it."""
 
     KIND: ClassVar[str] = ACME_CERTIFICATE
-    LEVEL: ClassVar[int] = PUBLIC_FIELDS_LEVEL
+    LEVEL: ClassVar[int] = FeatureLevel.PUBLIC_INGRESS
 
     hostnames: tuple[str, ...] = texts(
         "Hostnames", "The certificate's hosts. Port 80 of each must reach the gateway.", check=_check_hostname

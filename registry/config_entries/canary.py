@@ -9,6 +9,7 @@ from typing import ClassVar
 
 from weft.kernel.timestamps import rfc3339
 
+from ..levels import FeatureLevel
 from . import checks
 from .entry import Entry
 from .fields import (
@@ -99,7 +100,7 @@ class ServiceCanary(Entry):
     subset fails. Writing the entry starts the canary; see docs/guides/canaries.md."""
 
     KIND: ClassVar[str] = "service-canary"
-    LEVEL: ClassVar[int] = 14
+    LEVEL: ClassVar[int] = FeatureLevel.CANARIES
 
     subset: str = text("ServiceSubset", "The new version.", check=checks.subset_name)
     stable: str = text(

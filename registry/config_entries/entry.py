@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import ClassVar
 
+from ..levels import FeatureLevel
 from .errors import InvalidEntry
 from .fields import read_only, tenancy, text, text_map
 
@@ -21,9 +22,9 @@ class Entry:
 
     KIND: ClassVar[str] = ""
     ONLY_NAME: ClassVar[str] = ""  # the fixed name, if the kind has one entry for the whole mesh
-    LEVEL: ClassVar[int] = 5
-    """The feature level that introduced the kind. A new kind takes the catalog's COMMAND_VERSION + 1, so that
-    the leader refuses such entries until every server is upgraded."""
+    LEVEL: ClassVar[int] = FeatureLevel.ENTRIES
+    """The feature level that introduced the kind. A new kind takes a new level, so that the leader
+    refuses such entries until every server is upgraded."""
 
     kind: str = text("Kind", "The kind.")
     name: str = text("Name", "The service's name, or the kind's fixed name.")

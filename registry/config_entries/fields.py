@@ -9,6 +9,7 @@ from weft.kernel.durations import InvalidDuration, format_duration, parse_durati
 from weft.kernel.ports import ANY_PORT, NAME_HINT, is_port_name
 from weft.kernel.regex import InvalidPattern, compile_pattern
 
+from ..levels import FeatureLevel
 from .errors import InvalidEntry, UnreadableEntry
 from .schema import Spec, field, read, spec_of, to_document
 
@@ -19,16 +20,6 @@ DAY_MS = 24 * 60 * 60 * 1000
 JSON_DEPTH_MAX = 16  # the deepest nesting in a free-form JSON field
 OPAQUE_ITEMS_MAX = 1024  # values in a free-form JSON field, counted at all depths
 INTEGER_MAX = 2**31 - 1
-PEERING_FIELDS_LEVEL = 20  # the catalog's PEERING_LEVEL
-STREAM_FIELDS_LEVEL = 24  # adds idle limits, client timeouts, the buffer budget and KeepSlashes
-PORT_FIELDS_LEVEL = 26
-METRICS_FIELDS_LEVEL = 27  # adds the comparisons and stop conditions of canaries, and egress Sources
-SITES_FIELDS_LEVEL = 28  # the catalog's SITES_LEVEL
-PUBLIC_FIELDS_LEVEL = 30  # adds named ports, and what a public ingress needs
-DIRECT_FIELDS_LEVEL = 32  # adds DialedDirectly and KeepPath
-BUFFERING_FIELDS_LEVEL = 37  # adds an ingress's buffering, its size limit, and rewrites beyond the prefix
-OVERLOAD_FIELDS_LEVEL = 38  # adds MaxInboundRequests
-GRPC_FIELDS_LEVEL = 40  # adds AccessLogs.GRPCMessage
 
 Check = Callable[[str, str], None]  # a validator: takes a value and its path, and raises InvalidEntry
 
@@ -330,21 +321,20 @@ def unsupported(name: str, why: str) -> Any:
 
 
 def at_peering_level(declared: Any) -> Any:
-    """Marks a field as needing the feature level PEERING_FIELDS_LEVEL. An empty value counts as absent, as it
-    does on older servers."""
-    return _require_level_if_set(declared, PEERING_FIELDS_LEVEL)
+    """Marks a field as needing FeatureLevel.PEERING. An empty value counts as absent, as on older servers."""
+    return _require_level_if_set(declared, FeatureLevel.PEERING)
 
 
 def at_sites_level(declared: Any) -> Any:
-    return _require_level_if_set(declared, SITES_FIELDS_LEVEL)
+    return _require_level_if_set(declared, FeatureLevel.SITES)
 
 
 def at_direct_level(declared: Any) -> Any:
-    return _require_level_if_set(declared, DIRECT_FIELDS_LEVEL)
+    return _require_level_if_set(declared, FeatureLevel.DIRECT)
 
 
 def at_public_level_if_set(declared: Any) -> Any:
-    return _require_level_if_set(declared, PUBLIC_FIELDS_LEVEL)
+    return _require_level_if_set(declared, FeatureLevel.PUBLIC_INGRESS)
 
 
 def _require_level_if_set(declared: Any, level: int) -> Any:
@@ -357,31 +347,31 @@ def _require_level_if_set(declared: Any, level: int) -> Any:
 
 
 def at_stream_level(declared: Any) -> Any:
-    return field(replace(spec_of(declared), level=STREAM_FIELDS_LEVEL), declared.default)
+    return field(replace(spec_of(declared), level=FeatureLevel.STREAMS), declared.default)
 
 
 def at_port_level(declared: Any) -> Any:
-    return field(replace(spec_of(declared), level=PORT_FIELDS_LEVEL), declared.default)
+    return field(replace(spec_of(declared), level=FeatureLevel.VIRTUAL_PORT), declared.default)
 
 
 def at_metrics_level(declared: Any) -> Any:
-    return field(replace(spec_of(declared), level=METRICS_FIELDS_LEVEL), declared.default)
+    return field(replace(spec_of(declared), level=FeatureLevel.METRICS), declared.default)
 
 
 def at_public_level(declared: Any) -> Any:
-    return field(replace(spec_of(declared), level=PUBLIC_FIELDS_LEVEL), declared.default)
+    return field(replace(spec_of(declared), level=FeatureLevel.PUBLIC_INGRESS), declared.default)
 
 
 def at_buffering_level(declared: Any) -> Any:
-    return field(replace(spec_of(declared), level=BUFFERING_FIELDS_LEVEL), declared.default)
+    return field(replace(spec_of(declared), level=FeatureLevel.BUFFERING), declared.default)
 
 
 def at_overload_level(declared: Any) -> Any:
-    return field(replace(spec_of(declared), level=OVERLOAD_FIELDS_LEVEL), declared.default)
+    return field(replace(spec_of(declared), level=FeatureLevel.OVERLOAD), declared.default)
 
 
 def at_grpc_level(declared: Any) -> Any:
-    return field(replace(spec_of(declared), level=GRPC_FIELDS_LEVEL), declared.default)
+    return field(replace(spec_of(declared), level=FeatureLevel.GRPC_MESSAGE), declared.default)
 
 
 def port_name(doc: str, *, name: str = "Port", may_be_any: bool = False) -> Any:
@@ -394,7 +384,7 @@ def port_name(doc: str, *, name: str = "Port", may_be_any: bool = False) -> Any:
             )
         return value
 
-    return field(Spec(name, "text", doc, parse, level=PUBLIC_FIELDS_LEVEL), "")
+    return field(Spec(name, "text", doc, parse, level=FeatureLevel.NAMED_PORTS), "")
 
 
 def _is_empty(value: object) -> bool:

@@ -5,6 +5,7 @@ from typing import ClassVar, NamedTuple
 
 from weft.kernel.ports import with_port
 
+from ..levels import FeatureLevel
 from . import checks
 from .entry import Entry
 from .ext_authz import ExtAuthz, ext_authz
@@ -26,7 +27,6 @@ from .ingress_parts import (
     ANY,
     API_GATEWAY,
     CHAIN_CHARS_MAX,
-    GATEWAYS_LEVEL,
     INLINE_CERTIFICATE,
     NO_SDS,
     PASSTHROUGH,
@@ -188,7 +188,7 @@ class IngressGateway(Entry):
     """Opens ports of an ingress gateway, and maps host names to services. Name is the gateway's service."""
 
     KIND: ClassVar[str] = "ingress-gateway"
-    LEVEL: ClassVar[int] = GATEWAYS_LEVEL
+    LEVEL: ClassVar[int] = FeatureLevel.GATEWAYS
 
     listeners: tuple[IngressListener, ...] = objects(
         "Listeners", IngressListener, "One item per port.", maximum=LISTENERS_MAX
@@ -268,7 +268,7 @@ class ApiGateway(Entry):
     """Opens ports of an API gateway, to which routes attach. Name is the gateway's service."""
 
     KIND: ClassVar[str] = API_GATEWAY
-    LEVEL: ClassVar[int] = GATEWAYS_LEVEL
+    LEVEL: ClassVar[int] = FeatureLevel.GATEWAYS
 
     listeners: tuple[ApiListener, ...] = objects(
         "Listeners", ApiListener, "Listeners.", maximum=LISTENERS_MAX
@@ -337,7 +337,7 @@ class InlineCertificate(Entry):
     """Holds a certificate and its key for the listeners of ingress gateways."""
 
     KIND: ClassVar[str] = INLINE_CERTIFICATE
-    LEVEL: ClassVar[int] = GATEWAYS_LEVEL
+    LEVEL: ClassVar[int] = FeatureLevel.GATEWAYS
 
     certificate: str = text("Certificate", "The chain, leaf first.", maximum=CHAIN_CHARS_MAX, what="PEM")
     # In the catalog, this field holds the encrypted key (see `identity.certificate_keys`).

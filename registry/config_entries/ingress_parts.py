@@ -29,7 +29,6 @@ from .peer_name import check_peer_name
 from .schema import refuse_unless
 from .service_defaults import Limits, PassiveHealthCheck
 
-GATEWAYS_LEVEL = 20  # the catalog's PEERING_LEVEL
 API_GATEWAY, INLINE_CERTIFICATE, ACME_CERTIFICATE = "api-gateway", "inline-certificate", "acme-certificate"
 ANY = "*"
 PASSTHROUGH = "Passthrough"

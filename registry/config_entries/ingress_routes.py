@@ -6,6 +6,7 @@ from typing import ClassVar, TypeVar
 from weft.kernel.regex import InvalidPattern, compile_pattern
 from weft.proxy_rules.routes import RETRY_ON
 
+from ..levels import FeatureLevel
 from . import checks
 from .entry import Entry
 from .errors import InvalidEntry
@@ -27,7 +28,7 @@ from .fields import (
     unsupported,
 )
 from .ingress_filters import METHODS, Cors, DirectResponse, RequestRedirect, check_exact_host
-from .ingress_parts import API_GATEWAY, GATEWAYS_LEVEL, Backend, check_edits, check_host
+from .ingress_parts import API_GATEWAY, Backend, check_edits, check_host
 from .matching import HeaderEdits, JwtRequirement
 from .routing import RETRIES_MAX, ROUTES_MAX
 from .schema import refuse_unless
@@ -281,7 +282,7 @@ class HttpRoute(Entry):
     """Routes the requests of an api-gateway to services. The most specific match wins."""
 
     KIND: ClassVar[str] = "http-route"
-    LEVEL: ClassVar[int] = GATEWAYS_LEVEL
+    LEVEL: ClassVar[int] = FeatureLevel.GATEWAYS
 
     parents: tuple[Parent, ...] = objects("Parents", Parent, "The gateways that serve it.", maximum=32)
     hostnames: tuple[str, ...] = texts(
@@ -304,7 +305,7 @@ class TcpRoute(Entry):
     """Passes the connections of an api-gateway's TCP listener to a service."""
 
     KIND: ClassVar[str] = "tcp-route"
-    LEVEL: ClassVar[int] = GATEWAYS_LEVEL
+    LEVEL: ClassVar[int] = FeatureLevel.GATEWAYS
 
     parents: tuple[Parent, ...] = objects("Parents", Parent, "The gateways that serve it.", maximum=32)
     services: tuple[Backend, ...] = objects("Services", Backend, "Exactly one service.", maximum=1)

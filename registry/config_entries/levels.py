@@ -3,13 +3,13 @@
 from collections.abc import Iterator, Mapping
 from typing import Any, cast
 
+from ..levels import FeatureLevel
 from .canary import ERROR_PERCENT, ServiceCanary
 from .entry import Entry
-from .fields import METRICS_FIELDS_LEVEL, PEERING_FIELDS_LEVEL, PUBLIC_FIELDS_LEVEL
 from .ingress_parts import ACME_CERTIFICATE, CertificateRef
 from .matching import InboundMatch
 from .schema import fields_of
-from .service_intentions import JWT_ONLY_LEVEL, ServiceIntentions
+from .service_intentions import ServiceIntentions
 
 
 def required_level(entry: Entry) -> int:
@@ -18,18 +18,18 @@ def required_level(entry: Entry) -> int:
 
 def _field_levels(value: object, is_intention: bool) -> Iterator[int]:
     if isinstance(value, ServiceIntentions) and not value.sources:
-        yield JWT_ONLY_LEVEL
+        yield FeatureLevel.JWT_ONLY
     if isinstance(value, InboundMatch) and any("@" in it for it in value.sources):
-        yield PEERING_FIELDS_LEVEL
+        yield FeatureLevel.PEERING
     if isinstance(value, ServiceCanary) and value.max_error_percent == ERROR_PERCENT:
-        yield METRICS_FIELDS_LEVEL
+        yield FeatureLevel.METRICS
     if isinstance(value, CertificateRef) and value.kind == ACME_CERTIFICATE:
-        yield PUBLIC_FIELDS_LEVEL
+        yield FeatureLevel.PUBLIC_INGRESS
     for attribute, spec, default in fields_of(cast(Any, type(value))).values():
         setting = getattr(value, attribute)
         if setting == default:
             continue
-        yield PEERING_FIELDS_LEVEL if is_intention and spec.name == "Peer" else spec.level
+        yield FeatureLevel.PEERING if is_intention and spec.name == "Peer" else spec.level
         if spec.inner:
             items = tuple(setting.values()) if isinstance(setting, Mapping) else setting
             for item in items if isinstance(items, tuple) else (items,):

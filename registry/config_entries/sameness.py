@@ -3,9 +3,10 @@
 from dataclasses import dataclass
 from typing import ClassVar
 
+from ..levels import FeatureLevel
 from . import checks
 from .entry import Entry
-from .fields import PEERING_FIELDS_LEVEL, flag, objects, text, texts
+from .fields import flag, objects, text, texts
 from .peer_name import check_peer_name
 from .schema import refuse_unless
 
@@ -28,7 +29,7 @@ class SamenessGroup(Entry):
     group of the same name that lists this cluster and the service."""
 
     KIND: ClassVar[str] = "sameness-group"
-    LEVEL: ClassVar[int] = PEERING_FIELDS_LEVEL
+    LEVEL: ClassVar[int] = FeatureLevel.PEERING
 
     members: tuple[Member, ...] = objects("Members", Member, "The clusters.", maximum=MEMBERS_MAX)
     services: tuple[str, ...] = texts(

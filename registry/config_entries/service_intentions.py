@@ -8,6 +8,7 @@ import orjson
 
 from weft.kernel.peers import format_source
 
+from ..levels import FeatureLevel
 from . import checks
 from .entry import Entry
 from .errors import InvalidEntry, UnreadableEntry
@@ -20,7 +21,6 @@ SOURCES_MAX = 4096
 PERMISSIONS_MAX = 128
 ACTIONS = ("allow", "deny")
 NO_SOURCES = "is missing: at least one source is required"
-JWT_ONLY_LEVEL = 31  # an entry may have a JWT and no Sources
 AUDIT = "audit"
 DESCRIPTION_CHARS_MAX = 512
 
@@ -123,7 +123,7 @@ class DefaultIntention(Entry):
     destination, or `*` for each service without an entry of its own. It never admits a peer's service."""
 
     KIND: ClassVar[str] = "default-intention"
-    LEVEL: ClassVar[int] = 29
+    LEVEL: ClassVar[int] = FeatureLevel.CHANGES
 
     action: str = text(
         "Action", "`audit` lets the calls pass, and the servers count and log them.", choices=(AUDIT, "deny")

@@ -4,6 +4,7 @@ import re
 from dataclasses import dataclass
 from typing import ClassVar
 
+from ..levels import FeatureLevel
 from . import checks
 from .entry import Entry
 from .errors import InvalidEntry
@@ -59,7 +60,7 @@ class TerminatingGateway(Entry):
     """Lists the services outside the mesh that callers reach through the egress gateway of this name."""
 
     KIND: ClassVar[str] = "terminating-gateway"
-    LEVEL: ClassVar[int] = 20
+    LEVEL: ClassVar[int] = FeatureLevel.GATEWAYS
 
     services: tuple[LinkedService, ...] = objects(
         "Services", LinkedService, "One item per service. A name takes precedence over `*`.", maximum=1024

@@ -27,7 +27,7 @@ from weft.pb.mesh.v1 import mesh_pb2 as pb
 from ..acl.secrets import derive_key, is_placeholder
 from ..catalog.cross_table.entries import set_config_entry
 from ..catalog.state import State
-from ..catalog.tables.acme_orders import ACME_LEVEL, ACME_ORDERS, set_acme_order
+from ..catalog.tables.acme_orders import ACME_ORDERS, set_acme_order
 from ..catalog.tables.config_entries import get_config, read_config_entries
 from ..catalog.tables.retired_keys import RETIRED_KEYS, reseal_retired_key
 from ..catalog.tables.spare_certificates import SPARES, get_key_pair, set_spare_key
@@ -36,6 +36,7 @@ from ..config_entries.ingress_gateways import InlineCertificate
 from ..config_entries.ingress_parts import acme_label, certificate_key
 from ..config_entries.kinds import encode_entry
 from ..errors import CommandRefused, NotReady
+from ..levels import FeatureLevel
 from ..replica.writer import Entropy, Writer
 
 RSA_BITS_MIN = 2048  # NIST SP 800-131A
@@ -110,7 +111,7 @@ class CertificateKeys:
                     )
                     account = order.account_key and self._reseal_key(state, ACCOUNT, order.account_key)
                     anew = replace(order, private_key=key, account_key=account)
-                    await writer.propose(partial(set_acme_order, row=anew, level=ACME_LEVEL))
+                    await writer.propose(partial(set_acme_order, row=anew, level=FeatureLevel.PUBLIC_INGRESS))
         for retired in state[RETIRED_KEYS].values():
             if not self._is_current(retired.private_key):
                 with suppress(KeyUnusable):

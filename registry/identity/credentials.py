@@ -15,16 +15,11 @@ from weft.kernel.errors import ConfigError
 
 from ..catalog.feature_level import all_servers_support
 from ..catalog.state import State
-from ..catalog.tables.credentials import (
-    HOLDERS_LEVEL,
-    CredentialRecord,
-    mint_credential,
-    read_credential,
-    revoke_credential,
-)
+from ..catalog.tables.credentials import CredentialRecord, mint_credential, read_credential, revoke_credential
 from ..catalog.tables.holders import login_of
 from ..catalog.tables.services import get_instance
 from ..catalog.tables.suspended_credentials import get_suspended
+from ..levels import FeatureLevel
 from ..replica.writer import Entropy, Writer
 from .errors import TokenUnknown, Unauthenticated
 
@@ -54,7 +49,7 @@ class Credentials:
         TokenUnknown, and the errors of Log.propose."""
         secret = new_secret(self._entropy(SECRET_ENTROPY_BYTES))
         digest = secret_digest(secret)
-        holder = accessor_id if all_servers_support(self._writer.view(), HOLDERS_LEVEL) else ""
+        holder = accessor_id if all_servers_support(self._writer.view(), FeatureLevel.HOLDERS) else ""
         login = login_of(self._writer.view(), holder)
         await self._writer.propose(lambda stamp: mint_credential(stamp, instance_key, digest, holder, login))
         state = self._writer.view()

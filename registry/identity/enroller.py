@@ -29,7 +29,6 @@ from ..catalog.tables.members import (
     MEMBERS,
     NAME_TAKEN,
     REFUSED,
-    REJOIN_LEVEL,
     REMOVED,
     Member,
     is_unused_node_token,
@@ -39,6 +38,7 @@ from ..catalog.tables.members import (
 )
 from ..catalog.tables.nodes import NODES
 from ..errors import Conflict, CredentialRefused, InvalidCommand, NotReady
+from ..levels import FeatureLevel
 from ..replica.port import Log
 from ..replica.writer import Entropy, Writer
 from . import join_secrets
@@ -120,7 +120,7 @@ class Enroller:
                 request.was_seated or state[LAST_RESTORE] or is_unused_node_token(row, node)
             ):
                 raise Conflict(f"{REMOVED} of {node}")
-        if not all_servers_support(state, REJOIN_LEVEL):
+        if not all_servers_support(state, FeatureLevel.REJOIN):
             if is_unused_node_token(row, node) or (member is None and not is_current):
                 return await self.join(join.token_id, join.secret, node, join.csr_der)
             raise InvalidCommand("an agent can rejoin under its name only once all servers are upgraded")

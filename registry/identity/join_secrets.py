@@ -10,9 +10,10 @@ from weft.kernel.credential import SECRET_ENTROPY_BYTES, new_secret
 from ..acl.secrets import derive_key
 from ..catalog.feature_level import all_servers_support
 from ..catalog.state import State
-from ..catalog.tables.cluster_secrets import SECRETS, SECRETS_LEVEL
+from ..catalog.tables.cluster_secrets import SECRETS
 from ..catalog.tables.join_tokens import JOIN_TOKENS, JoinToken
 from ..errors import NotReady
+from ..levels import FeatureLevel
 from .join_text import JoinText, root_pins
 
 ID_BYTES = 8
@@ -31,7 +32,7 @@ def generate_token(
 ) -> tuple[JoinToken, JoinText]:
     """Gives `draft` a new id and secret. Returns the join token to store, and its text. Raises NotReady."""
     text = JoinText(entropy(ID_BYTES).hex(), new_secret(entropy(SECRET_ENTROPY_BYTES)), root_pins(roots_pem))
-    names_key = draft.is_for_server or all_servers_support(state, SECRETS_LEVEL)
+    names_key = draft.is_for_server or all_servers_support(state, FeatureLevel.SECRETS)
     coded_by = keyring.keys[0].fingerprint if names_key else ""
     code = next(secret_hmacs(state, keyring, text.secret))
     return replace(draft, id=text.id, secret_code=code, coded_by=coded_by), text

@@ -18,9 +18,10 @@ from weft.kernel.errors import WeftError
 from weft.pb.agent.v1.agent_pb2 import Hello
 
 from ..catalog.feature_level import all_servers_support
-from ..catalog.tables.members import MEMBERS, REJOIN_LEVEL, WATCH_MEMBERS, Member, set_lease_holder
+from ..catalog.tables.members import MEMBERS, WATCH_MEMBERS, Member, set_lease_holder
 from ..catalog.tables.nodes import NODES
 from ..errors import Conflict
+from ..levels import FeatureLevel
 from ..replica.port import Log
 from ..replica.writer import Writer
 
@@ -126,7 +127,7 @@ class LeaseHolders:
         return self._log.view()[MEMBERS].get((node,))
 
     def _is_supported(self) -> bool:
-        return all_servers_support(self._log.view(), REJOIN_LEVEL)
+        return all_servers_support(self._log.view(), FeatureLevel.REJOIN)
 
     async def _write(self, wanted: Member) -> None:
         await self._writer.propose(lambda stamp: set_lease_holder(stamp, wanted))

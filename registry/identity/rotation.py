@@ -38,9 +38,9 @@ from ..catalog.tables.authority import (
     retire_roots,
     rotation_state,
 )
-from ..catalog.tables.log_time import TIME_LEVEL
 from ..catalog.tables.roots import CaRoot, active_root
 from ..errors import Conflict
+from ..levels import FeatureLevel
 from ..replica.port import Log
 from ..replica.writer import Entropy, Writer
 from .certificate_keys import CertificateKeys
@@ -208,7 +208,9 @@ class Rotation:
     async def _reissue_future_root(self, state: State, row: Authority, now_ms: int) -> bool:
         """Reissues a root that a fast clock has dated in the future. Returns whether the state changed."""
         root = active_root(state)
-        if not (root and row.key and now_ms < root.not_before_ms and all_servers_support(state, TIME_LEVEL)):
+        if not (
+            root and row.key and now_ms < root.not_before_ms and all_servers_support(state, FeatureLevel.TIME)
+        ):
             return False
         now, key = datetime.fromtimestamp(now_ms / 1000, UTC), self._signing.decrypt(state)
         redated = redate_root_cert(read_der(root.certificate_der), key, new_serial(self._entropy), now)

@@ -6,8 +6,9 @@ from dataclasses import dataclass, replace
 from ..acl.caller import Caller
 from ..catalog.feature_level import all_servers_support
 from ..catalog.state import State
-from ..catalog.tables.checks import REACH_LEVEL, Check
+from ..catalog.tables.checks import Check
 from ..catalog.tables.services import SERVICES, Service
+from ..levels import FeatureLevel
 from .permission import acl_names
 
 
@@ -23,9 +24,9 @@ class Registrar:
         """Returns `checks`, marked with the caller's restrictions. `services` are registered with them.
 
         A remotely registered check may reach only its own addresses, and an alias check reads with its
-        token's rights. Nothing is marked until all servers support the feature level REACH_LEVEL.
+        token's rights. Nothing is marked until all servers support FeatureLevel.REACH.
         """
-        if not all_servers_support(state, REACH_LEVEL):
+        if not all_servers_support(state, FeatureLevel.REACH):
             return list(checks)
         new_services = {(row.node, row.id): row for row in services}
         return [self._restrict_check(row, new_services, state) for row in checks]

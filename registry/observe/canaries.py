@@ -29,10 +29,10 @@ from ..catalog.tables.log_time import SKEW_MS, is_ahead
 from ..config_entries.canary import ServiceCanary
 from ..config_entries.canary_splitter import check_start
 from ..config_entries.errors import InvalidEntry
-from ..config_entries.fields import METRICS_FIELDS_LEVEL
 from ..config_entries.inbound import parse_time_ms
 from ..config_entries.kinds import encode_entry
 from ..config_entries.levels import required_level
+from ..levels import FeatureLevel
 from ..measurements.evidence import Trust
 from ..measurements.failed_checks import fails_for_a_caller
 from ..measurements.meter import Meter
@@ -109,7 +109,7 @@ class Canaries:
         if decision.act is Action.ADVANCE:
             past = seen.step.accumulate()
             has_figures = past.baseline or past.waiting or past.open
-            if has_figures and all_servers_support(state, METRICS_FIELDS_LEVEL):
+            if has_figures and all_servers_support(state, FeatureLevel.METRICS):
                 moved = replace(canary, status=replace(canary.state, baseline=past.stored_baseline))
         now_ms = self._writer.now_ms()
         move = apply_decision(moved, decision, now_ms, *splitter_and_resolver(state, canary.name))

@@ -19,19 +19,12 @@ from weft.pb.catalog.v1.change_pb2 import NoteCalls
 
 from ..catalog.feature_level import all_servers_support
 from ..catalog.state import State
-from ..catalog.tables.changes import CHANGES_LEVEL
-from ..catalog.tables.seen_calls import (
-    COUNT_MAX,
-    METHODS_LEVEL,
-    PAIRS_MAX,
-    SEEN_CALLS,
-    can_add_caller,
-    record_calls,
-)
+from ..catalog.tables.seen_calls import COUNT_MAX, PAIRS_MAX, SEEN_CALLS, can_add_caller, record_calls
 from ..config_entries.checks import NAME
 from ..config_entries.service_intentions import AUDIT
 from ..errors import OutcomeUnknown
 from ..intentions.match import default_action
+from ..levels import FeatureLevel
 from ..measurements.flows import Pair, Steps
 from ..measurements.graph import routed_service
 from ..measurements.reporter import is_in_mesh
@@ -101,13 +94,13 @@ class SeenCalls:
             if now - self._logged_s >= LOG_S:
                 self._logged, self._logged_s = set(), now
             await compute_in_slices(self._queue_writes(state))
-            by_method = all_servers_support(state, METHODS_LEVEL)
+            by_method = all_servers_support(state, FeatureLevel.METHODS)
             await compute_in_slices(self._queue_methods(state, by_method=by_method))
             pause_s = max(AUDITED_S_MIN, len(self._audited) / AUDITED_PAIRS_PER_S)
             if is_urgent or now - self._audited_s >= pause_s:
                 self._due |= dict.fromkeys(self._audited)
                 self._audited_s = now
-            if self._due and all_servers_support(state, CHANGES_LEVEL):
+            if self._due and all_servers_support(state, FeatureLevel.CHANGES):
                 await self._write(self._next_batch(), by_method=by_method)
 
     def _next_batch(self) -> list[Pair]:

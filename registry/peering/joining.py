@@ -17,7 +17,8 @@ from ..catalog.cross_table.peerings import peering_command, save_token_addresses
 from ..catalog.feature_level import all_servers_support
 from ..catalog.rules import refuse_unless
 from ..catalog.tables.cluster import cluster_to_pb
-from ..catalog.tables.peerings import PEERING_LEVEL, PEERINGS, SITES_LEVEL
+from ..catalog.tables.peerings import PEERINGS
+from ..levels import FeatureLevel
 from . import limits
 from .admission import check_versions, clock_problem, digest, supported_versions
 from .dependencies import PeeringDeps
@@ -88,7 +89,7 @@ async def establish(parts: PeeringDeps, command: AcceptPeer, token: Token) -> No
     """Presents the token to the peer, and stores the peering only if the peer accepts it.
     Raises PeeringRefused, LinkBroken and the errors of Log.propose."""
     state = parts.log.view()
-    if outbound_gateways(state) and all_servers_support(state, SITES_LEVEL):
+    if outbound_gateways(state) and all_servers_support(state, FeatureLevel.SITES):
         await parts.writer.propose(partial(save_token_addresses, addresses=command.addresses))
     paths = paths_to(state, command.addresses)
     async with connect(paths, command.server_roots_pem, command.server_name) as (_, stub):
@@ -139,7 +140,7 @@ async def redeem(parts: PeeringDeps, request: pb.EstablishRequest) -> None:
 def _check_servers(parts: PeeringDeps) -> None:
     """Raises PeeringRefused if any of our servers is too old for peering.
     Without this check, an old leader would fail on the command with a misleading "no leader" error."""
-    if not all_servers_support(parts.log.view(), PEERING_LEVEL):
+    if not all_servers_support(parts.log.view(), FeatureLevel.PEERING):
         raise PeeringRefused("a server of this cluster is too old for peering; upgrade all servers first")
 
 

@@ -25,7 +25,7 @@ from ..catalog.state import State
 from ..catalog.tables.acl_policies import POLICIES_BY_NAME, Policy
 from ..catalog.tables.acl_roles import Grants
 from ..catalog.tables.acl_tokens import TOKENS, Token
-from ..catalog.tables.cluster_secrets import AGENTS_TOKEN, SECRETS_LEVEL
+from ..catalog.tables.cluster_secrets import AGENTS_TOKEN
 from ..catalog.tables.join_tokens import JOIN_TOKENS, JoinToken, delete_join_token
 from ..cluster.servers import registered_servers
 from ..identity import join_secrets
@@ -33,6 +33,7 @@ from ..identity.authenticator import Authenticator
 from ..identity.current_secrets import CurrentSecrets
 from ..identity.errors import TokenUnknown
 from ..identity.join_text import JoinText, root_pins
+from ..levels import FeatureLevel
 from ..replica.port import Log
 from ..replica.writer import Writer
 from .cluster_init import ManagedKeys
@@ -79,7 +80,7 @@ class JoinFiles:
         if self._change_key(agents, services) == self._seen and self._missed_at is None:
             return
         await self._log.read_index()
-        if all_servers_support(self._log.view(), SECRETS_LEVEL):
+        if all_servers_support(self._log.view(), FeatureLevel.SECRETS):
             await self._replicate_token(self._log.view(), agents)
         state, facts = self._log.view(), self._change_key(agents, services)
         wanted = (self._agents_token(state, agents), self._services_secret(state, services))
@@ -92,7 +93,7 @@ class JoinFiles:
     def _change_key(self, *files: str) -> tuple[object, ...]:
         state = self._log.view()
         trees = (_ByIdentity(state[JOIN_TOKENS]), _ByIdentity(state[TOKENS]), _ByIdentity(self._keyring.keys))
-        return (*files, *trees, state[AGENTS_TOKEN], all_servers_support(state, SECRETS_LEVEL))
+        return (*files, *trees, state[AGENTS_TOKEN], all_servers_support(state, FeatureLevel.SECRETS))
 
     def _stored_token(self, state: State) -> str:
         return self._box.open(state[AGENTS_TOKEN].sealed, _PURPOSE)

@@ -37,6 +37,7 @@ SANS_IO = (
     "registry.dns.settings",
     "registry.filter",
     "registry.intentions",
+    "registry.levels",
     "registry.liveness",
     "registry.measurements",
     "registry.agent_join.schedule",

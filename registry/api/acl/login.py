@@ -7,7 +7,6 @@ from weft.kernel.peers import split_qualified
 
 from ...acl.access import Access
 from ...catalog.acl_rules import Mode
-from ...catalog.command import MANAGED_LEVEL
 from ...catalog.cross_table.acl import delete_acl, set_acl
 from ...catalog.feature_level import all_servers_support
 from ...catalog.tables.acl_auth_methods import AUTH_METHODS
@@ -16,6 +15,7 @@ from ...catalog.tables.acl_tokens import Login, Token, get_token
 from ...identity import login_rules
 from ...identity.errors import TokenUnknown
 from ...identity.login_rules import Bearer, JwtConfig, LoginRefused, NotSigned
+from ...levels import FeatureLevel
 from ...local_services.fields import Fields
 from ..http.errors import Forbidden
 from ..http.handling import Call
@@ -61,7 +61,7 @@ async def token_for_bearer(
         auth_method=name,
         expires_ms=now_ms + ttl_ms if ttl_ms else 0,
     )
-    if all_servers_support(state, MANAGED_LEVEL, call.parts.log.status().member_ids):
+    if all_servers_support(state, FeatureLevel.MANAGED, call.parts.log.status().member_ids):
         matched = tuple(it.id for it in login_rules.matching_rules(rules, bearer))
         row = replace(row, login=Login(bearer.issuer, bearer.subject, matched))
     await call.parts.writer.propose(lambda stamp: set_acl(stamp, [row], Mode.CREATE))

@@ -20,8 +20,9 @@ from ...catalog.tables.checks import Check
 from ...catalog.tables.members import MEMBERS
 from ...catalog.tables.nodes import NODES, Node
 from ...catalog.tables.services import Service
-from ...catalog.tables.suspended_credentials import SUSPENSION_LEVEL, get_suspended
+from ...catalog.tables.suspended_credentials import get_suspended
 from ...errors import NotFound as RowNotFound
+from ...levels import FeatureLevel
 from ...local_services.authorization import authorize_register
 from ...local_services.fields import Fields, decode_object
 from ...local_services.registrar import Registrar
@@ -135,4 +136,6 @@ def _bypasses_agent(call: Call, node: str) -> bool:
     if call.query.flag("revoke") or member is None:
         return False
     is_agent = bool(member.accessor_id) and call.caller.accessor_id == member.accessor_id
-    return not is_agent and all_servers_support(state, SUSPENSION_LEVEL, call.parts.log.status().member_ids)
+    return not is_agent and all_servers_support(
+        state, FeatureLevel.SUSPENSION, call.parts.log.status().member_ids
+    )

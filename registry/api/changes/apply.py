@@ -13,11 +13,11 @@ from ...acl.access import Access
 from ...catalog.cross_table.entry_sets import apply_entries, refuse_if_changed
 from ...catalog.feature_level import all_servers_support
 from ...catalog.tables.change_watches import CHANGE_WATCHES, ChangeWatch, Outcome, watch_to_pb
-from ...catalog.tables.changes import FOLDERS_LEVEL
 from ...changes.baseline import EDGES_MAX, build_watch, lacks_baseline
 from ...changes.drift import adopts_entries, last_change
 from ...changes.plan import Plan, Problem
 from ...errors import Conflict
+from ...levels import FeatureLevel
 from ...measurements.preview import Effect
 from ...observe.traffic import compute_in_slices
 from ..connect import warnings
@@ -80,7 +80,7 @@ async def apply(call: Call) -> Reply:
         if number:
             return call.json({"Number": 0, "Unsettled": number})
     body = result.command()
-    if proposal.is_folder and all_servers_support(result.before, FOLDERS_LEVEL):
+    if proposal.is_folder and all_servers_support(result.before, FeatureLevel.FOLDERS):
         body.folder_of = proposal.owner
     if not (
         result.revisions
@@ -89,7 +89,7 @@ async def apply(call: Call) -> Reply:
         return call.json({"Number": 0}, warning_header(unpruned_warnings(result)))
     if watch:
         body.watch.CopyFrom(watch_to_pb(watch))
-    level = max(result.level, FOLDERS_LEVEL if proposal.strict else 0)
+    level = max(result.level, FeatureLevel.FOLDERS if proposal.strict else 0)
     done = await call.parts.writer.propose(partial(apply_entries, body=body, level=level))
     shown = {"Number": int(done.value or 0)}
     return call.json(shown, await warnings.plan_warnings(call, result, unpruned_warnings(result)))

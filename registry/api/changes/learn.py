@@ -8,14 +8,14 @@ from weft.kernel.timestamps import rfc3339_ms
 from ...acl.access import Access
 from ...catalog.feature_level import all_servers_support
 from ...catalog.state import State
-from ...catalog.tables.changes import CHANGES_LEVEL
 from ...catalog.tables.intentions import WILDCARD
-from ...catalog.tables.seen_calls import METHODS_LEVEL, RETENTION_DAYS, SEEN_CALLS, can_add_caller
+from ...catalog.tables.seen_calls import RETENTION_DAYS, SEEN_CALLS, can_add_caller
 from ...changes.learn import LearnedIntentions, learn, limit_to_methods
 from ...config_entries.checks import service_or_wildcard
 from ...config_entries.fields import DAY_MS
 from ...config_entries.schema import to_document
 from ...errors import Conflict
+from ...levels import FeatureLevel
 from ...measurements.flows import Steps
 from ...observe.traffic import compute_in_slices
 from ..http.errors import BadRequest
@@ -49,11 +49,11 @@ async def get_learned_intentions(call: Call) -> Reply:
 
 def _build_response(call: Call, service: str, silent: list[str], unreported: set[str]) -> Steps[Json]:
     state = call.parts.log.view()
-    if not all_servers_support(state, CHANGES_LEVEL):
+    if not all_servers_support(state, FeatureLevel.CHANGES):
         raise BadRequest("calls are recorded only after all servers are upgraded")
     lesson = yield from learn(state, service, call.parts.default_allow)
     if by_method := call.query.flag("methods"):
-        if not all_servers_support(state, METHODS_LEVEL):
+        if not all_servers_support(state, FeatureLevel.METHODS):
             raise BadRequest("methods are recorded only after all servers are upgraded")
         yield from limit_to_methods(state, service, lesson, unreported)
     named = [*(it.name for it in lesson.entries), *(it.destination for it in (*lesson.unused, *lesson.wide))]

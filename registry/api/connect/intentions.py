@@ -13,13 +13,7 @@ from ...catalog.apply import dry_run
 from ...catalog.command import Builder
 from ...catalog.feature_level import all_servers_support
 from ...catalog.state import State
-from ...catalog.tables.intentions import (
-    KEEPS_JWT_LEVEL,
-    Intention,
-    delete_intention,
-    read_intention,
-    set_intention,
-)
+from ...catalog.tables.intentions import Intention, delete_intention, read_intention, set_intention
 from ...config_entries.checks import group_name
 from ...config_entries.peer_name import PEER_NAME, PEER_NAME_HINT
 from ...config_entries.service_intentions import (
@@ -29,6 +23,7 @@ from ...config_entries.service_intentions import (
     parse_permissions,
 )
 from ...intentions import match as matching
+from ...levels import FeatureLevel
 from ...local_services.fields import Fields
 from ...mesh.access import access_watch_keys, guarded_ports, guards_between, peer_targets
 from ..http import can_read
@@ -104,7 +99,7 @@ async def store(call: Call, row: Intention, first: Sequence[str] = ()) -> dict[s
 async def remove(call: Call, source: str, destination: str) -> dict[str, str]:
     """While a server is too old to keep a JWT requirement, the warnings name its loss."""
     log = call.parts.log
-    keeps_jwt = all_servers_support(log.view(), KEEPS_JWT_LEVEL, log.status().member_ids)
+    keeps_jwt = all_servers_support(log.view(), FeatureLevel.JWT_ONLY, log.status().member_ids)
     return await _write(
         call, lambda stamp: delete_intention(stamp, source, destination, keeps_jwt=keeps_jwt), destination
     )

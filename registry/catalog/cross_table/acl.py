@@ -8,8 +8,9 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...acl import limits
 from ...errors import Conflict, InvalidCommand
-from ..acl_rules import ACL_LEVEL, SHARING_LEVEL, WATCH_ACL, Mode, put_by_mode
-from ..command import MANAGED_LEVEL, RELAXED_LEVEL, Stamp, handles, new_command
+from ...levels import FeatureLevel
+from ..acl_rules import WATCH_ACL, Mode, put_by_mode
+from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..state import State
 from ..table import Table
@@ -55,7 +56,7 @@ def set_acl(
     expected_index: int | None = None,
 ) -> Command:
     """Creates or replaces rows atomically. Fails with Conflict or NotFound if a row violates the mode."""
-    command = new_command(stamp, ACL_LEVEL)
+    command = new_command(stamp, FeatureLevel.ACL)
     body = command.set_acl
     body.mode = mode.value
     for row in rows:
@@ -63,11 +64,11 @@ def set_acl(
             case Token():
                 body.tokens.append(token_to_pb(row))
                 if row.accessor_id != row.accessor_id.lower():
-                    command.version = max(command.version, RELAXED_LEVEL)
+                    command.version = max(command.version, FeatureLevel.RELAXED)
                 if row.expires_zone_s:
-                    command.version = SHARING_LEVEL
+                    command.version = FeatureLevel.SHARING
                 if row.login:
-                    command.version = max(command.version, MANAGED_LEVEL)
+                    command.version = max(command.version, FeatureLevel.MANAGED)
             case Policy():
                 body.policies.append(policy_to_pb(row))
             case Role():
@@ -75,11 +76,11 @@ def set_acl(
             case AuthMethod():
                 body.auth_methods.append(auth_method_to_pb(row))
                 if row.token_locality not in ("", "local"):
-                    command.version = SHARING_LEVEL
+                    command.version = FeatureLevel.SHARING
             case BindingRule():
                 body.binding_rules.append(binding_rule_to_pb(row))
     if expected_index is not None:
-        command.version, body.expected_index = max(command.version, MANAGED_LEVEL), expected_index
+        command.version, body.expected_index = max(command.version, FeatureLevel.MANAGED), expected_index
     return command
 
 
@@ -94,7 +95,7 @@ def delete_acl(
     expected_index: int | None = None,
 ) -> Command:
     """Deletes the one named row. The result is "deleted", or "" if the row did not exist."""
-    command = new_command(stamp, ACL_LEVEL)
+    command = new_command(stamp, FeatureLevel.ACL)
     names: dict[str, Any] = {
         "token": token,
         "policy": policy,
@@ -104,7 +105,7 @@ def delete_acl(
     }
     command.delete_acl.CopyFrom(acl_pb2.DeleteAcl(**{kind: name for kind, name in names.items() if name}))
     if expected_index is not None:
-        command.version, command.delete_acl.expected_index = MANAGED_LEVEL, expected_index
+        command.version, command.delete_acl.expected_index = FeatureLevel.MANAGED, expected_index
     return command
 
 
@@ -127,7 +128,7 @@ def _apply_set_acl(draft: Draft, command: acl_pb2.SetAcl) -> str:
         validate_role(role, draft.state)
         put_by_mode(draft, ROLES, role, command.mode)
     for method in map(auth_method_from_pb, command.auth_methods):
-        validate_auth_method(method, knows_global=draft.has_level(SHARING_LEVEL))
+        validate_auth_method(method, knows_global=draft.has_level(FeatureLevel.SHARING))
         put_by_mode(draft, AUTH_METHODS, method, command.mode)
     for rule in map(binding_rule_from_pb, command.binding_rules):
         validate_binding_rule(rule, draft.state)

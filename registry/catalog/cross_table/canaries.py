@@ -8,19 +8,17 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from ...config_entries.canary import ERROR_PERCENT, ServiceCanary, with_initial_status
 from ...config_entries.canary_splitter import check_start
 from ...config_entries.entry import Entry
-from ...config_entries.fields import METRICS_FIELDS_LEVEL
 from ...config_entries.kinds import decode_entry, encode_entry
 from ...config_entries.routing import ServiceResolver, ServiceSplitter
 from ...errors import InvalidCommand
-from ..command import Level, Stamp, handles, new_command
+from ...levels import FeatureLevel
+from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..feature_level import all_servers_support
 from ..rules import refuse_unless
 from ..state import State
 from ..tables.config_entries import CONFIG_ENTRIES, ConfigEntry, get_config
 from .entry_rules import check_cas_index, check_routing, modify_index
-
-CANARY_LEVEL = Level(14)
 
 SPLITTER = ServiceSplitter.KIND
 
@@ -31,7 +29,7 @@ def to_storable(state: State, entry: Entry) -> Entry:
     A server below feature level 27 refuses a canary that spells out the default error limit of 1 %. While
     such a server exists, the limit is omitted.
     """
-    if not isinstance(entry, ServiceCanary) or all_servers_support(state, METRICS_FIELDS_LEVEL):
+    if not isinstance(entry, ServiceCanary) or all_servers_support(state, FeatureLevel.METRICS):
         return entry
     if entry.max_error_percent == ERROR_PERCENT:
         return replace(entry, max_error_percent=None)
@@ -40,7 +38,7 @@ def to_storable(state: State, entry: Entry) -> Entry:
 
 def with_default_limit(state: State, canary: ServiceCanary) -> ServiceCanary:
     """Returns the canary with the 1 % error limit put back, which `to_storable` omits for older servers."""
-    if canary.max_error_percent is None and not all_servers_support(state, METRICS_FIELDS_LEVEL):
+    if canary.max_error_percent is None and not all_servers_support(state, FeatureLevel.METRICS):
         return replace(canary, max_error_percent=ERROR_PERCENT)
     return canary
 
@@ -96,7 +94,7 @@ def update_canary(
     expected_index: int,
     *,
     splitter: bytes = b"",
-    level: int = CANARY_LEVEL,
+    level: int = FeatureLevel.CANARIES,
     drop_splitter: bool = False,
     expected_splitter_index: int = 0,
 ) -> Command:

@@ -8,6 +8,7 @@ from weft.pb.catalog.v1 import secrets_pb2 as pb
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import Conflict, CredentialRefused, InvalidCommand
+from ...levels import FeatureLevel
 from .. import limits, rules
 from ..acl_rules import WATCH_ACL, Mode, put_by_mode
 from ..command import Stamp, handles, new_command
@@ -15,14 +16,7 @@ from ..draft import Draft
 from ..tables.acl_policies import POLICIES, Policy, policy_from_pb, policy_to_pb, validate_policy
 from ..tables.acl_tokens import TOKENS, Token, put_token, token_from_pb, token_to_pb
 from ..tables.authority import read_authority
-from ..tables.cluster_secrets import (
-    AGENTS_TOKEN,
-    SECRETS,
-    SECRETS_LEVEL,
-    WATCH_SECRETS,
-    AgentsToken,
-    SecretsRow,
-)
+from ..tables.cluster_secrets import AGENTS_TOKEN, SECRETS, WATCH_SECRETS, AgentsToken, SecretsRow
 from ..tables.join_tokens import JOIN_TOKENS, JoinToken, keyed_token_to_pb, put_join_token
 
 SERVER_TOKEN_REFUSED = (
@@ -77,7 +71,7 @@ def save_agents_token(
 
 
 def _build_command(stamp: Stamp, change: pb.ChangeSecrets) -> Command:
-    command = new_command(stamp, SECRETS_LEVEL)
+    command = new_command(stamp, FeatureLevel.SECRETS)
     command.change_secrets.CopyFrom(change)
     return command
 

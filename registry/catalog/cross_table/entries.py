@@ -9,18 +9,18 @@ from ...config_entries.acme_certificate import AcmeCertificate
 from ...config_entries.canary import ServiceCanary
 from ...config_entries.entry import Entry
 from ...config_entries.errors import InvalidEntry
-from ...config_entries.fields import GRPC_FIELDS_LEVEL
 from ...config_entries.kinds import KINDS, decode_entry, encode_entry
 from ...config_entries.levels import required_level
 from ...config_entries.mesh_wide import JwtProvider
 from ...config_entries.sameness import GROUPS_MAX, SamenessGroup
 from ...config_entries.service_intentions import ServiceIntentions
-from ..command import Level, Stamp, handles, new_command
+from ...levels import FeatureLevel
+from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..rules import refuse_unless
 from ..state import State
 from ..tables.acme_orders import refuse_taken_hosts
-from ..tables.config_entries import CONFIG_ENTRIES, ENTRIES_LEVEL, ConfigEntry, get_config
+from ..tables.config_entries import CONFIG_ENTRIES, ConfigEntry, get_config
 from ..tables.group_intentions import refuse_if_group_denies
 from ..tables.intentions import (
     INTENTION_DEFAULTS,
@@ -33,8 +33,6 @@ from .canaries import put_canary, refuse_if_active
 from .entry_rules import check_cas_index, check_routing
 
 _KIND_LEVELS = {name: kind.LEVEL for name, kind in KINDS.items()}
-NEWEST_KIND_LEVEL = Level(max(_KIND_LEVELS.values()))
-NEWEST_FIELD_LEVEL = Level(GRPC_FIELDS_LEVEL)
 
 
 def set_config_entry(stamp: Stamp, body: bytes, expected_index: int | None = None) -> Command:
@@ -64,15 +62,15 @@ def _kind_level(body: bytes) -> int:
     try:
         document = orjson.loads(body)
     except orjson.JSONDecodeError:
-        return ENTRIES_LEVEL
+        return FeatureLevel.ENTRIES
     kind = document.get("Kind") if isinstance(document, dict) else None
-    return _KIND_LEVELS.get(kind, ENTRIES_LEVEL) if isinstance(kind, str) else ENTRIES_LEVEL
+    return _KIND_LEVELS.get(kind, FeatureLevel.ENTRIES) if isinstance(kind, str) else FeatureLevel.ENTRIES
 
 
 def delete_config_entry(stamp: Stamp, kind: str, name: str, expected_index: int | None = None) -> Command:
     """Builds the command that deletes a config entry. It can fail like `set_config_entry`. Its result is
     "deleted", or "" if the config entry did not exist."""
-    command = new_command(stamp, ENTRIES_LEVEL)
+    command = new_command(stamp, FeatureLevel.ENTRIES)
     command.delete_config_entry.CopyFrom(
         command_pb2.DeleteConfigEntry(
             kind=kind, name=name, compare=expected_index is not None, expected_index=expected_index or 0

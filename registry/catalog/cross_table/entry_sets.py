@@ -13,12 +13,13 @@ from ...discovery_chain.chain import EntryKey
 from ...discovery_chain.compile import compile_chain
 from ...discovery_chain.validate import affected_services
 from ...errors import CommandRefused, Conflict, ImpossibleChain
+from ...levels import FeatureLevel
 from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..rules import refuse_unless
 from ..state import State
 from ..tables.change_watches import apply_end_watch
-from ..tables.changes import CHANGES_LEVEL, HISTORY_HEAD, OWNERSHIPS, Change, Ownership, first_change_after
+from ..tables.changes import HISTORY_HEAD, OWNERSHIPS, Change, Ownership, first_change_after
 from ..tables.config_entries import get_config, routing_entries
 from ..tables.intentions import SERVICE_INTENTIONS
 from .entries import check_related_entries, delete_entry, parse_canonical, put_entry
@@ -43,9 +44,9 @@ class Refusal(NamedTuple):
     chain: str = ""
 
 
-def apply_entries(stamp: Stamp, body: ApplyEntries, level: int = CHANGES_LEVEL) -> Command:
+def apply_entries(stamp: Stamp, body: ApplyEntries, level: int = FeatureLevel.CHANGES) -> Command:
     """`level` is the highest level that one of the entries needs."""
-    command = new_command(stamp, max(level, CHANGES_LEVEL))
+    command = new_command(stamp, max(level, FeatureLevel.CHANGES))
     command.apply_entries.CopyFrom(body)
     return command
 

@@ -8,12 +8,11 @@ from weft.pb.catalog.v1.change_pb2 import ApplyEntries, Author
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import InvalidCommand
+from ...levels import FeatureLevel
 from .. import rules
-from ..command import MANAGED_LEVEL
 from ..draft import Draft
 from ..feature_level import all_servers_support
 from ..state import State
-from ..tables.acme_orders import RENEWAL_LEVEL
 from ..tables.change_watches import (
     CHANGE_WATCHES,
     RUNNING_WATCHES,
@@ -26,8 +25,6 @@ from ..tables.changes import (
     APPLIED,
     APPLIED_BY_ENTRY,
     CHANGES,
-    CHANGES_LEVEL,
-    FOLDERS_LEVEL,
     HISTORY_HEAD,
     OWNERSHIPS,
     REVISIONS,
@@ -67,11 +64,14 @@ def add_author(state: State, command: Command, author: Author, member_ids: Colle
     While a member's level is too low or unknown, the command goes unrecorded: a deny must not wait.
     """
     rules.check_length("Note", author.note, NOTE_CHARS_MAX)
-    if all_servers_support(state, CHANGES_LEVEL, member_ids) or command.version >= CHANGES_LEVEL:
+    if (
+        all_servers_support(state, FeatureLevel.CHANGES, member_ids)
+        or command.version >= FeatureLevel.CHANGES
+    ):
         command.author.CopyFrom(author)
-        levels = FOLDERS_LEVEL, MANAGED_LEVEL, RENEWAL_LEVEL
+        levels = FeatureLevel.FOLDERS, FeatureLevel.MANAGED, FeatureLevel.RENEWAL
         known = (it for it in levels if all_servers_support(state, it, member_ids))
-        command.version = max(command.version, CHANGES_LEVEL, *known)
+        command.version = max(command.version, FeatureLevel.CHANGES, *known)
 
 
 def record_change(draft: Draft, before: State, command: Command) -> Generator[None, None, str]:
@@ -82,10 +82,10 @@ def record_change(draft: Draft, before: State, command: Command) -> Generator[No
         if revision := build_revision(before, draft.state, key, source):
             _add_revision(draft, revision)
             size += revision.size
-            if command.version >= FOLDERS_LEVEL:
+            if command.version >= FeatureLevel.FOLDERS:
                 retire_key(draft, before, revision)
         yield
-    if command.version >= FOLDERS_LEVEL:
+    if command.version >= FeatureLevel.FOLDERS:
         restore_orders(draft, command.apply_entries.undoes)
         yield from _record_applied(draft, command.apply_entries, before[HISTORY_HEAD].last + 1 if size else 0)
     if not size:

@@ -8,9 +8,10 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...config_entries.acme_certificate import AcmeCertificate
 from ...config_entries.ingress_parts import acme_label
+from ...levels import FeatureLevel
 from ..command import Stamp, handles, new_command
 from ..draft import Draft
-from ..tables.acme_orders import ACME_ORDERS, RENEWAL_LEVEL, get_order
+from ..tables.acme_orders import ACME_ORDERS, get_order
 from ..tables.config_entries import get_config
 from ..tables.retired_keys import RETIRED_KEYS
 from ..tables.spare_certificates import SPARES
@@ -18,7 +19,7 @@ from ..tables.spare_certificates import SPARES
 
 def renew_leaked(stamp: Stamp, names: Iterable[str], chains: Iterable[str]) -> Command:
     """`names` are acme-certificates. `chains` are other certificates to drop once the first is renewed."""
-    command = new_command(stamp, RENEWAL_LEVEL)
+    command = new_command(stamp, FeatureLevel.RENEWAL)
     command.renew_leaked.CopyFrom(RenewLeaked(names=names, chains=chains))
     return command
 

@@ -7,6 +7,7 @@ from weft.pb.catalog.v1 import enrolment_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import InvalidCommand
+from ...levels import FeatureLevel
 from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..rules import refuse_unless
@@ -20,7 +21,6 @@ from ..tables.checks import (
     PASSING,
     Check,
 )
-from ..tables.join_tokens import ENROLMENT_LEVEL
 from ..tables.leaves import leaves_of
 from ..tables.log_time import settled_ms
 from ..tables.members import MEMBERS, Member, agent_leaf_key, delete_member, is_server
@@ -52,7 +52,7 @@ def reap_report(member: Member) -> enrolment_pb2.AgentReport:
 
 def report_agents(stamp: Stamp, reports: Iterable[enrolment_pb2.AgentReport]) -> Command:
     """Builds the command for up to REPORTS_PER_COMMAND_MAX reports. Its result is how many were applied."""
-    command = new_command(stamp, ENROLMENT_LEVEL)
+    command = new_command(stamp, FeatureLevel.ENROLMENT)
     command.report_agents.reports.extend(reports)
     return command
 

@@ -14,8 +14,8 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from ...acl.secrets import SealedSecret
 from ...config_entries.peer_name import PEER_NAME
 from ...errors import Conflict, CredentialRefused, InvalidCommand
+from ...levels import FeatureLevel
 from .. import rules
-from ..acl_rules import SHARING_LEVEL
 from ..command import Builder, Stamp, handles, new_command
 from ..draft import Draft
 from ..rules import refuse_unless
@@ -27,7 +27,7 @@ from ..tables.peer_gateways import PEER_GATEWAYS, PeerGateways
 from ..tables.peer_health import PEER_HEALTH, PeerHealth, health_of, put_health
 from ..tables.peer_links import DELETED_LINKS, PEER_LINKS, PEER_LINKS_BY_ID, PeerLink, link_if_current
 from ..tables.peer_trust import PEER_TRUST, PeerTrust
-from ..tables.peerings import PEERING_LEVEL, PEERINGS, SITES_LEVEL, Peering
+from ..tables.peerings import PEERINGS, Peering
 from ..tables.roots import ROOTS
 from ..tables.shared_roles import CONSENTS, FORMER_EXPORTS, ROLE_IMPORTS, RoleImport
 from ..tables.token_addresses import TOKEN_ADDRESSES, TokenAddress
@@ -56,10 +56,10 @@ def peering_command(**body: Any) -> Builder:
     """Returns a builder for a peering command. The keyword argument names the field of `Command` to set."""
 
     def build(stamp: Stamp) -> Command:
-        command = new_command(stamp, PEERING_LEVEL)
+        command = new_command(stamp, FeatureLevel.PEERING)
         command.MergeFrom(Command(**body))
         if command.import_from_peer.acl:
-            command.version = SHARING_LEVEL
+            command.version = FeatureLevel.SHARING
         return command
 
     return build
@@ -105,7 +105,7 @@ def _apply_redeem(draft: Draft, command: pb.RedeemPeeringToken) -> str:
 
 
 def save_token_addresses(stamp: Stamp, addresses: Sequence[str]) -> Command:
-    command = new_command(stamp, SITES_LEVEL)
+    command = new_command(stamp, FeatureLevel.SITES)
     command.note_token_addresses.addresses.extend(addresses)
     return command
 

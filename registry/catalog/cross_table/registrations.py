@@ -6,16 +6,15 @@ from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import NotFound
+from ...levels import FeatureLevel
 from .. import limits
-from ..command import RELAXED_LEVEL, Stamp, handles, new_command
+from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..rows import expect_modify_index, with_values
 from ..rules import refuse_unless
 from ..tables.checks import (
     CHECKS,
     CHECKS_BY_SERVICE,
-    CHECKS_LEVEL,
-    REACH_LEVEL,
     Check,
     check_from_pb,
     check_to_pb,
@@ -23,19 +22,8 @@ from ..tables.checks import (
     require_check,
 )
 from ..tables.nodes import NODES, Node, is_relaxed_name, node_from_pb, node_to_pb, put_node
-from ..tables.peerings import PEERING_LEVEL
-from ..tables.services import (
-    INSTANCE_NAMES_LEVEL,
-    LONG_TAGS_LEVEL,
-    NAMED_PORTS_LEVEL,
-    SERVICES,
-    TRANSPARENT_LEVEL,
-    Service,
-    put_service,
-    service_from_pb,
-    service_to_pb,
-)
-from ..tables.suspended_credentials import SUSPENDED, SUSPENSION_LEVEL, end_suspension, suspend_credentials
+from ..tables.services import SERVICES, Service, put_service, service_from_pb, service_to_pb
+from ..tables.suspended_credentials import SUSPENDED, end_suspension, suspend_credentials
 from ..tags import are_long_tags
 
 
@@ -51,7 +39,7 @@ def register(
     """Registers a node with services and checks, all or nothing. Unchanged rows keep their modify index."""
     services, checks = tuple(services), tuple(checks)
     level = required_level((node, *services, *checks))
-    command = new_command(stamp, max(level, SUSPENSION_LEVEL) if resumed_digest else level)
+    command = new_command(stamp, max(level, FeatureLevel.SUSPENSION) if resumed_digest else level)
     command.register.CopyFrom(
         command_pb2.Register(
             node=node_to_pb(node),
@@ -102,29 +90,29 @@ def deregister_node(stamp: Stamp, node: str) -> Command:
 
 def with_suspension(command: Command) -> Command:
     """Lets a deregistration suspend the credentials that it would end."""
-    command.version, command.deregister.suspends_credentials = SUSPENSION_LEVEL, True
+    command.version, command.deregister.suspends_credentials = FeatureLevel.SUSPENSION, True
     return command
 
 
 def required_level(rows: Collection[Node | Service | Check]) -> int:
     """Returns the feature level that these rows need. An older server would refuse them or drop fields."""
     if any(isinstance(row, Service) and row.has_instance_upstream for row in rows):
-        return INSTANCE_NAMES_LEVEL
+        return FeatureLevel.INSTANCE_NAMES
     if any(isinstance(row, Service) and (row.ports or row.has_port_upstream) for row in rows):
-        return NAMED_PORTS_LEVEL
+        return FeatureLevel.NAMED_PORTS
     if any(isinstance(row, Service) and are_long_tags(row.tags) for row in rows):
-        return LONG_TAGS_LEVEL
+        return FeatureLevel.LONG_TAGS
     if any(isinstance(row, Service) and row.is_transparent for row in rows):
-        return TRANSPARENT_LEVEL
+        return FeatureLevel.TRANSPARENT
     if any(isinstance(row, Service) and row.needs_peering for row in rows):
-        return PEERING_LEVEL
+        return FeatureLevel.PEERING
     if any(map(needs_relaxed_rules, rows)):
-        return RELAXED_LEVEL
+        return FeatureLevel.RELAXED
     checks = [row for row in rows if isinstance(row, Check)]
     if any(row.from_elsewhere or row.registered_by for row in checks):
-        return REACH_LEVEL
+        return FeatureLevel.REACH
     later = any(getattr(row.definition, name) for row in checks for name in _LATER_FIELDS)
-    return CHECKS_LEVEL if later else 1
+    return FeatureLevel.CHECKS if later else FeatureLevel.BASE
 
 
 _LATER_FIELDS = (

@@ -7,7 +7,7 @@ state would admit again. So a restore still ends what was obtained with a newer 
 from collections.abc import Iterator
 from dataclasses import replace
 
-from ..command import Level
+from ...levels import FeatureLevel
 from ..draft import Draft
 from ..feature_level import is_server_node
 from ..state import State
@@ -24,12 +24,10 @@ from ..tables.roots import ROOTS, active_root
 from ..tables.services import SERVICES, SERVICES_BY_CONNECT, Service, get_instance
 from ..tables.suspended_credentials import SUSPENDED
 
-RUNNING_LEVEL = Level(39)
-
 
 def keep_running(draft: Draft, before: State) -> Iterator[None]:
     """The draft holds the snapshot's state. Copies rows from `before` one by one, so that triggers run."""
-    if not draft.has_level(RUNNING_LEVEL):
+    if not draft.has_level(FeatureLevel.RUNNING):
         return
     for row in draft.state[SUSPENDED].values():  # they may have been revoked since
         draft.delete(SUSPENDED, row)

@@ -11,7 +11,8 @@ from weft.pb.catalog.v1 import kv_pb2, state_pb2, txn_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import CommandRefused, Conflict, InvalidCommand, NotFound, TransactionRefused
-from ..command import RELAXED_LEVEL, Level, Stamp, handles, new_command
+from ...levels import FeatureLevel
+from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..rows import Indexes
 from ..rules import refuse_unless
@@ -21,11 +22,9 @@ from ..tables.nodes import NODES, Node, node_from_pb, node_to_pb, put_node
 from ..tables.services import SERVICES, Service, put_service, service_from_pb, service_to_pb
 from .registrations import required_level
 
-TXN_LEVEL = Level(9)
-
 TXN_OPS_MAX = 128
 TXN_OPS_NARROW_MAX = 64
-"""The most operations per transaction: 128 as in Consul, but 64 below the feature level RELAXED_LEVEL."""
+"""The most operations per transaction: 128 as in Consul, but 64 below FeatureLevel.RELAXED."""
 
 TXN_RESULT_BYTES_MAX = 2 * 1024 * 1024
 """The size limit for the results of a write transaction, which the leader sends as one message."""
@@ -58,7 +57,7 @@ def build_txn(stamp: Stamp, transaction: txn_pb2.Txn) -> Command:
     `decode_results` decodes the command's result."""
     writes = [op for op in transaction.ops if op.verb not in _BY_ID]
     level = max(
-        RELAXED_LEVEL if len(transaction.ops) > TXN_OPS_NARROW_MAX else TXN_LEVEL,
+        FeatureLevel.RELAXED if len(transaction.ops) > TXN_OPS_NARROW_MAX else FeatureLevel.TXN,
         required_level([node_from_pb(op.node) for op in writes if op.HasField("node")]),
         required_level([service_from_pb(op.service) for op in writes if op.HasField("service")]),
         required_level([check_from_pb(op.check) for op in writes if op.HasField("check")]),
@@ -90,7 +89,7 @@ def run_ops(
 ) -> Generator[None, None, tuple[list[txn_pb2.TxnResult], Failures]]:
     """Runs the operations in order, and returns their results and failures. Each operation sees the changes
     of earlier ones. Raises InvalidCommand for too many operations."""
-    maximum = TXN_OPS_MAX if draft.has_level(RELAXED_LEVEL) else TXN_OPS_NARROW_MAX
+    maximum = TXN_OPS_MAX if draft.has_level(FeatureLevel.RELAXED) else TXN_OPS_NARROW_MAX
     refuse_unless(
         len(command.ops) <= maximum,
         f"Transaction contains too many operations ({len(command.ops)} > {maximum})",

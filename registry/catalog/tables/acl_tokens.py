@@ -15,10 +15,11 @@ from ...acl import limits
 from ...acl.secrets import HMAC_BYTES, SEALED_BYTES_MAX, SealedSecret
 from ...acl.templates import GLOBAL_MANAGEMENT_ID
 from ...errors import Conflict, InvalidCommand
+from ...levels import FeatureLevel
 from .. import rules
-from ..acl_rules import ACL_LEVEL, Mode, acl_watch_keys, put_by_mode
+from ..acl_rules import Mode, acl_watch_keys, put_by_mode
 from ..columns import Layout
-from ..command import RELAXED_LEVEL, Level, Stamp, handles, new_command
+from ..command import Stamp, handles, new_command
 from ..draft import Draft, on_delete
 from ..rows import NO_INDEXES, Indexes
 from ..rules import refuse_unless
@@ -26,8 +27,6 @@ from ..state import State
 from ..table import Expiry, Single, Table
 from .acl_auth_methods import AUTH_METHODS, AuthMethod
 from .acl_roles import NO_GRANTS, Grants, grants_from_pb, grants_to_pb, validate_grants
-
-RESEAL_LEVEL = Level(22)
 
 ANONYMOUS_ACCESSOR = "00000000-0000-0000-0000-000000000002"
 ANONYMOUS_SECRET = "anonymous"
@@ -111,7 +110,9 @@ def bootstrapped_at(state: State) -> int:
 def put_token(draft: Draft, row: Token, mode: int = Mode.ANY.value) -> None:
     """Validates and stores a token. Raises InvalidCommand, or Conflict or NotFound if `mode` is violated."""
     old = draft.state[TOKENS].get((row.accessor_id,))
-    validate_token(row, draft.state, draft.now_ms, is_new=old is None, is_wide=draft.has_level(RELAXED_LEVEL))
+    validate_token(
+        row, draft.state, draft.now_ms, is_new=old is None, is_wide=draft.has_level(FeatureLevel.RELAXED)
+    )
     if old:
         row = replace(row, created_ms=old.created_ms, **_check_immutable_fields(row, old))
     else:
@@ -134,7 +135,7 @@ def _check_immutable_fields(row: Token, old: Token) -> dict[str, Any]:
 
 def bootstrap_acl(stamp: Stamp, token: Token, reset_index: int = 0) -> Command:
     """Creates the first management token. A repeat needs the last bootstrap's index as `reset_index`."""
-    command = new_command(stamp, ACL_LEVEL)
+    command = new_command(stamp, FeatureLevel.ACL)
     command.bootstrap_acl.CopyFrom(acl_pb2.BootstrapAcl(token=token_to_pb(token), reset_index=reset_index))
     return command
 
@@ -154,7 +155,7 @@ def _apply_bootstrap_acl(draft: Draft, command: acl_pb2.BootstrapAcl) -> str:
 
 def reseal_tokens(stamp: Stamp, rows: Iterable[Token]) -> Command:
     """Builds the command that stores re-encrypted secrets. `rows` are existing tokens with those secrets."""
-    command = new_command(stamp, RESEAL_LEVEL)
+    command = new_command(stamp, FeatureLevel.RESEAL)
     seals = (Token(row.accessor_id, row.secret, indexes=row.indexes) for row in rows)
     command.reseal_tokens.CopyFrom(acl_pb2.ResealTokens(tokens=map(token_to_pb, seals)))
     return command

@@ -10,8 +10,9 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...config_entries.acme_certificate import AcmeCertificate
 from ...errors import Conflict
+from ...levels import FeatureLevel
 from ..columns import Layout
-from ..command import Level, Stamp, handles, new_command
+from ..command import Stamp, handles, new_command
 from ..draft import Draft, on_delete
 from ..rows import NO_INDEXES, Indexes
 from ..rules import refuse_unless
@@ -19,8 +20,6 @@ from ..state import State, WatchKey
 from ..table import Table
 from .config_entries import CONFIG_ENTRIES, ConfigEntry
 
-ACME_LEVEL = Level(AcmeCertificate.LEVEL)
-RENEWAL_LEVEL = Level(36)  # adds spare certificates, and the fields of an order from `issued_ms` on
 ORDER_TIMEOUT_MS = 120_000  # the time limit of an order; a change needs a new feature level
 WATCH_ORDERS: WatchKey = ("acme-orders",)
 
@@ -94,10 +93,12 @@ def acme_entries(state: State) -> list[AcmeCertificate]:
     return [it for it in entries if isinstance(it, AcmeCertificate)]
 
 
-def set_acme_order(stamp: Stamp, row: AcmeOrder, level: int = RENEWAL_LEVEL) -> Command:
+def set_acme_order(stamp: Stamp, row: AcmeOrder, level: int = FeatureLevel.RENEWAL) -> Command:
     """Fails with Conflict if the stored row has other `indexes`, or if a second order would run."""
     command = new_command(stamp, level)
-    values = {name: getattr(row, name) for name in (_FIELDS if level >= RENEWAL_LEVEL else _FIRST_FIELDS)}
+    values = {
+        name: getattr(row, name) for name in (_FIELDS if level >= FeatureLevel.RENEWAL else _FIRST_FIELDS)
+    }
     command.set_acme_order.CopyFrom(SetAcmeOrder(expected_index=row.indexes.modify, **values))
     return command
 
@@ -106,7 +107,7 @@ def set_acme_order(stamp: Stamp, row: AcmeOrder, level: int = RENEWAL_LEVEL) -> 
 def _apply_set_acme_order(draft: Draft, command: SetAcmeOrder) -> str:
     state, old = draft.state, get_order(draft.state, command.name)
     row = replace(old, **{name: getattr(command, name) for name in _FIRST_FIELDS})
-    if draft.has_level(RENEWAL_LEVEL):
+    if draft.has_level(FeatureLevel.RENEWAL):
         values = {name: getattr(command, name) for name in _FIELDS} | {"aside": tuple(command.aside)}
         row = AcmeOrder(**values, issued_index=old.issued_index if row.chain == old.chain else draft.index)
     has_entry = (AcmeCertificate.KIND, row.name) in state[CONFIG_ENTRIES]

@@ -24,16 +24,17 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...acl.secrets import SEALED_BYTES_MAX
 from ...errors import Conflict
+from ...levels import FeatureLevel
 from .. import rules
 from ..columns import Layout
-from ..command import Level, Stamp, handles, new_command
+from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..rows import NO_INDEXES, Indexes
 from ..rules import refuse_unless
 from ..state import Read, State, WatchKey
 from ..table import Single
 from .leaves import LEAVES_BY_EXPIRY
-from .log_time import LOG_TIME, TIME_LEVEL
+from .log_time import LOG_TIME
 from .peer_links import peers_without_root
 from .roots import (
     ROOTS,
@@ -46,8 +47,6 @@ from .roots import (
     root_to_pb,
     validate_root,
 )
-
-CA_LEVEL = Level(2)
 
 CSR_PER_S_DEFAULT = 200  # certificates signed per second; at 1 ms each, they use a fifth of one core
 CSR_PER_S_MAX = 10_000  # no server can sign this many certificates per second
@@ -110,7 +109,7 @@ def configure_ca(
 
     Fails with Conflict if `expected_index` is stale, or if `rotate` is set during a rotation.
     """
-    command = new_command(stamp, CA_LEVEL)
+    command = new_command(stamp, FeatureLevel.CA)
     command.configure_ca.CopyFrom(
         command_pb2.ConfigureCa(
             settings=settings_to_pb(settings), rotate=rotate, expected_index=expected_index
@@ -121,7 +120,7 @@ def configure_ca(
 
 def activate_root(stamp: Stamp, root: CaRoot, key: SealedKey, expected_index: int) -> Command:
     """Makes the root the signing root. Fails with Conflict unless this is the rotation's next step."""
-    command = new_command(stamp, CA_LEVEL)
+    command = new_command(stamp, FeatureLevel.CA)
     command.activate_root.CopyFrom(
         command_pb2.ActivateRoot(root=root_to_pb(root), key=sealed_to_pb(key), expected_index=expected_index)
     )
@@ -130,7 +129,7 @@ def activate_root(stamp: Stamp, root: CaRoot, key: SealedKey, expected_index: in
 
 def redate_root(stamp: Stamp, root: CaRoot, expected_index: int) -> Command:
     """Replaces the active root's certificate. Fails with Conflict if the key differs."""
-    command = new_command(stamp, TIME_LEVEL)
+    command = new_command(stamp, FeatureLevel.TIME)
     command.redate_root.CopyFrom(command_pb2.RedateRoot(root=root_to_pb(root), expected_index=expected_index))
     return command
 
@@ -138,14 +137,14 @@ def redate_root(stamp: Stamp, root: CaRoot, expected_index: int) -> Command:
 def retire_roots(stamp: Stamp, expected_index: int) -> Command:
     """Builds the command that removes old roots from the trust bundles. It fails with Conflict if their
     retirement is not due yet, or is not the rotation's next step."""
-    command = new_command(stamp, CA_LEVEL)
+    command = new_command(stamp, FeatureLevel.CA)
     command.retire_roots.CopyFrom(command_pb2.RetireRoots(expected_index=expected_index))
     return command
 
 
 def reseal_key(stamp: Stamp, key: SealedKey, expected_index: int) -> Command:
     """Stores the CA's re-encrypted key. Fails with Conflict if `key` is not the active key."""
-    command = new_command(stamp, CA_LEVEL)
+    command = new_command(stamp, FeatureLevel.CA)
     command.reseal_key.CopyFrom(command_pb2.ResealKey(key=sealed_to_pb(key), expected_index=expected_index))
     return command
 

@@ -6,16 +6,14 @@ from weft.pb.catalog.v1 import command_pb2, state_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import Conflict
+from ...levels import FeatureLevel
 from ..columns import Layout
-from ..command import Level, Stamp, handles, new_command
+from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..rows import NO_INDEXES, Indexes, indexes_from_pb, indexes_to_pb
 from ..rules import refuse_unless
 from ..state import WatchKey
 from ..table import Single
-
-AUTOPILOT_LEVEL = Level(3)
-UNSET_LEVEL = Level(4)  # adds the field `if_unset`
 
 OPERATOR_DURATION_MS_MAX = 24 * 60 * 60 * 1000
 """The upper limit for autopilot's durations: one day. A longer health threshold would be useless."""
@@ -47,7 +45,7 @@ def configure_autopilot(
     """Builds the command that stores autopilot's settings. It fails with Conflict if `expected_index` is
     given and stale. The default settings have index 0."""
     unset = expected_index == 0
-    command = new_command(stamp, UNSET_LEVEL if unset else AUTOPILOT_LEVEL)
+    command = new_command(stamp, FeatureLevel.AUTOPILOT_DEFAULTS if unset else FeatureLevel.AUTOPILOT)
     command.configure_autopilot.CopyFrom(
         command_pb2.ConfigureAutopilot(
             settings=autopilot_to_pb(settings), expected_index=expected_index or 0, if_unset=unset

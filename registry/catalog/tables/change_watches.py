@@ -8,11 +8,12 @@ from weft.pb.catalog.v1 import change_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import Conflict
+from ...levels import FeatureLevel
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
 from ..draft import Draft, on_delete
 from ..table import Table
-from .changes import CHANGES, CHANGES_LEVEL, FOLDERS_LEVEL, WATCH_CHANGES, Change
+from .changes import CHANGES, WATCH_CHANGES, Change
 
 
 class Outcome(StrEnum):
@@ -110,7 +111,7 @@ RUNNING_WATCHES = CHANGE_WATCHES.index("number", where="runs")
 
 
 def end_watch(stamp: Stamp, number: int, verdict: Verdict) -> Command:
-    command = new_command(stamp, CHANGES_LEVEL)
+    command = new_command(stamp, FeatureLevel.CHANGES)
     command.end_watch.CopyFrom(verdict_to_pb(number, verdict))
     return command
 
@@ -159,7 +160,7 @@ def watch_from_pb(number: int, row: change_pb2.ChangeWatch, level: int) -> Chang
         tuple(Baseline(*(getattr(it, name) for name in Baseline._fields)) for it in row.baselines),
         tuple(Denial(it.source, it.destination, it.is_accepted) for it in row.denials),
     )
-    if level < FOLDERS_LEVEL:
+    if level < FeatureLevel.FOLDERS:
         return watch
     return replace(
         watch,

@@ -6,13 +6,10 @@ from enum import StrEnum
 
 from ...discovery_chain.chain import EntryKey
 from ..columns import Layout
-from ..command import Level
 from ..state import State, WatchKey
 from ..table import Single, Table
 from .config_entries import watch_config_entry
 
-CHANGES_LEVEL = Level(29)
-FOLDERS_LEVEL = Level(33)  # adds what each owner has applied, retired keys, and the profiles of a watch
 WATCH_CHANGES: WatchKey = ("changes",)
 
 

@@ -7,9 +7,10 @@ from weft.pb.catalog.v1 import command_pb2, state_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import InvalidCommand, NotFound
+from ...levels import FeatureLevel
 from .. import interning, limits, rules
 from ..columns import Layout
-from ..command import RELAXED_LEVEL, Level, Stamp, handles, new_command
+from ..command import Stamp, handles, new_command
 from ..draft import Draft, on_delete, on_put
 from ..proxy_config import parse_object
 from ..rows import NO_INDEXES, Indexes, expect_modify_index, indexes_to_pb, with_values
@@ -18,9 +19,6 @@ from ..state import Read, State, WatchKey
 from ..table import Table
 from .nodes import NODES, Node, watch_node
 from .services import SERVICES, SERVICES_BY_NAME, Service, health_watch_keys, watch_service
-
-CHECKS_LEVEL = Level(12)  # adds checks by UDP, HTTP/2 PING, systemd unit and script
-REACH_LEVEL = Level(17)  # adds `from_elsewhere` and `registered_by`
 
 PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
 STATUSES = (PASSING, WARNING, CRITICAL)
@@ -194,7 +192,7 @@ def put_check(draft: Draft, node: Node, row: Check) -> None:
     """Validates and stores a check. Raises InvalidCommand, or NotFound if its service is missing."""
     if row.node != node.name:
         raise InvalidCommand(f"Check {row.id[:64]!r}: is of another node")
-    validate_check(row, is_wide=draft.has_level(RELAXED_LEVEL))
+    validate_check(row, is_wide=draft.has_level(FeatureLevel.RELAXED))
     service = draft.state[SERVICES].get((row.node, row.service_id)) if row.service_id else None
     if row.service_id and not service:
         raise NotFound(f"ServiceID {row.service_id[:64]!r} does not exist on node {row.node!r}")

@@ -7,11 +7,9 @@ key cannot decrypt the next operator key.
 from typing import NamedTuple
 
 from ..columns import Layout
-from ..command import Level
 from ..state import WatchKey
 from ..table import Single
 
-SECRETS_LEVEL = Level(25)
 WATCH_SECRETS: WatchKey = ("cluster-secrets",)
 
 

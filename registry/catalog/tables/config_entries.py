@@ -10,12 +10,9 @@ from ...config_entries.kinds import decode_entry
 from ...discovery_chain.validate import ROUTING
 from ...errors import LogCorrupt
 from ..columns import Layout
-from ..command import Level
 from ..rows import NO_INDEXES, Indexes
 from ..state import Read, State, WatchKey
 from ..table import Table, Watch
-
-ENTRIES_LEVEL = Level(5)  # adds config entries, and intentions with permissions
 
 
 @dataclass(frozen=True, slots=True)

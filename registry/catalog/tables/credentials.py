@@ -6,9 +6,9 @@ from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import CredentialRefused, NotFound
-from ..acl_rules import SHARING_LEVEL
+from ...levels import FeatureLevel
 from ..columns import Layout
-from ..command import Level, Stamp, handles, new_command
+from ..command import Stamp, handles, new_command
 from ..draft import Draft, on_delete, on_put
 from ..rows import NO_INDEXES, Indexes
 from ..rules import refuse_unless
@@ -17,8 +17,6 @@ from ..table import Table, Watch
 from .acl_tokens import Login, login_from_pb, login_to_pb
 from .leaves import put_leaf, revoke_leaves, serial_bytes
 from .services import SERVICES, Service, get_instance
-
-HOLDERS_LEVEL = Level(23)  # the feature level that records which token obtained a credential or a key
 
 DIGEST_BYTES = 32  # SHA-256
 
@@ -59,7 +57,8 @@ def mint_credential(
 
     Ends any earlier credential and revokes its leaves. Fails with NotFound if the instance is not registered.
     """
-    command = new_command(stamp, SHARING_LEVEL if login else HOLDERS_LEVEL if accessor_id else 1)
+    level = FeatureLevel.HOLDERS if accessor_id else FeatureLevel.BASE
+    command = new_command(stamp, FeatureLevel.SHARING if login else level)
     command.mint_credential.CopyFrom(
         command_pb2.MintCredential(
             instance_key=instance_key, digest=digest, accessor_id=accessor_id, login=login_to_pb(login)

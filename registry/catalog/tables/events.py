@@ -9,16 +9,15 @@ from weft.pb.catalog.v1 import event_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import InvalidCommand
+from ...levels import FeatureLevel
 from .. import rules
 from ..columns import Layout
-from ..command import Level, Stamp, handles, new_command
+from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..rules import refuse_unless
 from ..state import WatchKey
 from ..table import Table
 from .services import Service
-
-EVENT_LEVEL = Level(10)
 
 EVENTS_MAX = 256
 EVENT_PAYLOAD_BYTES_MAX = 512
@@ -46,7 +45,7 @@ EVENTS = Table(
 
 def fire_event(stamp: Stamp, row: Event) -> Command:
     """Builds the command that fires a user event. Its result is the event's id."""
-    command = new_command(stamp, EVENT_LEVEL)
+    command = new_command(stamp, FeatureLevel.EVENTS)
     command.fire_event.event.CopyFrom(event_pb2.Event(**{name: getattr(row, name) for name in _FIELDS}))
     return command
 

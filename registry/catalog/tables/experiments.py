@@ -17,16 +17,15 @@ from ...config_entries.inbound import FaultRule
 from ...config_entries.schema import canonical_json, read, to_document
 from ...config_entries.stop_conditions import parse
 from ...errors import Conflict, InvalidCommand
+from ...levels import FeatureLevel
 from .. import rules
 from ..columns import Layout
-from ..command import Level, Stamp, handles, new_command
+from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..rows import NO_INDEXES, Indexes, with_values
 from ..rules import refuse_unless
 from ..state import State, WatchKey
 from ..table import Expiry, Table, Watch
-
-EXPERIMENT_LEVEL = Level(15)
 
 EXPERIMENTS_MAX = 256
 """The most stored experiments, including ended ones. The next limit, on running experiments per service,
@@ -99,7 +98,7 @@ def encode_fault(rule: FaultRule) -> bytes:
 
 def start_experiment(stamp: Stamp, row: Experiment) -> Command:
     """Builds the command that starts an experiment. It fails with Conflict if one of that name is running."""
-    command = new_command(stamp, EXPERIMENT_LEVEL)
+    command = new_command(stamp, FeatureLevel.EXPERIMENTS)
     command.start_experiment.experiment.CopyFrom(
         experiment_pb2.Experiment(
             name=row.name, service=row.service, fault=row.fault, stop_if=row.stop_if, owner=row.owner
@@ -111,7 +110,7 @@ def start_experiment(stamp: Stamp, row: Experiment) -> Command:
 def end_experiments(stamp: Stamp, endings: Iterable[tuple[str, int]], reason: str) -> Command:
     """Builds the command that ends experiments. Its result lists the names of those that it ended. Each item
     of `endings` is (name, expected create index). The index 0 matches any."""
-    command = new_command(stamp, EXPERIMENT_LEVEL)
+    command = new_command(stamp, FeatureLevel.EXPERIMENTS)
     command.end_experiments.reason = reason
     for name, index in endings:
         command.end_experiments.endings.add(name=name, expected_index=index)

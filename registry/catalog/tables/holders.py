@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
-from ..acl_rules import SHARING_LEVEL
+from ...levels import FeatureLevel
 from ..columns import SERIAL, Layout
 from ..command import Stamp, handles, new_command
 from ..draft import Draft
@@ -14,7 +14,7 @@ from ..feature_level import all_servers_support
 from ..state import State
 from ..table import Expiry, Table
 from .acl_tokens import Login, get_token, login_from_pb, login_to_pb
-from .credentials import CREDENTIALS, CREDENTIALS_BY_ACCESSOR, HOLDERS_LEVEL, delete_credential
+from .credentials import CREDENTIALS, CREDENTIALS_BY_ACCESSOR, delete_credential
 from .imported_acl import TOKEN, get_imported
 from .leaves import LEAVES, LeafRecord, revoke_leaf, serial_bytes, service_leaf_key
 from .suspended_credentials import SUSPENDED, SUSPENDED_BY_ACCESSOR
@@ -50,7 +50,7 @@ def login_of(state: State, accessor_id: str) -> Login | None:
     """The login to record with what the token obtains."""
     shared = get_imported(state, TOKEN, accessor_id)
     token = shared.token() if shared else get_token(state, accessor_id)
-    return token.login if token and token.login and all_servers_support(state, SHARING_LEVEL) else None
+    return token.login if token and token.login and all_servers_support(state, FeatureLevel.SHARING) else None
 
 
 def orphaned_logins(state: State) -> dict[str, Login]:
@@ -81,7 +81,7 @@ def record_leaf_holder(
     stamp: Stamp, accessor_id: str, service: str, serial: int, login: Login | None = None
 ) -> Command:
     """Builds the command that records a LeafHolder. It does nothing if the certificate is already revoked."""
-    command = new_command(stamp, SHARING_LEVEL if login else HOLDERS_LEVEL)
+    command = new_command(stamp, FeatureLevel.SHARING if login else FeatureLevel.HOLDERS)
     command.record_leaf_holder.CopyFrom(
         command_pb2.RecordLeafHolder(
             accessor_id=accessor_id, service=service, serial=serial_bytes(serial), login=login_to_pb(login)
@@ -92,7 +92,7 @@ def record_leaf_holder(
 
 def revoke_by_token(stamp: Stamp, accessor_id: str) -> Command:
     """Revokes the credentials and leaves that `obtained_by_token` lists. The instances stay registered."""
-    command = new_command(stamp, HOLDERS_LEVEL)
+    command = new_command(stamp, FeatureLevel.HOLDERS)
     command.revoke_by_token.accessor_id = accessor_id
     return command
 

@@ -14,7 +14,6 @@ from ...config_entries.mesh_wide import JwtProvider
 from ...config_entries.peer_name import check_peer_name
 from ...config_entries.sameness import SamenessGroup
 from ...config_entries.service_intentions import (
-    JWT_ONLY_LEVEL,
     NO_SOURCES,
     Permission,
     ServiceIntentions,
@@ -26,19 +25,17 @@ from ...config_entries.service_intentions import (
     jwt_provider_names,
 )
 from ...errors import InvalidCommand, MissingEntry
+from ...levels import FeatureLevel
 from .. import limits, rules
 from ..columns import Layout
-from ..command import MANAGED_LEVEL, Level, Stamp, handles, new_command
+from ..command import Stamp, handles, new_command
 from ..draft import Draft, on_delete
 from ..rows import NO_INDEXES, Indexes, indexes_from_pb, indexes_to_pb, with_values
 from ..rules import refuse_unless
 from ..state import Read, State, WatchKey
 from ..table import Table, Watch
-from .config_entries import CONFIG_ENTRIES, ENTRIES_LEVEL, ENTRY_WATCH, watch_config_entry, watch_config_kind
-from .peerings import PEERING_LEVEL, SITES_LEVEL
-from .services import NAMED_PORTS_LEVEL
+from .config_entries import CONFIG_ENTRIES, ENTRY_WATCH, watch_config_entry, watch_config_kind
 
-KEEPS_JWT_LEVEL = Level(JWT_ONLY_LEVEL)
 WILDCARD = "*"
 SERVICE_INTENTIONS = ServiceIntentions.KIND  # the kind of config entry that is kept as intentions
 
@@ -163,9 +160,9 @@ def read_intention(state: State, source: str, destination: str) -> Read[Intentio
 
 def set_intention(stamp: Stamp, intention: Intention) -> Command:
     """Creates or replaces the intention of (source, destination). The result is its id."""
-    level = (
-        NAMED_PORTS_LEVEL if intention.has_named_port else ENTRIES_LEVEL if intention.permissions_json else 1
-    )
+    level = FeatureLevel.ENTRIES if intention.permissions_json else FeatureLevel.BASE
+    if intention.has_named_port:
+        level = FeatureLevel.NAMED_PORTS
     command = new_command(stamp, max(level, _required_level(intention.source)))
     command.set_intention.CopyFrom(command_pb2.SetIntention(intention=intention_to_pb(intention)))
     return command
@@ -174,7 +171,7 @@ def set_intention(stamp: Stamp, intention: Intention) -> Command:
 def delete_intention(stamp: Stamp, source: str, destination: str, *, keeps_jwt: bool = False) -> Command:
     """Builds the command that deletes an intention. Its result is "deleted", or "" if the intention did not
     exist. As in Consul, a missing one is no error."""
-    command = new_command(stamp, KEEPS_JWT_LEVEL if keeps_jwt else _required_level(source))
+    command = new_command(stamp, FeatureLevel.JWT_ONLY if keeps_jwt else _required_level(source))
     command.delete_intention.CopyFrom(command_pb2.DeleteIntention(source=source, destination=destination))
     return command
 
@@ -182,8 +179,8 @@ def delete_intention(stamp: Stamp, source: str, destination: str, *, keeps_jwt: 
 def _required_level(source: str) -> int:
     _, peer, group = split_source(source)
     if group:
-        return SITES_LEVEL
-    return PEERING_LEVEL if peer else 1
+        return FeatureLevel.SITES
+    return FeatureLevel.PEERING if peer else FeatureLevel.BASE
 
 
 @handles("set_intention")
@@ -217,14 +214,14 @@ def _put_intention(draft: Draft, row: Intention) -> Intention:
 @on_delete(INTENTIONS)
 def _delete_orphaned_defaults(draft: Draft, row: Intention) -> None:
     defaults = draft.state[INTENTION_DEFAULTS].get((row.destination,))
-    stays = defaults and defaults.jwt_json and draft.has_level(KEEPS_JWT_LEVEL)
+    stays = defaults and defaults.jwt_json and draft.has_level(FeatureLevel.JWT_ONLY)
     if not (stays or draft.state[INTENTIONS].has_prefix((row.destination,))):
         draft.delete_key(INTENTION_DEFAULTS, row.destination)
 
 
 def put_intentions_entry(draft: Draft, entry: ServiceIntentions) -> None:
     """Replaces a destination's intentions. Unchanged sources keep their rows."""
-    refuse_unless(bool(entry.sources) or draft.has_level(KEEPS_JWT_LEVEL), f"Sources: {NO_SOURCES}")
+    refuse_unless(bool(entry.sources) or draft.has_level(FeatureLevel.JWT_ONLY), f"Sources: {NO_SOURCES}")
     check_providers(draft.state, jwt_provider_names((), entry.jwt))
     named = {source.key for source in entry.sources}
     for old in tuple(draft.state[INTENTIONS].prefix((entry.name,))):
@@ -249,7 +246,7 @@ def _put_source(draft: Draft, destination: str, source: SourceIntention, positio
         source.description,
         old.meta if old else {},
         permissions_json=encode_permissions(source.permissions),
-        position=position if draft.has_level(MANAGED_LEVEL) and (old is None or old.position) else 0,
+        position=position if draft.has_level(FeatureLevel.MANAGED) and (old is None or old.position) else 0,
     )
     if old is None or _comparable_fields(old) != _comparable_fields(row):
         _put_intention(draft, row)

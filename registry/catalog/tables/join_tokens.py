@@ -8,18 +8,15 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...acl.secrets import HMAC_BYTES
 from ...errors import Conflict, InvalidCommand
+from ...levels import FeatureLevel
 from .. import limits, rules
 from ..columns import Layout
-from ..command import Level, Stamp, handles, new_command
+from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..rows import NO_INDEXES, Indexes
 from ..rules import refuse_unless
 from ..state import WatchKey
 from ..table import Expiry, Table
-from .cluster_secrets import SECRETS_LEVEL
-
-ENROLMENT_LEVEL = Level(13)  # adds join tokens and members
-REUSABLE_LEVEL = Level(18)
 
 JOIN_TOKENS_MAX = 100_000
 """The most unexpired join tokens, including used ones: enough for one token per agent of a large fleet."""
@@ -82,12 +79,12 @@ _EXPIRY = Expiry(JOIN_TOKENS, JOIN_TOKENS_BY_END)
 
 def create_join_token(stamp: Stamp, row: JoinToken) -> Command:
     """Builds the command that stores a join token. It fails with Conflict if the id is taken."""
-    command = new_command(stamp, ENROLMENT_LEVEL)
+    command = new_command(stamp, FeatureLevel.ENROLMENT)
     if row.reusable:
-        command.version = REUSABLE_LEVEL
+        command.version = FeatureLevel.REUSABLE_TOKENS
     keyed = keyed_token_to_pb(row)
     if row.coded_by:
-        command.version = SECRETS_LEVEL
+        command.version = FeatureLevel.SECRETS
         command.change_secrets.create_token.CopyFrom(keyed)
     else:
         command.create_join_token.token.CopyFrom(keyed.token)
@@ -102,7 +99,7 @@ def keyed_token_to_pb(row: JoinToken) -> secrets_pb2.CreateKeyedJoinToken:
 def delete_join_token(stamp: Stamp, token_id: str) -> Command:
     """Builds the command that deletes a join token. Agents that joined with the token stay. The command's
     result is "deleted", or "" if the token did not exist."""
-    command = new_command(stamp, ENROLMENT_LEVEL)
+    command = new_command(stamp, FeatureLevel.ENROLMENT)
     command.delete_join_token.id = token_id
     return command
 

@@ -8,16 +8,15 @@ from weft.pb.catalog.v1 import kv_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import InvalidCommand, InvalidSession
+from ...levels import FeatureLevel
 from ..columns import Layout
-from ..command import Level, Stamp, handles, new_command
+from ..command import Stamp, handles, new_command
 from ..draft import Draft, on_delete
 from ..rows import NO_INDEXES, Indexes, with_values
 from ..rules import refuse_unless
 from ..state import Read, State, WatchKey
 from ..table import Expiry, Table, Watch
-from .sessions import DELETE, SESSION_LEVEL, SESSIONS, Session
-
-KV_LEVEL = Level(7)
+from .sessions import DELETE, SESSIONS, Session
 
 KV_KEY_BYTES_MAX = 2048
 """The longest key. A key must fit an HTTP request line, and its directories are stored as watch keys."""
@@ -133,7 +132,7 @@ def scan_prefix(state: State, prefix: str) -> Iterator[KeyValue]:
 
 
 def _kv_command(stamp: Stamp, op: kv_pb2.KvOp) -> Command:
-    level = SESSION_LEVEL if op.session else KV_LEVEL
+    level = FeatureLevel.SESSIONS if op.session else FeatureLevel.KV
     command = new_command(stamp, level)
     command.change_kv.op.CopyFrom(op)
     return command

@@ -6,12 +6,11 @@ from dataclasses import dataclass
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
+from ...levels import FeatureLevel
 from ..columns import Layout
-from ..command import Level, Stamp, handles, new_command
+from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..table import Single
-
-BACKUP_LEVEL = Level(25)
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +27,7 @@ LAST_BACKUP = Single(Layout("last_backup", LastBackup), place=65, default=LastBa
 
 
 def record_backup(stamp: Stamp, index: int, node: str, *, scheduled: bool) -> Command:
-    command = new_command(stamp, BACKUP_LEVEL)
+    command = new_command(stamp, FeatureLevel.BACKUPS)
     command.note_backup.CopyFrom(command_pb2.NoteBackup(index=index, scheduled=scheduled, node=node))
     return command
 

@@ -5,16 +5,13 @@ from dataclasses import dataclass
 from weft.kernel.addresses import join_host_port
 from weft.kernel.lineage import Lineage
 
+from ...levels import FeatureLevel
 from ..columns import Layout
-from ..command import Level
 from ..draft import Draft
 from ..feature_level import GRPC_META, ID_META, server_rows
 from ..state import State
 from ..table import Single
 from .nodes import NODES
-
-LAST_RESTORE_LEVEL = Level(25)
-LINEAGE_LEVEL = Level(39)
 
 FORMER_SERVERS_MAX = 16
 
@@ -41,8 +38,8 @@ def lineage_of(state: State) -> Lineage:
 
 def record_restore(draft: Draft, before: State, restore_id: str) -> None:
     """The draft holds the snapshot's state. A restore of another cluster's snapshot begins a branch."""
-    if not draft.has_level(LINEAGE_LEVEL):
-        if draft.has_level(LAST_RESTORE_LEVEL):
+    if not draft.has_level(FeatureLevel.LINEAGE):
+        if draft.has_level(FeatureLevel.BACKUPS):
             draft.put_single(LAST_RESTORE, LastRestore(draft.index))
         return
     saved = draft.state

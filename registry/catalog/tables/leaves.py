@@ -6,9 +6,10 @@ from weft.pb.catalog.v1 import command_pb2, enrolment_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import Conflict
+from ...levels import FeatureLevel
 from .. import rules
 from ..columns import SERIAL, Layout
-from ..command import Level, Stamp, handles, new_command
+from ..command import Stamp, handles, new_command
 from ..draft import Draft, on_delete
 from ..rules import refuse_unless
 from ..state import State
@@ -16,8 +17,6 @@ from ..table import Expiry, Table
 from .log_time import settled_ms
 from .revocations import REVOCATIONS, Revocation
 from .services import SERVICES, SERVICES_BY_NAME, Service
-
-SERVICE_LEAF_LEVEL = Level(2)
 
 LEAVES_PER_INSTANCE_MAX = 4096
 """The most unexpired certificates per instance. Revoking an instance sends all its serials to every peer. At
@@ -61,7 +60,7 @@ def record_service_leaf(
     stamp: Stamp, service: str, serial: int, not_after_ms: int, roots_epoch: int
 ) -> Command:
     """Records a certificate issued to a whole service. Fails with Conflict if the CA roots have changed."""
-    command = new_command(stamp, SERVICE_LEAF_LEVEL)
+    command = new_command(stamp, FeatureLevel.CA)
     command.record_service_leaf.CopyFrom(
         command_pb2.RecordServiceLeaf(
             service=service,

@@ -10,11 +10,8 @@ from dataclasses import dataclass
 from weft.kernel.limits import CLOCK_SKEW_S
 
 from ..columns import Layout
-from ..command import Level
 from ..state import State
 from ..table import Single
-
-TIME_LEVEL = Level(25)
 
 SKEW_MS = CLOCK_SKEW_S * 1000
 

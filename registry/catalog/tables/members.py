@@ -7,10 +7,11 @@ from weft.pb.catalog.v1 import enrolment_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import Conflict, CredentialRefused
+from ...levels import FeatureLevel
 from .. import rules
 from ..acl_rules import WATCH_ACL
 from ..columns import Layout
-from ..command import Level, Stamp, handles, new_command
+from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..feature_level import ID_META, SERVER_SERVICE, all_servers_support
 from ..rows import NO_INDEXES, Indexes
@@ -18,13 +19,11 @@ from ..rules import refuse_unless
 from ..state import State, WatchKey
 from ..table import Table
 from .acl_tokens import TOKENS, Token, put_token, token_from_pb, token_to_pb
-from .join_tokens import ENROLMENT_LEVEL, JOIN_TOKENS, JoinToken
+from .join_tokens import JOIN_TOKENS, JoinToken
 from .leaves import LEAVES, LeafRecord, leaves_of, put_leaf, serial_bytes
 from .nodes import NODES
 from .removed_agents import REMOVED_AGENTS, record_removal
 from .services import SERVICES
-
-REJOIN_LEVEL = Level(25)  # the feature level that adds rejoining agents, lease holders and REMOVED_AGENTS
 
 JOINED, AGAIN = "joined", "again"
 DIGEST_BYTES = 32  # SHA-256
@@ -93,7 +92,7 @@ def redeem_join_token(
     prefix token claims another member's name, or if the CA roots have changed since `leaf` was signed. A
     `returning` agent keeps its membership, or gets a new one unless an operator has removed the agent.
     """
-    command = new_command(stamp, ENROLMENT_LEVEL if returning is None else REJOIN_LEVEL)
+    command = new_command(stamp, FeatureLevel.ENROLMENT if returning is None else FeatureLevel.REJOIN)
     sent = token_to_pb(acl_token) if acl_token else None
     command.redeem_join_token.CopyFrom(
         enrolment_pb2.RedeemJoinToken(
@@ -112,7 +111,7 @@ def redeem_join_token(
 def record_agent_leaf(stamp: Stamp, node: str, proof_serial: int, leaf: enrolment_pb2.AgentLeaf) -> Command:
     """Builds the command that records an agent's renewed certificate. It fails with CredentialRefused if
     `proof_serial` is invalid, and Conflict if the CA roots have changed."""
-    command = new_command(stamp, ENROLMENT_LEVEL)
+    command = new_command(stamp, FeatureLevel.ENROLMENT)
     command.record_agent_leaf.CopyFrom(
         enrolment_pb2.RecordAgentLeaf(node=node, proof_serial=serial_bytes(proof_serial), leaf=leaf)
     )
@@ -121,16 +120,16 @@ def record_agent_leaf(stamp: Stamp, node: str, proof_serial: int, leaf: enrolmen
 
 def remove_agent(stamp: Stamp, node: str, state: State | None = None) -> Command:
     """Builds the command that removes an agent. Its result is "removed", or "" for an unknown agent. It also
-    lists the agent in REMOVED_AGENTS if all servers support the feature level REJOIN_LEVEL."""
-    remembers = state is not None and all_servers_support(state, REJOIN_LEVEL)
-    command = new_command(stamp, REJOIN_LEVEL if remembers else ENROLMENT_LEVEL)
+    lists the agent in REMOVED_AGENTS if all servers support FeatureLevel.REJOIN."""
+    remembers = state is not None and all_servers_support(state, FeatureLevel.REJOIN)
+    command = new_command(stamp, FeatureLevel.REJOIN if remembers else FeatureLevel.ENROLMENT)
     command.remove_agent.node = node
     return command
 
 
 def set_lease_holder(stamp: Stamp, wanted: Member) -> Command:
     """Writes a member's lease holder. Fails with Conflict if the member has changed since it was read."""
-    command = new_command(stamp, REJOIN_LEVEL)
+    command = new_command(stamp, FeatureLevel.REJOIN)
     command.seat_agent.CopyFrom(
         enrolment_pb2.SeatAgent(
             node=wanted.node,
@@ -269,7 +268,7 @@ def _apply_record_agent_leaf(draft: Draft, command: enrolment_pb2.RecordAgentLea
 @handles("remove_agent")
 def _apply_remove_agent(draft: Draft, command: enrolment_pb2.RemoveAgent) -> str:
     row = draft.state[MEMBERS].get((command.node,))
-    if draft.has_level(REJOIN_LEVEL) and rules.NAME.fullmatch(command.node):
+    if draft.has_level(FeatureLevel.REJOIN) and rules.NAME.fullmatch(command.node):
         # Record the removal even if the member was already reaped, because its agent may come back.
         record_removal(draft, command.node)
     if row is None:

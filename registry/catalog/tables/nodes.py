@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 from weft.pb.catalog.v1 import state_pb2
 
 from ...errors import InvalidCommand
+from ...levels import FeatureLevel
 from .. import interning, limits, rules
 from ..columns import Layout
-from ..command import RELAXED_LEVEL
 from ..draft import Draft
 from ..rows import NO_INDEXES, Indexes, indexes_to_pb, same_content
 from ..rules import refuse_unless
@@ -60,7 +60,7 @@ def put_node(draft: Draft, row: Node) -> None:
     old, cluster = draft.state[NODES].get((row.name,)), draft.state.cluster
     has_changed = not same_content(row, old)
     if has_changed:
-        validate_node(row, is_wide=draft.has_level(RELAXED_LEVEL))
+        validate_node(row, is_wide=draft.has_level(FeatureLevel.RELAXED))
         refuse_unless(row.address or old is None, "Address: missing; give the node's address")
     if cluster and row.datacenter != cluster.datacenter:
         raise InvalidCommand(f"Datacenter {row.datacenter!r}: this cluster is {cluster.datacenter!r}")

@@ -3,14 +3,9 @@
 from dataclasses import dataclass
 
 from ..columns import Layout
-from ..command import Level
 from ..rows import NO_INDEXES, Indexes
 from ..state import State, WatchKey
 from ..table import Table
-
-PEERING_LEVEL = Level(20)
-SITES_LEVEL = Level(28)  # adds sameness groups in intentions, and peering through mesh gateways
-"""Feature levels. A command that names a peer or a gateway needs at least PEERING_LEVEL."""
 
 
 @dataclass(frozen=True, slots=True)

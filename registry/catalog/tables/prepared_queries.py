@@ -12,17 +12,16 @@ from weft.pb.catalog.v1 import query_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import Conflict, InvalidCommand, InvalidSession, NotFound
+from ...levels import FeatureLevel
 from .. import limits, rules
 from ..columns import Layout
-from ..command import Level, Stamp, handles, new_command
+from ..command import Stamp, handles, new_command
 from ..draft import Draft, on_delete
 from ..rows import NO_INDEXES, Indexes
 from ..rules import refuse_unless
 from ..state import State, WatchKey
 from ..table import Table
 from .sessions import SESSIONS, Session
-
-QUERY_LEVEL = Level(11)
 
 QUERIES_MAX = 10_000
 """The most prepared queries. It can be high, because a look-up's cost depends only on the name's length."""
@@ -72,7 +71,7 @@ QUERIES_BY_SESSION = QUERIES.index("session", "id", where="session")
 def set_query(stamp: Stamp, row: PreparedQuery, *, update: bool = False) -> Command:
     """Builds the command that stores a prepared query. It fails with Conflict if the name is taken or, with
     `update`, with NotFound for an unknown id."""
-    command = new_command(stamp, QUERY_LEVEL)
+    command = new_command(stamp, FeatureLevel.QUERIES)
     fields = {name: getattr(row, name) for name in _FIELDS}
     command.set_query.CopyFrom(query_pb2.SetQuery(query=query_pb2.PreparedQuery(**fields), update=update))
     return command
@@ -80,7 +79,7 @@ def set_query(stamp: Stamp, row: PreparedQuery, *, update: bool = False) -> Comm
 
 def delete_query(stamp: Stamp, query_id: str) -> Command:
     """Builds the command that deletes a query. Its result is "deleted", or "" if there was no such query."""
-    command = new_command(stamp, QUERY_LEVEL)
+    command = new_command(stamp, FeatureLevel.QUERIES)
     command.delete_query.id = query_id
     return command
 

@@ -10,13 +10,14 @@ from ...config_entries.acme_certificate import AcmeCertificate
 from ...config_entries.fields import DAY_MS
 from ...config_entries.ingress_gateways import InlineCertificate
 from ...config_entries.ingress_parts import acme_label
+from ...levels import FeatureLevel
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
 from ..draft import Draft, on_delete
 from ..state import State
 from ..table import Expiry, Table
 from .acme_orders import ACME_ORDERS, get_order
-from .changes import FOLDERS_LEVEL, REVISIONS, Revision
+from .changes import REVISIONS, Revision
 from .config_entries import get_config
 
 _ISSUED = "private_key", "chain", "issued_for", "renew_ms", "not_after_ms"
@@ -71,7 +72,7 @@ def restore_orders(draft: Draft, number: int) -> None:
 
 
 def reseal_retired_key(stamp: Stamp, row: RetiredKey, private_key: str) -> Command:
-    command = new_command(stamp, FOLDERS_LEVEL)
+    command = new_command(stamp, FeatureLevel.FOLDERS)
     command.reseal_retired_key.CopyFrom(
         ResealRetiredKey(number=row.number, kind=row.kind, name=row.name, private_key=private_key)
     )

@@ -8,15 +8,13 @@ from weft.pb.catalog.v1 import change_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...config_entries.fields import DAY_MS
+from ...levels import FeatureLevel
 from ..columns import Layout
-from ..command import Level, Stamp, handles, new_command
+from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..state import State
 from ..table import Expiry, Table
 from ..tree import Tree
-from .changes import CHANGES_LEVEL
-
-METHODS_LEVEL = Level(40)
 
 RETENTION_DAYS = 32  # a monthly job may pause for 31 days
 PAIRS_MAX = 100_000  # at about 500 bytes each
@@ -99,7 +97,7 @@ def can_add_caller(state: State, destination: str) -> bool:
 def record_calls(
     stamp: Stamp, pairs: Iterable[change_pb2.NoteCalls.Pair], *, by_method: bool = False
 ) -> Command:
-    command = new_command(stamp, METHODS_LEVEL if by_method else CHANGES_LEVEL)
+    command = new_command(stamp, FeatureLevel.METHODS if by_method else FeatureLevel.CHANGES)
     command.note_calls.CopyFrom(change_pb2.NoteCalls(pairs=pairs, by_method=by_method))
     return command
 

@@ -18,9 +18,9 @@ from weft.pb.catalog.v1 import state_pb2
 
 from ...config_entries.peer_name import check_peer_name
 from ...errors import InvalidCommand
+from ...levels import FeatureLevel
 from .. import interning, rules
 from ..columns import Converter, Layout
-from ..command import RELAXED_LEVEL, Level
 from ..draft import Draft, on_delete, on_put
 from ..named_ports import NamedPort, check_port_name, validate_ports
 from ..proxy_config import parse_object, read_proxy, read_transparent, read_upstream
@@ -30,12 +30,6 @@ from ..state import Read, State, WatchKey
 from ..table import Table, Watch
 from ..tags import validate_tags
 from .nodes import NODES, Node, watch_node
-from .peerings import PEERING_LEVEL
-
-TRANSPARENT_LEVEL = Level(21)
-LONG_TAGS_LEVEL = Level(26)
-NAMED_PORTS_LEVEL = Level(30)
-INSTANCE_NAMES_LEVEL = Level(32)
 
 CONNECT_PROXY = "connect-proxy"
 MESH_GATEWAY = "mesh-gateway"
@@ -268,10 +262,10 @@ def put_service(draft: Draft, node: Node, row: Service) -> None:
         raise InvalidCommand(f"Service {row.id[:64]!r}: is of another datacenter than its node")
     validate_service(
         row,
-        is_wide=draft.has_level(RELAXED_LEVEL),
-        has_gateways=draft.has_level(PEERING_LEVEL),
-        has_transparent=draft.has_level(TRANSPARENT_LEVEL),
-        has_long_tags=draft.has_level(LONG_TAGS_LEVEL),
+        is_wide=draft.has_level(FeatureLevel.RELAXED),
+        has_gateways=draft.has_level(FeatureLevel.PEERING),
+        has_transparent=draft.has_level(FeatureLevel.TRANSPARENT),
+        has_long_tags=draft.has_level(FeatureLevel.LONG_TAGS),
     )
     draft.put(SERVICES, row)
 

@@ -8,8 +8,9 @@ from weft.pb.catalog.v1.acl_pb2 import ShareRoles
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...acl import limits
+from ...levels import FeatureLevel
 from .. import rules
-from ..acl_rules import SHARING_LEVEL, acl_watch_keys
+from ..acl_rules import acl_watch_keys
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
 from ..draft import Draft, on_delete
@@ -91,7 +92,7 @@ def shares_roles(state: State, peer: str) -> bool:
 
 
 def share_roles(stamp: Stamp, consent: ShareRoles) -> Command:
-    command = new_command(stamp, SHARING_LEVEL)
+    command = new_command(stamp, FeatureLevel.SHARING)
     command.share_roles.CopyFrom(consent)
     return command
 

@@ -16,12 +16,13 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from ...config_entries.acme_certificate import AcmeCertificate
 from ...config_entries.ingress_gateways import ApiGateway, IngressGateway, InlineCertificate, tls_settings
 from ...config_entries.ingress_parts import certificate_key
+from ...levels import FeatureLevel
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..state import State, WatchKey
 from ..table import Table
-from .acme_orders import ACME_ORDERS, RENEWAL_LEVEL, WATCH_ORDERS, get_order
+from .acme_orders import ACME_ORDERS, WATCH_ORDERS, get_order
 from .config_entries import CONFIG_ENTRIES, get_config, watch_config_kind
 
 Gateway = ApiGateway | IngressGateway
@@ -97,7 +98,7 @@ def listener_key_pairs(state: State, gateway: Gateway) -> list[KeyPair]:
 
 def update_spares(draft: Draft, before: State) -> None:
     """Runs after a whole command, so that the order of its writes does not matter."""
-    if not draft.has_level(RENEWAL_LEVEL) or _SOURCE_KEYS.isdisjoint(draft.touched):
+    if not draft.has_level(FeatureLevel.RENEWAL) or _SOURCE_KEYS.isdisjoint(draft.touched):
         return
     for old in gateway_entries(before):
         if isinstance(new := get_config(draft.state, old.kind, old.name), Gateway):
@@ -120,7 +121,7 @@ def _save_spare(draft: Draft, before: State, gateway: Gateway, pair: KeyPair) ->
 
 def set_spare_key(stamp: Stamp, row: Spare, private_key: str) -> Command:
     """Stores the key as it is sealed anew. Without a key, deletes the spare."""
-    command = new_command(stamp, RENEWAL_LEVEL)
+    command = new_command(stamp, FeatureLevel.RENEWAL)
     command.set_spare_key.CopyFrom(
         SetSpareKey(
             digest=row.digest, gateway_kind=row.gateway_kind, gateway=row.gateway, private_key=private_key

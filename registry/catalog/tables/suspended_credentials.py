@@ -9,7 +9,6 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from ..columns import Layout
-from ..command import Level
 from ..draft import Draft
 from ..state import State
 from ..table import Expiry, Table
@@ -17,8 +16,6 @@ from .acl_tokens import Login
 from .credentials import CREDENTIALS, CredentialRecord
 from .members import MEMBERS
 from .services import Service, split_instance_key
-
-SUSPENSION_LEVEL = Level(39)
 
 TTL_MS = 24 * 60 * 60 * 1000  # an agent that runs returns within minutes
 

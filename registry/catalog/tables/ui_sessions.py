@@ -5,14 +5,13 @@ from dataclasses import dataclass
 from weft.pb.catalog.v1 import acl_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
+from ...levels import FeatureLevel
 from ..acl_rules import acl_watch_keys
 from ..columns import Layout
-from ..command import Level, Stamp, handles, new_command
+from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..state import State
 from ..table import Expiry, Table
-
-SIGN_OUT_LEVEL = Level(23)
 
 SIGN_OUTS_MAX = 64
 """The most sign-outs stored per token. At the limit, sessions older than all of them count as signed out."""
@@ -40,7 +39,7 @@ def is_signed_out(state: State, session: SignOut) -> bool:
 
 
 def end_ui_session(stamp: Stamp, session: SignOut) -> Command:
-    command = new_command(stamp, SIGN_OUT_LEVEL)
+    command = new_command(stamp, FeatureLevel.SIGN_OUT)
     command.end_ui_session.CopyFrom(
         acl_pb2.EndUiSession(accessor_id=session.accessor_id, ends_ms=session.ends_ms, id=session.id)
     )

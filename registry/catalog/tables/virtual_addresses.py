@@ -24,8 +24,9 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...config_entries.service_defaults import ServiceDefaults
 from ...errors import LogCorrupt
+from ...levels import FeatureLevel
 from ..columns import Layout
-from ..command import Level, Stamp, handles, new_command
+from ..command import Stamp, handles, new_command
 from ..draft import Draft, on_delete, on_put
 from ..state import State
 from ..table import Single, Table
@@ -34,9 +35,6 @@ from .config_entries import CONFIG_ENTRIES, ConfigEntry, get_config
 from .imported_services import IMPORTED_SERVICES, ImportedService
 from .log_time import settled_ms
 from .services import SERVICES, SERVICES_BY_CONNECT, Service
-
-ADDRESSES_LEVEL = Level(16)
-REUSE_DELAY_LEVEL = Level(18)
 
 ROUTED = ("service-resolver", "service-router", "service-splitter")
 """A config entry of these kinds puts a service into the mesh, even if the service has no instances."""
@@ -150,13 +148,13 @@ def rebuild_free_list(state: State, last: int) -> State:
 
 def enable_addresses(stamp: Stamp) -> Command:
     """Enables virtual addresses. The command is idempotent."""
-    command = new_command(stamp, ADDRESSES_LEVEL)
+    command = new_command(stamp, FeatureLevel.ADDRESSES)
     command.give_addresses.SetInParent()
     return command
 
 
 def enable_reuse_delay(stamp: Stamp) -> Command:
-    command = new_command(stamp, REUSE_DELAY_LEVEL)
+    command = new_command(stamp, FeatureLevel.REUSE_DELAY)
     command.give_addresses.rest = True
     return command
 

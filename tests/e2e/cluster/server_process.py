@@ -8,6 +8,7 @@ import argparse
 import faulthandler
 import signal
 import sys
+from types import SimpleNamespace
 
 
 def _be_the_next_version() -> None:
@@ -15,7 +16,8 @@ def _be_the_next_version() -> None:
     from registry.catalog import schema
     from registry.catalog.tables import autopilot
 
-    autopilot.AUTOPILOT_LEVEL = level = schema.COMMAND_VERSION + 1
+    level = schema.COMMAND_VERSION + 1
+    autopilot.FeatureLevel = SimpleNamespace(**autopilot.FeatureLevel.__members__ | {"AUTOPILOT": level})
     for name, module in sys.modules.items():
         if name.startswith("registry.") and hasattr(module, "COMMAND_VERSION"):
             module.COMMAND_VERSION = level

@@ -11,10 +11,11 @@ from registry.acme import schedule
 from registry.catalog import snapshot
 from registry.catalog.cross_table.entries import delete_config_entry, set_config_entry
 from registry.catalog.cross_table.leaked_keys import renew_leaked
-from registry.catalog.tables.acme_orders import ACME_LEVEL, RENEWAL_LEVEL, get_order, set_acme_order
+from registry.catalog.tables.acme_orders import get_order, set_acme_order
 from registry.catalog.tables.config_entries import get_config
 from registry.catalog.tables.spare_certificates import SPARES, set_spare_key
 from registry.config_entries.kinds import encode_entry, entry_from_json
+from registry.levels import FeatureLevel
 from registry.mesh.gateways.ingress import ingress_plan
 from registry.mesh.gateways.ingress_certificates import port_certificates, unused_spares
 from tests.support.acme import ACME, DAY_S, chain_for, inline, naming, ordered
@@ -27,7 +28,7 @@ OLD = inline("old", "a.test", "b.test")
 class Cluster(World):
     """After each command, it deletes the needless spares as the leader does."""
 
-    level = RENEWAL_LEVEL
+    level = FeatureLevel.RENEWAL
 
     def change(self, *changes):
         """Each is an entry, or the `kind/name` to delete."""
@@ -153,8 +154,12 @@ def test_leaked_key_is_served_only_until_new_certificate_is_issued(cluster):
 def test_older_feature_level_stores_no_fallback_certificate_or_new_order_field(cluster):
     cluster.do(renew_leaked(stamp(), ["one"], []))
     row = get_order(cluster.state, "one")
-    cluster.do(set_acme_order(stamp(), replace(row, is_leaked=False, account_key="resealed"), ACME_LEVEL))
+    cluster.do(
+        set_acme_order(
+            stamp(), replace(row, is_leaked=False, account_key="resealed"), FeatureLevel.PUBLIC_INGRESS
+        )
+    )
     assert get_order(cluster.state, "one").is_leaked
-    cluster.level = RENEWAL_LEVEL - 1
+    cluster.level = FeatureLevel.RENEWAL - 1
     cluster.change(f"{ACME}/one")
     assert not cluster.state[SPARES]

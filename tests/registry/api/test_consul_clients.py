@@ -10,9 +10,9 @@ import pytest
 
 from registry.acl.rules import InvalidRules, normalize_rules, parse_rules
 from registry.catalog.apply import apply
-from registry.catalog.command import RELAXED_LEVEL, Stamp
+from registry.catalog.command import Stamp
 from registry.catalog.cross_table.registrations import register
-from registry.catalog.cross_table.txn import TXN_LEVEL, build_txn
+from registry.catalog.cross_table.txn import build_txn
 from registry.catalog.state import State
 from registry.catalog.tables.checks import Check
 from registry.catalog.tables.nodes import Node
@@ -20,6 +20,7 @@ from registry.catalog.tables.services import Service
 from registry.config_entries.mesh_wide import decode_jwks
 from registry.dns.names import parse_name
 from registry.identity.management import ManagementToken
+from registry.levels import FeatureLevel
 from registry.mesh.endpoints import endpoints
 from registry.processes.settings import AclSettings
 from tests.support.registry import running_registry
@@ -106,7 +107,7 @@ async def test_transaction_accepts_up_to_128_operations(client):
 def test_trap_21_older_feature_level_keeps_stricter_validation():
     stamp, node = Stamp(1, os.urandom(16)), Node("n", "10.0.0.1", "dc1")
     write = txn_pb2.TxnOp(kv=kv_pb2.KvOp(verb=kv_pb2.KvOp.SET, key="k"))
-    assert build_txn(stamp, txn_pb2.Txn(ops=[write] * 64)).version == TXN_LEVEL
+    assert build_txn(stamp, txn_pb2.Txn(ops=[write] * 64)).version == FeatureLevel.TXN
     for command in (
         build_txn(stamp, txn_pb2.Txn(ops=[write] * 65)),
         register(stamp, Node("a:b", "10.0.0.1", "dc1")),
@@ -114,7 +115,7 @@ def test_trap_21_older_feature_level_keeps_stricter_validation():
         register(stamp, node, [Service(node="n", id="a", name="a/b", datacenter="dc1")]),
         register(stamp, node, (), [Check(node="n", id="a", name="", status="passing")]),
     ):
-        assert (command.version, apply(State(), command, 1).answer.message) == (RELAXED_LEVEL, "")
+        assert (command.version, apply(State(), command, 1).answer.message) == (FeatureLevel.RELAXED, "")
         command.version -= 1
         assert apply(State(), command, 1).answer.code
 

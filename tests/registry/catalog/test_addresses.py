@@ -14,9 +14,7 @@ from registry.catalog.state import State
 from registry.catalog.tables.services import watch_connect
 from registry.catalog.tables.virtual_addresses import (
     ADDRESSES,
-    ADDRESSES_LEVEL,
     FREED_ADDRESSES,
-    REUSE_DELAY_LEVEL,
     REUSE_DELAY_MS,
     enable_addresses,
     enable_reuse_delay,
@@ -24,6 +22,7 @@ from registry.catalog.tables.virtual_addresses import (
 )
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.errors import LogCorrupt
+from registry.levels import FeatureLevel
 from tests.support.catalog import World, node, proxy, service, stamp
 
 RESOLVER = {"Kind": "service-resolver", "Name": "old"}
@@ -63,7 +62,7 @@ def test_no_address_is_assigned_before_feature_is_enabled() -> None:
     world = World.set_up()
     world.register(service("web-1", "web"), proxy("web-1", "web"))
     assert (told(world.state), virtual_address(world.state, "web")) == ({}, "")
-    assert enable_addresses(stamp()).version == ADDRESSES_LEVEL
+    assert enable_addresses(stamp()).version == FeatureLevel.ADDRESSES
 
 
 def test_enabling_virtual_ips_assigns_them_to_existing_services_and_wakes_watches() -> None:
@@ -164,7 +163,7 @@ def test_exhausted_pool_does_not_reuse_quarantined_address(
 
 
 def test_trap_21_address_quarantine_requires_feature_level(resting: World) -> None:
-    assert enable_reuse_delay(stamp()).version == REUSE_DELAY_LEVEL
+    assert enable_reuse_delay(stamp()).version == FeatureLevel.REUSE_DELAY
     assert resting.do(enable_reuse_delay(stamp())) == frozenset()
 
 

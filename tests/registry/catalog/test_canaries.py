@@ -10,17 +10,13 @@ from registry.canary import transition as moves
 from registry.canary.decide import Action, Decision
 from registry.canary.transition import Transition
 from registry.catalog import snapshot
-from registry.catalog.cross_table.canaries import CANARY_LEVEL, splitter_and_resolver, update_canary
+from registry.catalog.cross_table.canaries import splitter_and_resolver, update_canary
 from registry.catalog.cross_table.entries import delete_config_entry, set_config_entry
-from registry.catalog.tables.config_entries import (
-    CONFIG_ENTRIES,
-    ENTRIES_LEVEL,
-    ConfigEntry,
-    read_config_entry,
-)
+from registry.catalog.tables.config_entries import CONFIG_ENTRIES, ConfigEntry, read_config_entry
 from registry.config_entries.canary import ServiceCanary
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.errors import Conflict, ImpossibleChain, InvalidCommand
+from registry.levels import FeatureLevel
 from tests.support.catalog import World, stamp
 
 KIND = ServiceCanary.KIND
@@ -227,9 +223,9 @@ def test_trap_21_invalid_transition_is_rejected_without_halting(wrong: dict[str,
 
 
 def test_trap_21_canary_commands_require_feature_level() -> None:
-    assert set_config_entry(stamp(), encode_entry(entry_from_json(CANARY))).version == CANARY_LEVEL
-    assert set_config_entry(stamp(), encode_entry(entry_from_json(V1))).version == ENTRIES_LEVEL
-    assert update_canary(stamp(), b"", 1).version == CANARY_LEVEL
+    assert set_config_entry(stamp(), encode_entry(entry_from_json(CANARY))).version == FeatureLevel.CANARIES
+    assert set_config_entry(stamp(), encode_entry(entry_from_json(V1))).version == FeatureLevel.ENTRIES
+    assert update_canary(stamp(), b"", 1).version == FeatureLevel.CANARIES
 
 
 def test_canary_survives_snapshot() -> None:

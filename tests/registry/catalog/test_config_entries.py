@@ -8,7 +8,6 @@ from registry.catalog import snapshot
 from registry.catalog.cross_table.entries import delete_config_entry, set_config_entry
 from registry.catalog.tables.config_entries import (
     CONFIG_ENTRIES,
-    ENTRIES_LEVEL,
     read_config_entry,
     watch_config_entry,
     watch_config_kind,
@@ -23,6 +22,7 @@ from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.errors import Conflict, ImpossibleChain, InvalidCommand
 from registry.intentions.entry import read_entry as intentions_of
 from registry.intentions.match import match_destination
+from registry.levels import FeatureLevel
 from tests.support.catalog import World, intention, stamp
 
 
@@ -99,8 +99,8 @@ def test_intention_ids_are_deterministic() -> None:
 
 
 def test_config_entry_commands_carry_their_feature_level() -> None:
-    assert set_config_entry(stamp(), b"{}").version == ENTRIES_LEVEL
-    assert delete_config_entry(stamp(), "mesh", "mesh").version == ENTRIES_LEVEL
+    assert set_config_entry(stamp(), b"{}").version == FeatureLevel.ENTRIES
+    assert delete_config_entry(stamp(), "mesh", "mesh").version == FeatureLevel.ENTRIES
     assert set_intention(stamp(), intention("a", "b")).version == 1
 
 

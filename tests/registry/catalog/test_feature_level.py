@@ -4,7 +4,7 @@ import pytest
 
 from registry.catalog.apply import apply
 from registry.catalog.cross_table.registrations import register
-from registry.catalog.cross_table.txn import TXN_LEVEL, build_txn
+from registry.catalog.cross_table.txn import build_txn
 from registry.catalog.feature_level import (
     FIRST_LEVEL,
     ID_META,
@@ -14,9 +14,10 @@ from registry.catalog.feature_level import (
     feature_level,
 )
 from registry.catalog.state import State
-from registry.catalog.tables.checks import CHECKS_LEVEL, Check, CheckDefinition, check_from_pb, check_to_pb
+from registry.catalog.tables.checks import Check, CheckDefinition, check_from_pb, check_to_pb
 from registry.catalog.tables.services import Service
 from registry.errors import InvalidCommand, NotReady
+from registry.levels import FeatureLevel
 from tests.support.catalog import node, stamp
 from weft.pb.catalog.v1 import txn_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
@@ -84,6 +85,6 @@ def test_trap_21_check_with_new_fields_requires_higher_feature_level(
         return registered.version, build_txn(stamp(), txn_pb2.Txn(ops=[step])).version
 
     row = Check("n1", "c", "c", definition=definition)
-    assert levels(row) == (CHECKS_LEVEL, CHECKS_LEVEL)
-    assert levels(Check("n1", "c", "c", definition=CheckDefinition(tcp="a:1"))) == (1, TXN_LEVEL)
+    assert levels(row) == (FeatureLevel.CHECKS, FeatureLevel.CHECKS)
+    assert levels(Check("n1", "c", "c", definition=CheckDefinition(tcp="a:1"))) == (1, FeatureLevel.TXN)
     assert check_from_pb(check_to_pb(row)) == row

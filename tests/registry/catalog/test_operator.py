@@ -12,18 +12,13 @@ from registry.catalog.restore import digest_of, restore_part
 from registry.catalog.schema import COMMAND_VERSION
 from registry.catalog.snapshot import count_rows
 from registry.catalog.state import WATCH_EVERYTHING, Cluster, WatchKey
-from registry.catalog.tables.autopilot import (
-    AUTOPILOT,
-    UNSET_LEVEL,
-    WATCH_AUTOPILOT,
-    AutopilotConfig,
-    configure_autopilot,
-)
+from registry.catalog.tables.autopilot import AUTOPILOT, WATCH_AUTOPILOT, AutopilotConfig, configure_autopilot
 from registry.catalog.tables.cluster import init_cluster
 from registry.catalog.tables.nodes import WATCH_NODES
 from registry.catalog.tables.restore_parts import RESTORE_PARTS
 from registry.catalog.tables.services import SERVICES, WATCH_SERVICES, watch_service
 from registry.errors import Conflict, InvalidCommand
+from registry.levels import FeatureLevel
 from tests.support.catalog import CLUSTER, World, node, root, server, service, set_roots, stamp
 from weft.pb.catalog.v1.command_pb2 import Command
 
@@ -142,7 +137,7 @@ def test_autopilot_configuration_supports_cas() -> None:
 def test_autopilot_cas_zero_succeeds_only_once() -> None:
     world = World.set_up()
     first = configure_autopilot(stamp(), AutopilotConfig(min_quorum=5), 0)
-    assert first.version == UNSET_LEVEL
+    assert first.version == FeatureLevel.AUTOPILOT_DEFAULTS
     world.do(first)
     second = configure_autopilot(stamp(), AutopilotConfig(min_quorum=1), 0)
     refused(world, second, Conflict, "was set at index")

@@ -12,7 +12,6 @@ from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.cross_table.registrations import deregister_node, register
 from registry.catalog.tables.intentions import INTENTIONS, delete_intention, set_intention
 from registry.catalog.tables.peering_marks import PEERING_MARKS
-from registry.catalog.tables.peerings import PEERING_LEVEL
 from registry.catalog.tables.services import (
     MESH_GATEWAY,
     SERVICES,
@@ -24,6 +23,7 @@ from registry.catalog.tables.services import (
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.errors import InvalidCommand
 from registry.intentions import match
+from registry.levels import FeatureLevel
 from tests.support.catalog import World, check, intention, node, proxy, service, stamp
 from tests.support.released import READ_SNAPSHOTS, released_source
 
@@ -50,7 +50,7 @@ def after(*commands):
 
 @pytest.mark.parametrize("name", COMMANDS)
 def test_peering_rows_require_feature_level_and_survive_snapshot(name):
-    assert COMMANDS[name].version == PEERING_LEVEL
+    assert COMMANDS[name].version == FeatureLevel.PEERING
     state = after(COMMANDS[name]).state
     again = snapshot.decode(snapshot.encode(state))
     for table in (SERVICES, SERVICES_BY_KIND, INTENTIONS, PEERING_MARKS):

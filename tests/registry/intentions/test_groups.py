@@ -12,13 +12,13 @@ from registry.catalog.cross_table.entries import delete_config_entry, set_config
 from registry.catalog.steps import run_steps
 from registry.catalog.tables.group_intentions import GROUP_INTENTIONS
 from registry.catalog.tables.intentions import INTENTIONS, delete_intention, set_intention
-from registry.catalog.tables.peerings import SITES_LEVEL
 from registry.catalog.tables.services import TERMINATING_GATEWAY
 from registry.catalog.tables.virtual_addresses import enable_reuse_delay
 from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.errors import InvalidCommand
 from registry.intentions.match import check, match_source
+from registry.levels import FeatureLevel
 from registry.measurements.preview import Change, apply_change, predict_effects
 from registry.measurements.reporter import CatalogCache
 from registry.mesh.dead_ends import RouteCheck
@@ -273,7 +273,7 @@ def test_trap_37_old_servers_cannot_load_sameness_group_intentions(tmp_path):
     )
     site, snapshots = Site("east"), []
     for command in commands:
-        assert command.version == SITES_LEVEL
+        assert command.version == FeatureLevel.SITES
         site.world.do(command)
         snapshots.append(list(snapshot.encode(site.world.state)))
         again = snapshot.decode(snapshots[-1])

@@ -16,7 +16,8 @@ from registry.acl.caller import UNRESTRICTED
 from registry.api.http.origin import forwarded_for_value, is_local_request
 from registry.catalog.cross_table import registrations
 from registry.catalog.state import State
-from registry.catalog.tables.checks import CHECKS, CRITICAL, PASSING, REACH_LEVEL, Check, CheckDefinition
+from registry.catalog.tables.checks import CHECKS, CRITICAL, PASSING, Check, CheckDefinition
+from registry.levels import FeatureLevel
 from registry.local_services import probes
 from registry.local_services.addresses import ANYWHERE, AddressPolicy, registered_hosts, restrict_to
 from registry.local_services.errors import ForbiddenAddress
@@ -177,8 +178,8 @@ def test_trap_21_remote_check_address_restriction_requires_feature_level() -> No
         (bound,) = who.restrict([row], (), world.state)
         return bound.from_elsewhere, registrations.register(stamp(), node("n1"), (), [bound]).version
 
-    assert registered(REACH_LEVEL) == (True, REACH_LEVEL)
-    assert registered(REACH_LEVEL, REACH_LEVEL - 1) == (False, 1)
+    assert registered(FeatureLevel.REACH) == (True, FeatureLevel.REACH)
+    assert registered(FeatureLevel.REACH, FeatureLevel.REACH - 1) == (False, 1)
     ttl = replace(row, definition=CheckDefinition(ttl_ms=1000))
     assert who.restrict([ttl], (), State()) == [ttl], "it connects to nothing"
 

@@ -6,8 +6,8 @@ from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.named_ports import NamedPort
 from registry.catalog.schema import COMMAND_VERSION
 from registry.changes.ignored import ignored_settings
-from registry.config_entries.fields import OVERLOAD_FIELDS_LEVEL
 from registry.config_entries.kinds import encode_entry, entry_from_json
+from registry.levels import FeatureLevel
 from registry.mesh.compile import ALL_FEATURES
 from registry.mesh.targets import NEVER
 from registry.xds.names import CLUSTER
@@ -44,7 +44,7 @@ def test_each_port_knows_the_number_of_the_service_and_its_own():
 @pytest.mark.parametrize("said", LIMITS)
 def test_trap_37_the_setting_needs_its_feature_level(said):
     entry = entry_from_json({"Kind": "service-defaults", "Name": "web", **said})
-    assert set_config_entry(stamp(), encode_entry(entry)).version == OVERLOAD_FIELDS_LEVEL <= COMMAND_VERSION
+    assert set_config_entry(stamp(), encode_entry(entry)).version == FeatureLevel.OVERLOAD <= COMMAND_VERSION
 
 
 def ignored(site, name="web", **fields):

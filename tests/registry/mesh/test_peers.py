@@ -11,10 +11,11 @@ from registry.api.mesh.view_filter import filter_view
 from registry.catalog.apply import dry_run
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.tables.peer_trust import PEER_TRUST, PeerTrust
-from registry.catalog.tables.peerings import PEERING_LEVEL, PEERINGS
+from registry.catalog.tables.peerings import PEERINGS
 from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.errors import InvalidCommand
+from registry.levels import FeatureLevel
 from registry.mesh import outbound, peer_trust
 from registry.mesh.compile import ProxyCompiler
 from registry.mesh.view import build_view
@@ -322,12 +323,12 @@ def test_only_one_sameness_group_can_be_default_for_failover() -> None:
     ],
 )
 def test_trap_37_entry_with_peer_requires_peering_feature_level(kind: str, fields: dict[str, Any]) -> None:
-    assert command(kind, **fields).version == PEERING_LEVEL
+    assert command(kind, **fields).version == FeatureLevel.PEERING
 
 
 def test_empty_peering_fields_do_not_raise_required_feature_level() -> None:
     failover = {"Service": "b", "SamenessGroup": "", "Policy": {"Mode": ""}}
-    assert command("service-resolver", Failover={"*": failover}).version < PEERING_LEVEL
+    assert command("service-resolver", Failover={"*": failover}).version < FeatureLevel.PEERING
 
 
 @pytest.mark.parametrize("other", ["ServiceSubset", "Datacenter", "SamenessGroup"])

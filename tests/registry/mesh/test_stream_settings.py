@@ -5,12 +5,10 @@ from dataclasses import replace
 import orjson
 import pytest
 
-from registry.catalog.cross_table.entries import NEWEST_FIELD_LEVEL, set_config_entry
-from registry.catalog.schema import COMMAND_VERSION
-from registry.catalog.tables.credentials import HOLDERS_LEVEL
+from registry.catalog.cross_table.entries import set_config_entry
 from registry.config_entries.errors import InvalidEntry
-from registry.config_entries.fields import STREAM_FIELDS_LEVEL
 from registry.config_entries.kinds import decode_entry, encode_entry, entry_from_json
+from registry.levels import FeatureLevel
 from sidecar.config.ingress import ClientTimeouts
 from tests.registry.mesh.clusters import HOME, Gateway, Site
 from tests.support.catalog import service, stamp
@@ -106,8 +104,7 @@ def test_keep_slashes_setting_reaches_ingress_gateway_config():
 def test_trap_37_stream_fields_require_feature_level(said):
     entry = read(said)
     assert decode_entry(encode_entry(entry)) == entry
-    assert HOLDERS_LEVEL < set_config_entry(stamp(), encode_entry(entry)).version == STREAM_FIELDS_LEVEL
-    assert NEWEST_FIELD_LEVEL <= COMMAND_VERSION
+    assert set_config_entry(stamp(), encode_entry(entry)).version == FeatureLevel.STREAMS
 
 
 def test_entry_without_stream_fields_keeps_its_feature_level():

@@ -5,10 +5,11 @@ import pytest
 
 from registry.catalog.cross_table.registrations import deregister_services, register
 from registry.catalog.tables.intentions import set_intention
-from registry.catalog.tables.services import TRANSPARENT_LEVEL, Upstream
+from registry.catalog.tables.services import Upstream
 from registry.catalog.tables.transparent_proxies import TRANSPARENT_PROXIES, WATCH_ADDRESSES
 from registry.catalog.tables.virtual_addresses import enable_reuse_delay, virtual_address
 from registry.errors import InvalidCommand
+from registry.levels import FeatureLevel
 from registry.local_services.errors import InvalidDefinition
 from registry.local_services.service_definition import NodeRef, parse_service
 from registry.mesh import transparent
@@ -104,7 +105,7 @@ def test_egress_proxy_is_disabled_when_transparent_port_conflicts(site):
 def test_older_command_version_still_rejects_transparent_mode():
     world, command = World.set_up(), register(stamp(), node(), [web()])
     world.do(enable_reuse_delay(stamp()))
-    assert command.version == TRANSPARENT_LEVEL
+    assert command.version == FeatureLevel.TRANSPARENT
     command.version -= 1
     with pytest.raises(InvalidCommand, match="use 'direct' or leave it out"):
         world.do(command)

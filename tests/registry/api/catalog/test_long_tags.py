@@ -8,8 +8,9 @@ from registry.catalog import snapshot
 from registry.catalog.batches import split_into_batches
 from registry.catalog.cross_table.registrations import register
 from registry.catalog.tables.checks import CHECKS
-from registry.catalog.tables.services import LONG_TAGS_LEVEL, SERVICES
+from registry.catalog.tables.services import SERVICES
 from registry.catalog.tags import TAGS_BYTES_MAX, TAGS_MAX
+from registry.levels import FeatureLevel
 from registry.local_services.definition_files import Definitions
 from registry.local_services.service_definition import NodeRef
 from registry.peering import limits
@@ -62,8 +63,8 @@ async def test_oversized_tags_error_states_limit(client, tags, said):
 )
 def test_older_feature_level_still_rejects_long_tags(tags, said):
     command = register(stamp(), node(), [service("web", tags=tags)])
-    assert command.version == LONG_TAGS_LEVEL
-    command.version = LONG_TAGS_LEVEL - 1
+    assert command.version == FeatureLevel.LONG_TAGS
+    command.version = FeatureLevel.LONG_TAGS - 1
     assert World.set_up().attempt(command).answer.message == said
     assert register(stamp(), node(), [service("web", tags=("x" * 240,) * 64)]).version == 1
 

@@ -1,13 +1,14 @@
 """The record of gRPC methods, and the permissions that are learned from it."""
 
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
-from registry.catalog.tables.seen_calls import METHODS_LEVEL, METHODS_PER_PAIR_MAX, SEEN_METHODS
+from registry.catalog.tables.seen_calls import METHODS_PER_PAIR_MAX, SEEN_METHODS
 from registry.changes import learn
 from registry.changes.methods.record import REFLECTION
 from registry.errors import OutcomeUnknown
+from registry.levels import FeatureLevel
 from registry.observe import seen_calls, seen_methods
 from tests.support.changes import default, entry, intentions
 from tests.support.seen_methods import CHECK, EMPTY, GET, WATCH, allow, called, permissions, with_old_sidecar
@@ -60,7 +61,7 @@ async def test_caller_with_unnamed_calls_keeps_all_methods(shop, gap):
     if gap == "http":
         await shop.run(1, lambda: shop.received({200: 1}))
     elif gap == "old server":
-        with patch.object(seen_calls, "METHODS_LEVEL", METHODS_LEVEL + 1000):
+        with patch.object(seen_calls, "FeatureLevel", Mock(CHANGES=FeatureLevel.CHANGES, METHODS=1000)):
             await called(shop, EMPTY)
         assert not len(shop.state[SEEN_METHODS])
     else:
