@@ -53,3 +53,4 @@ class FeatureLevel(IntEnum):
     # suspended credentials; a restore keeps what runs; a restore's lineage
     SUSPENSION = RUNNING = LINEAGE = 39
     METHODS = GRPC_MESSAGE = 40  # the gRPC methods of seen calls; AccessLogs.GRPCMessage
+    CLAIMS = 41  # a JWT requirement that tests one word of a claim, or a boolean

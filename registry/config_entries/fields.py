@@ -73,6 +73,11 @@ def flag(name: str, doc: str) -> Any:
     return field(Spec(name, "boolean", doc, parse), False)
 
 
+def optional_flag(name: str, doc: str) -> Any:
+    """Like `flag`, but an absent field is None."""
+    return field(spec_of(flag(name, doc)))
+
+
 def integer(name: str, doc: str, minimum: int = 0, maximum: int = INTEGER_MAX, *, default: int = 0) -> Any:
     def parse(value: object, path: str) -> int:
         return _parse_integer(value, path, minimum, maximum)
@@ -372,6 +377,10 @@ def at_overload_level(declared: Any) -> Any:
 
 def at_grpc_level(declared: Any) -> Any:
     return field(replace(spec_of(declared), level=FeatureLevel.GRPC_MESSAGE), declared.default)
+
+
+def at_claims_level(declared: Any) -> Any:
+    return field(replace(spec_of(declared), level=FeatureLevel.CLAIMS), declared.default)
 
 
 def port_name(doc: str, *, name: str = "Port", may_be_any: bool = False) -> Any:

@@ -4,7 +4,19 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from . import checks
-from .fields import duration, flag, integer, nested, objects, pattern, text, text_map, texts
+from .fields import (
+    at_claims_level,
+    duration,
+    flag,
+    integer,
+    nested,
+    objects,
+    optional_flag,
+    pattern,
+    text,
+    text_map,
+    texts,
+)
 from .peer_name import check_peer_name
 from .schema import refuse_unless
 
@@ -173,10 +185,18 @@ class HashPolicy:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Claim:
     path: tuple[str, ...] = texts("Path", "Path to the claim, from the payload's root.", maximum=8)
-    value: str = text("Value", "The claim must equal this value. A list claim must contain it.")
+    value: str = text("Value", "The claim must equal this text. A list claim must contain it.")
+    word: str = at_claims_level(
+        text("Word", "One of the claim's space-separated words, as in `scope`. A list claim must contain it.")
+    )
+    boolean: bool | None = at_claims_level(optional_flag("Boolean", "The claim must be this JSON boolean."))
 
     def validate(self, path: str) -> None:
         refuse_unless(self.path, path, "Path", "is missing")
+        tests = bool(self.value) + bool(self.word) + (self.boolean is not None)
+        refuse_unless(tests <= 1, path, "", "give only one of Value, Word and Boolean")
+        is_word = self.word.isprintable() and " " not in self.word
+        refuse_unless(is_word, path, "Word", "must be one word; add a claim for each further word")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

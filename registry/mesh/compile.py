@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from functools import lru_cache, partial
 
-from weft.kernel.peers import BUFFERING, FILTERS, GATEWAYS, PEERING, REQUEST_LIMIT, SHEDDING
+from weft.kernel.peers import BUFFERING, CLAIMS, FILTERS, GATEWAYS, PEERING, REQUEST_LIMIT, SHEDDING
 from weft.kernel.ports import PORTS
 from weft.kernel.spiffe import SpiffeId
 from weft.kernel.transparent import TRANSPARENT
@@ -62,6 +62,7 @@ from .inbound import (
 )
 from .matching import PROTOCOLS
 from .memo import Memo, versioned_resource
+from .old_claims import TOO_OLD, has_newer_claims
 from .outbound import Caller, Outbound, OutboundCompiler
 from .peer_trust import NO_PEERS, REVOCATIONS_MAX, Peers, peer_bundle, peer_revocations, trusted_peers
 from .ports import Ports, default_port_of, parse_upstream_name
@@ -71,7 +72,7 @@ Features = frozenset[str]
 """The features that a sidecar announces in its Hello."""
 
 ALL_FEATURES: Features = frozenset(
-    (PEERING, GATEWAYS, TRANSPARENT, PORTS, FILTERS, BUFFERING, REQUEST_LIMIT, SHEDDING)
+    (PEERING, GATEWAYS, TRANSPARENT, PORTS, FILTERS, BUFFERING, REQUEST_LIMIT, SHEDDING, CLAIMS)
 )
 # `Proxy.protocol` can carry only these protocols. `Proxy.app_protocol` can carry any.
 _SERVED = ("grpc", "http2")
@@ -138,6 +139,8 @@ class ProxyCompiler:
             left_out.append(f"intentions: {why} (denies all)")
         if REQUEST_LIMIT not in features and not row.is_gateway and limits_requests(own.proxy):
             left_out.append("proxy: this sidecar is too old for MaxInboundRequests; upgrade it (no limit)")
+        if CLAIMS not in features and has_newer_claims(resources):
+            left_out.append(f"JWT: this proxy is {TOO_OLD}")
         if left_out:
             resources[0] = _with_omissions(resources[0].proxy, left_out)
         return outbound.resources | {it.name: it for it in resources}, outbound

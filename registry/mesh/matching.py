@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.proxy_rules.claims import Claim, provider_with_claims
 from weft.proxy_rules.paths import encode_path
 
 from ..config_entries import matching as entries
@@ -98,13 +99,13 @@ def _hash_input_to_pb(it: entries.HashPolicy) -> pb.HashPolicy.Input:
     return message
 
 
-def jwt_to_pb(jwt: entries.JwtRequirement | None) -> pb.JwtRequirement | None:
+def jwt_to_pb(jwt: entries.JwtRequirement | None, *, denies: bool = False) -> pb.JwtRequirement | None:
     if jwt is None:
         return None
     message = pb.JwtRequirement()
     for it in jwt.providers:
-        claims = [pb.JwtRequirement.Claim(path=claim.path, value=claim.value) for claim in it.claims]
-        message.providers.add(name=it.name, claims=claims)
+        claims = [Claim(path=c.path, value=c.value, word=c.word, boolean=c.boolean) for c in it.claims]
+        message.providers.append(provider_with_claims(it.name, claims, denies=denies))
     return message
 
 
@@ -114,7 +115,7 @@ def permissions_to_pb(permissions: Sequence[Permission]) -> list[pb.Permission]:
         pb.Permission(
             allow=it.action == "allow",
             match=http_match(it.http, it.grpc),
-            jwt=jwt_to_pb(it.jwt),
+            jwt=jwt_to_pb(it.jwt, denies=it.action != "allow"),
             excepted=[
                 place for place, is_narrower in covered_jwt_allows(permissions, at).items() if is_narrower
             ],

@@ -3,10 +3,10 @@
 from enum import Enum
 
 from weft.kernel.errors import UsageError
-from weft.kernel.peers import FILTERS, PEERING, REQUEST_LIMIT
+from weft.kernel.peers import CLAIMS, FILTERS, PEERING, REQUEST_LIMIT
 from weft.kernel.ports import PORTS
 
-XDS_FEATURES = frozenset((PEERING, PORTS, FILTERS, REQUEST_LIMIT))
+XDS_FEATURES = frozenset((PEERING, PORTS, FILTERS, REQUEST_LIMIT, CLAIMS))
 """The `Hello.features` of an agent that subscribes for an xDS client."""
 
 

@@ -6,6 +6,7 @@ from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3 import core_pb2, http_pb2, jwt_pb2
 from weft.pb.vendor.envoy.v3.matcher_pb2 import ListMatcher, MetadataMatcher, StringMatcher, ValueMatcher
 from weft.pb.vendor.envoy.v3.rbac_pb2 import Permission, SourcedMetadata
+from weft.proxy_rules.claims import claims_of
 
 from .conditions import Condition, all_of, any_of
 from .context import Context
@@ -73,12 +74,21 @@ def has_token(provider: pb.JwtRequirement.Provider) -> Condition:
     # `present_match` cannot test a whole object, so test `alg`, which every verified token has.
     is_verified = _match_metadata([f"{provider.name}/header", "alg"], ValueMatcher(present_match=True))
     terms: list[Condition] = [is_verified]
-    for claim in provider.claims:
+    for claim in claims_of(provider):
         path = [f"{provider.name}/payload", *claim.path]
-        equal = ValueMatcher(string_match=StringMatcher(exact=claim.value))
-        listed = ValueMatcher(list_match=ListMatcher(one_of=equal))
-        terms.append(all(path) and any_of(_match_metadata(path, equal), _match_metadata(path, listed)))
+        terms.append(all(path) and any_of(*(_match_metadata(path, it) for it in _accepted_values(claim))))
     return all_of(*terms)
+
+
+def _accepted_values(claim: pb.JwtRequirement.Claim) -> list[ValueMatcher]:
+    if claim.HasField("boolean"):
+        return [ValueMatcher(bool_match=claim.boolean)]
+    equal = ValueMatcher(string_match=StringMatcher(exact=claim.word or claim.value))
+    values = [equal, ValueMatcher(list_match=ListMatcher(one_of=equal))]
+    if word := claim.word:  # no regular expression, because Envoy limits its size
+        first, last = StringMatcher(prefix=f"{word} "), StringMatcher(suffix=f" {word}")
+        values += (ValueMatcher(string_match=it) for it in (first, StringMatcher(contains=f" {word} "), last))
+    return values
 
 
 def _match_metadata(path: list[str], value: ValueMatcher) -> Permission:

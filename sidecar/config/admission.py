@@ -12,10 +12,11 @@ from .traffic import HttpMatch
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """The claim at `path` must equal `value`. If the claim is a list, it must contain `value`."""
+    """The claim at `path` must equal `value`. If that is a string, a list that contains it also matches."""
 
     path: tuple[str, ...]
-    value: str
+    value: str | bool
+    is_word: bool = False  # `value` may be any of the claim's space-separated words (RFC 6749, 3.3)
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,6 +10,7 @@ import structlog
 from weft import __version__
 from weft.kernel.peers import (
     BUFFERING,
+    CLAIMS,
     CLEAN_TUNNELS,
     FILTERS,
     GATEWAYS,
@@ -46,6 +47,7 @@ FEATURES = (
     METHOD_REPORTS,
     REQUEST_LIMIT,
     SHEDDING,
+    CLAIMS,
 )
 REASON_CHARS_MAX = 500  # the longest error text in an Ack
 VERSION_CHARS = 16  # the length of the configuration hash; enough to tell versions apart in a dashboard

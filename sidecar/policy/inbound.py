@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from weft.pb.mesh.v1 import mesh_pb2
+from weft.proxy_rules.claims import claims_of
 from weft.proxy_rules.filters import authorizer_headers
 from weft.proxy_rules.headers import FOR_AUTHORIZERS
 from weft.proxy_rules.ports import intentions_for_port, proxy_for_port
@@ -125,10 +126,12 @@ def parse_ext_authz(message: mesh_pb2.ExtAuthz) -> ExtAuthz | None:
 
 
 def parse_requirement(message: mesh_pb2.JwtRequirement) -> Requirement:
-    return tuple(
-        ProviderClaims(it.name, tuple(Claim(tuple(claim.path), claim.value) for claim in it.claims))
-        for it in message.providers
-    )
+    return tuple(ProviderClaims(it.name, tuple(map(_parse_claim, claims_of(it)))) for it in message.providers)
+
+
+def _parse_claim(message: mesh_pb2.JwtRequirement.Claim) -> Claim:
+    value = message.boolean if message.HasField("boolean") else message.word or message.value
+    return Claim(tuple(message.path), value, is_word=bool(message.word))
 
 
 def _parse_path_policy(message: mesh_pb2.PathNormalization) -> PathPolicy:

@@ -46,6 +46,10 @@ class TokenResult(NamedTuple):
         value: Any = self.claims
         for part in claim.path:
             value = value.get(part) if isinstance(value, dict) else None
+        if isinstance(claim.value, bool):
+            return value is claim.value  # 1 equals True
+        if claim.is_word and isinstance(value, str):
+            value = value.split(" ")
         return claim.value in value if isinstance(value, list) else value == claim.value
 
 

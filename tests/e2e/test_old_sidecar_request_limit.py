@@ -1,15 +1,24 @@
-"""MaxInboundRequests with a sidecar of the released version beside one of today."""
+"""MaxInboundRequests and newer tests of claims, with a released sidecar beside one of today."""
 
 import json
+from contextlib import closing
+from http.client import HTTPConnection
 from urllib.request import Request, urlopen
 
 from tests.e2e.holding_app import get
 from tests.e2e.peering.small_cluster import WITHIN_S, Cluster
+from tests.sidecar.gateways.jwt_rules import PROVIDER, bearing, requires
 from tests.support.forking import WEFT
 from tests.support.processes import free_port
 from tests.support.released import FOURTH_RELEASE, released_weft
 from tests.support.waiting import eventually
 from weft.kernel.warning_header import WARNINGS
+
+
+def status_of(port, headers):
+    with closing(HTTPConnection("127.0.0.1", port, timeout=WITHIN_S)) as connection:
+        connection.request("GET", "/", headers=headers)
+        return connection.getresponse().status
 
 
 def test_released_sidecar_serves_on_and_is_named_as_too_old(tmp_path):
@@ -21,8 +30,15 @@ def test_released_sidecar_serves_on_and_is_named_as_too_old(tmp_path):
         east.processes.start(name, [*weft, *line.split()])
 
     def limit(name):
-        """Returns the write's warnings."""
-        entry = {"Kind": "service-defaults", "Name": name, "MaxInboundRequests": 4}
+        return warnings_of({"Kind": "service-defaults", "Name": name, "MaxInboundRequests": 4})
+
+    def require_scope(name):
+        return warnings_of({"Kind": "service-intentions", "Name": name, "JWT": requires({"Word": "read"})})
+
+    def statuses(scope):
+        return [status_of(port, bearing(scope=scope)) for port in (to_old, to_new)]
+
+    def warnings_of(entry):
         request = Request(f"http://{east.api.http}/v1/config", json.dumps(entry).encode(), method="PUT")
         with urlopen(request) as answer:
             return answer.headers.get(WARNINGS, "")
@@ -45,3 +61,10 @@ def test_released_sidecar_serves_on_and_is_named_as_too_old(tmp_path):
 
         east.api.ok("PUT", "/v1/connect/intentions/exact?source=new&destination=old", {"Action": "deny"})
         eventually(lambda: get(to_old)[0] == 403, "the old sidecar still takes changes")
+
+        east.api.ok("PUT", "/v1/config", PROVIDER)
+        assert "a proxy is too old to test a claim's Word" in require_scope("old")
+        assert "too old" not in require_scope("new")
+        eventually(lambda: statuses("") == [401, 401], "both ask for the scope", WITHIN_S)
+        assert statuses("write read") == [401, 200]
+        eventually(lambda: "too old to test a claim" in refusals()["old"], "the list names it")

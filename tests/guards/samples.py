@@ -32,7 +32,7 @@ OBJECTS = {
     "ApiListenerTls": [TLS, {}],
     "Backend": ORDERS,
     "CertificateRef": [{"Name": "shop"}],
-    "Claim": [{"Path": ["a"], "Value": "a"}],
+    "Claim": [{"Path": ["a"], "Value": "a"}, {"Path": ["a"]}],
     "CookieConfig": [{}, {"TTL": "1m"}],
     "Cors": [{"AllowOrigins": ["https://a.test"]}],
     "DefaultIntention": [{"Action": "deny"}],

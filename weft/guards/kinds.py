@@ -7,6 +7,8 @@ from functools import cached_property, lru_cache
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
+from ..proxy_rules.claims import claims_of
+
 
 class Guard:
     """A condition for a call. Its text is a noun phrase."""
@@ -79,7 +81,7 @@ class Jwt(Guard):
     def implies(self, other: Guard) -> bool:
         return isinstance(other, Jwt) and all(
             any(
-                it.name == own.name and all(claim in own.claims for claim in it.claims)
+                it.name == own.name and all(claim in claims_of(own) for claim in claims_of(it))
                 for it in other.message.providers
             )
             for own in self.message.providers

@@ -7,6 +7,7 @@ from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ..kernel.spiffe import InvalidSpiffeId, SpiffeId
 from . import values
+from .claims import claims_of
 from .filters import check_ext_authz
 from .key_sets import parse_jwks
 from .routes import check_editable, check_match
@@ -153,8 +154,8 @@ def check_requirement(requirement: pb.JwtRequirement) -> None:
     require(requirement.providers, "a JWT requirement must name a provider")
     check_count("providers", requirement.providers, PROVIDERS_MAX)
     for provider in requirement.providers:
-        check_count("claims", provider.claims, CLAIMS_MAX)
-        for it in provider.claims:
+        check_count("claims", claims_of(provider), CLAIMS_MAX)
+        for it in claims_of(provider):
             require(
                 0 < len(it.path) <= DEPTH_MAX, f"a claim needs 1 to {DEPTH_MAX} parts, not {len(it.path)}"
             )

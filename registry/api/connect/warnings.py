@@ -4,13 +4,14 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from functools import partial
 
-from weft.kernel.peers import BUFFERING, REQUEST_LIMIT
+from weft.kernel.peers import BUFFERING, CLAIMS, REQUEST_LIMIT
 from weft.kernel.warning_header import warning_header
 
 from ...acl.access import Access
 from ...catalog.state import State
 from ...catalog.tables.acl_auth_methods import AUTH_METHODS
 from ...catalog.tables.config_entries import CONFIG_ENTRIES
+from ...catalog.tables.intentions import WILDCARD
 from ...changes import warnings
 from ...changes.access.compare import access_changes
 from ...changes.access.finding import Finding, Level, format_findings
@@ -19,6 +20,8 @@ from ...changes.ignored import ignored_settings
 from ...changes.plan import Plan
 from ...config_entries.entry import Entry
 from ...config_entries.ingress_routes import HttpRoute
+from ...config_entries.matching import Claim
+from ...config_entries.schema import walk_objects
 from ...config_entries.service_defaults import ServiceDefaults
 from ...config_entries.service_intentions import ServiceIntentions
 from ...config_entries.shadows import find_shadowed_rules
@@ -31,6 +34,7 @@ from ...mesh.compile import ProxyCompiler, Settings
 from ...mesh.gateways.ingress_rules import compile_filters
 from ...mesh.gateways.ingress_status import conditions
 from ...mesh.gateways.old_ingress import effect_at_old_gateway
+from ...mesh.old_claims import TOO_OLD
 from ...observe.traffic import compute_in_slices
 from ...xds.planes import XDS_FEATURES, Plane
 from ..changes.methods import denial_warnings, rule_warnings
@@ -74,6 +78,7 @@ async def write_warnings(
         texts += (f"{entry.kind}/{entry.name}: {it['Message']}" for it in unbound)
     texts += await _old_gateway_warnings(call, [it for it in entries.values() if isinstance(it, HttpRoute)])
     texts += await _old_sidecar_warnings(call, [it for it in written if isinstance(it, ServiceDefaults)])
+    texts += await _old_claim_warnings(call, written)
     if call.query.flag("gaps"):
         texts += await compute_in_slices(xds_gap_warnings(call, states, await xds_proxies(call)))
     return warning_header(texts)
@@ -102,6 +107,22 @@ async def _old_sidecar_warnings(call: Call, entries: list[ServiceDefaults]) -> l
     old = {it.service for it in sidecars if REQUEST_LIMIT not in it.features}
     text = "a sidecar is too old, and ignores MaxInboundRequests; upgrade it"
     return [f"{it.kind}/{it.name}: {text}" for it in limited if it.name in old]
+
+
+async def _old_claim_warnings(call: Call, entries: list[Entry]) -> list[str]:
+    testing = [it for it in entries if any(_is_newer_claim(part) for _, part in walk_objects(it))]
+    connected = (await call.parts.server.proxies.list_all())[0] if testing else ()
+    old = {it.proxy.service for it in connected if CLAIMS not in it.proxy.features}
+    texts = []
+    for entry in testing:
+        names = {it.name for it in entry.parents} if isinstance(entry, HttpRoute) else {entry.name}
+        if old and (WILDCARD in names or old & names):
+            texts.append(f"{entry.kind}/{entry.name}: a proxy is {TOO_OLD}")
+    return texts
+
+
+def _is_newer_claim(part: object) -> bool:
+    return isinstance(part, Claim) and (bool(part.word) or part.boolean is not None)
 
 
 async def plan_warnings(call: Call, plan: Plan, first: Sequence[str] = ()) -> dict[str, str]:

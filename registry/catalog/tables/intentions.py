@@ -83,6 +83,10 @@ class Intention:
         return b'"Port":' in self.permissions_json  # canonical JSON escapes the quotes inside a string
 
     @property
+    def has_word_or_boolean(self) -> bool:
+        return b'"Word":' in self.permissions_json or b'"Boolean":' in self.permissions_json
+
+    @property
     def as_source(self) -> SourceIntention:
         return SourceIntention(
             name=self.source_name,
@@ -163,6 +167,8 @@ def set_intention(stamp: Stamp, intention: Intention) -> Command:
     level = FeatureLevel.ENTRIES if intention.permissions_json else FeatureLevel.BASE
     if intention.has_named_port:
         level = FeatureLevel.NAMED_PORTS
+    if intention.has_word_or_boolean:
+        level = FeatureLevel.CLAIMS
     command = new_command(stamp, max(level, _required_level(intention.source)))
     command.set_intention.CopyFrom(command_pb2.SetIntention(intention=intention_to_pb(intention)))
     return command

@@ -3,6 +3,7 @@
 import asyncio
 import base64
 import itertools
+import json
 import time
 from contextlib import ExitStack, suppress
 
@@ -19,6 +20,7 @@ from tests.e2e.data_planes.scenarios import (
     deny,
     header,
 )
+from tests.sidecar.gateways.jwt_rules import CLAIM_TESTS, CLAIM_VALUES, PROVIDER, bearing, requires
 from tests.support.raw_h2 import Refused, client_context, raw_connection
 from tests.support.tokens import jwks, token
 from tests.support.waiting import eventually
@@ -173,6 +175,16 @@ def test_envoy_header_matching_is_never_more_permissive_than_weft_sidecar(mesh, 
         ours, envoys = _allowed(mesh, rules, single | several)
         assert envoys <= ours, rules
         assert envoys & single == ours & single, rules
+
+
+def test_envoy_and_weft_sidecar_test_claims_alike(mesh):
+    mesh.entry("jwt-provider", "idp", JSONWebKeySet=PROVIDER["JSONWebKeySet"])
+    requests = {("/", *bearing(scope=it).items()): json.dumps(it) for it in CLAIM_VALUES}
+    for (test, passing), allows in itertools.product(CLAIM_TESTS, (True, False)):
+        match = {"HTTP": {"PathPrefix": "/"}, "JWT": requires(test)}
+        matching = {request for request, value in requests.items() if value in map(json.dumps, passing)}
+        ours, envoys = _allowed(mesh, [allow(match)] if allows else [deny(match), allow()], requests)
+        assert ours == envoys == (matching if allows else requests.keys() - matching), (test, allows)
 
 
 def test_semicolon_path_parameters_do_not_bypass_rate_limit(mesh):

@@ -104,7 +104,10 @@ UPSTREAM = {
         "PanicPercent?": PERCENT,
     },
 }
-JWT = {"Providers": [{"Name": ("idp", "far"), "VerifyClaims?": [{"Path": [("a", "b")], "Value?": TEXT}]}]}
+CLAIM = tuple(
+    {"Path": [("a", "b")], **it} for it in ({"Value?": TEXT}, {"Word": "a"}, {"Boolean": (True, False)})
+)
+JWT = {"Providers": [{"Name": ("idp", "far"), "VerifyClaims?": [CLAIM]}]}
 ACTION = ("allow", "deny")
 DECISION = (
     {"Action": ACTION},

@@ -19,3 +19,23 @@ def asks(**claims):
 
 def bearing(**claims):
     return {"authorization": f"Bearer {token(claims)}"}
+
+
+def requires(test):
+    """A requirement that applies `test` to the claim `scope`."""
+    return {"Providers": [{"Name": "idp", "VerifyClaims": [{"Path": ["scope"], **test}]}]}
+
+
+CLAIM_VALUES = [
+    *("read", "read write", "write read", "a read b", " read", "reader", "a.read b", "READ", "a\tread", ""),
+    *(["write", "read"], ["read write"], {"read": "read"}, None),
+    *(True, False, "true", "false", 1, 0, [True]),
+]
+CLAIM_TESTS = [
+    ({"Value": "read"}, ["read", ["write", "read"]]),
+    ({"Value": "true"}, ["true"]),
+    ({"Word": "read"}, ["read", "read write", "write read", "a read b", " read", ["write", "read"]]),
+    ({"Boolean": True}, [True]),
+    ({"Boolean": False}, [False]),
+]
+"""Each test of a claim, with those of CLAIM_VALUES that pass it."""

@@ -8,7 +8,7 @@ import pytest
 
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.config_entries.kinds import encode_entry, entry_from_json
-from tests.sidecar.gateways.jwt_rules import PROVIDER, asks, bearing
+from tests.sidecar.gateways.jwt_rules import CLAIM_TESTS, CLAIM_VALUES, PROVIDER, asks, bearing, requires
 from tests.support.catalog import stamp
 from tests.support.http1 import aiohttp_app, calling, raw_app
 from tests.support.ingress import answering, gateway, listener, route, rule, running_edge, tcp_route
@@ -38,6 +38,14 @@ async def test_semicolon_path_parameters_do_not_bypass_jwt_filter(edge):
     for path in ("/;/admin/seen", "/admin;a/seen", "/;a/;b/admin;c/seen"):
         assert (await edge.get(path)).status == 401, path
     assert (await edge.get("/cart;jsessionid=1")).body == b"404: Not Found", "the application answers"
+
+
+async def test_jwt_filter_tests_values_words_and_booleans(edge):
+    tests = [rule(f"/{at}/", JWT=requires(test)) for at, (test, _) in enumerate(CLAIM_TESTS)]
+    await edge.write(route(*tests))
+    for at, (_, passing) in enumerate(CLAIM_TESTS):
+        admitted = [it for it in CLAIM_VALUES if (await edge.get(f"/{at}/", bearing(scope=it))).status != 401]
+        assert json.dumps(admitted) == json.dumps(passing)
 
 
 async def test_percent_encoding_does_not_bypass_jwt_filter(edge):

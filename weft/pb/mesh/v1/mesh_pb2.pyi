@@ -1164,21 +1164,27 @@ class JwtRequirement(_message.Message):
 
         NAME_FIELD_NUMBER: _builtins.int
         CLAIMS_FIELD_NUMBER: _builtins.int
+        ALL_CLAIMS_FIELD_NUMBER: _builtins.int
         name: _builtins.str
         """names a "jwt-provider/" resource"""
         @_builtins.property
         def claims(self) -> _containers.RepeatedCompositeFieldContainer[Global___JwtRequirement.Claim]:
             """all must hold"""
 
+        @_builtins.property
+        def all_claims(self) -> _containers.RepeatedCompositeFieldContainer[Global___JwtRequirement.Claim]:
+            """If set, these hold instead of `claims`, which is then only for proxies without the feature "claims"."""
+
         def __init__(
             self,
             *,
             name: _builtins.str = ...,
             claims: _abc.Iterable[Global___JwtRequirement.Claim] | None = ...,
+            all_claims: _abc.Iterable[Global___JwtRequirement.Claim] | None = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["claims", b"claims", "name", b"name"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["all_claims", b"all_claims", "claims", b"claims", "name", b"name"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1188,8 +1194,15 @@ class JwtRequirement(_message.Message):
 
         PATH_FIELD_NUMBER: _builtins.int
         VALUE_FIELD_NUMBER: _builtins.int
+        WORD_FIELD_NUMBER: _builtins.int
+        BOOLEAN_FIELD_NUMBER: _builtins.int
         value: _builtins.str
         """the claim must equal this value, or be a list that contains it"""
+        word: _builtins.str
+        """Each of these replaces `value`, and occurs only in `all_claims`.
+        one of the claim's space-separated words, or an item of a list
+        """
+        boolean: _builtins.bool
         @_builtins.property
         def path(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
             """from the payload's root"""
@@ -1199,12 +1212,16 @@ class JwtRequirement(_message.Message):
             *,
             path: _abc.Iterable[_builtins.str] | None = ...,
             value: _builtins.str = ...,
+            word: _builtins.str = ...,
+            boolean: _builtins.bool | None = ...,
         ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        _HasFieldArgType: _TypeAlias = _typing.Literal["_boolean", b"_boolean", "boolean", b"boolean"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["path", b"path", "value", b"value"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_boolean", b"_boolean", "boolean", b"boolean", "path", b"path", "value", b"value", "word", b"word"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-        def WhichOneof(self, oneof_group: _Never) -> None: ...
+        _WhichOneofReturnType__boolean: _TypeAlias = _typing.Literal["boolean"]  # noqa: Y015
+        _WhichOneofArgType__boolean: _TypeAlias = _typing.Literal["_boolean", b"_boolean"]  # noqa: Y015
+        def WhichOneof(self, oneof_group: _WhichOneofArgType__boolean) -> _WhichOneofReturnType__boolean | None: ...
 
     PROVIDERS_FIELD_NUMBER: _builtins.int
     @_builtins.property

@@ -1,0 +1,27 @@
+"""The claims that a JWT requirement tests, as this version reads them and as older proxies do.
+
+A proxy of 0.3.0 or older knows only `Claim.value`, and would read any other test as `value == ""`. So those
+tests are in `all_claims`, which it ignores, and its own list `claims` makes it deny when in doubt. That also
+holds for a configuration that it finds on disk after a downgrade.
+"""
+
+from collections.abc import Sequence
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+Claim = pb.JwtRequirement.Claim
+Provider = pb.JwtRequirement.Provider
+
+_NEVER = Claim(path=["exp"], value="never")  # in a valid token, `exp` is a number or absent
+
+
+def claims_of(provider: Provider) -> Sequence[Claim]:
+    return provider.all_claims or provider.claims
+
+
+def provider_with_claims(name: str, claims: Sequence[Claim], *, denies: bool) -> Provider:
+    """`denies`: a token with these claims is denied, so an older proxy must match more tokens, not fewer."""
+    known = [it for it in claims if not it.word and not it.HasField("boolean")]
+    if len(known) == len(claims):
+        return Provider(name=name, claims=claims)
+    return Provider(name=name, claims=known if denies else [_NEVER], all_claims=claims)
