@@ -1,7 +1,6 @@
 """Names the settings that are accepted, but have no effect where they stand, or a surprising one."""
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import NamedTuple
 
 from weft.kernel.json_fields import canonical_key
 from weft.kernel.ports import ANY_PORT
@@ -13,14 +12,13 @@ from ..catalog.tables.config_entries import get_config
 from ..catalog.tables.services import (
     API_GATEWAY,
     INGRESS_GATEWAY,
-    MESH_GATEWAY,
     SERVICES_BY_CONNECT,
     SERVICES_BY_NAME,
-    TERMINATING_GATEWAY,
 )
+from ..config_entries.affects import Affects, Guards, Proxies
 from ..config_entries.entry import Entry
 from ..config_entries.ext_authz import ExtAuthz
-from ..config_entries.inbound import ServiceFaults, ServiceRateLimits
+from ..config_entries.inbound import ServiceRateLimits
 from ..config_entries.ingress_gateways import (
     ApiGateway,
     IngressGateway,
@@ -33,7 +31,8 @@ from ..config_entries.own_cluster import self_references
 from ..config_entries.routing import RouteDestination, ServiceResolver, ServiceRoute
 from ..config_entries.schema import non_defaults, walk_objects
 from ..config_entries.service_defaults import PortDefaults, ProxyDefaults, ServiceDefaults
-from ..config_entries.service_intentions import DefaultIntention, Permission, ServiceIntentions
+from ..config_entries.service_intentions import Permission, ServiceIntentions
+from ..config_entries.settings import given_settings
 from ..config_entries.shadows import covered_jwt_allows
 from ..mesh.gateways.egress_links import find_egress_link
 from ..mesh.guards import defaults_of, port_authorizer
@@ -41,39 +40,19 @@ from ..mesh.inbound import port_rules
 from ..mesh.ports import default_port_of, ports_of, protocol_of
 from ..mesh.settings import parse_defaults
 from .redirect_loops import redirect_loops
+from .roles import GATEWAY_ROLES
 
 Remarks = Iterator[tuple[str, str]]
 """Pairs of a field's path and a text."""
 
 
-class _Role(NamedTuple):
-    """What a kind of proxy does with the fields of the entries that bear its service's name."""
-
-    place: str
-    obeys: str
-    refuses: str = ""  # it cannot carry these out, and denies
-
-
-_SHARED = "MaxInboundConnections MaxRequestHeadersKB KeepAliveTimeout MaxBufferedMB"
-_INGRESS = _Role(
-    "at an ingress gateway",
-    f"{_SHARED} KeepSlashes KeepPath ExtAuthz UpstreamConfig MeshGateway RateLimits Limits",
-)
-_GATEWAYS = {
-    INGRESS_GATEWAY: _INGRESS,
-    API_GATEWAY: _INGRESS,
-    TERMINATING_GATEWAY: _Role("at an egress gateway", _SHARED, "ExtAuthz"),
-    MESH_GATEWAY: _Role("at a mesh gateway", "MaxInboundConnections"),
+_PLACES = {
+    Proxies.INGRESS: "at an ingress gateway",
+    Proxies.EGRESS_GATEWAY: "at an egress gateway",
+    Proxies.MESH_GATEWAY: "at a mesh gateway",
+    Proxies.LINKED: "behind an egress gateway",
 }
-_LINKED = _Role(
-    "behind an egress gateway",
-    "Protocol MaxInboundConnections LocalConnectTimeoutMs LocalRequestTimeoutMs LocalKeepAliveMs "
-    "TCPIdleTimeout KeepSlashes KeepPath VirtualPort Ports RateLimits Limits Faults Sources JWT Action",
-    "ExtAuthz ProxyProtocol",
-)
-_OF_PROXY = ServiceDefaults | ServiceIntentions | DefaultIntention | ServiceRateLimits | ServiceFaults
 _OF_RETRIES = ("PerTryTimeout", "RetryBackoff", "RetryBudget", "RetryBodyBytes")
-_NO_EFFECT = "Has no effect"
 
 
 def ignored_settings(state: State, entry: Entry, may_read: Callable[[str], bool]) -> Remarks:
@@ -84,11 +63,11 @@ def ignored_settings(state: State, entry: Entry, may_read: Callable[[str], bool]
         yield from _check_port_name(state, path, *_named_port(entry.name, part), may_read)
         yield from _check_rewrite_slash(path, part)
         for spec, _ in non_defaults(part):
-            if spec.doc.startswith(_NO_EFFECT):
-                yield f"{path}.{spec.name}".lstrip("."), "h" + spec.doc[1:].removesuffix(".")
+            if spec.affects and (why := spec.affects.ignored_because):
+                yield f"{path}.{spec.name}".lstrip("."), f"has no effect: {why}"
             elif isinstance(part, RouteDestination) and spec.name in _OF_RETRIES and not part.has_retries:
                 yield f"{path}.{spec.name}", "has no effect on a route without retries; set NumRetries"
-    if isinstance(entry, _OF_PROXY) and may_read(entry.name):
+    if entry.IS_OF_SERVICE and may_read(entry.name):
         yield from _check_proxy_kind(state, entry)
     if isinstance(entry, ServiceDefaults) and entry.limits_requests and may_read(entry.name):
         yield from _check_request_limits(state, entry)
@@ -120,39 +99,45 @@ def _unknown_keys(path: str, config: Mapping[str, object], read: set[str]) -> Re
 
 def _check_proxy_kind(state: State, entry: Entry) -> Remarks:
     rows = list(state[SERVICES_BY_NAME].prefix((entry.name,)))
-    kinds = {it.kind for it in rows}
-    roles = (it for kind, it in _GATEWAYS.items() if kind in kinds or get_config(state, kind, entry.name))
-    role = next(roles, _LINKED if find_egress_link(state, entry.name) else None)
     if state[SERVICES_BY_CONNECT].has_prefix((entry.name,)):
         return
-    for name in (spec.name for spec, _ in non_defaults(entry) if spec.name not in ("Kind", "Name", "Meta")):
-        if role and name in role.refuses.split():
-            yield name, f"is not supported {role.place}, so all calls are denied"
-        elif role and name not in role.obeys.split():
-            yield name, f"has no effect {role.place}"
-        elif (
-            not role
-            and name in ("ExtAuthz", "JWT", "Sources")
-            and (to := _redirect_target(state, entry.name))
-        ):
-            yield name, f"has no effect: calls are redirected to {to}, whose own guards decide"
-        elif not role and rows and name in ("ExtAuthz", "JWT", "MaxInboundRequests"):
-            yield name, f"has no effect: no instance of {entry.name} has a sidecar"
+    kinds = {it.kind for it in rows}
+    roles = (it for kind, it in GATEWAY_ROLES.items() if kind in kinds or get_config(state, kind, entry.name))
+    role = next(roles, Proxies.LINKED if find_egress_link(state, entry.name) else None)
+    named: tuple[str, ...] = ()  # a remark on an object holds for its fields
+    for path, affects, *_ in given_settings(entry):
+        if path.startswith(named) or not affects.proxies & ~Proxies.CALLERS:
+            continue
+        if text := _check_role(affects, role) if role else _check_no_proxy(state, entry.name, affects):
+            named += f"{path}.", f"{path}["
+            yield path, text
     for at, port in enumerate(entry.ports if isinstance(entry, ServiceDefaults) else ()):
-        if role is _LINKED and port.max_inbound_requests:
-            yield f"Ports[{at}].MaxInboundRequests", f"has no effect {role.place}"
-        if role is _LINKED and (port.ext_authz or port.proxy_protocol):
-            yield f"Ports[{at}]", f"ExtAuthz and ProxyProtocol are unsupported {role.place}, and deny calls"
-        elif port.ext_authz and not rows:
+        if port.ext_authz and not rows and role is not Proxies.LINKED:
             text = f"guards only a port named {port.name}, and no instance is registered yet"
             yield f"Ports[{at}].Name", text
     for at, limit in enumerate(entry.limits if isinstance(entry, ServiceRateLimits) else ()):
-        if role is _INGRESS and limit.match and limit.match.sources:
+        if role is Proxies.INGRESS and limit.match and limit.match.sources:
             yield f"Limits[{at}].Match.Sources", "has no effect: a gateway's clients are not services"
     if isinstance(entry, ServiceDefaults) and port_authorizer(entry, ""):
         for gateway in (get_config(state, it, entry.name) for it in (INGRESS_GATEWAY, API_GATEWAY)):
             if isinstance(gateway, ApiGateway | IngressGateway):
                 yield from (it for it in _check_listeners(state, gateway) if it[0] == "ExtAuthz")
+
+
+def _check_role(affects: Affects, role: Proxies) -> str:
+    if role in affects.refused_by:
+        return f"is not supported {_PLACES[role]}, so all calls are denied"
+    return "" if role in affects.proxies else f"has no effect {_PLACES[role]}"
+
+
+def _check_no_proxy(state: State, service: str, affects: Affects) -> str:
+    """A native application asks for its intentions itself, and an egress gateway may be linked later."""
+    if affects.guards in (Guards.PORT, Guards.CALLER) and (to := _redirect_target(state, service)):
+        return f"has no effect: calls are redirected to {to}, whose own guards decide"
+    needs_sidecar = affects.guards is Guards.PORT or affects.proxies is Proxies.SIDECAR
+    if needs_sidecar and state[SERVICES_BY_NAME].has_prefix((service,)):
+        return f"has no effect: no instance of {service} has a sidecar"
+    return ""
 
 
 def _check_request_limits(state: State, entry: ServiceDefaults) -> Remarks:

@@ -5,6 +5,8 @@ from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import NamedTuple
 
+from weft.kernel.peers import split_qualified
+
 from ..catalog.state import State
 from ..catalog.tables.intentions import WILDCARD
 from ..catalog.tables.seen_calls import SEEN_CALLS, SeenCall
@@ -16,6 +18,7 @@ from ..measurements.preview import Effect, predict_effects
 from ..measurements.reporter import is_in_mesh, is_placeholder
 from ..measurements.verdict import intentions_apply
 from ..mesh.dead_ends import reachable_targets
+from ..mesh.exports import is_exported
 from .plan import Plan
 from .scope import Scope, chain_of, compute_scope
 
@@ -56,9 +59,30 @@ def assess_impact(
     changed = [it for it in found if intention(plan.before, it) != intention(plan.after, it)]
     known = {it[:2] for it in changed}
     changed += (Effect(*pair, calls, "deny", 0) for pair, calls in (+rerouted).items() if pair not in known)
-    called = scope.called | ruled
+    changed = _with_ended_exports(plan, flows, changed, open_calls)
+    called = scope.called | scope.called_by_peers | ruled
     rare = yield from _rare_denied_calls(plan, called, {it[:2] for it in changed}, default_allow)
     return Impact(scope, flows, changed, rare)
+
+
+def _with_ended_exports(
+    plan: Plan, flows: list[Flow], effects: list[Effect], open_calls: Mapping[Pair, int]
+) -> list[Effect]:
+    """Puts first the calls of peers whose export ends, which no intention can allow."""
+    ended = {}
+    for it in flows:
+        pair = it.source, it.destination
+        calls, cut = it.figures.requests - it.figures.refused, open_calls.get(pair, 0)
+        if (calls or cut) and _loses_export(plan, *pair):
+            ended[pair] = Effect(*pair, calls, "deny", cut)
+    return [*ended.values(), *(it for it in effects if it[:2] not in ended)]
+
+
+def _loses_export(plan: Plan, source: str, service: str) -> bool:
+    peer = split_qualified(source)[1]
+    return (
+        bool(peer) and is_exported(plan.before, peer, service) and not is_exported(plan.after, peer, service)
+    )
 
 
 def _rare_denied_calls(
@@ -69,7 +93,7 @@ def _rare_denied_calls(
     for row in rows.values() if WILDCARD in called else touched:
         pair = row.source, row.destination
         was, now = (action_for(it, *pair, default_allow)[0] for it in (plan.before, plan.after))
-        if now == "deny" != was and pair not in known:
+        if was != "deny" and (now == "deny" or _loses_export(plan, *pair)) and pair not in known:
             rare.append(row)
         yield
     return rare

@@ -15,18 +15,19 @@ from ..catalog.cross_table.entry_versions import build_revision, encode_version
 from ..catalog.schema import new_draft
 from ..catalog.state import State, WatchKey
 from ..catalog.tables.changes import HISTORY_HEAD, Revision, owner_of
-from ..catalog.tables.config_entries import routing_entries
+from ..catalog.tables.config_entries import get_config, routing_entries
 from ..catalog.tables.spare_certificates import update_spares
 from ..config_entries.api_rules import parse_client_entry
-from ..config_entries.canary import ServiceCanary
 from ..config_entries.entry import Entry
 from ..config_entries.errors import InvalidEntry
 from ..config_entries.kinds import ENTRY_BYTES_MAX, encode_entry, entry_from_json
 from ..config_entries.levels import required_level
 from ..config_entries.own_cluster import rewrite_self_references, self_references
+from ..config_entries.service_intentions import ServiceIntentions
 from ..discovery_chain.chain import EntryKey
 from ..discovery_chain.validate import affected_services
 from ..errors import ImpossibleChain, InvalidCommand
+from ..intentions.entry import read_entry
 from ..measurements.flows import Steps
 from ..mesh import validation
 from ..mesh.gateways.ingress_bindings import Route, check_capacity
@@ -83,6 +84,11 @@ class Problem(NamedTuple):
         return {"Entry": self.at, "Field": self.field, "Text": self.text}
 
 
+def stored_entry(state: State, key: EntryKey) -> Entry | None:
+    intentions = read_entry(state, key[1]).rows if key[0] == ServiceIntentions.KIND else None
+    return intentions.entry if intentions else get_config(state, *key)
+
+
 def read_entries(
     state: State,
     bodies: Iterable[bytes],
@@ -99,7 +105,7 @@ def read_entries(
         try:
             entry = parse_client_entry(body, admit)
             key = entry.kind, entry.name
-            if isinstance(entry, ServiceCanary) and not takes_canary:
+            if entry.IS_TASK and not takes_canary:
                 raise InvalidEntry("Kind", "a canary would restart on every apply; use `weft canary start`")
             if key in writes:
                 raise InvalidEntry("Name", f"{'/'.join(key)} is defined twice; remove one")

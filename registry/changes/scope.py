@@ -1,4 +1,8 @@
-"""Finds what a plan touches, by comparing each proxy's compiled configuration before and after it."""
+"""Finds what a plan touches, by comparing each proxy's compiled configuration before and after it.
+
+Upstreams, listeners and linked services show by themselves which edges they concern. For any other
+difference, the changed fields say which calls of the proxy they affect. If none says so, that is all calls.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
@@ -14,7 +18,12 @@ from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ..catalog.state import State
 from ..catalog.tables.config_entries import get_config, routing_entries
-from ..catalog.tables.services import CONNECT_PROXY, MESH_GATEWAY, SERVICES
+from ..catalog.tables.intentions import WILDCARD
+from ..catalog.tables.peerings import established_peers
+from ..catalog.tables.services import MESH_GATEWAY, SERVICES, Service
+from ..config_entries.affects import Calls, Proxies
+from ..config_entries.kinds import KINDS
+from ..config_entries.settings import changed_settings
 from ..discovery_chain.chain import Chain
 from ..discovery_chain.compile import compile_chain, peer_chain
 from ..discovery_chain.validate import affected_services, services_routing_to
@@ -22,11 +31,13 @@ from ..measurements.flows import Pair, Steps
 from ..measurements.reporter import EGRESS
 from ..mesh.compile import ProxyCompiler, Settings
 from ..mesh.endpoints import application_of
-from .plan import Plan
+from ..mesh.exports import export_watch_keys, exported_names, exported_targets, is_exported
+from .plan import Plan, stored_entry
+from .roles import ROLES
 
 Resources = Mapping[str, pb.Resource]
 _ABSENT = pb.Resource()
-_OUTBOUND = "upstream/", "target/", "endpoints/", "egress"
+_SELF_EXPLAINING = "upstream/", "target/", "endpoints/", "egress", "sni-routes/"
 
 
 @dataclass(slots=True)
@@ -36,6 +47,9 @@ class Scope:
     proxied: set[str] = field(default_factory=set)  # have a proxy in this cluster
     reconfigured: set[str] = field(default_factory=set)  # one of their proxies gets another configuration
     called: set[str] = field(default_factory=set)  # all calls to them meet other rules where they arrive
+    called_by_peers: set[str] = field(default_factory=set)  # the same, but only for the calls of peers
+    # A peer, and a service that answers its calls to an export that ends, with the names of those exports.
+    unexported: dict[Pair, list[str]] = field(default_factory=dict)
     rerouted: set[str] = field(default_factory=set)  # their discovery chains differ
     edges: set[Pair] = field(default_factory=set)  # the caller's proxy sends these calls in another way
     # These pass a reconfigured ingress gateway, where any rule may take the requests of another.
@@ -51,39 +65,54 @@ class Scope:
         """A caller without a proxy here is a peer's service, or a job between two runs."""
         if source not in self.proxied and destination in self.rerouted:
             return True
+        if destination in self.called_by_peers and split_qualified(source)[1]:
+            return True
         return destination in self.called or (source, destination) in self.edges
 
     def affects_edge(self, source: str, destination: str) -> bool:
         return self.changes_edge(source, destination) or (source, destination) in self.admitted
 
-    def add(self, service: str, old: Resources, new: Resources) -> None:
+    def add(self, service: str, old: Resources, new: Resources, declared: Calls) -> Calls:
+        """Adds one proxy. Returns the calls that differences without an edge of their own affect."""
         names = {*old, *new}
         differing = {it for it in names if old.get(it, _ABSENT).version != new.get(it, _ABSENT).version}
         if not differing:
-            return
+            return Calls.NONE
         self.reconfigured.add(service)
-        self._add_outbound(service, old, new, differing)
-        if all(it.startswith(_OUTBOUND) for it in differing):
-            return
+        is_explained = all(it.startswith(_SELF_EXPLAINING) for it in differing)
+        calls = Calls.NONE if is_explained else declared & Calls.ALL or Calls.ALL
+        self._add_outbound(service, old, new, differing, calls)
+        if is_explained or "mesh-gateway" in new:
+            return calls
         if "ingress" in new:
             self._add_ingress(service, old, new)
         elif "terminating-gateway" in new:
             self._add_terminating(old, new, differing)
-        else:
+        elif Calls.FROM_CLUSTER in calls:
             self.called.add(service)
+        elif Calls.FROM_PEERS in calls:
+            self.called_by_peers.add(service)
+        return calls
 
-    def _add_outbound(self, service: str, old: Resources, new: Resources, differing: set[str]) -> None:
-        has_new_limits = _outbound_limits(old["proxy"].proxy) != _outbound_limits(new["proxy"].proxy)
+    def add_crossing(self, service: str, resources: Resources) -> None:
+        """Adds the calls of a proxy that may pass a mesh gateway."""
+        self._add_outbound(service, resources, resources, set(), Calls.TO_PEERS)
+
+    def _add_outbound(
+        self, service: str, old: Resources, new: Resources, differing: set[str], calls: Calls
+    ) -> None:
         for name in (it for it in old if it.startswith("upstream/")):
             was, now = old[name].upstream, new.get(name, _ABSENT).upstream
-            edge = service, service_of(name.partition("/")[2])
-            if name not in new and not was.original_destinations:
+            edge, targets = (service, service_of(name.partition("/")[2])), set(_targets(was, old))
+            if name not in new and not (was.original_destinations or was.bind_port or was.bind_socket_path):
                 continue  # the proxy itself called it, as a backend or as an authoriser
-            if has_new_limits or name in differing or not differing.isdisjoint(_targets(was, old)):
+            leaves_cluster = any(old.get(it, _ABSENT).target.peer for it in targets)
+            is_declared = Calls.TO_CLUSTER in calls or (leaves_cluster and Calls.TO_PEERS in calls)
+            if is_declared or name in differing or not differing.isdisjoint(targets):
                 self.edges.add(edge)
             if name in differing and _listener_settings(was) != _listener_settings(now):
                 self.relistened.add(edge)
-        if "egress" in differing:
+        if "egress" in differing or ("egress" in old and Calls.TO_OUTSIDE in calls):
             self.edges.add((service, EGRESS))
             first, then = (it.get("egress", _ABSENT).egress for it in (old, new))
             has_moved = (first.bind_address, first.bind_port) != (then.bind_address, then.bind_port)
@@ -122,21 +151,25 @@ class Scope:
 
 def compute_scope(plan: Plan, default_allow: bool) -> Steps[Scope]:
     """Compiles only one of the instances with equal registrations."""
-    scope, seen = Scope(), set[object]()
+    scope, seen, is_crossing = Scope(), set[object](), False
+    declared = yield from _declared_calls(plan)
     old, new = (ProxyCompiler(Settings(default_allow)) for _ in range(2))
+    rows = []
     for row in plan.before[SERVICES].values():
         yield
-        if row.kind == MESH_GATEWAY or not (row.kind == CONNECT_PROXY or row.is_gateway):
-            continue
-        service, key, proxy = row.connects_to or row.name, row.instance_key, row.proxy
+        if row.kind in ROLES and (shape := _shape(plan.before, row)) not in seen:
+            seen.add(shape)
+            rows.append(row)
+    for row in sorted(rows, key=lambda it: it.kind != MESH_GATEWAY):
+        service, key, role = row.connects_to or row.name, row.instance_key, ROLES[row.kind]
         scope.proxied.add(service)
-        upstreams = tuple((it.name, it.config_json) for it in proxy.upstreams) if proxy else ()
-        application = application_of(plan.before, row)
-        ports = application and (application.default_port_name, *(it.name for it in application.ports))
-        shape = service, row.kind, upstreams, ports, proxy and (proxy.mode, proxy.config_json)
-        if shape not in seen and not plan.touched.isdisjoint(old.watch_keys(plan.before, key)):
-            scope.add(service, old.resources(plan.before, key), new.resources(plan.after, key))
-        seen.add(shape)
+        if not plan.touched.isdisjoint(old.watch_keys(plan.before, key)):
+            own = declared[service, role] | declared[WILDCARD, role]
+            calls = scope.add(service, old.resources(plan.before, key), new.resources(plan.after, key), own)
+            is_crossing |= row.kind == MESH_GATEWAY and bool(calls)
+        if is_crossing:
+            scope.add_crossing(service, old.resources(plan.before, key))
+        yield
     for state in plan.before, plan.after:
         scope.called = services_routing_to(scope.called, routing_entries(state))
         yield
@@ -144,7 +177,48 @@ def compute_scope(plan: Plan, default_allow: bool) -> Steps[Scope]:
         if chain_of(plan.before, service) != chain_of(plan.after, service):
             scope.rerouted.add(service)
         yield
+    yield from _add_exports(scope, plan, is_crossing)
     return scope
+
+
+def _declared_calls(plan: Plan) -> Steps[defaultdict[tuple[str, Proxies], Calls]]:
+    """The calls that the changed fields affect, by service or `*`, and by the role of its proxy."""
+    calls = defaultdict[tuple[str, Proxies], Calls](lambda: Calls.NONE)
+    for it in plan.edits:
+        service = it.name if KINDS[it.kind].IS_OF_SERVICE else WILDCARD
+        for setting in changed_settings(stored_entry(plan.before, it.key), stored_entry(plan.after, it.key)):
+            for role in setting.affects.proxies:
+                calls[service, role] |= setting.affects.calls
+        yield
+    return calls
+
+
+def _shape(state: State, row: Service) -> object:
+    """All of a registration but its id and its addresses."""
+    application, proxy = application_of(state, row), row.proxy
+    ports = application and (application.default_port_name, *(it.name for it in application.ports))
+    if proxy is None:
+        return row.name, row.kind
+    upstreams = tuple((it.name, it.config_json, it.rest_json) for it in proxy.upstreams)
+    service = row.connects_to or row.name
+    return service, row.kind, upstreams, ports, proxy.mode, proxy.config_json, proxy.rest_json
+
+
+def _add_exports(scope: Scope, plan: Plan, is_crossing: bool) -> Steps[None]:
+    """A peer's call is counted only where it arrives, so an export stands for the services behind it."""
+    may_all_differ = is_crossing or not plan.touched.isdisjoint(export_watch_keys())
+    for peer in (it.name for it in established_peers(plan.before)):
+        for name in exported_names(plan.before, peer).rows:
+            if not (may_all_differ or name in scope.rerouted):
+                continue
+            was, now = (exported_targets(it, [peer], name).rows for it in (plan.before, plan.after))
+            services, ends = {it.leg.service for it in was}, not is_exported(plan.after, peer, name)
+            if is_crossing or ends or was != now or name in scope.rerouted:
+                scope.called_by_peers |= services
+            for service in services if ends else ():
+                scope.unexported.setdefault((peer, service), []).append(name)
+            yield
+        yield
 
 
 def chain_of(state: State, service: str) -> Chain:
@@ -152,10 +226,6 @@ def chain_of(state: State, service: str) -> Chain:
     if peer:
         return peer_chain(name, peer, state.datacenter)
     return compile_chain(name, state.datacenter, partial(get_config, state))
-
-
-def _outbound_limits(proxy: pb.Proxy) -> object:
-    return proxy.max_request_headers_kb, proxy.max_buffered_mb, proxy.tcp_idle_timeout_ms
 
 
 def _listener_settings(upstream: pb.Upstream) -> object:

@@ -26,7 +26,6 @@ from ..config_entries.shadows import find_shadowed_rules
 from ..discovery_chain.chain import EntryKey
 from ..discovery_chain.compile import TCP, declared_protocol
 from ..discovery_chain.validate import ROUTING
-from ..intentions.entry import read_entry
 from ..measurements.flows import Flow, Steps, Traffic, merge_figures
 from ..mesh.dead_ends import DeadEnd, RouteCheck
 from ..mesh.gateways.ingress_status import conditions
@@ -34,7 +33,7 @@ from ..xds.names import SERVER_LISTENER_PREFIX
 from ..xds.planes import Plane
 from .effects import changed_effects
 from .ignored import ignored_settings
-from .plan import Plan
+from .plan import Plan, stored_entry
 from .scope import Scope
 
 
@@ -83,11 +82,6 @@ def live_warnings(plan: Plan, minute: Traffic, may_read: Callable[[str], bool]) 
         hazards += (PlanWarning(it.key, *finding) for finding in findings)
         yield
     return hazards
-
-
-def stored_entry(state: State, key: EntryKey) -> Entry | None:
-    intentions = read_entry(state, key[1]).rows if key[0] in INTENTION_KINDS else None
-    return get_config(state, *key) or (intentions.entry if intentions else None)
 
 
 def _check_catalog(plan: Plan, it: Revision) -> Iterator[tuple[str, str]]:

@@ -2,9 +2,10 @@
 
 import re
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import Annotated, ClassVar
 
 from ..levels import FeatureLevel
+from .affects import AT_INGRESS, NO_PROXY
 from .entry import Entry
 from .errors import InvalidEntry
 from .fields import flag, read_only, text, texts
@@ -32,13 +33,17 @@ class AcmeCertificate(Entry):
     KIND: ClassVar[str] = ACME_CERTIFICATE
     LEVEL: ClassVar[int] = FeatureLevel.PUBLIC_INGRESS
 
-    hostnames: tuple[str, ...] = texts(
+    hostnames: Annotated[tuple[str, ...], AT_INGRESS] = texts(
         "Hostnames", "The certificate's hosts. Port 80 of each must reach the gateway.", check=_check_hostname
     )
-    directory: str = text("Directory", f"The ACME directory URL, such as `{LETS_ENCRYPT}`.")
-    accepts_terms: bool = flag("AcceptTerms", "You agree to the authority's terms of service.")
-    email: str = text("Email", "The contact address for a new ACME account.")
-    roots: str = text(
+    directory: Annotated[str, NO_PROXY] = text(
+        "Directory", f"The ACME directory URL, such as `{LETS_ENCRYPT}`."
+    )
+    accepts_terms: Annotated[bool, NO_PROXY] = flag(
+        "AcceptTerms", "You agree to the authority's terms of service."
+    )
+    email: Annotated[str, NO_PROXY] = text("Email", "The contact address for a new ACME account.")
+    roots: Annotated[str, NO_PROXY] = text(
         "CACertificates", "Roots that verify a private ACME server.", maximum=CHAIN_CHARS_MAX, what="PEM"
     )
     status: None = read_only("Status", "The certificate's expiry, and any order error. Ignored in writes.")

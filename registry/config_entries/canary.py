@@ -5,12 +5,13 @@ Only the registry writes the entry's status. It ignores the status that a client
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import ClassVar
+from typing import Annotated, ClassVar
 
 from weft.kernel.timestamps import rfc3339
 
 from ..levels import FeatureLevel
 from . import checks
+from .affects import NO_PROXY
 from .entry import Entry
 from .fields import (
     at_metrics_level,
@@ -100,50 +101,56 @@ class ServiceCanary(Entry):
     subset fails. Writing the entry starts the canary; see docs/guides/canaries.md."""
 
     KIND: ClassVar[str] = "service-canary"
+    IS_OF_SERVICE: ClassVar[bool] = True
+    IS_TASK: ClassVar[bool] = True
     LEVEL: ClassVar[int] = FeatureLevel.CANARIES
 
-    subset: str = text("ServiceSubset", "The new version.", check=checks.subset_name)
-    stable: str = text(
+    subset: Annotated[str, NO_PROXY] = text("ServiceSubset", "The new version.", check=checks.subset_name)
+    stable: Annotated[str, NO_PROXY] = text(
         "StableSubset",
         "The current version. Defaults to the subset that the splitter sends calls to, else the "
         "resolver's DefaultSubset.",
         check=checks.subset_name,
     )
-    steps: tuple[float, ...] = numbers(
+    steps: Annotated[tuple[float, ...], NO_PROXY] = numbers(
         "Steps", "The new version's percentage at each step. Values must rise, in multiples of 0.01.", 0, 100
     )
-    interval_ms: int = duration("Interval", "How long each step is watched; at least 1s.", WEEK_MS)
-    max_error_percent: float | None = optional_number(
+    interval_ms: Annotated[int, NO_PROXY] = duration(
+        "Interval", "How long each step is watched; at least 1s.", WEEK_MS
+    )
+    max_error_percent: Annotated[float | None, NO_PROXY] = optional_number(
         "MaxErrorPercent", "Highest error rate allowed. Replaces the comparison of failures.", 0, 100
     )
-    max_4xx_percent: float | None = at_metrics_level(
+    max_4xx_percent: Annotated[float | None, NO_PROXY] = at_metrics_level(
         optional_number("Max4xxPercent", "Highest share of 4xx allowed. Replaces their comparison.", 0, 100)
     )
-    max_p99_ms: int = duration(
+    max_p99_ms: Annotated[int, NO_PROXY] = duration(
         "MaxP99", "Highest p99 latency allowed. Replaces the comparison of latency.", P99_MS_MAX
     )
-    no_compare: bool = at_metrics_level(
+    no_compare: Annotated[bool, NO_PROXY] = at_metrics_level(
         flag("NoCompare", "Do not compare with the old version. MaxErrorPercent then defaults to 1.")
     )
-    stop_if: tuple[str, ...] = at_metrics_level(
+    stop_if: Annotated[tuple[str, ...], NO_PROXY] = at_metrics_level(
         texts("StopIf", "Conditions that roll back, such as `web error-rate>1%`.", maximum=CONDITIONS_MAX)
     )
-    min_requests: int = integer(
+    min_requests: Annotated[int, NO_PROXY] = integer(
         "MinRequests",
         "Good calls that the new version must answer before a step passes.",
         1,
         1_000_000,
         default=MIN_REQUESTS,
     )
-    patience_ms: int = duration(
+    patience_ms: Annotated[int, NO_PROXY] = duration(
         "Patience",
         "Time limit for a step to pass. At least 2 intervals; by default 10, and up to 100 if calls are few.",
         WEEK_MS,
     )
-    sticky: tuple[HashPolicy, ...] = objects(
+    sticky: Annotated[tuple[HashPolicy, ...], NO_PROXY] = objects(
         "Sticky", HashPolicy, "Keeps a user on one version. Applies if the splitter has no Sticky.", maximum=8
     )
-    status: CanaryStatus | None = nested("Status", CanaryStatus, "Progress. Only the registry writes it.")
+    status: Annotated[CanaryStatus | None, NO_PROXY] = nested(
+        "Status", CanaryStatus, "Progress. Only the registry writes it."
+    )
 
     def validate(self, path: str) -> None:
         refuse_unless(self.subset, path, "ServiceSubset", "is missing: name the new version's subset")

@@ -2,9 +2,10 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import Annotated, ClassVar
 
 from ..levels import FeatureLevel
+from .affects import NO_PROXY
 from .errors import InvalidEntry
 from .fields import read_only, tenancy, text, text_map
 
@@ -22,13 +23,15 @@ class Entry:
 
     KIND: ClassVar[str] = ""
     ONLY_NAME: ClassVar[str] = ""  # the fixed name, if the kind has one entry for the whole mesh
+    IS_OF_SERVICE: ClassVar[bool] = False  # whether Name is the service whose proxies or callers it affects
+    IS_TASK: ClassVar[bool] = False  # each write starts it again, so no folder or export holds it
     LEVEL: ClassVar[int] = FeatureLevel.ENTRIES
     """The feature level that introduced the kind. A new kind takes a new level, so that the leader
     refuses such entries until every server is upgraded."""
 
-    kind: str = text("Kind", "The kind.")
-    name: str = text("Name", "The service's name, or the kind's fixed name.")
-    meta: Mapping[str, str] = text_map(
+    kind: Annotated[str, NO_PROXY] = text("Kind", "The kind.")
+    name: Annotated[str, NO_PROXY] = text("Name", "The service's name, or the kind's fixed name.")
+    meta: Annotated[Mapping[str, str], NO_PROXY] = text_map(
         "Meta", "Notes for people and programs.", check=_check_meta_key, maximum=META_PAIRS_MAX
     )
     namespace: None = tenancy("Namespace")

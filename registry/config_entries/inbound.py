@@ -2,9 +2,10 @@
 
 from dataclasses import dataclass
 from datetime import datetime
-from typing import ClassVar
+from typing import Annotated, ClassVar
 
 from . import checks
+from .affects import AT_ENTRANCE, AT_SERVICE
 from .entry import Entry
 from .errors import InvalidEntry
 from .fields import duration, flag, integer, nested, number, objects, text
@@ -92,8 +93,11 @@ class ServiceFaults(Entry):
     """Injects faults into requests to a service. Each matching fault applies with its own probability."""
 
     KIND: ClassVar[str] = "service-faults"
+    IS_OF_SERVICE: ClassVar[bool] = True
 
-    faults: tuple[FaultRule, ...] = objects("Faults", FaultRule, "Independent fault rules.", maximum=32)
+    faults: Annotated[tuple[FaultRule, ...], AT_SERVICE] = objects(
+        "Faults", FaultRule, "Independent fault rules.", maximum=32
+    )
 
     def validate(self, path: str) -> None:
         _check_unique_names(path, "Faults", [it.name for it in self.faults])
@@ -119,8 +123,9 @@ class ServiceRateLimits(Entry):
     """Limits the request rate of each instance. Excess requests get 429 or RESOURCE_EXHAUSTED."""
 
     KIND: ClassVar[str] = "service-rate-limits"
+    IS_OF_SERVICE: ClassVar[bool] = True
 
-    limits: tuple[RateLimitRule, ...] = objects(
+    limits: Annotated[tuple[RateLimitRule, ...], AT_ENTRANCE] = objects(
         "Limits", RateLimitRule, "A request must pass every limit that it matches."
     )
 

@@ -1,12 +1,13 @@
 """The listeners of gateways that take traffic from outside: ingress-gateway, api-gateway, certificates."""
 
 from dataclasses import dataclass
-from typing import ClassVar, NamedTuple
+from typing import Annotated, ClassVar, NamedTuple
 
 from weft.kernel.ports import with_port
 
 from ..levels import FeatureLevel
 from . import checks
+from .affects import AT_INGRESS, LISTENERS, Affects, Calls, Proxies
 from .entry import Entry
 from .ext_authz import ExtAuthz, ext_authz
 from .fields import (
@@ -56,6 +57,7 @@ TCP = "tcp"
 _LOAD_BALANCERS = (
     "Addresses or CIDR blocks of load balancers that send a PROXY header. Nobody else may connect."
 )
+_BACKENDS = Affects(Proxies.INGRESS, Calls.TO_SOME)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -190,14 +192,18 @@ class IngressGateway(Entry):
     KIND: ClassVar[str] = "ingress-gateway"
     LEVEL: ClassVar[int] = FeatureLevel.GATEWAYS
 
-    listeners: tuple[IngressListener, ...] = objects(
+    listeners: Annotated[tuple[IngressListener, ...], LISTENERS] = objects(
         "Listeners", IngressListener, "One item per port.", maximum=LISTENERS_MAX
     )
-    tls: GatewayTls | None = nested("TLS", GatewayTls, "TLS settings for all listeners.")
-    defaults: BackendLimits | None = nested("Defaults", BackendLimits, "Limits for calls to each service.")
-    trusted_proxies: tuple[str, ...] = trusted_proxies()
-    proxy_protocol_from: tuple[str, ...] = proxy_protocol_from(_LOAD_BALANCERS)
-    timeouts: ClientTimeouts | None = client_timeouts("Time limits for slow clients.")  # noqa: RUF009
+    tls: Annotated[GatewayTls | None, LISTENERS] = nested(
+        "TLS", GatewayTls, "TLS settings for all listeners."
+    )
+    defaults: Annotated[BackendLimits | None, _BACKENDS] = nested(
+        "Defaults", BackendLimits, "Limits for calls to each service."
+    )
+    trusted_proxies: Annotated[tuple[str, ...], LISTENERS] = trusted_proxies()
+    proxy_protocol_from: Annotated[tuple[str, ...], LISTENERS] = proxy_protocol_from(_LOAD_BALANCERS)
+    timeouts: Annotated[ClientTimeouts | None, AT_INGRESS] = client_timeouts("Time limits for slow clients.")  # noqa: RUF009
 
     def validate(self, path: str) -> None:
         for at, it in enumerate(self.listeners):
@@ -270,15 +276,19 @@ class ApiGateway(Entry):
     KIND: ClassVar[str] = API_GATEWAY
     LEVEL: ClassVar[int] = FeatureLevel.GATEWAYS
 
-    listeners: tuple[ApiListener, ...] = objects(
+    listeners: Annotated[tuple[ApiListener, ...], LISTENERS] = objects(
         "Listeners", ApiListener, "Listeners.", maximum=LISTENERS_MAX
     )
-    tls: GatewayTls | None = nested("TLS", GatewayTls, "TLS settings for all listeners.")
-    defaults: BackendLimits | None = nested("Defaults", BackendLimits, "Limits for calls to each service.")
-    trusted_proxies: tuple[str, ...] = trusted_proxies()
-    proxy_protocol_from: tuple[str, ...] = proxy_protocol_from(_LOAD_BALANCERS)
-    timeouts: ClientTimeouts | None = client_timeouts("Time limits for slow clients.")  # noqa: RUF009
-    temp_file_mb: int = at_buffering_level(
+    tls: Annotated[GatewayTls | None, LISTENERS] = nested(
+        "TLS", GatewayTls, "TLS settings for all listeners."
+    )
+    defaults: Annotated[BackendLimits | None, _BACKENDS] = nested(
+        "Defaults", BackendLimits, "Limits for calls to each service."
+    )
+    trusted_proxies: Annotated[tuple[str, ...], LISTENERS] = trusted_proxies()
+    proxy_protocol_from: Annotated[tuple[str, ...], LISTENERS] = proxy_protocol_from(_LOAD_BALANCERS)
+    timeouts: Annotated[ClientTimeouts | None, AT_INGRESS] = client_timeouts("Time limits for slow clients.")  # noqa: RUF009
+    temp_file_mb: Annotated[int, AT_INGRESS] = at_buffering_level(
         integer(
             "MaxTempFileMB",
             "MiB of disk for buffered uploads, and as much for downloads; 1024 by default.",
@@ -286,7 +296,9 @@ class ApiGateway(Entry):
             1024 * 1024,
         )
     )
-    ext_authz: ExtAuthz | None = ext_authz("An external authoriser for all requests to HTTP listeners.")
+    ext_authz: Annotated[ExtAuthz | None, LISTENERS] = ext_authz(
+        "An external authoriser for all requests to HTTP listeners."
+    )
     status: None = read_only("Status", "Reports whether the entry is in effect. Ignored in writes.")
 
     def validate(self, path: str) -> None:
@@ -339,9 +351,11 @@ class InlineCertificate(Entry):
     KIND: ClassVar[str] = INLINE_CERTIFICATE
     LEVEL: ClassVar[int] = FeatureLevel.GATEWAYS
 
-    certificate: str = text("Certificate", "The chain, leaf first.", maximum=CHAIN_CHARS_MAX, what="PEM")
+    certificate: Annotated[str, AT_INGRESS] = text(
+        "Certificate", "The chain, leaf first.", maximum=CHAIN_CHARS_MAX, what="PEM"
+    )
     # In the catalog, this field holds the encrypted key (see `identity.certificate_keys`).
-    private_key: str = text(
+    private_key: Annotated[str, AT_INGRESS] = text(
         "PrivateKey",
         "The leaf's key. Reads show `<hidden>`, and a write of `<hidden>` keeps the stored key.",
         maximum=KEY_CHARS_MAX,

@@ -1,13 +1,14 @@
 """http-route and tcp-route, which connect the listeners of an api-gateway to services."""
 
 from dataclasses import dataclass, fields, replace
-from typing import ClassVar, TypeVar
+from typing import Annotated, ClassVar, TypeVar
 
 from weft.kernel.regex import InvalidPattern, compile_pattern
 from weft.proxy_rules.routes import RETRY_ON
 
 from ..levels import FeatureLevel
 from . import checks
+from .affects import LISTENERS
 from .entry import Entry
 from .errors import InvalidEntry
 from .ext_authz import ExtAuthz, ext_authz
@@ -284,11 +285,15 @@ class HttpRoute(Entry):
     KIND: ClassVar[str] = "http-route"
     LEVEL: ClassVar[int] = FeatureLevel.GATEWAYS
 
-    parents: tuple[Parent, ...] = objects("Parents", Parent, "The gateways that serve it.", maximum=32)
-    hostnames: tuple[str, ...] = texts(
+    parents: Annotated[tuple[Parent, ...], LISTENERS] = objects(
+        "Parents", Parent, "The gateways that serve it.", maximum=32
+    )
+    hostnames: Annotated[tuple[str, ...], LISTENERS] = texts(
         "Hostnames", "Host names; the listener's by default.", check=check_host
     )
-    rules: tuple[HttpRule, ...] = objects("Rules", HttpRule, "Rules.", maximum=ROUTES_MAX)
+    rules: Annotated[tuple[HttpRule, ...], LISTENERS] = objects(
+        "Rules", HttpRule, "Rules.", maximum=ROUTES_MAX
+    )
     status: None = read_only("Status", "Reports whether the entry is in effect. Ignored in writes.")
 
     @property
@@ -307,8 +312,12 @@ class TcpRoute(Entry):
     KIND: ClassVar[str] = "tcp-route"
     LEVEL: ClassVar[int] = FeatureLevel.GATEWAYS
 
-    parents: tuple[Parent, ...] = objects("Parents", Parent, "The gateways that serve it.", maximum=32)
-    services: tuple[Backend, ...] = objects("Services", Backend, "Exactly one service.", maximum=1)
+    parents: Annotated[tuple[Parent, ...], LISTENERS] = objects(
+        "Parents", Parent, "The gateways that serve it.", maximum=32
+    )
+    services: Annotated[tuple[Backend, ...], LISTENERS] = objects(
+        "Services", Backend, "Exactly one service.", maximum=1
+    )
     status: None = read_only("Status", "Reports whether the entry is in effect. Ignored in writes.")
 
     def validate(self, path: str) -> None:

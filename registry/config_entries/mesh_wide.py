@@ -3,12 +3,24 @@
 import base64
 import binascii
 import json
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from ipaddress import ip_address
-from typing import ClassVar
+from typing import Annotated, ClassVar
 from urllib.parse import urlsplit
 
 from . import checks
+from .affects import (
+    AT_ENTRANCE,
+    ENDPOINTS,
+    NO_PROXY,
+    SERVING,
+    Affects,
+    Calls,
+    Guards,
+    Proxies,
+    Weakened,
+    ignored,
+)
 from .entry import Entry
 from .errors import InvalidEntry
 from .fields import (
@@ -37,11 +49,49 @@ ESCAPED_SLASHES = (
     "REJECT_REQUEST",
     "UNESCAPE_AND_FORWARD",
 )
+# The default age limit for a peer's certificate, equal to a certificate's default lifetime. It bounds how
+# long a revoked certificate stays usable while the peering link is down.
+LEAF_AGE_MAX_S = 72 * 3600
+
+_MORE_TOKENS = "the JWT provider {name} may accept more tokens with its new"
+
+
+def _guards_entrance(guard: Weakened) -> Affects:
+    return replace(AT_ENTRANCE, guards=guard)
+
+
+_ISSUER = _guards_entrance(Weakened(lambda old, new: old not in ("", new), _MORE_TOKENS))
+_AUDIENCES = _guards_entrance(Weakened(lambda old, new: old and not set() < {*new} <= {*old}, _MORE_TOKENS))
+_CLOCK_SKEW = _guards_entrance(Weakened(lambda old, new: new > old, _MORE_TOKENS))
+_KEYS = _guards_entrance(Weakened(lambda old, new: new != old, _MORE_TOKENS, is_evident=True))
+_FORWARDING = _guards_entrance(
+    Weakened(
+        lambda old, new: old and old.header != (new and new.header),
+        "this lets clients send their own",
+        "{old.header}",
+    )
+)
+_RAW_PATHS = _guards_entrance(
+    Weakened(lambda _, new: new, "this lets paths such as /a/../admin bypass", "all path-based guards")
+)
+_LEAF_AGE = Affects(
+    ENDPOINTS,
+    Calls.FROM_PEERS | Calls.TO_PEERS,
+    Weakened(
+        lambda old, new: (new / 1000 or LEAF_AGE_MAX_S) > (old / 1000 or LEAF_AGE_MAX_S),
+        "sidecars accept older certificates of peers with the new",
+    ),
+)
+_THROUGH_GATEWAYS = Affects(Proxies.MESH_GATEWAY, Calls.FROM_PEERS | Calls.TO_PEERS)
+_NO_TOKEN_CACHE = ignored("sidecars cache verified signatures and check a token's times on each request")
+_FORWARD_PROXY = Affects(Proxies.SIDECAR, Calls.TO_OUTSIDE)
+_ALLOW_LIST = Affects(Proxies.SIDECAR | Proxies.EGRESS_GATEWAY, Calls.TO_OUTSIDE, Guards.EGRESS)
+_EXPORTS = Affects(SERVING | Proxies.MESH_GATEWAY, Calls.FROM_PEERS, Guards.EXPORT)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RequestNormalization:
-    disabled: bool = flag(
+    disabled: Annotated[bool, _RAW_PATHS] = flag(
         "InsecureDisablePathNormalization", "Sidecars authorise paths without normalising them."
     )
     merge_slashes: bool = flag("MergeSlashes", "Treats `//` as `/`.")
@@ -66,18 +116,22 @@ class IncomingHttp:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MeshHttp:
-    incoming: IncomingHttp | None = nested("Incoming", IncomingHttp, "Settings for inbound requests.")
-    sanitize: bool = flag(
-        "SanitizeXForwardedClientCert", "Has no effect: only the sidecar ever writes that header."
+    incoming: Annotated[IncomingHttp | None, AT_ENTRANCE] = nested(
+        "Incoming", IncomingHttp, "Settings for inbound requests."
+    )
+    sanitize: Annotated[bool, ignored("only the sidecar ever writes that header")] = flag(
+        "SanitizeXForwardedClientCert", ""
     )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TlsVersions:
-    min_version: str = text(
-        "TLSMinVersion", "Has no effect: sidecars always use TLS 1.3.", choices=_TLS_VERSIONS
+    min_version: Annotated[str, ignored("sidecars always use TLS 1.3")] = text(
+        "TLSMinVersion", "", choices=_TLS_VERSIONS
     )
-    max_version: str = text("TLSMaxVersion", "Must allow TLS 1.3.", choices=("TLS_AUTO", "TLSv1_3"))
+    max_version: Annotated[str, NO_PROXY] = text(
+        "TLSMaxVersion", "Must allow TLS 1.3.", choices=("TLS_AUTO", "TLSv1_3")
+    )
     suites: None = unsupported("CipherSuites", "TLS 1.3 has a fixed set of cipher suites")
 
 
@@ -89,10 +143,10 @@ class MeshTls:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MeshPeering:
-    through_gateways: bool = flag(
+    through_gateways: Annotated[bool, _THROUGH_GATEWAYS] = flag(
         "PeerThroughMeshGateways", "Peering streams enter and leave this cluster through its mesh gateways."
     )
-    leaf_age_max_ms: int = at_peering_level(
+    leaf_age_max_ms: Annotated[int, _LEAF_AGE] = at_peering_level(
         duration(
             "MaxLeafAge",
             "Sidecars refuse a peer's leaf certificate that was issued longer ago; 72h by default.",
@@ -145,8 +199,10 @@ def decode_jwks(text: str, path: str = "JWKS") -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RetryPolicyBackOff:
-    base_ms: int = duration("BaseInterval", "Has no effect: the back-off starts at 100 ms and doubles.")
-    max_ms: int = duration("MaxInterval", "Has no effect: the longest back-off is 10s.")
+    base_ms: Annotated[int, ignored("the back-off starts at 100 ms and doubles")] = duration(
+        "BaseInterval", ""
+    )
+    max_ms: Annotated[int, ignored("the longest back-off is 10s")] = duration("MaxInterval", "")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -165,8 +221,10 @@ class RemoteJwks:
     request_timeout_ms: int = integer("RequestTimeoutMs", "Time-out of a fetch; 1000 by default.", 0, 60_000)
     cache_ms: int = duration("CacheDuration", "How long sidecars cache the keys; 5m by default.")
     retry: JwksRetryPolicy | None = nested("RetryPolicy", JwksRetryPolicy, "Retries of a failed fetch.")
-    asynchronously: bool = flag("FetchAsynchronously", "Has no effect.")
-    use_sni: bool = flag("UseSNI", "Has no effect: sidecars always send SNI.")
+    asynchronously: Annotated[bool, ignored("sidecars choose when to fetch")] = flag(
+        "FetchAsynchronously", ""
+    )
+    use_sni: Annotated[bool, ignored("sidecars always send SNI")] = flag("UseSNI", "")
     cluster: None = unsupported("JWKSCluster", "sidecars connect directly to the URI")
 
     def validate(self, path: str) -> None:
@@ -234,12 +292,7 @@ class JwtForwarding:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JwtCache:
-    size: int = integer(
-        "Size",
-        "Has no effect: sidecars cache verified signatures and check a token's times on each request.",
-        0,
-        1_000_000,
-    )
+    size: Annotated[int, _NO_TOKEN_CACHE] = integer("Size", "", 0, 1_000_000)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -248,22 +301,28 @@ class JwtProvider(Entry):
 
     KIND: ClassVar[str] = "jwt-provider"
 
-    issuer: str = text("Issuer", "The required `iss` claim; any by default.", maximum=1024)
-    audiences: tuple[str, ...] = texts(
+    issuer: Annotated[str, _ISSUER] = text(
+        "Issuer", "The required `iss` claim; any by default.", maximum=1024
+    )
+    audiences: Annotated[tuple[str, ...], _AUDIENCES] = texts(
         "Audiences", "The `aud` claim must contain one of these; any by default."
     )
-    keys: JsonWebKeySet | None = nested("JSONWebKeySet", JsonWebKeySet, "The keys that verify tokens.")
-    locations: tuple[JwtLocation, ...] = objects(
+    keys: Annotated[JsonWebKeySet | None, _KEYS] = nested(
+        "JSONWebKeySet", JsonWebKeySet, "The keys that verify tokens."
+    )
+    locations: Annotated[tuple[JwtLocation, ...], AT_ENTRANCE] = objects(
         "Locations",
         JwtLocation,
         "Where to look for the token. The first location with a token wins; `Authorization: Bearer` by "
         "default.",
         maximum=8,
     )
-    forwarding: JwtForwarding | None = nested(
+    forwarding: Annotated[JwtForwarding | None, _FORWARDING] = nested(
         "Forwarding", JwtForwarding, "Forwards the token's payload to the application."
     )
-    clock_skew_s: int = integer("ClockSkewSeconds", "The tolerated clock skew.", 0, 3600, default=30)
+    clock_skew_s: Annotated[int, _CLOCK_SKEW] = integer(
+        "ClockSkewSeconds", "The tolerated clock skew.", 0, 3600, default=30
+    )
     cache: JwtCache | None = nested("CacheConfig", JwtCache, "Accepted and ignored.")
 
     def validate(self, path: str) -> None:
@@ -300,18 +359,20 @@ class Egress(Entry):
     KIND: ClassVar[str] = "egress"
     ONLY_NAME: ClassVar[str] = "global"
 
-    bind_address: str = text(
+    bind_address: Annotated[str, _FORWARD_PROXY] = text(
         "BindAddress", "The forward proxy's address; 127.0.0.1 by default.", check=checks.ip_address
     )
-    bind_port: int = integer(
+    bind_port: Annotated[int, _FORWARD_PROXY] = integer(
         "BindPort",
         "The forward proxy's port; 0 disables it. One sidecar per machine serves this port for all local "
         "applications. `egress_bind_port` in `Proxy.Config` gives a sidecar its own port.",
         0,
         65_535,
     )
-    default_allow: bool = flag("DefaultAllow", "Allows destinations that match no rule.")
-    rules: tuple[EgressRule, ...] = objects(
+    default_allow: Annotated[bool, _ALLOW_LIST] = flag(
+        "DefaultAllow", "Allows destinations that match no rule."
+    )
+    rules: Annotated[tuple[EgressRule, ...], _ALLOW_LIST] = objects(
         "Rules", EgressRule, "Allowed destinations, in any order.", maximum=1024
     )
 
@@ -358,6 +419,6 @@ class ExportedServices(Entry):
     KIND: ClassVar[str] = "exported-services"
     ONLY_NAME: ClassVar[str] = "default"
 
-    services: tuple[ExportedService, ...] = objects(
+    services: Annotated[tuple[ExportedService, ...], _EXPORTS] = objects(
         "Services", ExportedService, "One item per exported service.", maximum=1024
     )

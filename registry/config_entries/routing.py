@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, ClassVar
+from typing import Annotated, Any, ClassVar
 
 from weft.pb.mesh.v1.mesh_pb2 import Target
 from weft.proxy_rules.routes import BODY_BYTES_MAX, RETRY_ON
@@ -12,6 +12,7 @@ from ..filter.errors import InvalidFilter
 from ..filter.expression import compile_filter
 from ..filter.rows import HEALTH_ENTRY
 from . import checks
+from .affects import AT_CALLERS, ROUTES
 from .entry import Entry
 from .errors import InvalidEntry
 from .fields import (
@@ -180,8 +181,9 @@ class ServiceRouter(Entry):
     requests go to the service itself."""
 
     KIND: ClassVar[str] = "service-router"
+    IS_OF_SERVICE: ClassVar[bool] = True
 
-    routes: tuple[ServiceRoute, ...] = objects(
+    routes: Annotated[tuple[ServiceRoute, ...], ROUTES] = objects(
         "Routes", ServiceRoute, "Routes, tried in order.", maximum=ROUTES_MAX
     )
 
@@ -215,9 +217,12 @@ class ServiceSplitter(Entry):
     """Splits calls of a service by weight."""
 
     KIND: ClassVar[str] = "service-splitter"
+    IS_OF_SERVICE: ClassVar[bool] = True
 
-    splits: tuple[ServiceSplit, ...] = objects("Splits", ServiceSplit, "Weights sum to 100.")
-    sticky: tuple[HashPolicy, ...] = objects(
+    splits: Annotated[tuple[ServiceSplit, ...], ROUTES] = objects(
+        "Splits", ServiceSplit, "Weights sum to 100."
+    )
+    sticky: Annotated[tuple[HashPolicy, ...], AT_CALLERS] = objects(
         "Sticky", HashPolicy, "Keeps a user on one side of the split.", maximum=8
     )
 
@@ -417,28 +422,33 @@ class ServiceResolver(Entry):
     """Selects the instances that serve a service: subsets, redirects, fail-over, balancing."""
 
     KIND: ClassVar[str] = "service-resolver"
+    IS_OF_SERVICE: ClassVar[bool] = True
 
-    default_subset: str = text(
+    default_subset: Annotated[str, ROUTES] = text(
         "DefaultSubset", "The subset for calls that name none.", check=checks.subset_name
     )
-    subsets: Mapping[str, Subset] = object_map(
+    subsets: Annotated[Mapping[str, Subset], ROUTES] = object_map(
         "Subsets", Subset, "Named groups of instances.", check=checks.subset_name
     )
-    redirect: Redirect | None = nested("Redirect", Redirect, "Sends all calls to another target.")
-    failover: Mapping[str, Failover] = object_map(
+    redirect: Annotated[Redirect | None, ROUTES] = nested(
+        "Redirect", Redirect, "Sends all calls to another target."
+    )
+    failover: Annotated[Mapping[str, Failover], ROUTES] = object_map(
         "Failover",
         Failover,
         "Fail-over targets per subset; `*` means any subset.",
         check=checks.subset_or_wildcard,
     )
-    connect_timeout_ms: int = duration(
+    connect_timeout_ms: Annotated[int, AT_CALLERS] = duration(
         "ConnectTimeout", "Time limit for connecting; 5s by default.", CONNECT_TIMEOUT_MS_MAX
     )
-    request_timeout_ms: int = duration("RequestTimeout", "Time limit for a request whose route sets none.")
-    balancer: LoadBalancer | None = nested(
+    request_timeout_ms: Annotated[int, AT_CALLERS] = duration(
+        "RequestTimeout", "Time limit for a request whose route sets none."
+    )
+    balancer: Annotated[LoadBalancer | None, AT_CALLERS] = nested(
         "LoadBalancer", LoadBalancer, "How callers balance their requests."
     )
-    locality: PrioritizeByLocality | None = nested(
+    locality: Annotated[PrioritizeByLocality | None, AT_CALLERS] = nested(
         "PrioritizeByLocality", PrioritizeByLocality, "Prefers nearby instances."
     )
 

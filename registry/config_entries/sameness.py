@@ -1,10 +1,11 @@
 """sameness-group: clusters whose services of the same name are interchangeable."""
 
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import Annotated, ClassVar
 
 from ..levels import FeatureLevel
 from . import checks
+from .affects import CALLING, ROUTES, SERVING, Affects, Calls, Guards
 from .entry import Entry
 from .fields import flag, objects, text, texts
 from .peer_name import check_peer_name
@@ -12,6 +13,8 @@ from .schema import refuse_unless
 
 MEMBERS_MAX = 32  # the longest failover list that a sidecar accepts
 GROUPS_MAX = 64  # limited because each exported service carries a list of its groups
+# A group stands for its members in intentions, exports and fail-overs.
+_MEMBERS = Affects(SERVING | CALLING, Calls.INBOUND | Calls.TO_SOME, Guards.EXPORT)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,17 +34,19 @@ class SamenessGroup(Entry):
     KIND: ClassVar[str] = "sameness-group"
     LEVEL: ClassVar[int] = FeatureLevel.PEERING
 
-    members: tuple[Member, ...] = objects("Members", Member, "The clusters.", maximum=MEMBERS_MAX)
-    services: tuple[str, ...] = texts(
+    members: Annotated[tuple[Member, ...], _MEMBERS] = objects(
+        "Members", Member, "The clusters.", maximum=MEMBERS_MAX
+    )
+    services: Annotated[tuple[str, ...], _MEMBERS] = texts(
         "Services",
         "The services that are the same in all members; all by default.",
         check=checks.service_or_wildcard,
         maximum=1024,
     )
-    default_for_failover: bool = flag(
+    default_for_failover: Annotated[bool, ROUTES] = flag(
         "DefaultForFailover", "Services with no Failover of their own fail over to this group."
     )
-    include_local: bool = flag(
+    include_local: Annotated[bool, _MEMBERS] = flag(
         "IncludeLocal", "This cluster is a member: a Redirect tries it first, and intentions cover it."
     )
 

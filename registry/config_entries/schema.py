@@ -10,10 +10,11 @@ import json
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cache
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, TypeVar, cast, get_args
 
 from weft.kernel.json_fields import canonical_key
 
+from .affects import Affects
 from .errors import InvalidEntry, UnreadableEntry
 
 T = TypeVar("T")
@@ -34,6 +35,12 @@ class Spec:
     is_supported: bool = True
     is_duration: bool = False
     level: int = 0  # the feature level that the field needs, if it was added after its config entry kind
+    affects: Affects | None = None  # from the field's annotation
+
+    @property
+    def help(self) -> str:
+        why = self.affects and self.affects.ignored_because
+        return f"Has no effect: {why}." if why else self.doc
 
 
 def field(spec: Spec, zero: object = None, factory: Callable[[], object] | None = None) -> Any:
@@ -56,9 +63,14 @@ class DeclaredField(NamedTuple):
 def fields_of(kind: Any) -> dict[str, DeclaredField]:
     declared = (it for it in dataclasses.fields(kind) if _SPEC in it.metadata)
     return {
-        canonical_key(it.metadata[_SPEC].name): DeclaredField(it.name, it.metadata[_SPEC], _field_default(it))
+        canonical_key(it.metadata[_SPEC].name): DeclaredField(it.name, _full_spec(it), _field_default(it))
         for it in declared
     }
+
+
+def _full_spec(it: "dataclasses.Field[Any]") -> Spec:
+    affects = next((each for each in get_args(it.type) if isinstance(each, Affects)), None)
+    return dataclasses.replace(spec_of(it), affects=affects)
 
 
 def _field_default(it: "dataclasses.Field[Any]") -> object:

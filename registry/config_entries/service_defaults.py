@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import Annotated, ClassVar
 
 from weft.kernel.peers import qualified
 from weft.kernel.ports import PORTS_MAX
@@ -10,6 +10,23 @@ from weft.proxy_rules.inbound import BUFFERED_MB_MAX, BUFFERED_MB_MIN, INBOUND_R
 from weft.proxy_rules.targets import CONNECT_TIMEOUT_MS_MAX
 
 from . import checks
+from .affects import (
+    AT_BOTH_SIDES,
+    AT_ENTRANCE,
+    AT_SERVICE,
+    AT_SIDECAR,
+    CALLING,
+    CONNECTIONS,
+    ENDPOINTS,
+    NO_PROXY,
+    ROUTES,
+    SERVING,
+    UPSTREAMS,
+    Affects,
+    Calls,
+    Guards,
+    Proxies,
+)
 from .entry import Entry
 from .errors import InvalidEntry
 from .ext_authz import ExtAuthz, ext_authz
@@ -47,6 +64,12 @@ _ENVOY = "Weft does not pass this setting to Envoy, and its own sidecar lacks it
 _TRANSPARENT = "set `Proxy.Mode` in each service's registration"
 _EXPOSE = "health checks from other machines use the sidecar's own port"
 _MODES = ("none", "local", "remote")
+_EVERY_LISTENER = Affects(ENDPOINTS | Proxies.LINKED | Proxies.MESH_GATEWAY, Calls.INBOUND)
+_TCP_STREAMS = Affects(SERVING, Calls.ALL)
+_DIALING = Affects(Proxies.SIDECAR | Proxies.CALLERS, Calls.INBOUND)
+_CONFIG = Affects(SERVING | CALLING, Calls.INBOUND | Calls.TO_SOME, Guards.ROUTE)
+_PROXY_HEADER = Affects(Proxies.SIDECAR, Calls.INBOUND, refused_by=Proxies.LINKED)
+_AUTHORIZER = Affects(CALLING, Calls.INBOUND, Guards.PORT, refused_by=Proxies.LINKED | Proxies.EGRESS_GATEWAY)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -266,9 +289,11 @@ class PortDefaults:
     virtual_port: int = integer(
         "VirtualPort", "The port's number at the virtual address; the registered one by default.", 0, 65_535
     )
-    proxy_protocol: str = text("ProxyProtocol", "Overrides the service's setting.", choices=PROXY_PROTOCOLS)
-    ext_authz: ExtAuthz | None = ext_authz("Replaces the service's authoriser.")
-    max_inbound_requests: int = at_overload_level(
+    proxy_protocol: Annotated[str, _PROXY_HEADER] = text(
+        "ProxyProtocol", "Overrides the service's setting.", choices=PROXY_PROTOCOLS
+    )
+    ext_authz: Annotated[ExtAuthz | None, _AUTHORIZER] = ext_authz("Replaces the service's authoriser.")
+    max_inbound_requests: Annotated[int, AT_SIDECAR] = at_overload_level(
         integer(
             "MaxInboundRequests",
             "Requests that each instance works on at once at this port. They do not count towards the "
@@ -297,11 +322,12 @@ class ServiceDefaults(Entry):
     """Sets defaults for all instances of a service and for its calls to upstreams."""
 
     KIND: ClassVar[str] = "service-defaults"
+    IS_OF_SERVICE: ClassVar[bool] = True
 
-    protocol: str = text(
+    protocol: Annotated[str, AT_BOTH_SIDES] = text(
         "Protocol", "If empty, sidecars detect the protocol from the first bytes.", choices=PROTOCOLS
     )
-    max_inbound_connections: int = integer(
+    max_inbound_connections: Annotated[int, _EVERY_LISTENER] = integer(
         "MaxInboundConnections",
         "Open TCP connections, WebSockets and HTTP/1.1 requests that each instance takes; 16384 by default. "
         "A full instance refuses more at once. It also limits the connections from other sidecars, "
@@ -309,7 +335,7 @@ class ServiceDefaults(Entry):
         0,
         1_000_000,
     )
-    max_inbound_requests: int = at_overload_level(
+    max_inbound_requests: Annotated[int, AT_SIDECAR] = at_overload_level(
         integer(
             "MaxInboundRequests",
             "Requests that each instance works on at once, for all callers together; no limit by default. "
@@ -318,22 +344,22 @@ class ServiceDefaults(Entry):
             INBOUND_REQUESTS_MAX,
         )
     )
-    local_connect_timeout_ms: int = integer(
+    local_connect_timeout_ms: Annotated[int, AT_SERVICE] = integer(
         "LocalConnectTimeoutMs",
         "Time limit for connecting to the application; by default 5000, or longer while it is busy.",
         0,
         60_000,
     )
-    local_request_timeout_ms: int = integer(
+    local_request_timeout_ms: Annotated[int, AT_SERVICE] = integer(
         "LocalRequestTimeoutMs", "Time limit for the application's whole response; 0 is no limit."
     )
-    max_request_headers_kb: int = integer(
+    max_request_headers_kb: Annotated[int, CONNECTIONS] = integer(
         "MaxRequestHeadersKB",
         "Size limit for request headers in KiB; 64 by default. Larger requests get 431.",
         0,
         1024,
     )
-    local_keep_alive_ms: int = at_stream_level(
+    local_keep_alive_ms: Annotated[int, AT_SERVICE] = at_stream_level(
         integer(
             "LocalKeepAliveMs",
             "How long the sidecar keeps an idle HTTP/1.1 connection to the application. By default, it "
@@ -342,14 +368,14 @@ class ServiceDefaults(Entry):
             DAY_MS,
         )
     )
-    tcp_idle_timeout_ms: int = at_stream_level(
+    tcp_idle_timeout_ms: Annotated[int, _TCP_STREAMS] = at_stream_level(
         duration(
             "TCPIdleTimeout",
             "Ends a TCP connection to this service that has no data in either direction for so long; "
             "no limit by default.",
         )
     )
-    keep_alive_timeout_ms: int = at_stream_level(
+    keep_alive_timeout_ms: Annotated[int, CONNECTIONS] = at_stream_level(
         duration(
             "KeepAliveTimeout",
             "How long this service's sidecars or gateways keep a connection to a sidecar that answers "
@@ -357,7 +383,7 @@ class ServiceDefaults(Entry):
             "application that answers no probe end after two thirds of it.",
         )
     )
-    max_buffered_mb: int = at_stream_level(
+    max_buffered_mb: Annotated[int, CONNECTIONS] = at_stream_level(
         integer(
             "MaxBufferedMB",
             "MiB that each sidecar or gateway of this service buffers for slow readers; "
@@ -366,21 +392,21 @@ class ServiceDefaults(Entry):
             BUFFERED_MB_MAX,
         )
     )
-    keep_slashes: bool = at_stream_level(
+    keep_slashes: Annotated[bool, AT_ENTRANCE] = at_stream_level(
         flag(
             "KeepSlashes",
             "Passes `%2F`, `%5C` and `//` in paths to this service, also where rules read the path. "
             "Overrides the `mesh` entry.",
         )
     )
-    keep_path: bool = at_direct_level(
+    keep_path: Annotated[bool, AT_ENTRANCE] = at_direct_level(
         flag(
             "KeepPath",
             "Passes paths to this service byte for byte, as signatures need. Where a rule reads the path, "
             "one that normalising would change gets 400. Implies KeepSlashes.",
         )
     )
-    virtual_port: int = at_port_level(
+    virtual_port: Annotated[int, AT_BOTH_SIDES] = at_port_level(
         integer(
             "VirtualPort",
             "The only port of this service's virtual address; any port by default. A transparent proxy "
@@ -389,34 +415,36 @@ class ServiceDefaults(Entry):
             65_535,
         )
     )
-    proxy_protocol: str = at_public_level(
+    proxy_protocol: Annotated[str, _PROXY_HEADER] = at_public_level(
         text(
             "ProxyProtocol",
             "The sidecar's connections to the application begin with a PROXY header.",
             choices=PROXY_PROTOCOLS,
         )
     )
-    ext_authz: ExtAuthz | None = ext_authz(
+    ext_authz: Annotated[ExtAuthz | None, _AUTHORIZER] = ext_authz(
         "An external authoriser for the requests that the intentions allow."
     )
-    ports: tuple[PortDefaults, ...] = at_public_level(
+    ports: Annotated[tuple[PortDefaults, ...], AT_BOTH_SIDES] = at_public_level(
         objects("Ports", PortDefaults, "Settings of the service's named ports.", maximum=PORTS_MAX)
     )
-    upstreams: Upstreams | None = nested(
+    upstreams: Annotated[Upstreams | None, UPSTREAMS] = nested(
         "UpstreamConfig", Upstreams, "Settings for this service's upstreams."
     )
-    rate_limits: RateLimits | None = nested("RateLimits", RateLimits, "Rate limits for inbound requests.")
-    health_checks: tuple[ActiveHealthCheck, ...] = objects(
+    rate_limits: Annotated[RateLimits | None, AT_ENTRANCE] = nested(
+        "RateLimits", RateLimits, "Rate limits for inbound requests."
+    )
+    health_checks: Annotated[tuple[ActiveHealthCheck, ...], AT_SIDECAR] = objects(
         "HealthChecks", ActiveHealthCheck, "Checks that each sidecar runs on its own application.", maximum=4
     )
-    mesh_gateway: MeshGateway | None = nested(
+    mesh_gateway: Annotated[MeshGateway | None, UPSTREAMS] = nested(
         "MeshGateway", MeshGateway, "How calls reach the services of peers.", is_shown_empty=True
     )
     mode: None = unsupported("Mode", _TRANSPARENT)
-    transparent_proxy: Dialing | None = at_direct_level(
+    transparent_proxy: Annotated[Dialing | None, _DIALING] = at_direct_level(
         nested("TransparentProxy", Dialing, "How callers address this service.")
     )
-    mutual_tls: str = text("MutualTLSMode", "Always strict.", choices=("strict",))
+    mutual_tls: Annotated[str, NO_PROXY] = text("MutualTLSMode", "Always strict.", choices=("strict",))
     expose: None = unsupported("Expose", _EXPOSE)
     external_sni: None = unsupported("ExternalSNI", "set SNI in a terminating-gateway entry")
     destination: None = unsupported("Destination", "use a terminating-gateway or egress entry")
@@ -477,27 +505,29 @@ class ProxyDefaults(Entry):
     KIND: ClassVar[str] = "proxy-defaults"
     ONLY_NAME: ClassVar[str] = "global"
 
-    config: Mapping[str, object] = opaque(
+    config: Annotated[Mapping[str, object], _CONFIG] = opaque(
         "Config",
         "Defaults for the Config of every proxy and upstream. `protocol` applies to services that set none. "
         "So do `local_request_timeout_ms`, `local_connect_timeout_ms` and `method_metrics`.",
     )
-    access_logs: AccessLogs | None = nested("AccessLogs", AccessLogs, "Access logs of all sidecars.")
-    tracing: Tracing | None = nested("Tracing", Tracing, "Tracing in all sidecars.")
-    locality: PrioritizeByLocality | None = nested(
+    access_logs: Annotated[AccessLogs | None, CONNECTIONS] = nested(
+        "AccessLogs", AccessLogs, "Access logs of all sidecars."
+    )
+    tracing: Annotated[Tracing | None, CONNECTIONS] = nested("Tracing", Tracing, "Tracing in all sidecars.")
+    locality: Annotated[PrioritizeByLocality | None, UPSTREAMS] = nested(
         "PrioritizeByLocality",
         PrioritizeByLocality,
         "The default for services whose resolver does not set it.",
     )
-    mesh_gateway: MeshGateway | None = nested(
+    mesh_gateway: Annotated[MeshGateway | None, UPSTREAMS] = nested(
         "MeshGateway", MeshGateway, "How calls reach the services of peers.", is_shown_empty=True
     )
     mode: None = unsupported("Mode", _TRANSPARENT)
     transparent_proxy: None = unsupported("TransparentProxy", _TRANSPARENT)
-    mutual_tls: str = text("MutualTLSMode", "Always strict.", choices=("strict",))
+    mutual_tls: Annotated[str, NO_PROXY] = text("MutualTLSMode", "Always strict.", choices=("strict",))
     expose: None = unsupported("Expose", _EXPOSE)
     envoy_extensions: None = unsupported("EnvoyExtensions", _ENVOY)
-    failover_policy: FailoverPolicy | None = at_peering_level(  # noqa: RUF009 (it makes a field)
+    failover_policy: Annotated[FailoverPolicy | None, ROUTES] = at_peering_level(  # noqa: RUF009 (it makes a field)
         nested("FailoverPolicy", FailoverPolicy, "The default for a Failover with no Policy.")
     )
 

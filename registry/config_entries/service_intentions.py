@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import ClassVar
+from typing import Annotated, ClassVar
 
 import orjson
 
@@ -10,6 +10,7 @@ from weft.kernel.peers import format_source
 
 from ..levels import FeatureLevel
 from . import checks
+from .affects import NO_PROXY, SERVING, Affects, Calls, Guards
 from .entry import Entry
 from .errors import InvalidEntry, UnreadableEntry
 from .fields import at_sites_level, nested, objects, port_name, read_only, tenancy, text
@@ -23,6 +24,8 @@ ACTIONS = ("allow", "deny")
 NO_SOURCES = "is missing: at least one source is required"
 AUDIT = "audit"
 DESCRIPTION_CHARS_MAX = 512
+_CALLERS = Affects(SERVING, Calls.INBOUND, Guards.CALLER)
+_ALL_CALLERS = Affects(SERVING, Calls.INBOUND, Guards.PORT)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,8 +61,8 @@ class SourceIntention:
         "The first matching permission decides. If none matches, the sidecar denies the call.",
         maximum=PERMISSIONS_MAX,
     )
-    description: str = text("Description", "Free text.", maximum=DESCRIPTION_CHARS_MAX)
-    type: str = text("Type", "The source's type.", choices=("consul",))
+    description: Annotated[str, NO_PROXY] = text("Description", "Free text.", maximum=DESCRIPTION_CHARS_MAX)
+    type: Annotated[str, NO_PROXY] = text("Type", "The source's type.", choices=("consul",))
     namespace: None = tenancy("Namespace")
     partition: None = tenancy("Partition")
     peer: str = text(
@@ -97,11 +100,14 @@ class ServiceIntentions(Entry):
     """Lists the services that may call a service. Name is the destination, or `*`."""
 
     KIND: ClassVar[str] = "service-intentions"
+    IS_OF_SERVICE: ClassVar[bool] = True
 
-    sources: tuple[SourceIntention, ...] = objects(
+    sources: Annotated[tuple[SourceIntention, ...], _CALLERS] = objects(
         "Sources", SourceIntention, "One item per calling service. Optional with JWT.", maximum=SOURCES_MAX
     )
-    jwt: JwtRequirement | None = nested("JWT", JwtRequirement, "A JWT that every request must carry.")
+    jwt: Annotated[JwtRequirement | None, _ALL_CALLERS] = nested(
+        "JWT", JwtRequirement, "A JWT that every request must carry."
+    )
 
     def validate(self, path: str) -> None:
         refuse_unless(self.sources or self.jwt, path, "Sources", NO_SOURCES)
@@ -123,9 +129,10 @@ class DefaultIntention(Entry):
     destination, or `*` for each service without an entry of its own. It never admits a peer's service."""
 
     KIND: ClassVar[str] = "default-intention"
+    IS_OF_SERVICE: ClassVar[bool] = True
     LEVEL: ClassVar[int] = FeatureLevel.CHANGES
 
-    action: str = text(
+    action: Annotated[str, _CALLERS] = text(
         "Action", "`audit` lets the calls pass, and the servers count and log them.", choices=(AUDIT, "deny")
     )
 

@@ -2,16 +2,18 @@
 
 import re
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import Annotated, ClassVar
 
 from ..levels import FeatureLevel
 from . import checks
+from .affects import Affects, Calls, Proxies
 from .entry import Entry
 from .errors import InvalidEntry
 from .fields import flag, objects, tenancy, text
 from .schema import refuse_unless
 
 HOST_NAME = re.compile(r"(?=.{1,253}$)(?![_-])[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*(?<![_-])")
+_LINKS = Affects(Proxies.LINKED | Proxies.CALLERS, Calls.INBOUND)
 
 
 def _check_file_path(value: str, path: str) -> None:
@@ -62,7 +64,7 @@ class TerminatingGateway(Entry):
     KIND: ClassVar[str] = "terminating-gateway"
     LEVEL: ClassVar[int] = FeatureLevel.GATEWAYS
 
-    services: tuple[LinkedService, ...] = objects(
+    services: Annotated[tuple[LinkedService, ...], _LINKS] = objects(
         "Services", LinkedService, "One item per service. A name takes precedence over `*`.", maximum=1024
     )
 

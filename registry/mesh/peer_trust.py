@@ -13,12 +13,9 @@ from ..catalog.tables.peer_trust import PEER_TRUST
 from ..catalog.tables.peerings import Peering, established_peers
 from ..catalog.tables.revocations import REVOCATIONS
 from ..catalog.tables.roots import ROOTS
-from ..config_entries.mesh_wide import Mesh
+from ..config_entries.mesh_wide import LEAF_AGE_MAX_S, Mesh
 
 REVOCATIONS_MAX = 100_000  # the most revocations per sidecar; a peer whose list does not fit is not trusted
-# The default age limit for a peer's certificate, equal to a certificate's default lifetime. It bounds how
-# long a revoked certificate stays usable while the peering link is down.
-LEAF_AGE_MAX_S = 72 * 3600
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.proxy_rules.ports import limits_requests
 
-from ..mesh.peer_trust import LEAF_AGE_MAX_S
+from ..config_entries.mesh_wide import LEAF_AGE_MAX_S
 from .clusters import target_resources
 from .context import Context, Gap
 from .envoy import envoy_resources

@@ -38,7 +38,7 @@ def rows_of(kind: type, prefix: str = "") -> Iterator[Row]:
         path = f"{prefix}{spec.name}"
         shared = SHARED.get(spec.inner) if spec.inner else None
         what = f"{spec.what}: [{shared}](#{shared.lower().replace(' ', '-')})" if shared else spec.what
-        yield Row(path, what, spec.doc)
+        yield Row(path, what, spec.help)
         if spec.inner and not shared:
             mark = "." if spec.what == "object" else '["…"].' if "by name" in spec.what else "[]."
             yield from rows_of(spec.inner, path + mark)

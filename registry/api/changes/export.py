@@ -9,11 +9,8 @@ from weft.kernel import hcl_writer
 from weft.kernel.assets import asset_folder
 
 from ...acl.access import Access
-from ...catalog.cross_table.entry_versions import encode_version
+from ...catalog.cross_table.entry_versions import encode_version, stored_keys
 from ...catalog.tables.changes import HISTORY_HEAD, owner_of
-from ...catalog.tables.config_entries import CONFIG_ENTRIES
-from ...catalog.tables.intentions import INTENTION_DEFAULTS, INTENTIONS, SERVICE_INTENTIONS
-from ...config_entries.canary import ServiceCanary
 from ...config_entries.kinds import KINDS
 from ...config_entries.schema import fields_of
 from ...measurements.flows import Steps
@@ -34,10 +31,7 @@ async def export_entries(call: Call) -> Reply:
 
 def _collect_entries(call: Call) -> Steps[list[Json]]:
     state, owner, rows = call.parts.log.view(), call.query.text("owner"), []
-    keys = {(it.kind, it.name) for it in state[CONFIG_ENTRIES].values() if it.kind != ServiceCanary.KIND}
-    keys.update((SERVICE_INTENTIONS, it.destination) for it in state[INTENTIONS].values())
-    keys.update((SERVICE_INTENTIONS, it.destination) for it in state[INTENTION_DEFAULTS].values())
-    for key in sorted(keys):
+    for key in sorted(it for it in stored_keys(state) if not KINDS[it[0]].IS_TASK):
         is_readable = call.read_filter.filter([key], lambda rights, it: may_access(rights, *it, Access.READ))
         if is_readable and owner in ("", owner_of(state, key)):
             rows.append(_to_file_form(encode_version(state, key)))

@@ -5,6 +5,7 @@ from functools import partial
 
 from weft.kernel.change_limits import PROBLEMS_MAX
 from weft.kernel.dead_ends import describe_dead_end
+from weft.kernel.peers import split_qualified
 from weft.kernel.timestamps import rfc3339_ms
 
 from ...acl.access import Access
@@ -123,6 +124,15 @@ def _collect_warnings(call: Call, plan: Plan, reach: Impact, recent: RecentTraff
             texts.append(
                 f"this closes port {ports} for {source} → {flow.destination}, which had calls in the last "
                 f"hour"
+            )
+        peer = split_qualified(flow.source)[1]
+        names = ", ".join(
+            keep(reach.scope.unexported.get((peer, flow.destination), ()), can_read.mesh_service)
+        )
+        if names and (source := caller_name(call.caller.may, flow.source, flow.destination)):
+            texts.append(
+                f"this ends the export of {names} for {source} → {flow.destination}, which had calls in the "
+                f"last hour"
             )
     reads_mesh = call.caller.may.allows("mesh", "", Access.READ)
     for key, hosts in uncovered_hosts(plan, recent.now_ms) if reads_mesh else ():

@@ -13,8 +13,8 @@ from ...changes.methods.denials import new_denials
 from ...changes.methods.evidence import Evidence
 from ...changes.methods.matches import RuleMatches, match_calls
 from ...changes.methods.warnings import method_warnings, new_rules
-from ...changes.plan import Plan
-from ...changes.warnings import PlanWarning, stored_entry
+from ...changes.plan import Plan, stored_entry
+from ...changes.warnings import PlanWarning
 from ...config_entries.entry import Entry
 from ...discovery_chain.chain import EntryKey
 from ...measurements.flows import Steps

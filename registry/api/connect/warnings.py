@@ -14,8 +14,7 @@ from ...catalog.tables.config_entries import CONFIG_ENTRIES
 from ...catalog.tables.intentions import WILDCARD
 from ...changes import warnings
 from ...changes.access.compare import access_changes
-from ...changes.access.finding import Finding, Level, format_findings
-from ...changes.access.services import States
+from ...changes.access.finding import Finding, Level, States, format_findings
 from ...changes.ignored import ignored_settings
 from ...changes.plan import Plan
 from ...config_entries.entry import Entry

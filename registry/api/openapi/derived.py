@@ -47,7 +47,7 @@ def schemas(read_only: Mapping[str, str]) -> dict[str, Json]:
                         word = "duration|int" if spec.name in NANOSECONDS.get(within, ()) else "duration"
                     elif _CHOICES.fullmatch(spec.what):
                         word = word.replace("string", f"enum({','.join(spec.what.split('`')[1::2])})")
-                    properties[spec.name] = parse_type(f"{word} {spec.doc}")
+                    properties[spec.name] = parse_type(f"{word} {spec.help}")
                 elif spec.name in read_only:
                     schema = parse_type(f"{read_only[spec.name]} {spec.doc}")
                     properties[spec.name] = schema | {"readOnly": True}

@@ -24,6 +24,14 @@ from ..tables.intentions import (
 )
 
 
+def stored_keys(state: State) -> set[EntryKey]:
+    """The keys of all config entries, whichever tables hold them."""
+    keys = {(it.kind, it.name) for it in state[CONFIG_ENTRIES].values()}
+    keys.update((SERVICE_INTENTIONS, it.destination) for it in state[INTENTIONS].values())
+    keys.update((SERVICE_INTENTIONS, it.destination) for it in state[INTENTION_DEFAULTS].values())
+    return keys
+
+
 def encode_version(state: State, key: EntryKey, source: str = "") -> bytes:
     """Returns the config entry as canonical JSON, or b"" if it does not exist.
 

@@ -1,12 +1,20 @@
 """One difference in who may reach what."""
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from enum import Enum, auto
 from typing import NamedTuple
 
 from weft.guards.kinds import Denial, Guard, Guards, Jwt, missing_guards
 
+from ...catalog.state import State
+from ...config_entries import affects
+from ...discovery_chain.chain import EntryKey
+
 NAMED_MAX = 8
+States = tuple[State, State]
+Guarding = defaultdict[affects.Guards, list[EntryKey]]
+"""The changed config entries that take part in each guard."""
 
 
 class Level(Enum):

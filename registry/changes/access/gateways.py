@@ -2,7 +2,7 @@
 
 import re
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from copy import copy
 from functools import cache
 from typing import NamedTuple
@@ -21,15 +21,15 @@ from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.proxy_rules.hosts import HostTable
 
 from ...catalog.tables.config_entries import CONFIG_ENTRIES, get_config, routing_entries
+from ...config_entries import affects
 from ...config_entries.ingress_gateways import ApiGateway, IngressGateway
-from ...config_entries.sameness import SamenessGroup
-from ...config_entries.service_defaults import ProxyDefaults
+from ...config_entries.kinds import KINDS
 from ...discovery_chain.chain import EntryKey
 from ...discovery_chain.validate import affected_services
 from ...mesh.access import Gateway, compile_gateway
 from ...mesh.gateways.ingress_bindings import Route, exposed_services
-from .finding import Finding, Level, describe_lost_guard, diff_guards
-from .services import States
+from .addresses import diff_clients
+from .finding import Finding, Guarding, Level, States, describe_lost_guard, diff_guards
 
 
 class _Backend(NamedTuple):
@@ -100,11 +100,12 @@ class _RuleTable:
         return legs
 
 
-def diff_gateways(states: States, keys: Collection[EntryKey]) -> Iterator[Finding | None]:
-    for kind, name in _affected_gateways(states, keys):
+def diff_gateways(states: States, guarding: Guarding) -> Iterator[Finding | None]:
+    for kind, name in _affected_gateways(states, guarding):
         before = yield from compile_gateway(states[0], kind, name)
         after = yield from compile_gateway(states[1], kind, name)
         yield from _new_inherited_guards(before, after, name)
+        yield from diff_clients(before.ingress, after.ingress, name)
         old, new = _RuleTable(before), _RuleTable(after)
         for port, host in sorted(old.places | new.places):
             was, now = old.rules(port, host), new.rules(port, host)
@@ -131,12 +132,12 @@ def diff_gateways(states: States, keys: Collection[EntryKey]) -> Iterator[Findin
                 yield None
 
 
-def _affected_gateways(states: States, keys: Collection[EntryKey]) -> Iterator[EntryKey]:
-    after = states[1]
+def _affected_gateways(states: States, guarding: Guarding) -> Iterator[EntryKey]:
+    after, keys = states[1], {it for own in guarding.values() for it in own}
     entries = (get_config(state, *key) for state in states for key in keys)
     parents = {to.name for it in entries if isinstance(it, Route) for to in it.parents}
     services = set(affected_services(keys, routing_entries(after)))
-    is_wide = any(kind in (SamenessGroup.KIND, ProxyDefaults.KIND) for kind, _ in keys)
+    is_wide = any(not KINDS[kind].IS_OF_SERVICE for kind, _ in guarding[affects.Guards.ROUTE])
     for kind in IngressGateway.KIND, ApiGateway.KIND:
         for name in (it.name for it in after[CONFIG_ENTRIES].prefix((kind,))):
             behind = (

@@ -1,60 +1,45 @@
 """What a change does to the guards at the services' own proxies. Yielding None lets other work run."""
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from itertools import chain
 
 from weft.guards.kinds import Denial, has_denial, missing_guards, port_guards
 from weft.kernel.ports import with_port
 
 from ...catalog.state import State
-from ...catalog.tables.config_entries import CONFIG_ENTRIES, get_config, routing_entries
+from ...catalog.tables.config_entries import CONFIG_ENTRIES, routing_entries
 from ...catalog.tables.intentions import INTENTION_DEFAULTS, INTENTIONS, WILDCARD, Intention
-from ...config_entries.mesh_wide import Egress, ExportedServices, JwtProvider, Mesh
-from ...config_entries.sameness import SamenessGroup
-from ...config_entries.service_defaults import ServiceDefaults
-from ...config_entries.service_intentions import INTENTION_KINDS, DefaultIntention, ServiceIntentions
-from ...discovery_chain.chain import EntryKey
+from ...config_entries.affects import Guards
+from ...config_entries.service_intentions import DefaultIntention, ServiceIntentions
 from ...discovery_chain.validate import ROUTING, affected_services
 from ...intentions.groups import expand_groups
 from ...intentions.match import check
 from ...mesh.access import NOT_EXPORTED, guarded_ports, guards_between, peer_targets
 from ...mesh.exports import consumers, sameness_groups
 from ...mesh.inbound import port_rules
-from .finding import Finding, Level, describe_lost_guard, diff_guards
-
-States = tuple[State, State]
+from .finding import Finding, Guarding, Level, States, describe_lost_guard, diff_guards
 
 
-def diff_services(
-    states: States, keys: Collection[EntryKey], default_allow: bool
-) -> Iterator[Finding | None]:
-    for kind, name in keys:
-        if kind in (ServiceDefaults.KIND, ServiceIntentions.KIND):
-            yield from _diff_ports(states, name)
-        elif kind == JwtProvider.KIND:
-            yield from _diff_jwt_provider(states, name)
-        elif kind == Egress.KIND and [_allows_all_egress(it) for it in states] == [False, True]:
-            yield Finding(Level.WARNING, "this removes the egress allow-list for", "all services")
-        elif kind == Mesh.KIND and _normalises_paths(states[0]) and not _normalises_paths(states[1]):
-            text = "this lets paths such as /a/../admin bypass"
-            yield Finding(Level.WARNING, text, "all path-based guards")
+def diff_services(states: States, guarding: Guarding, default_allow: bool) -> Iterator[Finding | None]:
+    for name in dict.fromkeys(name for _, name in guarding[Guards.PORT]):
+        yield from _diff_ports(states, name)
         yield None
-    for service, sources in _affected_callers(states, keys).items():
+    for service, sources in _affected_callers(states, guarding).items():
         peers = [peer_targets(it, service) for it in states]
         for caller in sorted(sources if sources is not None else _callers(states, service)):
             yield from _diff_caller(states, caller, service, peers, default_allow)
             yield None
 
 
-def _affected_callers(states: States, keys: Collection[EntryKey]) -> dict[str, set[str] | None]:
+def _affected_callers(states: States, guarding: Guarding) -> dict[str, set[str] | None]:
     """The services whose intentions may decide otherwise, with the callers concerned, or None for all."""
-    if any(kind in (ExportedServices.KIND, SamenessGroup.KIND) for kind, _ in keys):
+    if guarding[Guards.EXPORT]:
         return dict.fromkeys(_configured_services(states))
-    rerouted = affected_services((it for it in keys if it[0] in ROUTING), routing_entries(states[1]))
+    rerouted = affected_services(guarding[Guards.ROUTE], routing_entries(states[1]))
     concerned: dict[str, set[str] | None] = dict.fromkeys(rerouted)
     changed = _changed_intentions(states)
-    for kind, name in (it for it in keys if it[0] in INTENTION_KINDS):
+    for kind, name in guarding[Guards.CALLER]:
         sources = _changed_sources(states, name, changed[name]) if kind == ServiceIntentions.KIND else None
         for service in (
             _configured_services(states, with_intentions=sources is None) if name == WILDCARD else [name]
@@ -146,31 +131,3 @@ def _findings_by_port(
     for port, own in found.items():
         distinct = (it for it in own if not port or it not in found[""])
         yield from (Finding(*it, with_port(subject, port), service) for it in distinct)
-
-
-def _diff_jwt_provider(states: States, name: str) -> Iterator[Finding]:
-    old, new = (get_config(it, JwtProvider.KIND, name) for it in states)
-    if not (isinstance(old, JwtProvider) and isinstance(new, JwtProvider)):
-        return
-    if old.forwarding and old.forwarding.header != (new.forwarding and new.forwarding.header):
-        yield Finding(Level.WARNING, "this lets clients send their own", old.forwarding.header)
-    for field, level, is_wider in (
-        ("Issuer", Level.WARNING, old.issuer not in ("", new.issuer)),
-        ("Audiences", Level.WARNING, old.audiences and not set() < set(new.audiences) <= set(old.audiences)),
-        ("ClockSkewSeconds", Level.WARNING, new.clock_skew_s > old.clock_skew_s),
-        ("JSONWebKeySet", Level.OPENED, new.keys != old.keys),
-    ):
-        if is_wider:
-            yield Finding(level, f"the JWT provider {name} may accept more tokens with its new", field)
-
-
-def _normalises_paths(state: State) -> bool:
-    mesh = get_config(state, Mesh.KIND, Mesh.ONLY_NAME)
-    incoming = mesh.http.incoming if isinstance(mesh, Mesh) and mesh.http else None
-    settings = incoming and incoming.normalization
-    return not (settings and settings.disabled)
-
-
-def _allows_all_egress(state: State) -> bool | None:
-    entry = get_config(state, Egress.KIND, Egress.ONLY_NAME)
-    return entry.default_allow if isinstance(entry, Egress) else None

@@ -1,0 +1,116 @@
+"""What a change does to the lists of allowed addresses: of egress, and at the ports of ingress gateways."""
+
+from collections.abc import Iterable, Iterator
+from ipaddress import IPv4Network, IPv6Network, ip_network
+from typing import NamedTuple
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+from ...catalog.tables.config_entries import get_config
+from ...config_entries.mesh_wide import Egress, EgressRule
+from .finding import Finding, Level, States
+
+Network = IPv4Network | IPv6Network
+# By IP version: the size of the largest blocks that one organisation holds, a /8 and a /16.
+_ADDRESSES_MAX = {4: 1 << 24, 6: 1 << 112}
+_PRIVATE = tuple(map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7")))
+
+
+class _Grant(NamedTuple):
+    """One host of an egress rule."""
+
+    host: str
+    network: Network | None
+    rule: EgressRule
+
+    def covers(self, other: "_Grant") -> bool:
+        own, its = self.rule, other.rule
+        return _allows_all(own.ports, its.ports) and _allows_all(own.sources, its.sources)
+
+
+def diff_egress(states: States) -> Iterator[Finding | None]:
+    old, new = (get_config(it, Egress.KIND, Egress.ONLY_NAME) for it in states)
+    if not isinstance(old, Egress) or old.default_allow:
+        return
+    if not isinstance(new, Egress) or new.default_allow:
+        yield Finding(Level.WARNING, "this removes the egress allow-list for", "all services")
+        return
+    known: dict[Network | str, list[_Grant]] = {}
+    for rule in old.rules:
+        for it in _grants(rule):
+            known.setdefault(it.network or it.host, []).append(it)
+        yield None
+    added = []
+    for rule in (it for it in new.rules if it not in old.rules):
+        for it in _grants(rule):
+            if not any(own.covers(it) for wider in _wider_hosts(it) for own in known.get(wider, ())):
+                added.append(it)
+            yield None
+    vast = _vast_networks(it.network for it in added if it.network)
+    for it in added:
+        same = known.get(it.network or it.host, ())
+        if it.network in vast or (it.host.startswith("*.") and it.host.count(".") == 1):
+            yield Finding(Level.WARNING, "this weakens the egress allow-list with a rule for", it.host)
+        elif any(_drops_limit(own.rule, it.rule) for own in same):
+            yield Finding(
+                Level.WARNING, "this opens the egress allow-list to all ports or services for", it.host
+            )
+        else:
+            yield Finding(Level.OPENED, "this allows egress to", it.host)
+
+
+def _grants(rule: EgressRule) -> Iterator[_Grant]:
+    for host in rule.hosts:
+        try:
+            yield _Grant(host, ip_network(host), rule)
+        except ValueError:
+            yield _Grant(host.lower(), None, rule)
+
+
+def _wider_hosts(grant: _Grant) -> Iterator[Network | str]:
+    """The host itself, and each block or wildcard that includes it."""
+    if network := grant.network:
+        yield from (network.supernet(new_prefix=it) for it in range(network.prefixlen, -1, -1))
+    else:
+        labels = grant.host.split(".")
+        yield from (grant.host, *(".".join(("*", *labels[at:])) for at in range(1, len(labels))))
+
+
+def _allows_all(wide: Iterable[object], narrow: Iterable[object]) -> bool:
+    """An empty list allows everything."""
+    return not wide or set() < {*narrow} <= {*wide}
+
+
+def _drops_limit(old: EgressRule, new: EgressRule) -> bool:
+    return bool((old.ports and not new.ports) or (old.sources and not new.sources))
+
+
+def _is_within(network: Network, others: Iterable[Network]) -> bool:
+    return any(network.network_address in it and network.prefixlen >= it.prefixlen for it in others)
+
+
+def _vast_networks(networks: Iterable[Network]) -> set[Network]:
+    """The public networks, if they are too large together to be those of known partners."""
+    public, vast = {it for it in networks if not _is_within(it, _PRIVATE)}, set[Network]()
+    for version, limit in _ADDRESSES_MAX.items():
+        own = [it for it in public if it.version == version]
+        if sum(it.num_addresses for it in own) > limit:
+            largest = max(it.num_addresses for it in own)
+            vast.update(it for it in own if it.num_addresses << 8 >= largest)
+    return vast
+
+
+def diff_clients(old: pb.Ingress, new: pb.Ingress, gateway: str) -> Iterator[Finding]:
+    """Compares who may connect, and who may name the client."""
+    if old.ports and _adds_vast_network(old.trusted_proxies, new.trusted_proxies):
+        yield Finding(Level.WARNING, "this lets any client send its own x-forwarded-for at", gateway)
+    senders = {it.port: it.proxy_protocol_from for it in old.ports if it.proxy_protocol_from}
+    for it in (it for it in new.ports if it.port in senders):
+        if not it.proxy_protocol_from or _adds_vast_network(senders[it.port], it.proxy_protocol_from):
+            text = "this lets others than the load balancers connect to"
+            yield Finding(Level.WARNING, text, f"{gateway}:{it.port}")
+
+
+def _adds_vast_network(old: Iterable[str], new: Iterable[str]) -> bool:
+    known = list(map(ip_network, old))
+    return bool(_vast_networks(it for it in map(ip_network, new) if not _is_within(it, known)))

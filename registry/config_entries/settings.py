@@ -1,0 +1,54 @@
+"""Walks config entries by what their fields affect."""
+
+from collections.abc import Iterator, Mapping
+from functools import cache
+from itertools import zip_longest
+from typing import Any, NamedTuple
+
+from .affects import Affects
+from .schema import fields_of
+
+
+class Setting(NamedTuple):
+    """A field that says what it affects, with two values of it."""
+
+    path: str
+    affects: Affects
+    old: Any
+    new: Any
+
+
+def changed_settings(old: object, new: object, path: str = "") -> Iterator[Setting]:
+    """Yields the fields that differ, each object before its own fields. None stands for all defaults."""
+    kind: Any = type(old or new)
+    for attribute, spec, default in fields_of(kind).values():
+        was, now = (getattr(it, attribute) if it else default for it in (old, new))
+        if was == now:
+            continue
+        at = f"{path}.{spec.name}".lstrip(".")
+        if spec.affects:
+            yield Setting(at, spec.affects, was, now)
+        if spec.inner and declared_effects(spec.inner):
+            for suffix, *pair in _pair_objects(was, now):
+                yield from changed_settings(pair[0], pair[1], at + suffix)
+
+
+def given_settings(entry: object) -> Iterator[Setting]:
+    return changed_settings(None, entry)
+
+
+def _pair_objects(old: Any, new: Any) -> Iterator[tuple[str, object, object]]:
+    if isinstance(old, tuple):
+        yield from ((f"[{at}]", *it) for at, it in enumerate(zip_longest(old, new)) if it[0] != it[1])
+    elif isinstance(old, Mapping):
+        yield from ((f'["{key}"]', old.get(key), new.get(key)) for key in sorted({*old, *new}))
+    else:
+        yield "", old, new
+
+
+@cache
+def declared_effects(kind: Any) -> frozenset[Affects]:
+    """What the fields of a class say, at any depth."""
+    specs = [it.spec for it in fields_of(kind).values()]
+    own = frozenset(it.affects for it in specs if it.affects)
+    return own.union(*(declared_effects(it.inner) for it in specs if it.inner))

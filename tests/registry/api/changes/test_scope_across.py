@@ -1,0 +1,108 @@
+"""Which calls a plan touches between clusters, at gateways, and where no field explains a difference."""
+
+from types import SimpleNamespace
+
+import orjson
+import pytest
+
+from registry.catalog.steps import run_steps
+from registry.changes.plan import build_plan, read_entries
+from registry.changes.scope import Scope, compute_scope
+from registry.config_entries.affects import Calls
+from registry.mesh.compile import ProxyCompiler, Settings
+from tests.registry.mesh.clusters import joined
+from tests.support.catalog import service
+from tests.support.changes import entry
+from tests.support.proxy_world import KEY
+
+LOCAL, TO_PEER, FROM_PEER = ("web", "orders"), ("web", "orders@west"), ("web@west", "orders")
+TO_WEB = "audit", "web"
+
+
+def exports(*names):
+    services = [{"Name": it, "Consumers": [{"Peer": "west"}]} for it in names]
+    return {"Kind": "exported-services", "Name": "default", "Services": services}
+
+
+@pytest.fixture
+def east():
+    site, _ = joined()
+    site.export("orders", to="west")
+    return site
+
+
+def scope_of(site, *entries):
+    writes, problems = run_steps(read_entries(site.world.state, map(orjson.dumps, entries)))
+    plan = run_steps(build_plan(site.world.state, writes))
+    assert not problems and not plan.refusals
+    return run_steps(compute_scope(plan, True))
+
+
+def touched(scope):
+    return {it for it in (LOCAL, TO_PEER, FROM_PEER, TO_WEB) if scope.changes_edge(*it)}
+
+
+@pytest.mark.parametrize(
+    ("change", "edges"),
+    [
+        ({"Kind": "mesh", "Peering": {"MaxLeafAge": "1h"}}, {TO_PEER, FROM_PEER}),
+        (entry("defaults", "web", KeepAliveTimeout="10s"), {LOCAL, TO_PEER, TO_WEB}),
+        (entry("defaults", "web", LocalRequestTimeoutMs=5), {TO_WEB}),
+        (exports("audit"), {FROM_PEER}),
+        (entry("defaults", "gateway", MaxInboundConnections=1), {TO_PEER, FROM_PEER}),
+    ],
+)
+def test_scope_has_exactly_the_edges_that_the_field_affects(east, change, edges):
+    east.gateway("192.0.2.1")
+    assert touched(scope_of(east, change)) == edges
+
+
+def test_max_leaf_age_affects_an_edge_that_fails_over_to_a_peer(east):
+    east.put("service-resolver", Failover={"*": {"Targets": [{"Peer": "west"}]}})
+    assert LOCAL in touched(scope_of(east, {"Kind": "mesh", "Peering": {"MaxLeafAge": "1h"}}))
+
+
+def test_max_leaf_age_affects_an_ingress_with_a_backend_in_a_peer(east):
+    east.world.register(service("edge", kind="api-gateway"))
+    east.put("api-gateway", "edge", Listeners=[{"Name": "a", "Port": 9080, "Protocol": "tcp"}])
+    east.put("tcp-route", "shop", Parents=[{"Name": "edge"}], Services=[{"Name": "orders", "Peer": "west"}])
+    assert ("edge", "orders@west") in scope_of(east, {"Kind": "mesh", "Peering": {"MaxLeafAge": "1h"}}).edges
+
+
+def test_export_without_instances_stands_for_the_services_behind_it(east):
+    east.put("service-resolver", "shop", Redirect={"Service": "orders"})
+    east.export("orders", "shop", to="west")
+    ended = scope_of(east, exports("orders"))
+    assert (touched(ended), ended.unexported) == ({FROM_PEER}, {("west", "orders"): ["shop"]})
+    assert touched(scope_of(east, entry("resolver", "shop", Redirect={"Service": "audit"}))) == {FROM_PEER}
+
+
+def test_leaving_a_sameness_group_ends_its_exports(east):
+    east.put("sameness-group", "shops", Members=[{"Peer": "west"}])
+    consumers = [{"SamenessGroup": "shops"}]
+    east.put("exported-services", "default", Services=[{"Name": "*", "Consumers": consumers}])
+    group = {"Kind": "sameness-group", "Name": "shops", "Members": [{"Peer": "north"}]}
+    assert scope_of(east, group).unexported["west", "orders"] == ["orders"]
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        entry("defaults", "out", KeepAliveTimeout="10s"),
+        entry("defaults", "bank", LocalRequestTimeoutMs=5),
+        {"Kind": "egress", "Name": "global"},
+        {"Kind": "terminating-gateway", "Name": "out", "Services": [{"Name": "bank", "CAFile": "/ca"}]},
+    ],
+)
+def test_change_at_an_egress_gateway_affects_the_calls_through_it(east, change):
+    east.world.register(service("out", kind="terminating-gateway"), service("bank", address="bank.test"))
+    east.put("terminating-gateway", "out", Services=[{"Name": "bank"}])
+    scope = scope_of(east, change)
+    assert scope.changes_edge("web", "bank") and not touched(scope)
+
+
+def test_difference_that_no_field_explains_affects_every_edge_of_the_proxy(east):
+    old = ProxyCompiler(Settings(True)).resources(east.world.state, KEY)
+    scope = Scope()
+    scope.add("web", old, old | {"new-kind": SimpleNamespace(version="1")}, Calls.NONE)
+    assert touched(scope) == {LOCAL, TO_PEER, TO_WEB}
