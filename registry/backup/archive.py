@@ -1,8 +1,11 @@
 """A snapshot as one file: a gzip tar of meta.json, state.bin and SHA256SUMS, as Consul lays it out.
 
 state.bin is the text `WEFTSTATE1\\n`, then the records of `catalog.snapshot`, each after its length (u32,
-big-endian). SHA256SUMS has a line for each of the other two, in the format of sha256sum(1). Reading checks
-everything before it returns anything. All of it blocks: run it on a thread.
+big-endian). `wrapping.py` may have wrapped some. SHA256SUMS has a line for each of the other two, in the
+format of sha256sum(1). Reading checks everything before it returns anything. All of it blocks: run it on a
+thread.
+
+Released programs save the archives of later servers, so the layout must stay. meta.json may gain fields.
 """
 
 import gzip
@@ -13,7 +16,7 @@ import struct
 import tarfile
 import tempfile
 import zlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from dataclasses import asdict, dataclass, fields
 from typing import IO, Any, Self
 
@@ -21,6 +24,7 @@ import orjson
 
 from ..catalog.limits import COMMAND_BYTES_MAX
 from ..cluster.errors import ArchiveInvalid
+from .wrapping import unwrap
 
 META, STATE, SUMS = "meta.json", "state.bin", "SHA256SUMS"
 STATE_MAGIC = b"WEFTSTATE1\n"
@@ -49,22 +53,20 @@ class Meta:
     weft: str  # the version that wrote the snapshot
     records: int
     size: int  # the bytes of state.bin
+    level: int = 0  # the writer's newest feature level; 0.3.0 and older do not name it
+    version: int = META_VERSION
 
     def to_json(self) -> bytes:
         named = {_json_name(name): value for name, value in asdict(self).items()}
         label = f"{self.term}-{self.index}-{self.created_ms}"
-        document = {"Version": META_VERSION, "ID": label, **named}
+        document = {"Version": self.version, "ID": label, **named}
         return orjson.dumps(document, option=orjson.OPT_INDENT_2 | orjson.OPT_APPEND_NEWLINE)
 
     @classmethod
     def from_json(cls, text: bytes) -> Self:
         """Raises ArchiveInvalid."""
         try:
-            document = orjson.loads(text)
-            if document["Version"] != META_VERSION:
-                raise ArchiveInvalid(
-                    f"{META} has version {document['Version']}; this Weft reads {META_VERSION}"
-                )
+            document = {"Level": 0, **orjson.loads(text)}
             values = {field.name: document[_json_name(field.name)] for field in fields(cls)}
         except (ValueError, KeyError, TypeError) as error:
             raise ArchiveInvalid(f"{META} is not valid Weft snapshot metadata ({error})") from None
@@ -87,9 +89,10 @@ class StateWriter:
         self.records = 0
         self._append(STATE_MAGIC)
 
-    def write(self, records: Sequence[bytes]) -> None:
-        self.records += len(records)
-        self._append(b"".join(part for record in records for part in (_LENGTH.pack(len(record)), record)))
+    def write(self, records: Iterable[bytes]) -> None:
+        for record in records:
+            self.records += 1
+            self._append(_LENGTH.pack(len(record)) + record)
 
     def _append(self, data: bytes) -> None:
         self._file.write(data)
@@ -135,6 +138,9 @@ class Archive:
         self._state = state
 
     def records(self) -> Iterator[bytes]:
+        yield from unwrap(self._stored_records())
+
+    def _stored_records(self) -> Iterator[bytes]:
         self._state.seek(len(STATE_MAGIC))
         while head := self._state.read(_LENGTH.size):
             yield self._state.read(_LENGTH.unpack(head)[0])
@@ -150,7 +156,8 @@ class Archive:
 
 
 def read_archive(file: IO[bytes], *, in_memory: bool = False) -> Archive:
-    """Reads and checks all of `file`. With `in_memory`, it uses no scratch file. Raises ArchiveInvalid."""
+    """Reads and checks all of `file`, which may be of a later version. With `in_memory`, it uses no scratch
+    file. Raises ArchiveInvalid."""
     small: dict[str, bytes] = {}
     sums: dict[str, str] = {}
     state: IO[bytes] = io.BytesIO() if in_memory else tempfile.SpooledTemporaryFile(SPOOL_BYTES)  # noqa: SIM115 (the archive's)

@@ -10,9 +10,11 @@ import glob
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Self
+
+import orjson
 
 from ca import operator_key
 from ca.errors import KeyUnusable
@@ -23,7 +25,7 @@ from weft.kernel.text import decode
 
 from ..catalog.tables.cluster_secrets import SECRETS
 from ..cluster.errors import ArchiveInvalid
-from ..identity.cluster_secrets import ClusterSecrets
+from ..identity.cluster_secrets import VERSION, ClusterSecrets
 from .archive import Meta, read_archive
 from .restore_checks import saved_secrets
 from .verification import LoadedSnapshot, verify_ca_key
@@ -34,10 +36,13 @@ _HEADER = "# Operator keys of a Weft backup, version 1. Give this file to --ca-k
 
 @dataclass(frozen=True, slots=True)
 class BackupKeys:
-    """The keys that a restore needs. `shared` is None if the operator supplies the certificates."""
+    """The keys that a restore needs. `shared` is None if the operator supplies the certificates, or if
+    the file `is_newer`. `original` is a `servers.join` as it was read, with any fields of a newer Weft."""
 
     keyring: Keyring
     shared: ClusterSecrets | None = None
+    original: bytes = field(default=b"", repr=False, compare=False)
+    is_newer: bool = False
 
     @classmethod
     def parse(cls, data: bytes, where: str) -> Self:
@@ -45,8 +50,10 @@ class BackupKeys:
         text = decode(data, where, is_secret=True)
         if not text.lstrip().startswith("{"):
             return cls(operator_key.parse(text, where))
+        if _is_newer(text):
+            return cls(operator_key.parse(text, where), None, text.encode(), is_newer=True)
         shared = ClusterSecrets.parse(text, where)
-        return cls(shared.keyring, shared if shared.root_key_pem else None)
+        return cls(shared.keyring, shared, text.encode()) if shared.root_key_pem else cls(shared.keyring)
 
     @classmethod
     def read(cls, path: Path) -> Self:
@@ -68,10 +75,18 @@ class BackupKeys:
 
     def to_bytes(self, *more: OperatorKey) -> bytes:
         """Encodes the keys file. It includes the keys in `more`, but only for decryption."""
+        if self.original and not more:
+            return self.original
         if self.shared:
             return replace(self.shared, rotating=self.shared.rotating.with_history(more)).to_json()
         keys = (*self.keyring.keys, *more)[: operator_key.KEYS_MAX]
         return "\n".join((_HEADER, *map(operator_key.encode_key, keys), "")).encode()
+
+
+def _is_newer(text: str) -> bool:
+    with suppress(ValueError, KeyError, TypeError):
+        return bool(orjson.loads(text)["Version"] > VERSION)
+    return False
 
 
 class BackupFiles:

@@ -23,8 +23,8 @@ from weft.kernel.files import atomic_write
 
 from ..catalog import snapshot
 from ..catalog.feature_level import all_servers_support
+from ..catalog.schema import COMMAND_VERSION
 from ..catalog.tables.last_backup import record_backup
-from ..catalog.tables.seen_calls import rows_for_backup
 from ..cluster.servers import find_server
 from ..errors import NotReady
 from ..levels import FeatureLevel
@@ -32,6 +32,7 @@ from ..replica.limits import SNAPSHOT_SLICE_S
 from ..replica.port import Log
 from ..replica.writer import Writer
 from .archive import Meta, StateWriter, read_archive
+from .wrapping import wrap
 
 log = structlog.get_logger(__name__)
 
@@ -50,10 +51,14 @@ async def create_archive(replica: Log, now_ms: int) -> tuple[int, IO[bytes]]:
     if state.cluster is None:
         raise NotReady("the cluster is not initialised yet, so there is nothing to save")
     clock = asyncio.get_running_loop().time
+    records: list[bytes] = []
+    for part in snapshot.batch_by_time(snapshot.encode(state), clock, SNAPSHOT_SLICE_S):
+        records += part
+        await asyncio.sleep(0)
+    # While a released server is a member, it must be able to restore the snapshot.
+    is_upgraded = all_servers_support(state, FeatureLevel.LINEAGE)
     with closing(StateWriter()) as writer:
-        records = snapshot.encode(state, rows_for_backup(state))
-        for part in snapshot.batch_by_time(records, clock, SNAPSHOT_SLICE_S):
-            await asyncio.to_thread(writer.write, part)
+        await asyncio.to_thread(writer.write, wrap(state, records) if is_upgraded else records)
         meta = Meta(
             index=state.index,
             term=term,
@@ -64,6 +69,7 @@ async def create_archive(replica: Log, now_ms: int) -> tuple[int, IO[bytes]]:
             weft=__version__,
             records=writer.records,
             size=writer.size,
+            level=COMMAND_VERSION,
         )
         return state.index, await asyncio.to_thread(writer.pack, meta)
 

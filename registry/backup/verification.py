@@ -1,4 +1,7 @@
-"""Verifies a backup: loads the whole state and decrypts its secrets, as a restored cluster would."""
+"""Verifies a backup: loads the whole state and decrypts its secrets, as a restored cluster would.
+
+Of a newer Weft's backup it verifies the parts that it knows, and names the others.
+"""
 
 import os
 from dataclasses import dataclass, replace
@@ -9,6 +12,7 @@ from ca.sealing import Keyring
 
 from ..acl.secrets import HIDDEN, SecretBox
 from ..catalog import snapshot
+from ..catalog.schema import COMMAND_VERSION
 from ..catalog.state import State
 from ..catalog.tables.acl_tokens import TOKENS
 from ..catalog.tables.acme_orders import ACME_ORDERS
@@ -24,28 +28,36 @@ from ..errors import LogCorrupt
 from ..identity.certificate_keys import CertificateKeys
 from ..identity.errors import KeyMismatch
 from ..identity.signing_key import SigningKey
-from .archive import Meta, read_archive
+from .archive import META_VERSION, Meta, read_archive
+from .subsets import subset_of
+
+WHOLE_STATE = "the state and its secrets"
 
 
 @dataclass(frozen=True, slots=True)
 class LoadedSnapshot:
+    """`state` lacks the parts in `unverified`, which only a newer Weft can read."""
+
     meta: Meta
     state: State
+    unverified: tuple[str, ...] = ()
 
 
 def load(file: IO[bytes]) -> LoadedSnapshot:
-    """Checks the sums and loads every row. Raises ArchiveInvalid."""
+    """Checks the sums and loads every row that this Weft knows. Raises ArchiveInvalid."""
     with read_archive(file, in_memory=True) as archive:
-        try:
-            state = snapshot.decode(archive.records())
-        except LogCorrupt as error:
-            raise ArchiveInvalid(str(error)) from None
-        if state.cluster is None or (state.cluster.id, state.index) != (
-            archive.meta.cluster_id,
-            archive.meta.index,
-        ):
-            raise ArchiveInvalid("the snapshot's state does not match its meta.json")
-        return LoadedSnapshot(archive.meta, state)
+        meta, records = archive.meta, list(archive.records())
+    try:
+        subsets = [subset_of(it, snapshot.COLUMNS, lambda _: True) for it in records[1:]]
+        state = snapshot.decode([*records[:1], *(it for subset in subsets for it in subset.records)])
+    except LogCorrupt as error:
+        # The sums match, so these are the bytes that the server wrote.
+        if meta.level > COMMAND_VERSION or meta.version > META_VERSION or snapshot.has_newer_head(records):
+            return LoadedSnapshot(meta, State(), (WHOLE_STATE,))
+        raise ArchiveInvalid(str(error)) from None
+    if state.cluster is None or (state.cluster.id, state.index) != (meta.cluster_id, meta.index):
+        raise ArchiveInvalid("the snapshot's state does not match its meta.json")
+    return LoadedSnapshot(meta, state, tuple(sorted({it for subset in subsets for it in subset.omitted})))
 
 
 def verify_ca_key(saved: LoadedSnapshot, keyring: Keyring) -> None:
@@ -56,6 +68,8 @@ def verify_ca_key(saved: LoadedSnapshot, keyring: Keyring) -> None:
         raise KeyUnusable(
             f"the snapshot needs operator key {sealed.sealed_by}, but found only {', '.join(available)}"
         )
+    if any(it.partition(".")[0] in (WHOLE_STATE, "authority") for it in saved.unverified):
+        return  # a newer Weft may seal the key in another way
     try:
         SigningKey(keyring).decrypt(saved.state)
     except KeyMismatch as error:

@@ -6,7 +6,7 @@ affect the bytes. Encoding yields one record at a time, and the caller decides w
 """
 
 from collections import Counter
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import NamedTuple
 
@@ -57,10 +57,12 @@ def _result_row(item: tuple[bytes, CommandResult]) -> _AnswerRow:
 _WATCH_INDEXES = Layout("watch_index", _WatchRow, take=tuple)
 _ANSWERS = Layout("answered", _AnswerRow, take=_result_row)
 
+COLUMNS = {it.table: it.names for it in (*(it.layout for it in TABLES), _WATCH_INDEXES, _ANSWERS)}
+"""The columns of each table that this Weft can decode."""
 
-def encode(state: State, other_rows: Mapping[object, Iterable[object]] | None = None) -> Iterator[bytes]:
-    """The records of a snapshot, the head first. Each takes about half a millisecond.
-    `other_rows` has rows to write in place of some tables' own."""
+
+def encode(state: State) -> Iterator[bytes]:
+    """The records of a snapshot, the head first. Each takes about half a millisecond."""
     head = state_pb2.SnapshotHead(
         version=SNAPSHOT_VERSION,
         index=state.index,
@@ -73,7 +75,7 @@ def encode(state: State, other_rows: Mapping[object, Iterable[object]] | None = 
     )
     yield head.SerializeToString(deterministic=True)
     for table in TABLES:
-        yield from table.layout.encode_rows((other_rows or {}).get(table, table.rows(state)))
+        yield from table.layout.encode_rows(table.rows(state))
     yield from _WATCH_INDEXES.encode_rows(_watch_rows(state))
     yield from _ANSWERS.encode_rows(state.answers.items())
 
@@ -145,6 +147,13 @@ def _decode_header(record: bytes) -> state_pb2.SnapshotHead:
     if head.version != SNAPSHOT_VERSION:
         raise LogCorrupt(f"the snapshot is of version {head.version}; this Weft reads {SNAPSHOT_VERSION}")
     return head
+
+
+def has_newer_head(records: Sequence[bytes]) -> bool:
+    try:
+        return state_pb2.SnapshotHead.FromString(b"".join(records[:1])).version > SNAPSHOT_VERSION
+    except DecodeError:
+        return False
 
 
 def count_rows(records: Iterable[bytes]) -> dict[str, int]:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
+from weft.kernel.escape import printable
 from weft.kernel.timestamps import rfc3339
 
 from ..client.api import ApiClient, ApiError, lazy_api_options
@@ -51,6 +52,8 @@ def command(
 
     `weft backup verify DIR` works offline. It verifies the checksums, loads the whole state, and decrypts
     the CA's key and every token.
+
+    A newer server's backup is saved whole. Both commands name the parts of it that they cannot verify.
     """
     from registry.backup.files import BackupFiles
 
@@ -60,7 +63,8 @@ def command(
     files = BackupFiles(Path(directory), keys_file)
     if files.keys.resolve() in (files.snapshot.resolve(), files.directory.resolve()):
         raise click.UsageError("--keys-file must differ from the snapshot and its directory")
-    meta = (_verify(files) if verb else _write(connect(), files)).meta
+    saved, keys = _verify(files) if verb else _write(connect(), files)
+    meta, unverified = saved.meta, [*saved.unverified, *["the servers' secrets"] * keys.is_newer]
     created = rfc3339(meta.created_ms / 1000, zone="+00:00")
     document = {
         "Snapshot": str(files.snapshot),
@@ -68,13 +72,21 @@ def command(
         "Datacenter": meta.datacenter,
         "Index": meta.index,
         "Created": created,
+        "Unverified": unverified,
     }
     done = "Verified" if verb else "Saved and verified"
+    if unverified:
+        done += " in part"
+        say(
+            f"warning: a newer Weft ({printable(meta.weft)}) wrote this backup. Its checksums match, but "
+            f"this one could not verify {printable(format_names(unverified))}; upgrade this command line",
+            err=True,
+        )
     message = f"{done}: {files.snapshot} and {files.keys}: {meta.datacenter}, index {meta.index}, {created}"
     show_result(form, document, message)
 
 
-def _verify(files: "BackupFiles") -> "LoadedSnapshot":
+def _verify(files: "BackupFiles") -> "tuple[LoadedSnapshot, BackupKeys]":
     """Loads the backup's snapshot and checks that its keys decrypt it. Raises EnvironmentProblem."""
     from registry.backup.files import BackupKeys
     from registry.backup.verification import load, undecryptable_secrets
@@ -98,10 +110,10 @@ def _verify(files: "BackupFiles") -> "LoadedSnapshot":
             f"{files.keys} does not decrypt {names}; pass the backup's keys with --keys-file, or "
             "delete these in the cluster and back up again"
         )
-    return saved
+    return saved, keys
 
 
-def _write(api: ApiClient, files: "BackupFiles") -> "LoadedSnapshot":
+def _write(api: ApiClient, files: "BackupFiles") -> "tuple[LoadedSnapshot, BackupKeys]":
     from registry.backup.files import KEYS_FILE
     from registry.backup.verification import undecryptable_secrets
 
@@ -118,12 +130,12 @@ def _write(api: ApiClient, files: "BackupFiles") -> "LoadedSnapshot":
         say(f"warning: no cluster key decrypts {names}; delete them and back up again", err=True)
     if is_stale:
         say(snapshot.STALE_WARNING, err=True)
-        return saved
+        return saved, keys
     try:
         api.call("PUT", NOTE_PATH, None, {"ClusterID": saved.meta.cluster_id, "Index": saved.meta.index})
     except (ApiError, Unavailable) as error:
         say(f"warning: the backup is valid, but the cluster failed to record its time: {error}", err=True)
-    return saved
+    return saved, keys
 
 
 def _fetch(api: ApiClient) -> "tuple[bytes, LoadedSnapshot, BackupKeys, bool]":

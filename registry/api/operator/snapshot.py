@@ -7,9 +7,10 @@ from typing import IO
 
 from weft.kernel.timestamps import rfc3339_ms
 
-from ...backup.archive import ARCHIVE_BYTES_MAX, SPOOL_BYTES, read_archive
+from ...backup.archive import ARCHIVE_BYTES_MAX, META_VERSION, SPOOL_BYTES, read_archive
 from ...backup.snapshot_saver import create_archive, record_backup_time
 from ...catalog.tables.last_backup import LAST_BACKUP
+from ...cluster.errors import ArchiveInvalid
 from ...local_services.fields import Fields
 from ..http.disk_full_reads import backup_route
 from ..http.errors import BadRequest, BodyTooLarge
@@ -40,6 +41,8 @@ async def restore(call: Call) -> Reply:
         await _receive_upload(call.upload, body)
         archive = await asyncio.to_thread(read_archive, body)
     with archive:
+        if (version := archive.meta.version) != META_VERSION:
+            raise ArchiveInvalid(f"meta.json has version {version}; this Weft reads {META_VERSION}")
         restorer, shared = call.parts.server.restorer, call.parts.server.secrets.current()
         revived = await restorer.restore(archive.records(), shared, replace_cluster=replace_cluster)
     if not report:

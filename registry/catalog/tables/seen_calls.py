@@ -67,13 +67,6 @@ _METHODS_BY_TIME = SEEN_METHODS.index("last_ms", "destination", "source", "metho
 _METHODS_EXPIRY = Expiry(SEEN_METHODS, _METHODS_BY_TIME, RETENTION_DAYS * DAY_MS)
 
 
-def rows_for_backup(state: State) -> dict[object, Iterable[object]]:
-    """A backup holds no methods. Servers record them unasked, and `weft backup` of 0.3.0 refuses a snapshot
-    with a table or column that it does not know. After a restore, the calls count as having no method."""
-    calls = (replace(it, by_method=False, unnamed_ms=0) for it in state[SEEN_CALLS].values())
-    return {SEEN_CALLS: calls, SEEN_METHODS: ()}
-
-
 def room_for_methods(state: State, destination: str, source: str) -> int:
     """How many more methods the record takes for this pair."""
     rows = state[SEEN_METHODS]

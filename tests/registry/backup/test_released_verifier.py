@@ -1,34 +1,146 @@
-"""The nightly `weft backup` of the last release verifies each snapshot, also that of a newer server."""
+"""Released programs verify today's backups, and released servers never restore one with less in it."""
 
-import asyncio
+import json
+import lzma
 import subprocess
 import sys
+from functools import cache
 
+import msgspec
 import pytest
 
-from registry.backup.snapshot_saver import create_archive
-from registry.catalog.tables.seen_calls import SEEN_METHODS, record_calls
-from tests.support.catalog import stamp
-from tests.support.registry import running_registry
-from tests.support.released import FOURTH_RELEASE, released_source
+from registry.backup.released_columns import RELEASED_COLUMNS, RELEASED_LEVEL
+from registry.backup.wrapping import OTHER_DATACENTER, unwrap, wrap
+from registry.catalog import snapshot
+from registry.catalog.apply import apply
+from registry.catalog.cross_table.entries import set_config_entry
+from registry.catalog.state import State
+from registry.catalog.tables.cluster import init_cluster
+from registry.catalog.tables.intentions import Intention, set_intention
+from registry.catalog.tables.seen_calls import record_calls
+from registry.config_entries.kinds import encode_entry, entry_from_json
+from registry.levels import FeatureLevel
+from tests.support.catalog import CLUSTER, stamp
+from tests.support.released import FOURTH_RELEASE, THIRD_RELEASE, released_source
+from tests.support.sources import PROJECT
 from weft.pb.catalog.v1.change_pb2 import NoteCalls
+from weft.pb.catalog.v1.state_pb2 import SnapshotHead
 
-COUNT_CALLS = """
-import io, sys
-from registry.backup.verification import load
-from registry.catalog.tables.seen_calls import SEEN_CALLS
-print(len(load(io.BytesIO(sys.stdin.buffer.read())).state[SEEN_CALLS]))
+SAMPLES = PROJECT / "tests/samples"
+DECODE = """
+import sys, msgspec
+from registry.catalog import snapshot
+for records in msgspec.msgpack.decode(sys.stdin.buffer.read()):
+    snapshot.decode(records)
+"""
+# Prints the level, and each column with the fields of the values that are nested in it.
+DESCRIBE = """
+import json, typing
+from registry.catalog import schema, snapshot
+from registry.catalog.columns import Layout
+
+def nested(hint):
+    is_row = getattr(hint, "__module__", "").startswith(("registry", "ca."))
+    fields = typing.get_type_hints(hint) if is_row else {}
+    inner = [it for each in (*typing.get_args(hint), *fields.values()) for it in nested(each)]
+    return [*fields, *inner]
+
+layouts = [it.layout for it in schema.TABLES] + [it for it in vars(snapshot).values() if type(it) is Layout]
+columns = {it.table: {name: nested(hint) for name, hint in it._hints.items()} for it in layouts}
+print(json.dumps([schema.COMMAND_VERSION, columns]))
 """
 
 
-@pytest.mark.system
-async def test_trap_66_release_verifies_a_backup_after_methods_were_seen(tmp_path):
+def read_sample(path):
+    return msgspec.msgpack.decode(lzma.decompress(path.read_bytes()))
+
+
+@cache
+def snapshots_of_every_level():
+    return [it for path in sorted(SAMPLES.glob("catalog*")) for it in read_sample(path)["snapshots"].values()]
+
+
+def state_after(*commands):
+    state = State()
+    for index, command in enumerate((init_cluster(stamp(), CLUSTER), *commands), 1):
+        state = apply(state, command, index).state
+    return state
+
+
+def written(level=0, **entry):
+    command = set_config_entry(stamp(), encode_entry(entry_from_json({"Name": "orders", **entry})))
+    command.version = max(command.version, level)
+    return command
+
+
+def wrapped(state):
+    return list(wrap(state, list(snapshot.encode(state))))
+
+
+def is_refused(state):
+    return SnapshotHead.FromString(wrapped(state)[0]).cluster.datacenter == OTHER_DATACENTER
+
+
+def python(script, folder, data=b""):
+    done = subprocess.run([sys.executable, "-c", script], input=data, cwd=folder, capture_output=True)
+    assert done.returncode == 0, done.stderr.decode()
+    return done.stdout
+
+
+def test_wrapping_loses_nothing():
+    for records in snapshots_of_every_level():
+        assert unwrap(wrap(snapshot.decode(records), records)) == records
+
+
+def test_stored_sample_unwraps():
+    sample = read_sample(SAMPLES / "wrapped-1.msgpack.xz")
+    assert sample["wrapped"] != sample["records"] == unwrap(sample["wrapped"])
+
+
+def test_snapshot_without_new_data_is_unchanged():
+    old = Intention("web", "orders", True, "0c0ffee0-1111-4111-8111-111111111111")
+    state = state_after(set_intention(stamp(), old), written(Kind="service-defaults", Protocol="http"))
+    assert wrapped(state) == list(snapshot.encode(state))
+
+
+def test_older_server_may_restore_without_the_order_of_sources_and_seen_methods():
     pair = NoteCalls.Pair(source="job", destination="orders", methods=["a.B/C"], has_unnamed=True)
-    async with running_registry() as client:
-        await client.registry.log.propose(record_calls(stamp(), [pair], by_method=True))
-        assert len(client.registry.log.view()[SEEN_METHODS]) == 1
-        with (await create_archive(client.registry.log, 0))[1] as file:
-            archive = file.read()
-    command, source = [sys.executable, "-c", COUNT_CALLS], released_source(tmp_path, FOURTH_RELEASE)
-    done = await asyncio.to_thread(subprocess.run, command, input=archive, cwd=source, capture_output=True)
-    assert done.stdout == b"1\n", done.stderr.decode()
+    sources = [{"Name": "web", "Action": "deny"}]
+    state = state_after(
+        written(FeatureLevel.MANAGED, Kind="service-intentions", Sources=sources),
+        record_calls(stamp(), [pair], by_method=True),
+    )
+    assert wrapped(state) != list(snapshot.encode(state))
+    assert not is_refused(state)
+
+
+def test_trap_37_older_server_must_refuse_a_newer_entry_or_intention():
+    assert is_refused(state_after(written(Kind="service-defaults", MaxInboundRequests=1)))
+    keys = {"Remote": {"URI": "https://idp.example/keys"}}
+    provider = written(Kind="jwt-provider", Name="idp", JSONWebKeySet=keys)
+    assert not is_refused(state_after(provider))
+    jwt_only = written(Kind="service-intentions", JWT={"Providers": [{"Name": "idp"}]})
+    assert is_refused(state_after(provider, jwt_only))
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("release", [THIRD_RELEASE, FOURTH_RELEASE], ids=lambda it: it[:7])
+def test_trap_66_release_decodes_backups_of_every_level(tmp_path, release):
+    backups = [list(wrap(snapshot.decode(it), it)) for it in snapshots_of_every_level()]
+    python(DECODE, released_source(tmp_path, release), msgspec.msgpack.encode(backups))
+
+
+@pytest.mark.system
+def test_released_columns_are_those_of_the_release_and_nest_nothing_new(tmp_path):
+    level, released = json.loads(python(DESCRIBE, released_source(tmp_path, THIRD_RELEASE)))
+    del released["restore_part"]
+    assert (level, {table: {*it} for table, it in released.items()}) == (RELEASED_LEVEL, RELEASED_COLUMNS)
+    _, today = json.loads(python(DESCRIBE, PROJECT))
+    added = {
+        f"{table}.{column}: {name}"
+        for table, columns in released.items()
+        for column, names in columns.items()
+        for name in {*today[table][column]} - {*names}
+    }
+    # The table `instance_mark` guards this one.
+    assert added == {"service.proxy: destination_instance"}, "store a new field in a column of its own"

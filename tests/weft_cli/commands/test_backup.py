@@ -2,26 +2,34 @@
 
 import asyncio
 import fcntl
+import io
+import json
 import os
 import stat
 import time
 from collections.abc import AsyncIterator, Callable
+from contextlib import closing
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from ca import operator_key
 from ca.sealing import Keyring
 from registry.acl.secrets import SecretBox
+from registry.backup.archive import StateWriter, read_archive
 from registry.backup.files import BackupFiles, BackupKeys
+from registry.backup.verification import WHOLE_STATE
 from registry.catalog.acl_rules import Mode
 from registry.catalog.command import Stamp
 from registry.catalog.cross_table.acl import set_acl
 from registry.catalog.tables.acl_tokens import Token
-from registry.identity.cluster_secrets import ClusterSecrets
+from registry.identity.cluster_secrets import VERSION, ClusterSecrets
 from tests.support.acl_registry import MANAGEMENT, Guarded, guarded_registry
 from weft.pb.catalog.v1.command_pb2 import Command
+from weft.pb.catalog.v1.state_pb2 import SnapshotHead
 from weft_cli.commands import backup, snapshot
 from weft_cli.program import run
 
@@ -176,11 +184,11 @@ def test_keys_match_snapshot_at_every_step_of_overwrite(
         name: BackupKeys(it.keyring, it if with_root else None)
         for name, it in zip((b"old", b"new"), made, strict=True)
     }
-    files, replace, seen = BackupFiles(tmp_path, None), Path.replace, []
+    files, rename, seen = BackupFiles(tmp_path, None), Path.replace, []
     files.replace(b"old", keys[b"old"])
 
     def watched(path: Path, target: Path) -> None:
-        replace(path, target)
+        rename(path, target)
         seen.append(not BackupKeys.read(files.keys).missing_keys(keys[files.snapshot.read_bytes()]))
 
     monkeypatch.setattr(Path, "replace", watched)
@@ -207,3 +215,73 @@ async def test_backup_from_lagging_server_does_not_overwrite_newer_backup(
     assert await back_up(registry, folder) == 1
     assert "may be older" in capsys.readouterr().err
     assert content(folder) == newer
+
+
+def batch(table: str, **columns: object) -> bytes:
+    return msgspec.msgpack.encode(
+        {"table": table, "rows": 1, "columns": {name: [[it]] for name, it in columns.items()}}
+    )
+
+
+def rewritten(archive: bytes, change: Callable[[list[bytes]], list[bytes]], **meta: object) -> bytes:
+    with read_archive(io.BytesIO(archive)) as old, closing(StateWriter()) as writer:
+        writer.write(change(list(old.records())))
+        return writer.pack(replace(old.meta, records=writer.records, size=writer.size, **meta)).read()
+
+
+def adding(record: bytes, **meta: object) -> Callable[[bytes], bytes]:
+    return lambda archive: rewritten(archive, lambda records: [*records, record], **meta)
+
+
+NEW_ENTRY = batch("config_entry", kind="quota", name="a", body=b'{"Kind":"quota","Name":"a"}')
+RESHAPED = batch("sign_out", accessor_id=7)
+NEWER = {
+    "a table": (adding(batch("quota", name="a")), "quota"),
+    "a column": (adding(batch("removed_agent", node="a", removed_ms=1, why="b")), "removed_agent.why"),
+    "a kind": (adding(NEW_ENTRY), "config_entry quota/a"),
+    "a type": (adding(RESHAPED, level=1000), WHOLE_STATE),
+    "an archive": (adding(RESHAPED, version=2), WHOLE_STATE),
+    "a head": (
+        lambda it: rewritten(it, lambda _: [SnapshotHead(version=3).SerializeToString()]),
+        WHOLE_STATE,
+    ),
+}
+
+
+@pytest.mark.parametrize("what", NEWER)
+async def test_trap_66_backup_of_newer_server_is_saved_whole_and_verified_in_part(
+    registry: Guarded, folder: Path, monkeypatch: pytest.MonkeyPatch, capsys: Capture, what: str
+) -> None:
+    change, unverified = NEWER[what]
+    answers = {snapshot.PATH: change(content(folder)["backup.snap"])}
+    download = backup._download
+    monkeypatch.setattr(backup, "_download", lambda *asked: answers.get(asked[1]) or download(*asked))
+    assert await back_up(registry, folder) == 0
+    said = capsys.readouterr()
+    assert "Saved and verified in part" in said.out
+    assert f"could not verify {unverified};" in said.err
+    assert content(folder)["backup.snap"] == answers[snapshot.PATH]
+    assert verify(folder, "--format", "json") == 0
+    assert json.loads(capsys.readouterr().out)["Unverified"] == [unverified]
+    assert (await registry.call("PUT", snapshot.PATH, answers[snapshot.PATH]))[0] == 400
+
+
+async def test_verify_still_finds_damage_and_wrong_keys_beside_newer_data(
+    folder: Path, capsys: Capture
+) -> None:
+    archive = content(folder)["backup.snap"]
+    (folder / "backup.snap").write_bytes(adding(RESHAPED)(archive))
+    assert verify(folder) == 1
+    (folder / "backup.snap").write_bytes(adding(NEW_ENTRY, level=1000)(archive))
+    (folder / "backup.keys").write_bytes(BackupKeys(operator_key.ephemeral_keyring()).to_bytes())
+    assert verify(folder) == 1
+    assert capsys.readouterr().err.count("the backup is unusable") == 2
+
+
+@pytest.mark.parametrize("version", [VERSION, VERSION + 1])
+def test_keys_of_newer_server_are_saved_whole(tmp_path: Path, version: int) -> None:
+    known = json.loads(ClusterSecrets.new("dc1", "10.0.0.1:8300", datetime.now(UTC)).to_json())
+    served = json.dumps(known | {"Version": version, "AuditKey": "new"}).encode()
+    keys = BackupKeys.parse(served, "the answer")
+    BackupFiles(tmp_path, None).replace(b"snapshot", keys)
+    assert (content(tmp_path)["backup.keys"], keys.is_newer) == (served, version > VERSION)

@@ -1,0 +1,82 @@
+"""Wraps the new records of a backup, so that a released `weft backup` saves and verifies it.
+
+That command decodes the whole snapshot, and writes nothing if it meets an unknown table, column or config
+entry. So such a record travels in a *wrapper*: a row of `restore_part`, which no reader looks into. Before
+the wrapper stands the subset of the record that the command knows. `unwrap` gives back the original records.
+
+An older server would restore only the subsets. Unless all that it would lose is dispensable, the head is
+wrapped too, and its stand-in names another datacenter. Every release refuses to restore such a snapshot.
+"""
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import count
+
+from weft.pb.catalog.v1.state_pb2 import SnapshotHead
+
+from ..catalog.columns import Interner, decode_batch
+from ..catalog.state import State
+from ..catalog.tables.restore_parts import RESTORE_PARTS, RestorePart
+from ..config_entries.entry import Entry
+from ..config_entries.levels import required_level
+from ..errors import LogCorrupt
+from ..intentions.entry import list_entries
+from .released_columns import RELEASED_COLUMNS, RELEASED_LEVEL
+from .subsets import Subset, subset_of
+
+DISPENSABLE = frozenset(
+    ("intention.position", "seen_call.by_method", "seen_call.unnamed_ms", "seen_method", "restore_part")
+)
+"""The tables and columns without which an older server allows and routes the same calls."""
+
+OTHER_DATACENTER = "a newer Weft (upgrade the servers to restore it)"
+"""An older server quotes this after "the snapshot is of"."""
+
+# A wrapper's id is this, and the number of stand-ins before it. It never has the 16 bytes of a restore's id.
+_WRAPPER = b"wrapped record, version 1: "
+
+
+def wrap(state: State, records: Sequence[bytes]) -> Iterator[bytes]:
+    """`records` are those of `state`. This blocks: run it on a thread."""
+    head, *batches = records
+    subsets = [subset_of(it, RELEASED_COLUMNS, _is_released) for it in batches]
+    loses_data = any(not DISPENSABLE.issuperset(it.omitted) for it in subsets)
+    # The rules of intentions are JSON inside a column, so only their level shows that they are new.
+    if loses_data or not all(_is_released(it.entry) for it in list_entries(state).rows):
+        stand_in = SnapshotHead.FromString(head)
+        stand_in.cluster.datacenter = OTHER_DATACENTER
+        subsets.insert(0, Subset([stand_in.SerializeToString()], ["datacenter"]))
+    else:
+        subsets.insert(0, Subset([head], []))
+    numbers = count()
+    for record, (stand_ins, omitted) in zip(records, subsets, strict=True):
+        yield from stand_ins
+        if omitted:
+            wrapper = RestorePart(b"%s%d" % (_WRAPPER, len(stand_ins)), next(numbers), (record,))
+            yield from RESTORE_PARTS.layout.encode_rows([wrapper])
+
+
+def _is_released(entry: Entry) -> bool:
+    return required_level(entry) <= RELEASED_LEVEL
+
+
+def unwrap(records: Iterable[bytes]) -> list[bytes]:
+    """The inverse of `wrap`. Records without a wrapper pass as they are."""
+    whole: list[bytes] = []
+    for record in records:
+        if wrapper := _as_wrapper(record):
+            whole[len(whole) - int(wrapper.id.removeprefix(_WRAPPER)) :] = wrapper.records
+        else:
+            whole.append(record)
+    return whole
+
+
+def _as_wrapper(record: bytes) -> RestorePart | None:
+    try:
+        run = decode_batch(record)
+        if run.table != RESTORE_PARTS.layout.table:
+            return None
+        row = RestorePart(*(it[0] for it in RESTORE_PARTS.layout.decode_columns(run, Interner())))
+    except LogCorrupt:  # the head, or damage that the decoder will report
+        return None
+    return row if re.fullmatch(_WRAPPER + rb"\d{1,3}", row.id) else None
