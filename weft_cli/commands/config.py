@@ -9,6 +9,7 @@ from weft.kernel.errors import ConfigError, UsageError
 from ..client.api import ApiClient, ApiError, api_options
 from ..doctor.dead_ends import warn_of_dead_ends
 from ..folders.files import entry_key
+from ..folders.own_cluster import ineffective_denials
 from ..options.aliases import flag_alias
 from ..options.basic import read_text_or_stdin
 from ..options.changes import modify_index_option, note_option, note_query
@@ -141,7 +142,7 @@ def check_upgrade(api: ApiClient, form: str) -> None:
         if entry["Kind"] == kind
         for it in find_affected_matches(entry)
     ]
-    guards = list(dict.fromkeys(changed_guards(entries)))
+    guards = list(dict.fromkeys((*changed_guards(entries), *ineffective_denials(api, entries))))
     columns = ("Kind", "Name", "Place", "Header", "Without")
     documents = [dict(zip(columns, it, strict=True)) for it in changes]
     documents += (dict(zip(columns, (*it[:3], "", ""), strict=True), Effect=it[3]) for it in guards)

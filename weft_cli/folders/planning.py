@@ -1,7 +1,6 @@
 """Plans a folder, at the registry or without one, and names the file and line of each finding."""
 
 import gzip
-import re
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -16,6 +15,7 @@ from ..client.api import ApiClient, ApiError
 from ..views.changes import format_finding
 from ..views.output import say, show_json
 from .files import EntryFile, read_folder
+from .own_cluster import LocalFolder, localize
 
 PACKED_BYTES_MAX = 512 * 1024  # the API's limit for a body
 Json = dict[str, Any]
@@ -37,6 +37,7 @@ class Folder:
         if prune and not owner:
             raise UsageError("--prune needs --owner, because it removes only that owner's entries")
         self._path, self._form, self._options = path, form, {"Owner": owner, "Prune": prune}
+        self._by_cluster: dict[ApiClient, LocalFolder] = {}
         self.files, errors = read_folder(path)
         if errors:
             self._raise_invalid([{"Text": it} for it in errors])
@@ -44,14 +45,16 @@ class Folder:
             say(f"warning: {path} has no .hcl or .json file", err=True)
 
     def plan(self, api: ApiClient, since: int | None = None) -> Json:
-        plan = self._add_locations(self.send(api, "POST", "plan", {"Since": since}), prints_json=False)
-        names_it = re.compile(rf'("peer":\s*"|@){re.escape(api.cluster)}"'.encode(), re.IGNORECASE).search
-        if api.cluster and any(names_it(it.body) for it in self.files):
-            datacenter = api.get("/v1/catalog/datacenters")[0].lower()
-            if datacenter != api.cluster.lower():
-                text = f"the peer {api.cluster} is not this cluster, whose datacenter is {datacenter}"
-                plan["Warnings"].append({"Text": f"{text}; name local services without a peer"})
-        return plan
+        plan = self.send(api, "POST", "plan", {"Since": since})
+        if not plan["Errors"]:
+            plan["Warnings"] += self._localized(api).warnings_besides(plan["Warnings"])
+        return self._add_locations(plan, prints_json=False)
+
+    def _localized(self, api: ApiClient) -> LocalFolder:
+        """An apply sends the same entries as its plan."""
+        if api not in self._by_cluster:
+            self._by_cluster[api] = localize(api, self.files)
+        return self._by_cluster[api]
 
     def check(self) -> Json:
         from registry.changes.offline import validate_offline
@@ -59,7 +62,7 @@ class Folder:
         return self._add_locations(validate_offline([it.body for it in self.files]))
 
     def send(self, api: ApiClient, method: str, what: str, options: Json, note: str = "") -> Json:
-        entries = b",".join(it.body for it in self.files)
+        entries = b",".join(self._localized(api).bodies)
         body = gzip.compress(b'{"Entries":[%s],%s' % (entries, orjson.dumps(self._options | options)[1:]), 6)
         if len(body) > PACKED_BYTES_MAX:
             raise UsageError(f"{self._path} is over {PACKED_BYTES_MAX:,} bytes when compressed; split it")

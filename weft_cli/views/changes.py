@@ -26,6 +26,7 @@ _VERDICTS = {
 def plan_lines(plan: Row) -> Iterator[str]:
     if not plan["Entries"]:
         yield f"No change: the registry has {format_entry_count(plan['Unchanged'])} as the files do."
+        yield from section("Warnings", map(format_finding, plan["Warnings"]))
         yield from section("Notes", plan["Notes"])
         return
     yield from diff_lines(plan["Entries"])

@@ -7,8 +7,11 @@ import pytest
 
 from tests.support.changes import intentions, router
 from tests.support.dev import running_dev
+from tests.support.released import THIRD_RELEASE, released_weft
+from tests.support.servers import TOKEN, running_servers
 from tests.support.sources import PROJECT
 from tests.support.text_encodings import SPELLINGS
+from weft_cli.client.api import ApiClient
 from weft_cli.folders import files
 from weft_cli.program import run
 
@@ -145,3 +148,44 @@ def test_too_many_files_are_rejected_before_parsing(weft, monkeypatch):
     for name in "abc":
         Path(f"mesh/{name}.json").write_text("{")
     assert weft("plan mesh", code=2).startswith("weft: mesh has more than 2 entries")
+
+
+def own_source(name, action):
+    return {"Name": name, "Peer": "dc1", "Action": action}
+
+
+def test_stored_deny_that_names_own_cluster_is_listed_and_put_into_force(weft, dev):
+    entry = {"Kind": "service-intentions", "Name": "orders"}
+    entry["Sources"] = [own_source("job", "deny"), own_source("web", "allow"), own_source("*", "allow")]
+    dev.ok("PUT", "/v1/config", entry)
+    Path("mesh/a.json").write_text(json.dumps(entry))
+    assert "still denies nobody" in weft("config check-upgrade")
+    for _ in range(2):
+        assert "the peer dc1 is this cluster, and matches nothing here" in weft("apply mesh")
+    stored = dev.ok("GET", "/v1/config/service-intentions/orders")["Sources"]
+    assert {it["Name"]: it.get("Peer") for it in stored} == {"job": None, "web": "dc1", "*": "dc1"}
+    assert "still denies nobody" not in weft("config check-upgrade")
+    assert weft("plan mesh").count("matches nothing here") == 1
+
+
+@pytest.mark.system
+def test_deny_that_names_own_cluster_works_at_a_release_that_does_not_translate(weft, tmp_path):
+    entry = {"Kind": "service-intentions", "Name": "orders"}
+    entry["Sources"] = [own_source("job", "deny"), {"Name": "*", "Action": "allow"}]
+    Path("mesh/a.json").write_text(json.dumps(entry))
+    with running_servers(tmp_path, 1, released_weft(tmp_path, THIRD_RELEASE)) as cluster:
+        server = cluster.leader()
+        weft(f"apply mesh --http-addr {server.told['http']} --token {TOKEN}")
+        for source, allowed in ("job", False), ("web", True):
+            path = f"/v1/connect/intentions/check?source={source}&destination=orders"
+            assert server.ok("GET", path) == {"Allowed": allowed}
+
+
+def test_only_a_command_line_that_updates_a_source_sees_its_id(dev, weft):
+    dev.ok("PUT", "/v1/config", intentions(web="allow"))
+    (row,) = dev.ok("GET", "/v1/connect/intentions")
+    path = "/v1/config/service-intentions/orders"
+    for _ in range(2):  # neither answer may come from the other's cache
+        assert "LegacyID" not in dev.ok("GET", f"{path}?consistent")["Sources"][0]
+        assert ApiClient(dev.http).get(path, consistent="")["Sources"][0]["LegacyID"] == row["ID"]
+    assert "LegacyID" not in weft("config read service-intentions orders")

@@ -1,0 +1,115 @@
+"""Translates `Peer = "west"` for the cluster west itself, before a folder is sent there.
+
+The servers of an early 0.3.0 do not translate. They store such a reference as written, where it matches
+nothing, and later servers leave a stored one alone.
+"""
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from functools import cache
+from typing import TYPE_CHECKING, Any
+
+import orjson
+
+from weft.kernel.errors import UsageError
+
+from ..client.api import ApiClient
+from .files import EntryFile
+
+if TYPE_CHECKING:
+    from registry.config_entries.entry import Entry
+
+Json = dict[str, Any]
+_NO_MATCH = "is this cluster, and matches nothing here"
+
+
+@dataclass(slots=True)
+class LocalFolder:
+    """A folder as one cluster gets it. `bodies` are in the order of the files."""
+
+    bodies: list[bytes]
+    warnings: list[Json] = field(default_factory=list)
+
+    def warnings_besides(self, known: Sequence[Json]) -> list[Json]:
+        """A current server warns too, but only of an entry that changes."""
+        warned = {(it["Kind"], it["Name"]) for it in known if _NO_MATCH in it["Text"]}
+        return [it for it in self.warnings if (it.get("Kind"), it.get("Name")) not in warned]
+
+
+def localize(api: ApiClient, files: Sequence[EntryFile]) -> LocalFolder:
+    folder = LocalFolder([it.body for it in files])
+    if not any(_names_peer(it.body) for it in files):
+        return folder
+    datacenter = _datacenter(api)
+    if api.cluster.lower() not in ("", datacenter) and any(_names_peer(it.body, api.cluster) for it in files):
+        text = f"the peer {api.cluster} is not this cluster, whose datacenter is {datacenter}"
+        folder.warnings.append({"Text": f"{text}; name local services without a peer"})
+
+    @cache
+    def stored(kind: str) -> dict[str, bytes]:
+        return {it["Name"]: orjson.dumps(it) for it in api.get(f"/v1/config/{kind}", consistent="")}
+
+    for at, file in enumerate(files):
+        if _names_peer(file.body, datacenter) and (entry := _parse(file.body)):
+            old = _parse(stored(entry.kind).get(entry.name, b""))
+            with suppress(UsageError):  # the server reports it
+                body, unmatched = _translate(entry, datacenter, old)
+                folder.bodies[at] = body or file.body
+                folder.warnings += (_warning(entry, path, datacenter) for path in unmatched)
+    return folder
+
+
+def ineffective_denials(api: ApiClient, entries: Sequence[Mapping[str, Any]]) -> Iterator[tuple[str, ...]]:
+    """Yields the kind, name, place and effect of each stored deny that names its own cluster as a peer."""
+    denials = [
+        (entry["Kind"], entry["Name"], f"Sources[{at}]", it["Peer"])
+        for entry in entries
+        for at, it in enumerate(entry.get("Sources") or ())
+        if isinstance(it, dict) and it.get("Peer") and it.get("Action") == "deny"
+    ]
+    datacenter = _datacenter(api) if denials else ""
+    effect = f"still denies nobody, because the peer {datacenter} is this cluster; apply its folder again"
+    return ((*place, effect) for *place, peer in denials if peer == datacenter)
+
+
+def _datacenter(api: ApiClient) -> str:
+    return str(api.get("/v1/catalog/datacenters")[0]).lower()
+
+
+def _names_peer(body: bytes, name: str = "") -> bool:
+    peer = re.escape(name) or '[^"]+'
+    return bool(re.search(rf'("peer":"|@){peer}"'.encode(), body, re.IGNORECASE))
+
+
+def _parse(body: bytes) -> "Entry | None":
+    """Returns None for what only the server can judge, such as an entry with a newer field."""
+    from registry.config_entries.api_rules import parse_client_entry
+
+    try:
+        return parse_client_entry(body) if body else None
+    except UsageError:
+        return None
+
+
+def _translate(entry: "Entry", datacenter: str, stored: "Entry | None") -> tuple[bytes, list[str]]:
+    """Returns the new body if it differs, and the paths of the references that stay without effect. A
+    stored deny is put into force, because that widens no access. Raises InvalidEntry."""
+    from registry.config_entries.kinds import encode_entry
+    from registry.config_entries.own_cluster import rewrite_self_references, self_references
+    from registry.config_entries.service_intentions import ServiceIntentions, SourceIntention
+
+    def is_for_others(part: object) -> bool:
+        return isinstance(part, SourceIntention) and (part.name, part.action) == ("*", "allow")
+
+    if isinstance(stored, ServiceIntentions):
+        stored = replace(stored, sources=tuple(it for it in stored.sources if it.action != "deny"))
+    local = rewrite_self_references(entry, datacenter, stored)
+    paths = [path for path, part in self_references(local, datacenter) if not is_for_others(part)]
+    return b"" if local == entry else encode_entry(local), paths
+
+
+def _warning(entry: "Entry", path: str, datacenter: str) -> Json:
+    text = f"{path}: the peer {datacenter} {_NO_MATCH}; name local services without a peer"
+    return {"Kind": entry.kind, "Name": entry.name, "Field": path, "Text": text}
