@@ -5,7 +5,7 @@ and never "none". The configuration uses the names of Consul's auth method "jwt"
 """
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -34,7 +34,7 @@ from ..catalog.tables.acl_policies import policy_by_name
 from ..catalog.tables.acl_roles import Grants, NodeIdentity, ServiceIdentity, TemplatedPolicy, role_by_name
 from ..errors import InvalidCommand
 from ..filter.errors import InvalidFilter
-from ..filter.expression import comparisons, compile_filter
+from ..filter.expression import comparisons, compile_filter, compile_strict_filter
 from ..filter.fields import IN, TEXT_MAP, TEXTS, MapOf, struct
 
 TOKEN_BYTES_MAX = 16 * 1024  # an OIDC provider's token has 1-2 KiB
@@ -104,6 +104,11 @@ class Bearer:
     list: Mapping[str, tuple[str, ...]]
     issuer: str = ""
     subject: str = ""
+    missing_lists: frozenset[str] = frozenset()  # these are empty because the JWT lacks their claim
+
+    @property
+    def present_lists(self) -> dict[str, tuple[str, ...]]:
+        return {name: it for name, it in self.list.items() if name not in self.missing_lists}
 
 
 def parse_jwt_config(row: AuthMethod) -> JwtConfig:
@@ -224,12 +229,21 @@ def verify_jwt(token: str, config: JwtConfig, now_s: float) -> Bearer:
     audiences = {claim_aud} if isinstance(claim_aud, str) else set(_claim_to_strings(claim_aud))
     if config.audiences and not config.audiences & audiences:
         raise LoginRefused("the bearer token is for another audience")
-    values = {name: _get_claim(claims, claim) for claim, name in config.claims.items()}
+    values, lists = (_mapped_claims(claims, it) for it in (config.claims, config.list_claims))
     return Bearer(
-        {name: _claim_to_string(value) for name, value in values.items() if value is not None},
-        {name: _claim_to_strings(_get_claim(claims, claim)) for claim, name in config.list_claims.items()},
-        *(_sanitize_claim(claims.get(it)) for it in ("iss", "sub")),
+        {name: _claim_to_string(value) for name, value in values.items()},
+        {
+            name: tuple(filter(None, _claim_to_strings(lists.get(name))))
+            for name in config.list_claims.values()
+        },
+        _sanitize_claim(claims.get("iss")),
+        _sanitize_claim(claims.get("sub")),
+        frozenset(config.list_claims.values()).difference(lists),
     )
+
+
+def _mapped_claims(claims: Mapping[str, Any], mappings: Mapping[str, str]) -> dict[str, Any]:
+    return {name: it for claim, name in mappings.items() if (it := _get_claim(claims, claim)) is not None}
 
 
 def _sanitize_claim(claim: object) -> str:
@@ -317,27 +331,38 @@ def validate_binding_rule(row: BindingRule) -> None:
             raise InvalidCommand("BindName: only ${value.<name>} can be interpolated")
 
 
-def mapped_names(config: JwtConfig) -> set[str]:
-    return {f"value.{it}" for it in config.claims.values()} | {
-        f"list.{it}" for it in config.list_claims.values()
-    }
+def _qualified_names(values: Iterable[str], lists: Iterable[str]) -> list[str]:
+    return [*(f"value.{it}" for it in values), *(f"list.{it}" for it in lists)]
+
+
+def mapped_names(config: JwtConfig) -> list[str]:
+    """The name of each mapped claim, as a rule spells it. Two claims may have the same."""
+    return _qualified_names(config.claims.values(), config.list_claims.values())
+
+
+def _names_read(rule: BindingRule) -> set[str]:
+    selected = (  # `name in value` reads a name too
+        (*it.selector, it.value) if it.operation == IN else it.selector for it in comparisons(rule.selector)
+    )
+    inserted = (
+        it for text in (rule.bind_name, *rule.bind_vars.values()) for it in _PLACEHOLDER.findall(text)
+    )
+    return {".".join(it[:2]) for it in selected if len(it) > 1}.union(_qualified_names(inserted, ()))
 
 
 def unmapped_names(rule: BindingRule, config: JwtConfig) -> set[str]:
-    """The names that the selector reads, but that no login has. Negated, such a name would match all."""
-    read = (  # `name in value` reads a name too
-        (*it.selector, it.value) if it.operation == IN else it.selector for it in comparisons(rule.selector)
-    )
-    return {".".join(it[:2]) for it in read if len(it) > 1} - mapped_names(config)
+    """The names that the rule reads, but that no login has. With `is empty`, such a name would match all."""
+    return _names_read(rule).difference(mapped_names(config))
 
 
 def matching_rules(rules: Iterable[BindingRule], bearer: Bearer) -> list[BindingRule]:
-    claims = {"value": bearer.value, "list": bearer.list}
-    return [it for it in rules if compile_filter(it.selector, _SELECTED)(claims)]
+    """A missing claim passes no negation, because a client often chooses the claims that its JWT gets."""
+    claims = {"value": bearer.value, "list": bearer.present_lists}
+    return [it for it in rules if compile_strict_filter(it.selector, _SELECTED)(claims)]
 
 
 def apply_binding_rules(
-    rules: Iterable[BindingRule], bearer: Bearer, state: State, datacenter: str
+    rules: Collection[BindingRule], bearer: Bearer, state: State, datacenter: str
 ) -> Grants:
     """Returns the grants of the binding rules that match `bearer`. Raises LoginRefused if there are none."""
     policies: list[str] = []
@@ -361,7 +386,10 @@ def apply_binding_rules(
                 templated.append(TemplatedPolicy(name, variable))
     grants = Grants(*(tuple(dict.fromkeys(it)) for it in (policies, roles, services, nodes, templated)))  # type: ignore[arg-type]
     if grants == Grants():
-        raise LoginRefused("no binding rule grants permissions to this bearer token")
+        read = {name for it in rules for name in _names_read(it)}
+        missing = ", ".join(sorted(read.difference(_qualified_names(bearer.value, bearer.present_lists))))
+        hint = f"; it has no claim for {missing}" if missing else ""
+        raise LoginRefused(f"no binding rule grants permissions to this bearer token{hint}")
     return grants
 
 

@@ -157,7 +157,7 @@ def method_create(
         body["MaxTokenTTL"] = ttl
     if locality:
         body["TokenLocality"] = locality
-    _show_created(form, "auth method", api.call("PUT", "/v1/acl/auth-method", None, body))
+    _show_created(form, "auth method", api.write("PUT", "/v1/acl/auth-method", None, body))
 
 
 def _read_config(name: str) -> Any:
@@ -254,7 +254,7 @@ def rule_create(
         "Selector": selector,
         "Description": description,
     }
-    _show_created(form, "binding rule", api.call("PUT", "/v1/acl/binding-rule", None, body))
+    _show_created(form, "binding rule", api.write("PUT", "/v1/acl/binding-rule", None, body))
 
 
 @binding_rule.command("list")

@@ -137,10 +137,10 @@ def _check_services(
     defaults = client.get("/v1/config/default-intention", "intentions", UNKNOWN_KIND) or []
     yield from mesh.check_audit_mode(defaults)
     yield from mesh.check_unread_ports(proxies["Proxies"])
-    ignored = mesh.check_ignored_settings(
-        client.get("/v1/mesh/ignored", "config entries", logins="true") or ()
-    )
-    yield from limit_findings(ignored, remedies.run_weft("config list"))
+    ignored = client.get("/v1/mesh/ignored", "config entries", logins="true") or ()
+    for is_login, command in (True, "acl auth-method list"), (False, "config list"):
+        own = mesh.check_ignored_settings(it for it in ignored if (it["Kind"] == "auth-method") == is_login)
+        yield from limit_findings(own, remedies.run_weft(command))
     intentions = client.get("/v1/connect/intentions", "intentions")
     if not proxies["Proxies"] or intentions is None or client.last_client.acl_filter_hint(is_empty=False):
         return

@@ -19,6 +19,7 @@ from registry.identity.login_rules import (
     Bearer,
     LoginRefused,
     apply_binding_rules,
+    matching_rules,
     normalize_config,
     parse_jwt_config,
     validate_binding_rule,
@@ -231,3 +232,36 @@ def test_ed25519_and_eddsa_are_both_accepted(name):
     assert proven(signed(ED, name), keys=(ED,), **config).value == {"name": "web"}
     jwk = jwt.algorithms.OKPAlgorithm.to_jwk(ED.public_key(), as_dict=True) | {"alg": name}
     assert read_key_set(json.dumps({"keys": [jwk]}).encode()) == (ED.public_key(),)
+
+
+@pytest.mark.parametrize(
+    ("selector", "matched"),
+    [
+        ("contractors not in list.groups", "staff none"),
+        ("not contractors in list.groups", "staff none"),
+        ("not (contractors in list.groups or value.team == temp)", "staff none"),
+        ("not (contractors in list.groups and value.sub == web)", "staff none"),
+        ("not (not (staff in list.groups))", "staff"),
+        ("value.team != temp", "staff none"),
+        ('value.team not matches "^temp"', "staff none"),
+        ("list.groups is empty or contractors not in list.groups", "staff none lacking"),
+        ("value.sub == web or contractors not in list.groups", "staff contractor none lacking"),
+        ("list.groups is not empty", "staff contractor"),
+        ("team not in value", "lacking"),
+    ],
+)
+def test_missing_claim_passes_no_negation(selector, matched):
+    mappings = {"ClaimMappings": {"sub": "sub", "team": "team"}, "ListClaimMappings": {"groups": "groups"}}
+    people = {
+        "staff": {"groups": ["staff"], "team": "a"},
+        "contractor": {"groups": ["staff-like", "contractors"], "team": "temp"},
+        "none": {"groups": [""], "team": ""},
+        "lacking": {},
+    }
+    rules = [BindingRule("r", "m", "service", "web", selector=selector)]
+    found = [name for name, it in people.items() if matching_rules(rules, proven(signed(**it), **mappings))]
+    assert found == matched.split()
+
+
+def test_missing_claim_does_not_hide_another_of_the_same_name():
+    assert proven(signed(groups=["a"]), ListClaimMappings={"groups": "g", "roles": "g"}).list == {"g": ("a",)}

@@ -156,3 +156,20 @@ def test_tokens_are_deleted_by_subject_and_issuer(acl, guarded):
     assert "'one', 'two'" in acl("token delete --subject ops", 2)
     assert acl("token delete --subject ops --issuer one").count("Deleted") == 2
     assert [acl("token list --subject ops").count(f"ops at {it}") for it in ("one", "two")] == [0, 1]
+
+
+def test_create_and_doctor_warn_of_open_method_and_unmapped_name(guarded, tmp_path, capsys):
+    def said(*words):
+        run([*words, "--http-addr", guarded.http, "--token", MANAGEMENT])
+        return "".join(capsys.readouterr())
+
+    config = tmp_path / "open.json"
+    config.write_text(
+        json.dumps({key: it for key, it in METHOD["Config"].items() if key != "BoundAudiences"})
+    )
+    assert "set BoundAudiences" in said("acl", "auth-method", "create", "open", "--config", str(config))
+    rule = "--method=open", "--bind-type=role", "--bind-name=ops", "--selector=temp not in list.group"
+    assert "matches nobody: it reads list.group" in said("acl", "binding-rule", "create", *rule)
+    notes = [it for it in said("doctor").splitlines() if "auth-method/open: " in it]
+    said("acl", "auth-method", "delete", "open")
+    assert len(notes) == 2 and "BoundAudiences" in notes[0] and "list.group" in notes[1]

@@ -14,7 +14,7 @@ from weft_cli.translators.consul.definitions import Agent
 from weft_cli.translators.consul.overlay import preserve_bridge_parts, with_failover, without_bridge
 from weft_cli.translators.consul.rows import key_of
 from weft_cli.translators.consul.translate import Dump, translate
-from weft_cli.translators.plan import Target
+from weft_cli.translators.plan import Level, Target
 
 TOKEN = {"AccessorID": "t", "SecretID": "0123456789"}
 SERVER = Target()
@@ -55,6 +55,19 @@ def fields(plan, level):
 def test_unmigratable_item_is_counted_as_skipped(kind, row):
     plan = planned((kind, row))
     assert (plan.items, plan.count_outcomes()) == ({}, {kind: {"left out": 1}})
+
+
+@pytest.mark.parametrize(
+    ("config", "is_wider"),
+    [
+        ({"JWKSURL": "https://idp.example/keys", "BoundAudiences": []}, True),
+        ({"JWKSURL": "https://idp.example/keys", "boundAudiences": ["weft"]}, False),
+        ({"OIDCDiscoveryURL": "https://idp.example"}, False),
+    ],
+)
+def test_auth_method_that_takes_more_audiences_than_in_consul_is_wider(config, is_wider):
+    plan = planned(("auth-method", {"Name": "corp", "Type": "jwt", "Config": config}))
+    assert plan.items and bool(fields(plan, Level.WIDER)) == is_wider
 
 
 def test_token_with_unmigratable_policy_is_skipped():

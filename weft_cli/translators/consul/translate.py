@@ -157,10 +157,17 @@ def _translate_row(plan: Plan, key: Key, row: Json, refused: Collection[Key], no
         plan.drop(resource["TokenLocality"], "A login stays local until you share its role with peers.")
     if "Failover" in body.get("Service", ()):
         plan.note(Level.CHANGED, resource, "A query fails over only to peers.")
+    if key.kind == "auth-method" and _takes_more_audiences(body["Config"]):
+        plan.note(Level.WIDER, resource, "Weft also takes a JWT with an audience. Set BoundAudiences.")
     if key.kind == "binding-rule" and any(it.kind == row["BindType"] for it in refused):
         plan.note(Level.WIDER, resource, "It may bind an unmigrated role or policy, whose denials are lost.")
     plan.put(key, body, resource)
     return True
+
+
+def _takes_more_audiences(config: Json) -> bool:
+    """Without BoundAudiences, Consul refuses a JWT that has `aud`, unless it discovers the keys by OIDC."""
+    return not {"boundaudiences", "oidcdiscoveryurl"} & {key.lower() for key, it in config.items() if it}
 
 
 def _skip_reason(plan: Plan, key: Key, row: Json, refused: Collection[Key], now: datetime) -> str:

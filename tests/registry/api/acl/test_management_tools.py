@@ -117,6 +117,7 @@ async def warnings_of(api, path, body):
         ("contractors not in list.groups", ""),
         ("contractors not in list.group", "list.group"),
         ("not (value.groups == contractors or eve in list.groups)", "value.groups"),
+        ("list.group is empty", "list.group"),
         ("temporary not in value", "value.temporary"),
     ],
 )
@@ -130,6 +131,44 @@ async def test_rule_on_an_unmapped_name_matches_nobody_and_is_named(api, selecto
     assert await status(api, "POST", "login", login(aud="weft", groups=["staff"])) == (
         403 if unmapped else 200
     )
+
+
+async def test_misspelt_claim_in_a_mapping_admits_nobody_and_is_named_in_the_refusal(api):
+    await warnings_of(
+        api, "auth-method/corp", {"Config": CONFIG | {"ListClaimMappings": {"grups": "groups"}}}
+    )
+    await warnings_of(api, "binding-rule", RULE | {"Selector": "contractors not in list.groups"})
+    code, _, text = await api.client.call("POST", "/v1/acl/login", login(groups=["contractors"]))
+    assert code == 403 and text.endswith(b"it has no claim for list.groups")
+
+
+@pytest.mark.parametrize(
+    "binding",
+    [
+        {"BindName": "team-${value.team}"},
+        {
+            "BindType": "templated-policy",
+            "BindName": "builtin/service",
+            "BindVars": {"Name": "${value.team}"},
+        },
+    ],
+)
+async def test_update_that_unmaps_the_name_in_a_binding_names_the_rule(api, binding):
+    config, expected = (
+        CONFIG | {"BoundAudiences": ["weft"]},
+        ["it reads value.team, but the method maps nothing"],
+    )
+    await warnings_of(api, "auth-method/corp", {"Config": config | {"ClaimMappings": {"team": "team"}}})
+    assert not await warnings_of(api, "binding-rule", RULE | binding)
+    assert await status(api, "POST", "login", login(aud="weft", team="a")) == 200
+    assert await warnings_of(api, "auth-method/corp", {"Config": config}) == expected
+    assert await status(api, "POST", "login", login(aud="weft", team="a")) == 403
+
+
+async def test_two_claims_with_one_name_are_named(api):
+    config = CONFIG | {"BoundAudiences": ["weft"], "ListClaimMappings": {"groups": "g", "roles": "g"}}
+    (warning,) = await warnings_of(api, "auth-method/corp", {"Config": config})
+    assert warning.startswith("2 claims are mapped to list.g")
 
 
 async def test_method_without_audiences_is_named_to_those_who_may_read_it(api):
