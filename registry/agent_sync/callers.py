@@ -21,7 +21,8 @@ from ..acl.caller import UNRESTRICTED, Caller, DeniedByDownPolicy
 from ..acl.rules import Rules, parse_rules
 from ..acl.templates import node_identity, service_identity, templated_policy
 from ..catalog.state import State
-from ..catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR
+from ..catalog.tables.acl_roles import Grants, NodeIdentity, ServiceIdentity
+from ..catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR, Login, Token
 from ..errors import NoServers
 from ..identity.errors import TokenUnknown
 from .exchange import ServerResponse
@@ -31,6 +32,7 @@ RETRY_S = 1.0  # the pause between lookups while no server answers, so that most
 CACHED_MAX = 4096  # cached tokens; a full cache is cleared
 SELF = "/v1/acl/token/self?expanded"
 NEVER = float("inf")
+UNVERIFIED = "unverified: no server was reachable"  # the audit log's actor for a token that is not cached
 
 
 class DownPolicy(StrEnum):
@@ -148,7 +150,7 @@ class RemoteCallers:
         may = Authorizer(parse_token_rules(document, self._datacenter), default_allow=self.default_allow)
         accessor = str(document["AccessorID"])
         fingerprint = hashlib.sha256(response.body + b"%d" % self.default_allow).hexdigest()
-        caller = Caller(may, accessor, accessor == ANONYMOUS_ACCESSOR)
+        caller = Caller(may, accessor, accessor == ANONYMOUS_ACCESSOR, _holder(document))
         return CachedToken(caller, fingerprint, _parse_expiry(document), *times)
 
     def get_cached(self, secret: str) -> CachedToken:
@@ -165,7 +167,10 @@ class RemoteCallers:
     def _apply_down_policy(self, token: CachedToken | None) -> CachedToken | None:
         """Applies the down policy to the cached token. Raises PermissionDenied."""
         if self._down_policy is DownPolicy.ALLOW:
-            return CachedToken(Caller(DEFAULT_ALLOW), "down", NEVER, 0.0, 0.0)
+            known = token.caller if token and token.caller else Caller(DEFAULT_ALLOW, holder=UNVERIFIED)
+            return CachedToken(
+                Caller(DEFAULT_ALLOW, known.accessor_id, holder=known.holder), "down", NEVER, 0.0, 0.0
+            )
         if self._down_policy is DownPolicy.DENY:
             raise DeniedByDownPolicy("Permission denied: no server is reachable (down policy: deny)")
         return token
@@ -175,6 +180,21 @@ class RemoteCallers:
         caller = self.get_cached(secret).caller
         assert caller is not None  # for the type checker
         return caller
+
+
+def _holder(document: dict[str, Any]) -> str:
+    """Names the token's holder as the servers' audit logs do."""
+    login = document.get("Login") or {}
+    services = tuple(ServiceIdentity(it["ServiceName"]) for it in document.get("ServiceIdentities") or ())
+    nodes = tuple(NodeIdentity(it["NodeName"], "") for it in document.get("NodeIdentities") or ())
+    token = Token(
+        document["AccessorID"],
+        description=document.get("Description", ""),
+        grants=Grants(service_identities=services, node_identities=nodes),
+        auth_method=document.get("AuthMethod", ""),
+        login=Login(login.get("Issuer", ""), login.get("Subject", ""), ()),
+    )
+    return token.display_name
 
 
 def _parse_expiry(document: dict[str, Any]) -> float:

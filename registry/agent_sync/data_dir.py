@@ -8,6 +8,7 @@ trust-domain  of the cluster, for an agent that has not joined by a token
 membership.json, place.json  see `registry.agent_join`
 services/   registrations (`store`)
 tokens.json the tokens that registered them (`tokens`)
+audit.log*  see `registry.audit`
 xds-*       the xDS port, and the credentials of xDS proxies (`registry.ads`)
 """
 

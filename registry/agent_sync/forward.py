@@ -16,6 +16,7 @@ from weft.kernel import linux
 from weft.kernel.errors import UsageError
 
 from ..api.acl.context import DEFAULT_TOKEN_HEADER
+from ..api.http.audit import SYNC
 from ..api.http.body import read_body
 from ..api.http.errors import BodyTooLarge, NotFound, ValueTooLarge
 from ..api.http.origin import FORWARDED_FOR, forwarded_for_value
@@ -40,7 +41,8 @@ UPLOAD_S = 600.0  # the timeout of a restore; a server answers only after applyi
 PLAN_S = 30.0  # a busy leader may plan a large folder for longer than REQUEST_TIMEOUT_S
 _PLANS = ("/v1/mesh/plan", "/v1/mesh/apply", "/v1/mesh/undo/")
 STRIPPED_HEADERS = HOP_BY_HOP.union(
-    ("host", "content-length", "expect", "origin", "x-consul-token", "authorization", FORWARDED.lower())
+    ("host", "content-length", "expect", "origin", "x-consul-token", "authorization"),
+    (FORWARDED.lower(), SYNC.lower()),
 )
 """Request headers that the agent sets or drops. The agent has already checked `Origin`."""
 

@@ -26,6 +26,7 @@ from weft.kernel.tls import load_ca_file
 
 from ..agent_join.lookup import Endpoint
 from ..api import link_frames
+from ..api.http.audit import SYNC
 from ..api.http.respond import TEXT_TYPE
 from ..errors import NoServers, OutcomeUnknown
 from ..identity.management import token_header
@@ -278,7 +279,8 @@ class ServerClient:
     ) -> ServerResponse:
         """Sends the agent's own request, and reads the whole response. Raises NoServers, OutcomeUnknown."""
         data = None if body is None else orjson.dumps(body)
-        request = ServerRequest(method, target, token_header(token), data, within_s)
+        headers = token_header(token) if method == "GET" else {**token_header(token), SYNC: "1"}
+        request = ServerRequest(method, target, headers, data, within_s)
         response = await self._send_with_failover(request)
         if response.rest:
             try:

@@ -199,16 +199,16 @@ class Api:
             reply = await self._dispatch(request, context)
         except asyncio.CancelledError:  # the client has disconnected, but its write may have committed
             if context.should_log(None):
-                audit.record(context.to_event(request, None))
+                self._record(request, context, None)
             raise
         is_write = context.is_write
         if is_write and not self._parts.is_server and context.route and not context.route.reports_check:
-            # An agent has no audit log, so it records writes in its ordinary log.
+            # An agent serves on while its audit log fails, so its process log has the writes too.
             who = context.trail.accessor_id
             log.info("handled API write", path=request.path[:256], accessor=who, status=reply.status)
         if not context.should_log(reply.status):
             return reply
-        audit.record(context.to_event(request, reply.status))
+        self._record(request, context, reply.status)
         if is_write and reply.status < 400:
             try:
                 if context.route and context.route.works_with_full_disk:
@@ -220,6 +220,12 @@ class Api:
                 who = context.trail.accessor_id
                 log.warning("audit write failed; backup served anyway", path=context.route.path, accessor=who)
         return reply
+
+    def _record(self, request: Request, context: AuditContext, status: int | None) -> None:
+        event = context.to_event(request, status)
+        if not self._parts.is_server:  # an agent's commands are not in the replicated log
+            event = replace(event, index=0, request_id="")
+        self._parts.audit.record(event)
 
     async def _dispatch(self, request: Request, context: AuditContext) -> Reply:
         try:
@@ -248,7 +254,10 @@ class Api:
         except ConnectionResetError:
             raise
         except Exception as error:
-            return await self._respond(request, error_reply(error))
+            reply, context = error_reply(error), AuditContext(reason=str(error))
+            if context.should_log(reply.status):  # no server has seen the request that is denied here
+                self._record(request, context, reply.status)
+            return await self._respond(request, reply)
 
     def _validate_request(self, request: Request) -> None:
         self._gate.check(request)

@@ -39,3 +39,9 @@ class Event(Struct, frozen=True):
     detail: Mapping[str, Detail] = {}
     command: Command | None = None  # the line records only the command's kind and subjects
     actor: str = ""  # the name of the token's holder
+
+    @property
+    def is_refusal(self) -> bool:
+        """Whether the request was turned away. Anybody can cause such events, without any right."""
+        is_early = self.command is None and self.outcome in (Outcome.REFUSED, Outcome.FAILED)
+        return is_early or self.outcome is Outcome.DENIED

@@ -153,7 +153,7 @@ def _first_line(path: Path) -> bytes:
             return file.readline(LINE_BYTES_MAX)
     except OSError as error:
         raise AuditFileUnusable(
-            f"audit log {path}: cannot be read ({error.strerror}); it belongs to the server's user"
+            f"audit log {path}: cannot be read ({error.strerror}); it belongs to the user that wrote it"
         ) from error
 
 

@@ -49,8 +49,8 @@ CLOSE_TIMEOUT_S = 2.0
 
 DENIALS_PER_S = 10
 DENIALS_BURST = 100
-"""Limits the logged denials per source. Further denials are only counted, so that a flood cannot rotate all
-other lines out of the files."""
+"""Limits the logged refusals per source and token. Further ones are only counted, so that a flood cannot
+rotate all other lines out of the files. An agent's clients all have one source."""
 
 
 class Audit(Protocol):
@@ -87,7 +87,7 @@ def open_audit(settings: AuditSettings | None, clock: Clock) -> Audit:
 
 
 class AuditLog:
-    """One server's audit log. Both clocks return seconds, and `wall` is Unix time."""
+    """One server's or agent's audit log. Both clocks return seconds, and `wall` is Unix time."""
 
     def __init__(
         self, settings: AuditSettings, wall: Callable[[], float], monotonic: Callable[[], float]
@@ -107,7 +107,7 @@ class AuditLog:
         self._is_busy = False
         self._retry: asyncio.TimerHandle | None = None
         self._rate = RateLimit(DENIALS_PER_S, DENIALS_BURST)
-        self._suppressed = 0  # denials that were counted but not logged
+        self._suppressed = 0  # refusals that were counted but not logged
         self._is_closing = False
         self._synced_at = monotonic()
         self._is_synced = True
@@ -132,7 +132,7 @@ class AuditLog:
         )
 
     def record(self, event: Event) -> None:
-        if event.outcome is Outcome.DENIED and event.source and not self._may_log_denial(event.source):
+        if event.is_refusal and event.source and not self._may_log_refusal(event):
             self._suppressed += 1
             return
         if self._pending >= WAITING_MAX:
@@ -150,8 +150,9 @@ class AuditLog:
     def _pending(self) -> int:
         return self._batch.count + len(self._waiting)
 
-    def _may_log_denial(self, peer: str) -> bool:
-        return self._rate.take(rate_limit_key(host_of(peer)), self._monotonic())
+    def _may_log_refusal(self, event: Event) -> bool:
+        key = f"{rate_limit_key(host_of(event.source))} {event.accessor_id}"
+        return self._rate.take(key, self._monotonic())
 
     def check_writable(self) -> None:
         if self._fails_closed and (self.failure or self._pending >= WAITING_MAX):

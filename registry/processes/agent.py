@@ -60,6 +60,9 @@ from ..api.http import origin
 from ..api.http.errors import Forbidden
 from ..api.http.handling import Dependencies
 from ..api.server import Api
+from ..audit.errors import AuditFileUnusable
+from ..audit.log import Audit, NullAudit, open_audit
+from ..audit.settings import AuditSettings
 from ..catalog.command import REQUEST_ID_BYTES, Stamp
 from ..catalog.tables.nodes import Node
 from ..cluster.servers import NODE_VERSION_META
@@ -130,6 +133,7 @@ class AgentSettings:
     tokens: Mapping[str, str] = field(default_factory=dict, repr=False)  # by kind (`agent`, `default`)
     xds_port: int | None = -1  # -1 disables xDS; None picks the default port, or a free one if that is taken
     ui: UiSettings = DEFAULT_UI
+    audit: AuditSettings | None = None  # None disables the audit log
     listeners: ListenerSettings = field(default_factory=ListenerSettings)
 
     def read_join_token(self) -> str:
@@ -152,6 +156,7 @@ class AgentProcess:
         self.definitions: DefinitionFiles
         self._callers: RemoteCallers
         self._tokens: TokenStore
+        self._audit: Audit
         self.listeners = Listeners(settings.listeners, settings.ui)
         self.http = ""  # host:port
         self.https = ""
@@ -211,6 +216,8 @@ class AgentProcess:
         paths, remember = settings.definitions, tokens.save_file_tokens
         self.definitions = DefinitionFiles(paths, agent, runner, home.path, remember)
         await self.definitions.load()
+        self._audit = self._open_audit()
+        self._closers.append(self._audit.close)
         await self._listen(self._build_dependencies(log, runner, minter, tokens), tokens)
         self.tasks.spawn(apply_node_name(home, node, sync, servers, tokens), "the node's name")
         self.tasks.spawn(runner.run(), "checks")
@@ -227,6 +234,18 @@ class AgentProcess:
             self.tasks.spawn(self._watch_address(), "the node's address")
         if self.member:
             self.member.start()
+
+    def _open_audit(self) -> Audit:
+        """A full disk must not keep the agent from starting, unless it refuses unaudited writes. Raises
+        AuditFileUnusable."""
+        settings = self.settings.audit
+        try:
+            return open_audit(settings, self._clock)
+        except AuditFileUnusable as error:
+            if settings is None or settings.refuses or settings.path.parent != self.settings.data_dir:
+                raise
+            log.error("failed to open the audit log; running without it until a restart", error=str(error))
+            return NullAudit()
 
     @property
     def _has_remote_servers(self) -> bool:
@@ -396,6 +415,7 @@ class AgentProcess:
             default_allow=False,
             role=self._callers,
             tokens=tokens,
+            audit=self._audit,
             definitions=self.definitions,
             shutdown_requested=self.leaving,
             xds_port=lambda: self.xds.port,

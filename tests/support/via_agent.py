@@ -15,7 +15,7 @@ THROUGH_AGENT = "through_agent"
 
 SERVER_ONLY = {
     "it calls the prober, and no registry": ("test_several_addresses.py",),
-    "only a server has an audit log, limits that can be set, or a cache of encoded reads": (
+    "it reads a server's audit log, sets its limits, or needs its cache of encoded reads": (
         "test_audit.py",
         "test_limits.py",
         "test_repeated_reads.py",

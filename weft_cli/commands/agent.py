@@ -27,6 +27,7 @@ from ..options.listeners import listener_options, listener_settings
 from ..options.servers import HTTPS_PORT, parse_server_address
 from ..options.ui import agent_ui_options, ui_settings
 from ..views.output import say
+from .audit import agent_audit_options, audit_settings
 
 if TYPE_CHECKING:
     from registry.processes.agent import AgentProcess, AgentSettings, HttpsSettings
@@ -163,6 +164,7 @@ def _parse_servers(
     "deny refuses all requests. extend-cache uses a token's cached permissions. async-cache does "
     "too, and never waits for a server if the token is cached.",
 )
+@agent_audit_options
 @click.option(
     "--ready-file",
     type=_FILE,
@@ -210,6 +212,7 @@ def build_settings(params: dict[str, Any]) -> "AgentSettings":
         https=_https_settings(params),
         dns=dns_settings(params),
         ui=ui_settings(params),
+        audit=audit_settings(params, params["data_dir"] / "audit.log"),
         listeners=listener_settings(params),
         sync_interval_s=params["sync_interval"],
         scripts=script_policy(params),

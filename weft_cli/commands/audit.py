@@ -1,6 +1,6 @@
-"""`weft audit`, which verifies audit logs, and the server options that configure them."""
+"""`weft audit`, which verifies audit logs, and the options that configure them."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -26,45 +26,57 @@ Also check that it contains the head that the server logged at its last start:
   weft audit verify --head 1042:5f2c... /var/lib/weft-server/audit.log*
 """
 
-_OPTIONS = (
-    click.option(
-        "--audit-log",
-        default="",
-        metavar="FILE",
-        help="Log every write and every refused request to FILE, one JSON line each. 'off' disables the "
-        "log.  [default: audit.log in a server's data directory; off for weft dev]",
-    ),
-    click.option(
-        "--audit-log-mib",
-        type=click.IntRange(1, 4096),
-        default=64,
-        show_default=True,
-        metavar="N",
-        help="Rotate the file at this size, in MiB.",
-    ),
-    click.option(
-        "--audit-log-files",
-        type=click.IntRange(1, 10_000),
-        default=16,
-        show_default=True,
-        metavar="N",
-        help="Number of files to keep, including the current one. The server deletes the oldest.",
-    ),
-    click.option(
-        "--audit-on-failure",
-        type=click.Choice(["refuse", "continue"]),
-        default="refuse",
-        show_default=True,
-        help="What the server does while it cannot write the file: refuse writes, or continue without "
-        "logging them.",
-    ),
-)
+
+def _options(default_file: str, mib: int, files: int, on_failure: str) -> Callable[[FC], FC]:
+    options = (
+        click.option(
+            "--audit-log",
+            default="",
+            metavar="FILE",
+            help="Log every write and every refused request to FILE, one JSON line each. 'off' disables the "
+            f"log.  [default: {default_file}]",
+        ),
+        click.option(
+            "--audit-log-mib",
+            type=click.IntRange(1, 4096),
+            default=mib,
+            show_default=True,
+            metavar="N",
+            help="Rotate the file at this size, in MiB.",
+        ),
+        click.option(
+            "--audit-log-files",
+            type=click.IntRange(1, 10_000),
+            default=files,
+            show_default=True,
+            metavar="N",
+            help="Number of files to keep, including the current one. The oldest is deleted.",
+        ),
+        click.option(
+            "--audit-on-failure",
+            type=click.Choice(["refuse", "continue"]),
+            default=on_failure,
+            show_default=True,
+            help="What to do while the file cannot be written: refuse writes, or continue without "
+            "logging them.",
+        ),
+    )
+
+    def add(command: FC) -> FC:
+        for option in reversed(options):
+            command = option(command)
+        return command
+
+    return add
 
 
 def audit_options(command: FC) -> FC:
-    for option in reversed(_OPTIONS):
-        command = option(command)
-    return command
+    return _options("audit.log in a server's data directory; off for weft dev", 64, 16, "refuse")(command)
+
+
+def agent_audit_options(command: FC) -> FC:
+    """An agent shares its disk with applications, and must take maintenance also when that is full."""
+    return _options("audit.log in the data directory", 8, 8, "continue")(command)
 
 
 def audit_settings(params: Mapping[str, Any], default: Path | None) -> "AuditSettings | None":
@@ -92,7 +104,7 @@ def _parse_head(_context: click.Context, _option: click.Parameter, text: str) ->
     if not text:
         return None
     if not (colon and seq.isascii() and seq.isdigit() and len(seq) < 19 and len(digest) == 64):
-        raise click.BadParameter("must be NUMBER:HASH, as shown after 'head' in the server's log")
+        raise click.BadParameter("must be NUMBER:HASH, as shown after 'head' in the process log")
     return Head(int(seq), digest)
 
 

@@ -4,7 +4,7 @@ from msgspec import Struct, field
 
 from weft.kernel.addresses import join_host_port
 
-from ...audit.event import Event, Outcome
+from ...audit.event import Detail, Event, Outcome
 from ...cluster.forward import FORWARDED
 from ...errors import OutcomeUnknown
 from ...replica.audit_context import AuditTrail
@@ -12,6 +12,8 @@ from .request import Request
 from .route import Route
 
 FORBIDDEN = 403
+SYNC = "X-Weft-Sync"
+"""Marks an agent's copy of its node to the catalog. Its token need not be that of the change's author."""
 
 
 class AuditContext(Struct):
@@ -36,7 +38,7 @@ class AuditContext(Struct):
         return self.is_write or status == FORBIDDEN
 
     def to_event(self, request: Request, status: int | None) -> Event:
-        """Builds the request's audit event, without the query string, which may hold a secret."""
+        """Builds the request's audit event. The query may hold a secret, so the route says what to keep."""
         peer = request.transport.get_extra_info("peername") if request.transport else None
         path = request.rel_url.path
         return Event(
@@ -49,10 +51,19 @@ class AuditContext(Struct):
             index=self.trail.index,
             request_id=self.trail.request_id,
             reason=self.reason,
-            detail=({"status": status} if status else {})
-            | ({"forwarded": True} if FORWARDED in request.headers else {}),
+            detail=self._detail(request, status),
             command=self.trail.command,
         )
+
+    def _detail(self, request: Request, status: int | None) -> dict[str, Detail]:
+        query, names = request.rel_url.query, self.route.audited_params if self.route else ()
+        detail: dict[str, Detail] = {
+            "status": status or 0,
+            "forwarded": FORWARDED in request.headers,
+            "sync": SYNC in request.headers,
+            **{it: query.get(it, "") for it in names},
+        }
+        return {key: value for key, value in detail.items() if value}
 
     def _outcome(self, status: int | None) -> Outcome:
         if status is None or self.is_unknown:

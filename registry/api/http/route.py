@@ -57,6 +57,7 @@ class Route:
     has_query_meta: bool = False
     has_raw_body: bool = False  # the OpenAPI document describes the body as bytes, not JSON
     peer_scope: PeerScope | None = None  # None if the route refuses `?peer=`
+    audited_params: tuple[str, ...] = ()  # the query parameters that the audit log records; never a secret
     is_write: bool = field(init=False)  # the rate limits count the request as a write
     is_audited: bool = field(init=False)  # the audit log records every request, and not only denials
 
@@ -98,6 +99,10 @@ def process_local(route: Route) -> Route:
 def diagnostic(route: Route) -> Route:
     """Marks a route that works in an outage. It must show no secret and change nothing."""
     return replace(route, outage=Outage.EVERYBODY)
+
+
+def maintenance(route: Route) -> Route:
+    return replace(route, audited_params=("enable", "reason"))
 
 
 def ttl_update(route: Route) -> Route:

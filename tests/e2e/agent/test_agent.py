@@ -11,6 +11,7 @@ from tests.support.agents import Agent, make_agent, running_agents
 from tests.support.forking import WEFT
 from tests.support.servers import Cluster, Server, running_servers
 from tests.support.waiting import eventually
+from weft_cli.program import run
 
 REGISTER = "/v1/agent/service/register"
 
@@ -58,6 +59,13 @@ def test_registration_syncs_to_catalog_with_its_node(server: Server, agent: Agen
     assert row["ID"] == agent.told["node_id"]
     agent.ok("PUT", "/v1/agent/service/deregister/web-1")
     eventually(lambda: "web-1" not in on_node(server, "a1"), "web gone from the catalog")
+
+
+def test_agent_keeps_an_audit_log_by_default(agent: Agent) -> None:
+    agent.ok("PUT", "/v1/agent/maintenance?enable=false&reason=patched")
+    path = agent.data / "audit.log"
+    eventually(lambda: b'"reason":"patched"' in path.read_bytes(), "the line is written")
+    assert run(["audit", "verify", str(path)]) == 0
 
 
 def test_agent_serves_local_endpoints_and_forwards_others(server: Server, agents: list[Agent]) -> None:

@@ -305,6 +305,17 @@ async def test_denial_flood_is_rate_limited_per_source(tmp_path: Path) -> None:
     assert denied[-1]["source"] == "10.0.0.2:1"
 
 
+@pytest.mark.parametrize("outcome", [Outcome.DENIED, Outcome.REFUSED, Outcome.FAILED])
+async def test_flood_of_refusals_hides_no_other_token_and_no_change(tmp_path: Path, outcome: Outcome) -> None:
+    path, source = tmp_path / "audit.log", "127.0.0.1:1"
+    async with running(AuditSettings(path)) as log:
+        for who in ["app"] * 500 + ["ada"]:
+            log.record(Event("PUT /v1/x", outcome, accessor_id=who, source=source))
+        log.record(Event("PUT /v1/x", Outcome.DONE, accessor_id="app", source=source))
+    *flood, ada, done = [it for it in lines_of(path) if it["source"]]
+    assert len(flood) < 2 * DENIALS_BURST and (ada["accessor_id"], done["outcome"]) == ("ada", "done")
+
+
 @pytest.mark.parametrize("name", ["missing/audit.log", "link"])
 def test_unusable_log_path_fails_with_hint(tmp_path: Path, name: str) -> None:
     (tmp_path / "link").symlink_to("/etc/passwd")
