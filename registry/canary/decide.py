@@ -28,7 +28,15 @@ from .checks import (
     limits,
 )
 from .operation_checks import Harm, name_most
-from .significance import CERTAIN, LIKELY, SUSPECT, Excess, excess_over_expected, excess_over_old
+from .significance import (
+    CERTAIN,
+    LIKELY,
+    SUSPECT,
+    Excess,
+    excess_over_expected,
+    excess_over_old,
+    tolerated_share,
+)
 from .trial import StepStats
 
 STRETCHED_INTERVALS = 100  # with few calls, a step's default time limit may grow to this many intervals
@@ -41,6 +49,7 @@ WAITING_MIN = 0.1  # the lowest "normal" number of waiting calls; a rollback the
 OPEN_MIN = 1.0  # the lowest "normal" number of open calls; a rollback then needs at least 10 open
 LOST_MIN = 3  # a version with no healthy instance is rolled back once this many calls have failed or wait
 BROKEN_SHARE = 0.01  # an instance that fails no more than this share of its calls is not broken
+PERHAPS = "perhaps worse: "
 DOUBT = "in doubt, as one side alone says so: "
 
 
@@ -250,14 +259,14 @@ def _evaluate_step(canary: ServiceCanary, observed: Observation) -> Decision:
         if may_be_late and not doubt:
             return Decision(Action.HOLD, f"{unseen} calls for {canary.subset} did not reach it")
         doubt = doubt or f"{unseen} calls for {canary.subset} did not reach it"
-    if doubt := doubt or _find_broken_instance(canary.name, new):
+    if doubt := doubt or _find_broken_instance(canary.name, new) or _find_far_worse(canary, step):
         return _hold_or_roll_back(canary, observed, doubt)
     surprise, finding = max(_possible_regressions(canary, step), key=lambda it: it[0], default=(0.0, ""))
     if surprise > LIKELY or (surprise > SUSPECT and not _has_timed_out(canary, observed)):
         return _hold_or_roll_back(canary, observed, finding)
     operation = step.worst_operation
     if operation and operation.harm is Harm.SUSPECT and not _has_timed_out(canary, observed, is_urgent=True):
-        return Decision(Action.HOLD, f"perhaps worse: {operation.text}")
+        return Decision(Action.HOLD, PERHAPS + operation.text)
     act = Action.FINISH if canary.state.step == len(canary.steps) else Action.ADVANCE
     calls, (p99_s,) = new.confirmed, new.by_callers.quantiles_s(P99)
     reason = f"good: {calls} calls, {new.failures.sure / calls:.2%} failed, p99 {p99_s * 1000:.1f} ms"
@@ -267,6 +276,21 @@ def _evaluate_step(canary: ServiceCanary, observed: Observation) -> Decision:
         reason += f"; not judged: {operation.text}"
     is_alone = not step.baseline and not canary.no_compare
     return Decision(act, f"{reason}; the old version had no calls to compare with" if is_alone else reason)
+
+
+def _find_far_worse(canary: ServiceCanary, step: StepStats) -> str:
+    """Describes a share of bad calls that is far above the old version's, or returns "".
+
+    It takes the old share as exact. With few old calls, no comparison could prove the new version worse, and
+    that must not count in its favour. Latency is left out, because few calls give too low a p99.
+    """
+    for it in comparisons(canary, step.baseline):
+        new, old = step.new.count(it.measure.axis), it.old.calls
+        share = tolerated_share(old.sure / max(1, old.good + old.sure), it.measure.margin)
+        excess = excess_over_expected(new.sure, (new.good + new.sure) * share)
+        if not it.old.seconds and excess.neg_log_p > LIKELY:
+            return PERHAPS + describe_regression(it, new.good, new.sure, old.sure, step.statuses)
+    return ""
 
 
 def _undelivered_calls(confirmed: int, unseen: int, span_s: float) -> int:
@@ -279,7 +303,7 @@ def _possible_regressions(canary: ServiceCanary, step: StepStats) -> Iterable[tu
     """Yields (surprise, message) wherever the new version looks worse, by any of `Count`'s estimates."""
     for it in comparisons(canary, step.baseline):
         good, *bad_calls = step.new.count(it.measure.axis)
-        words = "perhaps worse: "  # becomes DOUBT if the confirmed bad calls (the first count) look normal
+        words = PERHAPS  # becomes DOUBT if the confirmed bad calls (the first count) look normal
         for at, (bad, old_bad) in enumerate(zip(bad_calls, it.old.calls[1:], strict=True)):
             if (surprise := _significance(step, it, bad, good + bad, old_bad)) > SUSPECT:
                 yield surprise, words + describe_regression(it, good, bad, old_bad, step.statuses)

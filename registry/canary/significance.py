@@ -44,6 +44,10 @@ def excess_over_expected(bad: int, expected: float) -> Excess:
     return Excess(bad - expected, expected)
 
 
+def tolerated_share(old_share: float, margin: float) -> float:
+    return old_share * (1 + RELATIVE_MARGIN) + margin
+
+
 def excess_over_old(bad: int, calls: int, old_bad: int, old_calls: int, margin: float) -> Excess:
     """Returns the new version's excess of bad calls over the old version.
 
@@ -54,5 +58,5 @@ def excess_over_old(bad: int, calls: int, old_bad: int, old_calls: int, margin: 
         return Excess()
     total, old_share = calls + old_calls, old_bad / old_calls
     weight, share = calls * old_calls / total, (bad + old_bad) / total
-    tolerated = old_share * (1 + RELATIVE_MARGIN) + margin
+    tolerated = tolerated_share(old_share, margin)
     return Excess(weight * (bad / calls - tolerated), weight * share * (1 - share) * total / (total - 1))
