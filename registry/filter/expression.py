@@ -1,7 +1,7 @@
 """Compiles a filter expression into a predicate on rows with known fields."""
 
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, cast
 
@@ -32,28 +32,6 @@ def compile_filter(text: str, fields: Struct) -> Filter:
     if not text.strip():
         return Filter(text, lambda row: True)
     return Filter(text, _compile_tree(parse(text), fields))
-
-
-@lru_cache(1024)
-def compile_strict_filter(text: str, fields: Struct) -> Filter:
-    """As `compile_filter`, but a missing map key is unknown, like SQL's NULL: a comparison with it fails,
-    negated or not. Only `is empty` matches it. For fields without lists of objects."""
-    if not text.strip():
-        return compile_filter(text, fields)
-    return Filter(text, _compile_tree(_require_keys(parse(text), is_negated=False), fields))
-
-
-def _require_keys(tree: Tree, *, is_negated: bool) -> Tree:
-    """Moves each `not` into the comparisons, and lets a negated one also test that its key exists."""
-    if isinstance(tree, Negation):
-        return _require_keys(tree.inner, is_negated=not is_negated)
-    if isinstance(tree, Junction):
-        parts = tuple(_require_keys(it, is_negated=is_negated) for it in tree.parts)
-        return Junction(parts, is_or=tree.is_or != is_negated)
-    match = replace(tree, is_negated=tree.is_negated != is_negated)
-    if not match.is_negated or match.operation == EMPTY or len(match.selector) < 2:
-        return match
-    return Junction((Comparison(match.selector[:-1], IN, match.selector[-1]), match), is_or=False)
 
 
 def comparisons(text: str) -> Iterator[Comparison]:

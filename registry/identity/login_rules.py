@@ -34,7 +34,7 @@ from ..catalog.tables.acl_policies import policy_by_name
 from ..catalog.tables.acl_roles import Grants, NodeIdentity, ServiceIdentity, TemplatedPolicy, role_by_name
 from ..errors import InvalidCommand
 from ..filter.errors import InvalidFilter
-from ..filter.expression import comparisons, compile_filter, compile_strict_filter
+from ..filter.expression import comparisons, compile_filter
 from ..filter.fields import IN, TEXT_MAP, TEXTS, MapOf, struct
 
 TOKEN_BYTES_MAX = 16 * 1024  # an OIDC provider's token has 1-2 KiB
@@ -104,11 +104,6 @@ class Bearer:
     list: Mapping[str, tuple[str, ...]]
     issuer: str = ""
     subject: str = ""
-    missing_lists: frozenset[str] = frozenset()  # these are empty because the JWT lacks their claim
-
-    @property
-    def present_lists(self) -> dict[str, tuple[str, ...]]:
-        return {name: it for name, it in self.list.items() if name not in self.missing_lists}
 
 
 def parse_jwt_config(row: AuthMethod) -> JwtConfig:
@@ -232,13 +227,9 @@ def verify_jwt(token: str, config: JwtConfig, now_s: float) -> Bearer:
     values, lists = (_mapped_claims(claims, it) for it in (config.claims, config.list_claims))
     return Bearer(
         {name: _claim_to_string(value) for name, value in values.items()},
-        {
-            name: tuple(filter(None, _claim_to_strings(lists.get(name))))
-            for name in config.list_claims.values()
-        },
+        {name: _claim_to_strings(lists.get(name)) for name in config.list_claims.values()},
         _sanitize_claim(claims.get("iss")),
         _sanitize_claim(claims.get("sub")),
-        frozenset(config.list_claims.values()).difference(lists),
     )
 
 
@@ -351,14 +342,13 @@ def _names_read(rule: BindingRule) -> set[str]:
 
 
 def unmapped_names(rule: BindingRule, config: JwtConfig) -> set[str]:
-    """The names that the rule reads, but that no login has. With `is empty`, such a name would match all."""
+    """The names that the rule reads, but that no login has. Negated, such a name would match all."""
     return _names_read(rule).difference(mapped_names(config))
 
 
 def matching_rules(rules: Iterable[BindingRule], bearer: Bearer) -> list[BindingRule]:
-    """A missing claim passes no negation, because a client often chooses the claims that its JWT gets."""
-    claims = {"value": bearer.value, "list": bearer.present_lists}
-    return [it for it in rules if compile_strict_filter(it.selector, _SELECTED)(claims)]
+    claims = {"value": bearer.value, "list": bearer.list}
+    return [it for it in rules if compile_filter(it.selector, _SELECTED)(claims)]
 
 
 def apply_binding_rules(
@@ -387,7 +377,8 @@ def apply_binding_rules(
     grants = Grants(*(tuple(dict.fromkeys(it)) for it in (policies, roles, services, nodes, templated)))  # type: ignore[arg-type]
     if grants == Grants():
         read = {name for it in rules for name in _names_read(it)}
-        missing = ", ".join(sorted(read.difference(_qualified_names(bearer.value, bearer.present_lists))))
+        present = _qualified_names(bearer.value, (name for name, it in bearer.list.items() if it))
+        missing = ", ".join(sorted(read.difference(present)))
         hint = f"; it has no claim for {missing}" if missing else ""
         raise LoginRefused(f"no binding rule grants permissions to this bearer token{hint}")
     return grants

@@ -237,25 +237,18 @@ def test_ed25519_and_eddsa_are_both_accepted(name):
 @pytest.mark.parametrize(
     ("selector", "matched"),
     [
-        ("contractors not in list.groups", "staff none"),
-        ("not contractors in list.groups", "staff none"),
-        ("not (contractors in list.groups or value.team == temp)", "staff none"),
-        ("not (contractors in list.groups and value.sub == web)", "staff none"),
-        ("not (not (staff in list.groups))", "staff"),
-        ("value.team != temp", "staff none"),
-        ('value.team not matches "^temp"', "staff none"),
-        ("list.groups is empty or contractors not in list.groups", "staff none lacking"),
-        ("value.sub == web or contractors not in list.groups", "staff contractor none lacking"),
-        ("list.groups is not empty", "staff contractor"),
+        ("contractors not in list.groups", "staff none lacking"),
+        ("contractors not in list.groups and list.groups is not empty", "staff"),
+        ("value.team != temp", "staff none lacking"),
         ("team not in value", "lacking"),
     ],
 )
-def test_missing_claim_passes_no_negation(selector, matched):
+def test_missing_claim_is_empty_as_in_consul(selector, matched):
     mappings = {"ClaimMappings": {"sub": "sub", "team": "team"}, "ListClaimMappings": {"groups": "groups"}}
     people = {
         "staff": {"groups": ["staff"], "team": "a"},
         "contractor": {"groups": ["staff-like", "contractors"], "team": "temp"},
-        "none": {"groups": [""], "team": ""},
+        "none": {"groups": [], "team": ""},
         "lacking": {},
     }
     rules = [BindingRule("r", "m", "service", "web", selector=selector)]
