@@ -16,7 +16,7 @@ from weft.kernel.peers import split_qualified
 from weft.kernel.ports import without_port
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
-from ..catalog.state import State
+from ..catalog.state import State, WatchKey
 from ..catalog.tables.config_entries import get_config, routing_entries
 from ..catalog.tables.intentions import WILDCARD
 from ..catalog.tables.peerings import established_peers
@@ -29,7 +29,7 @@ from ..discovery_chain.compile import compile_chain, peer_chain
 from ..discovery_chain.validate import affected_services, services_routing_to
 from ..measurements.flows import Pair, Steps
 from ..measurements.reporter import EGRESS
-from ..mesh.compile import ProxyCompiler, Settings
+from ..mesh.compile import ProxyCompiler, Settings, proxy_watch_keys
 from ..mesh.endpoints import application_of
 from ..mesh.exports import export_watch_keys, exported_names, exported_targets, is_exported
 from .plan import Plan, stored_entry
@@ -118,7 +118,7 @@ class Scope:
             has_moved = (first.bind_address, first.bind_port) != (then.bind_address, then.bind_port)
             if first.bind_port and has_moved:
                 self.only_closed.add((service, EGRESS))
-                self.closed[service, EGRESS] = {first.bind_port}
+                self.closed.setdefault((service, EGRESS), set()).add(first.bind_port)
 
     def _add_ingress(self, gateway: str, old: Resources, new: Resources) -> None:
         was, now = _rules_by_edge(gateway, old), _rules_by_edge(gateway, new)
@@ -163,9 +163,11 @@ def compute_scope(plan: Plan, default_allow: bool) -> Steps[Scope]:
     for row in sorted(rows, key=lambda it: it.kind != MESH_GATEWAY):
         service, key, role = row.connects_to or row.name, row.instance_key, ROLES[row.kind]
         scope.proxied.add(service)
-        if not plan.touched.isdisjoint(old.watch_keys(plan.before, key)):
+        if not plan.touched.isdisjoint(_watch_keys(old, plan.before, row)):
+            resources = old.resources(plan.before, key)
+            yield
             own = declared[service, role] | declared[WILDCARD, role]
-            calls = scope.add(service, old.resources(plan.before, key), new.resources(plan.after, key), own)
+            calls = scope.add(service, resources, new.resources(plan.after, key), own)
             is_crossing |= row.kind == MESH_GATEWAY and bool(calls)
         if is_crossing:
             scope.add_crossing(service, old.resources(plan.before, key))
@@ -193,13 +195,20 @@ def _declared_calls(plan: Plan) -> Steps[defaultdict[tuple[str, Proxies], Calls]
     return calls
 
 
+def _watch_keys(compiler: ProxyCompiler, state: State, row: Service) -> frozenset[WatchKey]:
+    """A mesh gateway's routes are slow to compile, and `_add_exports` finds their differences."""
+    if row.kind == MESH_GATEWAY:
+        return proxy_watch_keys(state, row.instance_key, compiler).difference(export_watch_keys())
+    return compiler.watch_keys(state, row.instance_key)
+
+
 def _shape(state: State, row: Service) -> object:
     """All of a registration but its id and its addresses."""
     application, proxy = application_of(state, row), row.proxy
     ports = application and (application.default_port_name, *(it.name for it in application.ports))
     if proxy is None:
         return row.name, row.kind
-    upstreams = tuple((it.name, it.config_json, it.rest_json) for it in proxy.upstreams)
+    upstreams = tuple((it.name, it.has_listener, it.config_json, it.rest_json) for it in proxy.upstreams)
     service = row.connects_to or row.name
     return service, row.kind, upstreams, ports, proxy.mode, proxy.config_json, proxy.rest_json
 
