@@ -144,13 +144,18 @@ def leaves(kind):
         yield from ([spec, *it] for it in leaves(spec.inner)) if spec.inner else [[spec]]
 
 
+def values_for(spec):
+    """Candidates, of which the field takes some."""
+    choices = re.findall("`(.+?)`", spec.what) or VALUES
+    return [*choices, *([it] for it in choices)]
+
+
 def pairs(kind, name, specs):
     *parents, leaf = specs
     if (kind.KIND, leaf.name) == ("service-splitter", "Weight"):  # no weight can change alone
         splits = ([{"Weight": it}, {"Weight": 100 - it, "Service": "audit"}] for it in (10, 20))
         yield [entry_from_json({"Kind": kind.KIND, "Name": name, "Splits": it}) for it in splits]
-    choices = re.findall("`(.+?)`", leaf.what) or VALUES
-    values = [*choices, *([it] for it in choices)]
+    values = values_for(leaf)
     *outer, inner = (OBJECTS.get(it.__name__, [{}]) for it in (kind, *(it.inner for it in parents)))
     for *around, own in product(*outer, inner):
         others = [own | {leaf.name: it} for it in values] + [

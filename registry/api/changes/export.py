@@ -1,6 +1,7 @@
 """Config entries in the form of files: without indexes, status and private keys."""
 
 import asyncio
+from collections.abc import Callable
 from typing import Any
 
 import orjson
@@ -10,9 +11,11 @@ from weft.kernel.assets import asset_folder
 
 from ...acl.access import Access
 from ...catalog.cross_table.entry_versions import encode_version, stored_keys
+from ...catalog.state import State
 from ...catalog.tables.changes import HISTORY_HEAD, owner_of
 from ...config_entries.kinds import KINDS
 from ...config_entries.schema import fields_of
+from ...discovery_chain.chain import EntryKey
 from ...measurements.flows import Steps
 from ...observe.traffic import compute_in_slices
 from ..connect.config import KIND_OR_BOTH, parse_kind_name
@@ -26,14 +29,19 @@ from .proposal import HCL_BYTES_MAX
 
 async def export_entries(call: Call) -> Reply:
     """Lists all config entries of one moment, or those of an `owner`. It leaves out canaries."""
-    return call.json(await compute_in_slices(_collect_entries(call)))
+    state, owner = call.parts.log.view(), call.query.text("owner")
 
-
-def _collect_entries(call: Call) -> Steps[list[Json]]:
-    state, owner, rows = call.parts.log.view(), call.query.text("owner"), []
-    for key in sorted(it for it in stored_keys(state) if not KINDS[it[0]].IS_TASK):
+    def includes(key: EntryKey) -> bool:
         is_readable = call.read_filter.filter([key], lambda rights, it: may_access(rights, *it, Access.READ))
-        if is_readable and owner in ("", owner_of(state, key)):
+        return bool(is_readable) and owner in ("", owner_of(state, key))
+
+    return call.json(await compute_in_slices(collect_entries(state, includes)))
+
+
+def collect_entries(state: State, includes: Callable[[EntryKey], bool]) -> Steps[list[Json]]:
+    rows = []
+    for key in sorted(stored_keys(state)):
+        if not KINDS[key[0]].IS_TASK and includes(key):
             rows.append(_to_file_form(encode_version(state, key)))
         yield
     return rows

@@ -1,17 +1,28 @@
 """Which calls a plan touches between clusters, at gateways, and where no field explains a difference."""
 
+from dataclasses import replace
+from itertools import islice
 from types import SimpleNamespace
 
 import orjson
 import pytest
 
+from registry.catalog.cross_table.entry_sets import Write
 from registry.catalog.steps import run_steps
+from registry.changes.impact import assess_impact
 from registry.changes.plan import build_plan, read_entries
 from registry.changes.scope import Scope, compute_scope
 from registry.config_entries.affects import Calls
+from registry.config_entries.kinds import encode_entry
+from registry.config_entries.mesh_wide import Mesh
+from registry.config_entries.service_defaults import ProxyDefaults, ServiceDefaults
+from registry.measurements.flows import NO_FIGURES
+from registry.measurements.preview import Effect
 from registry.mesh.compile import ProxyCompiler, Settings
+from sidecar.policy.compile import compile_snapshot
+from tests.guards.samples import leaves, pairs
 from tests.registry.mesh.clusters import joined
-from tests.support.catalog import service
+from tests.support.catalog import proxy, service
 from tests.support.changes import entry
 from tests.support.proxy_world import KEY
 
@@ -31,11 +42,15 @@ def east():
     return site
 
 
-def scope_of(site, *entries):
+def plan_of(site, *entries):
     writes, problems = run_steps(read_entries(site.world.state, map(orjson.dumps, entries)))
     plan = run_steps(build_plan(site.world.state, writes))
     assert not problems and not plan.refusals
-    return run_steps(compute_scope(plan, True))
+    return plan
+
+
+def scope_of(site, *entries):
+    return run_steps(compute_scope(plan_of(site, *entries), True))
 
 
 def touched(scope):
@@ -101,8 +116,48 @@ def test_change_at_an_egress_gateway_affects_the_calls_through_it(east, change):
     assert scope.changes_edge("web", "bank") and not touched(scope)
 
 
+def test_scope_includes_a_forward_proxy_whose_port_only_some_instances_have(east):
+    """The first instance has none, because its transparent listener takes that port."""
+    for name, port in ("jobs-1", 3128), ("jobs-2", 15001):
+        rest = orjson.dumps({"TransparentProxy": {"OutboundListenerPort": port}})
+        east.world.register(service(name, "jobs"), proxy(name, "jobs", mode="transparent", rest_json=rest))
+    east.put("egress", "global", BindPort=3128, DefaultAllow=True)
+    assert ("jobs", "egress") in scope_of(east, {"Kind": "egress", "BindPort": 3128}).edges
+
+
 def test_difference_that_no_field_explains_affects_every_edge_of_the_proxy(east):
     old = ProxyCompiler(Settings(True)).resources(east.world.state, KEY)
     scope = Scope()
     scope.add("web", old, old | {"new-kind": SimpleNamespace(version="1")}, Calls.NONE)
     assert touched(scope) == {LOCAL, TO_PEER, TO_WEB}
+
+
+@pytest.mark.parametrize(
+    ("kind", "name"), [(ServiceDefaults, "web"), (Mesh, "mesh"), (ProxyDefaults, "global")]
+)
+def test_field_that_a_sidecar_reads_for_both_directions_has_its_outbound_edges_in_scope(east, kind, name):
+    def beside_inbound(state):
+        snapshot = compile_snapshot(ProxyCompiler(Settings(True)).resources(state, KEY), 1)
+        return replace(snapshot, inbound=None, source={})
+
+    start, checked = east.world.state, 0
+    usual = beside_inbound(start)
+    for specs in {tuple(it.name for it in own if it.affects): own for own in leaves(kind)}.values():
+        for new, _ in islice(pairs(kind, name, specs), 1):
+            plan = run_steps(build_plan(start, [Write((kind.KIND, name), new, encode_entry(new))]))
+            if beside_inbound(plan.after) != usual:
+                assert {LOCAL, TO_PEER} & run_steps(compute_scope(plan, True)).edges, specs[-1].name
+                checked += 1
+    assert checked
+
+
+def test_calls_of_a_peer_count_as_denied_when_their_export_ends(east):
+    east.put("service-intentions", Sources=[{"Name": "web", "Peer": "west", "Action": "allow"}])
+    figures = NO_FIGURES._replace(requests=7)
+    flow = SimpleNamespace(
+        source="web@west", destination="orders", figures=figures, arrivals=(), by_caller=False
+    )
+    impact = run_steps(
+        assess_impact(plan_of(east, exports("audit")), SimpleNamespace(flows=[flow]), {}, True)
+    )
+    assert impact.effects == [Effect(*FROM_PEER, 7, "deny", 0)]

@@ -126,3 +126,12 @@ async def test_read_only_token_can_plan_but_not_apply(shop):
         ("POST", "plan", router(Service="stock")),
     ):
         assert (await shop.call(method, f"/v1/mesh/{what}", {"Entries": [one]}, team))[0] == 403
+
+
+@pytest.mark.parametrize("rules", [None, [{"Name": "all", "Hosts": ["0.0.0.0/0"]}]])
+async def test_strict_apply_refuses_to_prune_or_open_the_egress_allow_list(shop, rules):
+    egress = {"Kind": "egress", "Name": "global", "Rules": [{"Name": "api", "Hosts": ["api.a.test"]}]}
+    await shop.apply(ONCE, egress, **GIT)
+    then = [ONCE, egress | {"Rules": rules}] if rules else [ONCE]
+    assert "egress allow-list" in (await risks(shop, *then))["lost-guard"]
+    assert await strictly(shop, *then) == 409

@@ -1,0 +1,92 @@
+"""What a change of an allow-list or of one guarding value reports, and which settings count as ignored."""
+
+import pytest
+
+from registry.catalog.steps import run_steps
+from registry.changes.access.compare import access_changes
+from registry.changes.access.finding import Level, format_findings
+from registry.changes.ignored import ignored_settings
+from registry.config_entries.kinds import entry_from_json
+from tests.support.catalog import World
+from tests.support.proxy_world import put
+
+API = {"Name": "api", "Hosts": ["api.a.test"], "Ports": [443], "Sources": ["web"]}
+WEAKENS = "this weakens the egress allow-list with a rule for "
+OPENS = "this opens the egress allow-list to all ports or services for api.a.test"
+
+
+def findings(kind, name, old, new, level=Level.WARNING):
+    """None stands for no entry."""
+    worlds = World.set_up(), World.set_up()
+    for world, fields in zip(worlds, (old, new), strict=True):
+        if fields is not None:
+            put(world, kind, name, **fields)
+    found = run_steps(access_changes(*(it.state for it in worlds), [(kind, name)], False))
+    return format_findings(found, level)
+
+
+def allowing(*hosts, **more):
+    return {"Rules": [API, {"Name": "more", "Hosts": list(hosts), **more}]}
+
+
+@pytest.mark.parametrize(
+    ("lax", "warning"),
+    [
+        (None, "this removes the egress allow-list for all services"),
+        ({"Rules": [API], "DefaultAllow": True}, "this removes the egress allow-list for all services"),
+        (allowing("0.0.0.0/0"), WEAKENS + "0.0.0.0/0"),
+        (allowing("0.0.0.0/0", Ports=[443], Sources=["web"]), WEAKENS + "0.0.0.0/0"),
+        (allowing("::/0"), WEAKENS + "::/0"),
+        (allowing("0.0.0.0/1", "128.0.0.0/1", "192.0.2.1"), WEAKENS + "0.0.0.0/1, 128.0.0.0/1"),
+        (allowing("11.0.0.0/8", "12.0.0.0/8"), WEAKENS + "11.0.0.0/8, 12.0.0.0/8"),
+        (allowing("*.com"), WEAKENS + "*.com"),
+        ({"Rules": [API | {"Ports": []}]}, OPENS),
+        ({"Rules": [API | {"Sources": []}]}, OPENS),
+    ],
+)
+def test_opening_the_egress_allow_list_warns_but_closing_it_does_not(lax, warning):
+    assert findings("egress", "global", {"Rules": [API]}, lax) == [warning]
+    assert not findings("egress", "global", lax, {"Rules": [API]})
+
+
+def test_new_egress_destination_is_a_note():
+    change = "egress", "global", {"Rules": [API]}, allowing("*.b.test", "10.0.0.0/8", "192.0.2.0/24")
+    assert not findings(*change)
+    assert findings(*change, Level.OPENED) == ["this allows egress to *.b.test, 10.0.0.0/8, 192.0.2.0/24"]
+
+
+def test_egress_rule_within_an_old_one_reports_nothing():
+    change = "egress", "global", allowing("0.0.0.0/0", "*.test"), allowing("0.0.0.0/1", "a.b.test", Ports=[1])
+    assert not findings(*change) + findings(*change, Level.OPENED)
+
+
+@pytest.mark.parametrize("lax", [None, {}, {"Peering": {"MaxLeafAge": "2h"}}])
+def test_raising_max_leaf_age_warns_but_lowering_it_does_not(lax):
+    strict = {"Peering": {"MaxLeafAge": "1h"}}
+    warning = "sidecars accept older certificates of peers with the new Peering.MaxLeafAge"
+    assert findings("mesh", "mesh", strict, lax) == [warning]
+    assert not findings("mesh", "mesh", lax, strict)
+
+
+@pytest.mark.parametrize(
+    ("field", "addresses", "warning"),
+    [
+        ("ProxyProtocolFrom", [], "this lets others than the load balancers connect to edge:80"),
+        ("ProxyProtocolFrom", ["0.0.0.0/0"], "this lets others than the load balancers connect to edge:80"),
+        ("TrustedProxies", ["0.0.0.0/0"], "this lets any client send its own x-forwarded-for at edge"),
+    ],
+)
+def test_opening_a_gateway_to_all_addresses_warns(field, addresses, warning):
+    listeners = [{"Name": "a", "Port": 80, "Protocol": "http"}]
+    strict, wider, lax = (
+        {"Listeners": listeners, field: it} for it in (["10.0.0.1"], ["10.0.0.0/8"], addresses)
+    )
+    assert findings("api-gateway", "edge", strict, lax) == [warning]
+    assert not findings("api-gateway", "edge", lax, strict) + findings("api-gateway", "edge", strict, wider)
+
+
+def test_field_that_is_declared_as_ignored_is_named_with_its_reason():
+    entry = entry_from_json({"Kind": "mesh", "TLS": {"Incoming": {"TLSMinVersion": "TLSv1_2"}}})
+    assert list(ignored_settings(World.set_up().state, entry, lambda _: True)) == [
+        ("TLS.Incoming.TLSMinVersion", "has no effect: sidecars always use TLS 1.3")
+    ]
