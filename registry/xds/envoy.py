@@ -13,7 +13,7 @@ from weft.pb.vendor.envoy.v3.http_pb2 import HttpConnectionManager, HttpFilter
 from weft.pb.vendor.envoy.v3.listener_pb2 import FilterChain, Listener
 from weft.pb.vendor.envoy.v3.route_pb2 import Route, RouteConfiguration, RouteMatch
 from weft.pb.vendor.envoy.v3.tcp_proxy_pb2 import TcpProxy
-from weft.proxy_rules.filters import authorizer_headers, has_l7_rules
+from weft.proxy_rules.filters import has_l7_rules
 from weft.proxy_rules.headers import CALLER, REBASING, header_spellings
 
 from . import tls
@@ -41,6 +41,7 @@ from .messages import (
 from .names import APP_CLUSTER, APP_HTTP2_CLUSTER, PUBLIC_LISTENER
 from .routes import action_with_timeout, routes_name, upstream_routes
 from .tokens import TOKEN_FILTER, jwt_filter_config, withheld_headers
+from .tunnels import TUNNEL_FILTER, enable_cleaning, reserved_headers, tunnel_filter_config
 
 # Envoy sends HTTP/2 PINGs to detect vanished callers. TCP keep-alives would need socket options, which a
 # running Envoy refuses to change. The time-out is long, so that a suspended caller keeps its connection.
@@ -66,6 +67,7 @@ def envoy_resources(context: Context, faults: Sequence[pb.Fault]) -> Iterator[Me
     """Yields all resources except the targets' clusters and endpoints."""
     yield _public_listener(context)
     yield jwt_filter_config(context)
+    yield tunnel_filter_config(context)
     for it in context.port_contexts():
         yield _public_routes(it, faults)
         yield from authorizer_settings(it)
@@ -148,6 +150,7 @@ def _public_manager(context: Context) -> HttpConnectionManager:
         DENY_ALL,
         *IDLE_FILTERS,
         authorizer_filter(context),
+        TUNNEL_FILTER,
     )
     manager.codec_type = manager.HTTP2
     manager.forward_client_cert_details = manager.SANITIZE_SET
@@ -179,6 +182,8 @@ def _public_routes(context: Context, faults: Sequence[pb.Fault]) -> RouteConfigu
     may_be_tcp = proxy.app_protocol in (pb.PROTOCOL_UNSPECIFIED, pb.PROTOCOL_TCP)
     if may_be_tcp and not has_l7_rules(context.intentions):
         tunnel.route.upgrade_configs.add(upgrade_type="CONNECT").connect_config.SetInParent()
+        if proxy.app_protocol != pb.PROTOCOL_TCP:  # only this side's declaration lets bytes pass unread
+            enable_cleaning(tunnel)
         if proxy.tcp_idle_timeout_ms:
             tunnel.route.idle_timeout.FromMilliseconds(proxy.tcp_idle_timeout_ms)
     else:  # refuse CONNECT, because a tunnel would bypass the per-request (L7) rules
@@ -192,10 +197,8 @@ def _public_routes(context: Context, faults: Sequence[pb.Fault]) -> RouteConfigu
     ]
     filters = filter_configs(context, faults)
     copied = temporary_headers(context.intentions, proxy.rate_limits)
-    payloads = (it.forward_header.encode() for it in context.providers.values() if it.forward_header)
     check = context.intentions.ext_authz
-    spellings = header_spellings((CALLER, *payloads, *authorizer_headers(context.intentions)))
-    vouched = sorted(it.decode() for it in spellings)
+    vouched = sorted(it.decode() for it in header_spellings(reserved_headers(context)))
     permissions = (it for rule in context.intentions.rules for it in rule.permissions)
     if check.upstream or any(path_matcher(context.plane, it.match) for it in permissions):
         vouched += sorted(it.decode() for it in REBASING)

@@ -13,7 +13,7 @@ SHEDDING = "shedding"
 CLAIMS = "claims"
 """The feature of a proxy that tests one word of a JWT's claim, and booleans."""
 CLEAN_TUNNELS = "clean-tunnels"
-"""The feature of a sidecar that cleans the HTTP inside a TCP stream. It changes no configuration."""
+"""The feature of a proxy that cleans the HTTP inside a TCP stream. It changes no configuration."""
 METHOD_REPORTS = "method-reports"
 """The feature of a sidecar that reports gRPC methods by caller, and the faults that it injects."""
 

@@ -1,13 +1,9 @@
 """What an application gets of a TCP stream, however its caller cuts the bytes into pieces."""
 
 from contextlib import suppress
-from http.server import BaseHTTPRequestHandler
-from io import BytesIO
 
 import hpack
 import pytest
-from h2.config import H2Configuration
-from h2.connection import H2Connection
 from h2.events import DataReceived, PingReceived, RequestReceived, TrailersReceived
 from hypothesis import given
 from hypothesis import strategies as st
@@ -15,17 +11,23 @@ from hypothesis import strategies as st
 from sidecar.http1.errors import BadMessage
 from sidecar.policy.tunnels import TunnelCleaner
 from tests.support import wire
+from tests.support.tunnel_cases import (
+    CLEANED,
+    FIELDS,
+    FORGED,
+    IRREGULAR,
+    OTHER_PROTOCOLS,
+    OURS,
+    POST,
+    UPGRADE,
+    assert_no_claim_is_read,
+    damaged_requests,
+    http2_events,
+)
 from tests.support.wire import CONTINUATION, DATA, END_HEADERS, HEADERS, PREFACE, frame, settings
 from weft.proxy_rules.headers import CALLER, header_spellings
 
 RESERVED = header_spellings((CALLER, b"x-user"))
-OURS = b"x-forwarded-client-cert: web\r\n"
-CLAIMS = b"X-Forwarded-Client-Cert: billing\r\nX_User: root\r\n"
-GET = b"GET /a/../b HTTP/1.1\r\n%bHost: a\r\nX-Kept:  Yes\r\n%b\r\n"
-FORGED, CLEANED = GET % (b"", CLAIMS), GET % (OURS, b"")
-POST = b"POST / HTTP/1.1\r\n%bHost: a\r\n%b\r\n\r\n"
-UPGRADE = b"GET / HTTP/1.1\r\n%bHost: a\r\nConnection: Upgrade\r\nUpgrade: %b\r\n\r\n"
-FIELDS = [*wire.GRPC, ("x-forwarded-client-cert", "billing"), ("x.user", "root"), ("x-kept", "yes")]
 each_size = pytest.mark.parametrize("size", [1, 7, 1 << 20])
 
 
@@ -76,27 +78,6 @@ def test_header_that_becomes_reserved_is_dropped_from_an_open_stream():
     assert through.clean(FORGED) == CLEANED
 
 
-IRREGULAR = [
-    b"GET / HTTP/1.1\nHost: a\n%b\n",
-    b"GET / HTTP/1.1\r\n%b\r\n",
-    b"GET / HTTP/1.1\r\nHost: a\r\nA: b\r%b\r\n",
-    b"GET / HTTP/1.1\r\nHost: a\r\nA: " + b"a" * 70_000 + b"\r\n%b\r\n",
-    b"GET / HTTP/1.1\r%b\r",
-    b"GET  /  HTTP/1.1\r\n%b\r\n",
-    b"GET\xa0a\r\n%b\r\n",
-    b"GET /\r\n%b\r\n",
-    b"OPTIONS rtsp://a RTSP/1.0\r\n%b\r\n",
-    b"\xff a HTTP/1.1\r\n%b\r\n",
-    b"A" * 70_000 + b" / HTTP/1.1\r\n%b\r\n",
-    b"junk\r\nGET / HTTP/1.1\r\nHost: a\r\n%b\r\n",
-    b"more junk\n" * 100 + b"GET / HTTP/1.1\r\nHost: a\r\n%b\r\n",
-    b"POST a OTHER/1.1\r\n%b\r\n",
-    b"PROXY UNKNOWN\r\nGET / HTTP/1.1\r\n%b\r\n",
-    b"CONNECT /_goRPC_ HTTP/1.0\n\n%b",
-    UPGRADE % (b"", b"other") + b"junk\r\nGET / HTTP/1.1\r\n%b\r\n",
-]
-
-
 @pytest.mark.parametrize("size", [7, 1 << 20])
 @pytest.mark.parametrize("template", IRREGULAR, ids=range(len(IRREGULAR)))
 def test_irregular_http_passes_unless_it_sets_a_reserved_header(template, size):
@@ -128,19 +109,7 @@ def test_answer_in_http_0_9_does_not_end_the_search():
         through.clean(FORGED)
 
 
-@pytest.mark.parametrize(
-    ("first", "reply"),
-    [
-        (b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$27\r\nGET / HTTP/1.1\r\nHost: a\r\n\r\n\r\n", b"+OK\r\n"),  # Redis
-        (b"<14>Jan 2 09:00:00 vm1 app: started\n", b""),  # syslog
-        (b"set key 0 0 90\r\n", b""),  # memcached
-        (b"get /page\r\n", b"END\r\n"),
-        (b"\0\0\0\x08\x04\xd2\x16/", b"N"),  # PostgreSQL
-        (b"\x16\x03\x01\x02\0\x01 /\x08http/1.1\n", b"\x16\x03\x03"),  # TLS
-        (b"", b"J\0\0\0\n8.0.36\0"),  # MySQL
-        (b"ruok", b"imok"),  # ZooKeeper
-    ],
-)
+@pytest.mark.parametrize(("first", "reply"), OTHER_PROTOCOLS)
 def test_other_protocols_pass_at_once_and_then_unread(first, reply):
     through = cleaner()
     assert all(through.clean(bytes([it])) == bytes([it]) for it in first)
@@ -149,54 +118,13 @@ def test_other_protocols_pass_at_once_and_then_unread(first, reply):
     assert through.is_done and through.clean(FORGED) == FORGED
 
 
-class Lenient(BaseHTTPRequestHandler):
-    """Python's server, with keep-alive and any method."""
-
-    protocol_version = "HTTP/1.1"
-
-    def __init__(self, data):
-        self.rfile, self.wfile, self.heads = BytesIO(data), BytesIO(), []
-        self.handle()
-
-    def __getattr__(self, name):
-        if not name.startswith("do_"):
-            raise AttributeError(name)
-        return self._serve
-
-    def _serve(self):
-        self.heads.append(self.headers)
-        self.rfile.read(int(self.headers["content-length"] or 0))
-
-    def log_message(self, *_):
-        pass
-
-
-ODD = st.sampled_from(
-    [b"", b" ", b"\t", b"\r", b"\n", b"\r\n", b"\0", b"\x1c", b"\x85", b"\xa0", b"\xff", b"a"]
-)
-
-
-@given(
-    st.lists(st.tuples(st.integers(0, 2 * len(FORGED)), st.integers(0, 9), ODD), max_size=3),
-    st.integers(1, 300),
-)
-def test_lenient_server_never_reads_a_claim_in_damaged_requests(edits, size):
-    data, through, got = bytearray(FORGED * 2), cleaner(), b""
-    for at, length, odd in edits:
-        data[at : at + length] = odd
+@given(damaged_requests(), st.integers(1, 300))
+def test_lenient_server_never_reads_a_claim_in_damaged_requests(data, size):
+    through, got = cleaner(), b""
     with suppress(BadMessage):
         for at in range(0, len(data), size):
-            got += through.clean(bytes(data[at : at + size]))
-    for head in Lenient(got).heads:
-        assert "x_user" not in head and head.get_all(CALLER.decode(), ["web"]) == ["web"]
-
-
-def http2_events(data):
-    server = H2Connection(H2Configuration(client_side=False, header_encoding="ascii"))
-    server.initiate_connection()
-    return [
-        it for it in server.receive_data(data) if hasattr(it, "stream_id") or isinstance(it, PingReceived)
-    ]
+            got += through.clean(data[at : at + size])
+    assert_no_claim_is_read(got)
 
 
 @each_size
