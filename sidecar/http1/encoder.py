@@ -5,6 +5,7 @@ The writer adds the framing fields later. The first octet of an encoded head hol
 the writer needs for that.
 """
 
+import re
 from typing import Final
 
 from ..h2.block import NO_EXTRA, Extra, Field
@@ -32,6 +33,8 @@ _BODY_IS_USUAL = frozenset((b"POST", b"PUT", b"PATCH"))
 _DROPPED = frozenset(
     (b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade", b"host", UPGRADE)
 )
+# After an upgrade to one of these, a caller would send requests that no proxy reads (RFC 9110 section 18.10).
+_carries_http = re.compile(rb"(?i)(?:tls|http|h2c?)(?:[-/].*)?").fullmatch
 _MARKS: Final[list[bytes]] = [bytes((it,)) for it in range(256)]
 
 CLOSE = b"connection: close\r\n"
@@ -173,7 +176,8 @@ class RequestEncoder(Encoder):
             protocol = next((value for name, value in fields if name == UPGRADE), None)
         if protocol is not None:
             lines = [b"%b %b HTTP/1.1\r\nhost: %b\r\n" % (method, pseudo[b":path"], authority)]
-            lines.append(b"connection: Upgrade\r\nupgrade: %b\r\n" % protocol)
+            if not _carries_http(protocol):
+                lines.append(b"connection: Upgrade\r\nupgrade: %b\r\n" % protocol)
             return TUNNEL, lines
         if method == b"CONNECT":
             return TUNNEL, [b"CONNECT %b HTTP/1.1\r\nhost: %b\r\n" % (authority, authority)]
