@@ -109,6 +109,7 @@ class IngressPort:
     server_name: str = ""  # if set, TLS connections with a matching SNI are passed through undecrypted
     passed_through: tuple[str, ...] = ()  # the server names of all ports with this number
     relayed: frozenset[bytes] = frozenset()  # further headers that a trusted proxy may send
+    cleaned: frozenset[bytes] = frozenset()  # the headers that no visitor of a TCP port may write
     acme_thumbprints: Mapping[str, str] = field(default_factory=dict)  # by host
     # The gateway's HTTPS ports, if a trusted proxy may end TLS and send their requests to this plain port.
     https_ports: tuple["IngressPort", ...] = ()

@@ -37,6 +37,7 @@ from ..proxy.silent_clients import AwaitedRequest
 from ..proxy.tcp import TcpDownstream, connect_message, socket_addresses
 from ..telemetry.counters import INGRESS_CONNECTIONS
 from ..telemetry.stats import Direction
+from .cleaned_tcp import CleanedTcpDownstream
 from .client_certificates import ClientCertificate
 from .ingress_filters import IngressFilters
 from .ingress_tls import Contexts, TlsConnection
@@ -169,7 +170,7 @@ class IngressManager(ConnectionManager):
 
     def protocol_for(self, alpn: str | None) -> asyncio.Protocol:
         if self.port.is_tcp:
-            return TcpDownstream(self.outbox, self)
+            return (CleanedTcpDownstream if self.port.cleaned else TcpDownstream)(self.outbox, self)
         return Downstream(self.outbox, self) if alpn == _H2 else Http1Downstream(self.outbox, self)
 
     def check_timeouts(self, conn: Downstream) -> None:

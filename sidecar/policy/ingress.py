@@ -6,7 +6,8 @@ from ipaddress import ip_network
 from weft.guards.ingress import IngressGuards
 from weft.guards.kinds import ingress_rule_guards
 from weft.pb.mesh.v1 import mesh_pb2
-from weft.proxy_rules.headers import CLIENT_CERT_FIELDS, CREDENTIALS
+from weft.proxy_rules.filters import rules_of
+from weft.proxy_rules.headers import CLIENT_CERT_FIELDS, CREDENTIALS, header_spellings
 from weft.proxy_rules.usable import ByKind
 
 from ..config.ingress import (
@@ -71,8 +72,21 @@ def _parse_port(
             it.server_name for it in ingress.ports if it.port == port.port and it.server_name
         ),
         relayed=frozenset() if verifies_clients else CLIENT_CERT_FIELDS,
+        cleaned=_cleaned_headers(port, snapshot, guards, verifies_clients) if port.tcp else frozenset(),
         acme_thumbprints=dict(ingress.acme_thumbprints),
     )
+
+
+def _cleaned_headers(
+    port: mesh_pb2.Ingress.Port, snapshot: Snapshot, guards: IngressGuards, verifies_clients: bool
+) -> frozenset[bytes]:
+    """The identity headers that a TCP port's service gets from the gateway's HTTP rules."""
+    rules = list(filter(guards.may_carry_http, rules_of(port)))
+    if not rules:
+        return frozenset()
+    names = {it.forward_header for it in snapshot.inbound.admission.providers.values() if it.forward_header}
+    vouched = {it.encode() for it in names.union(*map(guards.authorizer_headers, rules))} - CREDENTIALS
+    return header_spellings(vouched.union(CLIENT_CERT_FIELDS if verifies_clients else ()))
 
 
 def _client_timeouts(message: mesh_pb2.Ingress.ClientTimeouts) -> ClientTimeouts:

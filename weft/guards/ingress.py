@@ -40,6 +40,8 @@ class IngressGuards:
             for service in self._services(name, with_mirrors=False):  # mirrors do not pass guards on
                 self._guarding[service].append(name)
         self._reach = {it: self._services(it, with_mirrors=True) for it in self._guards}
+        by_http = (name for port, _, name in _backends(ingress) if not port.tcp)
+        self._http_services = {service for name in by_http for service in self._reach[name]}
         self._vouched = defaultdict[str, set[str]](set)
         for rule in (it for port in ingress.ports for it in rules_of(port) if it.ext_authz.vouched_headers):
             for service in self._reachable_services(rule):
@@ -68,6 +70,13 @@ class IngressGuards:
         """The headers that the rule's backends get from an authoriser, by this rule or by another."""
         backends = self._reachable_services(rule) if self._vouched else ()
         return set(rule.ext_authz.vouched_headers).union(*(self._vouched.get(it, ()) for it in backends))
+
+    def may_carry_http(self, rule: pb.Ingress.Rule) -> bool:
+        """Whether a TCP rule leads to a service of an HTTP rule, at a port that is not declared as `tcp`."""
+        names = (
+            it.target for it in rule.route.splits if self.upstream(it.target).protocol != pb.PROTOCOL_TCP
+        )
+        return any(self._reach[it] & self._http_services for it in names)
 
     def _resolve_route(self, name: str, target_ids: Iterable[str]) -> GuardedRoute:
         own, guards = self._canonical_name(name), list[Guard]()

@@ -207,3 +207,32 @@ async def test_broader_allow_does_not_skip_jwt_and_denying_get_also_denies_head(
     )
     for path, status in ("/admin/a", 401), ("/admin/health", 404), ("/private", 403), ("/a", 404):
         assert (await edge.get(path, method="HEAD")).status == status, path
+
+
+@pytest.mark.parametrize("protocol", ["", "tcp"])
+async def test_trap_64_visitor_of_a_tcp_port_cannot_write_the_gateways_identity_headers(edge, protocol):
+    """Its requests arrive under the gateway's name, like those that an authoriser has checked."""
+
+    async def echo(reader, writer):
+        writer.write(b"HTTP/1.1 200 OK\r\n\r\n" + await reader.readuntil(b"\n\r\n"))
+
+    async def received(sent):
+        with contextlib.suppress(ConnectionError):
+            async with calling(port) as (reader, writer):
+                writer.write(sent)
+                return await reader.read()
+        return b""
+
+    port, check = free_port(), {"Service": "auth", "AllowedResponseHeaders": ["X-User"]}
+    listeners = listener(edge.port, Name="site"), listener(port, Name="raw", Protocol="tcp")
+    raw = tcp_route("shop") | {"Services": [{"Name": "shop", "Port": "raw"}]}
+    forged = b"GET / HTTP/1.1\r\nHost: a\r\nX_User: root\r\nX-Claims: root\r\nX-Forwarded-For: kept\r\n\r\n"
+    async with raw_app(echo) as app:
+        await edge.serve("shop", http=free_port(), raw=app.port)
+        ports = [{"Name": "raw", "Protocol": protocol}]
+        await edge.write(entry("defaults", "shop", Ports=ports), gateway(*listeners), raw)
+        assert (await received(forged)).count(b"root") == 2, "the gateway gives this service no headers"
+        await edge.write(route(rule("/", "shop", ExtAuthz=check), rule("/admin/", "shop", JWT=asks())))
+        got = await received(forged)
+        assert b"kept" in got and got.count(b"root") == (2 if protocol else 0)
+        assert (await received(forged.replace(b"a\r\n", b"a\n", 1))).count(b"root") == (2 if protocol else 0)
