@@ -6,7 +6,7 @@ from pathlib import PurePath
 from typing import Any, NamedTuple
 
 from ..xds.contract import TOKEN_KEY
-from ..xds.names import CERTIFICATE_PROVIDER, ENVOY_RUNTIME, SERVER_LISTENER_TEMPLATE
+from ..xds.names import CERTIFICATE_PROVIDER, ENVOY_RUNTIME, EXPOSED_PATHS_FILTER, SERVER_LISTENER_TEMPLATE
 
 Json = dict[str, Any]
 Address = tuple[str, int] | str  # an IP address with a port, or the path of a Unix socket
@@ -112,7 +112,7 @@ def _static_resources(options: EnvoyOptions) -> Json:
     for number, it in enumerate(options.exposed):
         name = f"exposed_path_{number}"
         clusters.append(_cluster(name, it.application, is_http2=it.is_http2))
-        listeners.append(_single_path_listener(name, it.listener, it.path, name, it.path))
+        listeners.append(_single_path_listener(name, it.listener, it.path, name, it.path, _header_filter()))
     return {"clusters": clusters, "listeners": listeners}
 
 
@@ -136,14 +136,28 @@ def _cluster(name: str, address: Address, *, is_http2: bool = False) -> Json:
     return body
 
 
-def _single_path_listener(name: str, address: Address, path: str, cluster: str, rewritten: str) -> Json:
+def _header_filter() -> Json:
+    """Drops the reserved headers, which the agent names. An older agent names none."""
+    idle = _typed_config("filters.http.header_mutation.v3.HeaderMutation")
+    source = {
+        "config_source": {"ads": {}, "resource_api_version": "V3"},
+        "type_urls": [idle["@type"]],
+        "default_config": idle,
+        "apply_default_config_without_warming": True,
+    }
+    return {"name": EXPOSED_PATHS_FILTER, "config_discovery": source}
+
+
+def _single_path_listener(
+    name: str, address: Address, path: str, cluster: str, rewritten: str, *filters: Json
+) -> Json:
     route = {"match": {"path": path}, "route": {"cluster": cluster, "prefix_rewrite": rewritten}}
     manager = _extension(
         "http",
         "filters.network.http_connection_manager.v3.HttpConnectionManager",
         stat_prefix=name,
         route_config={"virtual_hosts": [{"name": name, "domains": ["*"], "routes": [route]}]},
-        http_filters=[_extension("router", "filters.http.router.v3.Router")],
+        http_filters=[*filters, _extension("router", "filters.http.router.v3.Router")],
     )
     return {"name": name, "address": _address(address), "filter_chains": [{"filters": [manager]}]}
 

@@ -1,4 +1,4 @@
-"""RBAC matchers for callers and for revoked certificates."""
+"""RBAC matchers for callers, and for the certificates that Envoy refuses."""
 
 from collections import defaultdict
 
@@ -13,6 +13,9 @@ from .matching import escape_regex, header, regex
 
 ANY_SERVICE = "*"
 SERIALS_MAX = 256  # revoked serial numbers per regex, to stay far below RE2's memory limit
+# Envoy copies every URI of a certificate into x-forwarded-client-cert, but verifies the trust domain of only
+# the first. So a peer's CA could add the name of one of our services.
+_ONE_SERVICE_ID = regex("spiffe://{0}/ns/{0}/dc/{0}/svc/{0}".format("[A-Za-z0-9._-]+"))
 
 
 def principal(context: Context, domain: str, service: str = ANY_SERVICE, datacenter: str = "") -> Principal:
@@ -39,9 +42,9 @@ def source_matcher(context: Context, sources: list[str]) -> HeaderMatcher:
     return header(CALLER, regex("|".join(uris)))
 
 
-def revocation_rules(context: Context) -> RBAC:
-    """Returns Envoy RBAC rules that deny revoked leaf certificates. Unlike a CRL, RBAC needs no root key and
-    also covers open connections."""
+def certificate_rules(context: Context) -> RBAC:
+    """Returns Envoy RBAC rules that deny revoked leaf certificates, and those that name more than a service.
+    Unlike a CRL, RBAC needs no root key and also covers open connections."""
     serials = defaultdict(list)
     for leaf in context.revocations.leaves:
         serials[leaf.trust_domain].append(leaf.serial.hex().lstrip("0"))
@@ -55,6 +58,8 @@ def revocation_rules(context: Context) -> RBAC:
         )
         for domain, revoked in serials.items()
     }
+    malformed = Principal(not_id=Principal(header=header(CALLER, _ONE_SERVICE_ID)))
+    policies["malformed identity"] = Policy(principals=[malformed], permissions=[Permission(any=True)])
     return RBAC(action=RBAC.DENY, policies=policies)
 
 

@@ -17,7 +17,7 @@ from weft.proxy_rules.filters import has_l7_rules
 from weft.proxy_rules.headers import CALLER, REBASING, header_spellings
 
 from . import tls
-from .callers import revocation_rules
+from .callers import certificate_rules
 from .clusters import CONNECTION_MS_MAX, HEADERS_MAX, UNLIMITED, WINDOW_BYTES_MAX, application_clusters
 from .context import Context
 from .ext_authz import authorizer_configs, authorizer_filter, authorizer_settings
@@ -39,9 +39,10 @@ from .messages import (
     uint,
 )
 from .names import APP_CLUSTER, APP_HTTP2_CLUSTER, PUBLIC_LISTENER
+from .reserved_headers import exposed_paths_config, reserved_headers
 from .routes import action_with_timeout, routes_name, upstream_routes
 from .tokens import TOKEN_FILTER, jwt_filter_config, withheld_headers
-from .tunnels import TUNNEL_FILTER, enable_cleaning, reserved_headers, tunnel_filter_config
+from .tunnels import TUNNEL_FILTER, enable_cleaning, tunnel_filter_config
 
 # Envoy sends HTTP/2 PINGs to detect vanished callers. TCP keep-alives would need socket options, which a
 # running Envoy refuses to change. The time-out is long, so that a suspended caller keeps its connection.
@@ -68,6 +69,7 @@ def envoy_resources(context: Context, faults: Sequence[pb.Fault]) -> Iterator[Me
     yield _public_listener(context)
     yield jwt_filter_config(context)
     yield tunnel_filter_config(context)
+    yield exposed_paths_config(context)
     for it in context.port_contexts():
         yield _public_routes(it, faults)
         yield from authorizer_settings(it)
@@ -208,7 +210,7 @@ def _public_routes(context: Context, faults: Sequence[pb.Fault]) -> RouteConfigu
         filters[PATH_STRIPPER.name] = PATH_STRIPPING
     filters |= authorizer_configs(context)
     filters[INTENTIONS] = rbac_per_route(intention_rules(context))
-    filters[_REVOCATIONS] = rbac_per_route(revocation_rules(context))
+    filters[_REVOCATIONS] = rbac_per_route(certificate_rules(context))
     config = route_configuration(with_port(PUBLIC_LISTENER, context.port), routes, filters)
     config.virtual_hosts[0].request_headers_to_remove.extend([*copied, *withheld_headers(context)])
     return config

@@ -11,6 +11,7 @@ SECRET = f"{TYPE_PREFIX}envoy.extensions.transport_sockets.tls.v3.Secret"
 LEAF_SECRET = "leaf"
 ROOTS_SECRET = "roots"  # the roots of all trust domains, each bound to its domain
 CERTIFICATE_PROVIDER = "mesh"
+EXPOSED_PATHS_FILTER = "exposed_paths"
 SERVER_LISTENER_PREFIX = "grpc/server?xds.resource.listening_address="
 SERVER_LISTENER_TEMPLATE = f"{SERVER_LISTENER_PREFIX}%s"
 

@@ -12,11 +12,10 @@ from weft.pb.vendor.envoy.v3 import core_pb2
 from weft.pb.vendor.envoy.v3.http_pb2 import HttpFilter
 from weft.pb.vendor.envoy.v3.lua_pb2 import Lua, LuaPerRoute
 from weft.pb.vendor.envoy.v3.route_pb2 import Route
-from weft.proxy_rules.filters import authorizer_headers
-from weft.proxy_rules.headers import CALLER
 
 from .context import Context
 from .messages import ADS, pack_any
+from .reserved_headers import reserved_headers
 from .tunnel_script import SCRIPT
 
 _FILTER, _SCRIPT_NAME = "envoy.filters.http.lua", "tunnels"
@@ -25,12 +24,6 @@ TUNNEL_FILTER = HttpFilter(
     config_discovery=core_pb2.ExtensionConfigSource(config_source=ADS, type_urls=[pack_any(Lua()).type_url]),
     disabled=True,
 )
-
-
-def reserved_headers(context: Context) -> set[bytes]:
-    """The headers that only the proxy and its authorisers may give to the application, at any port."""
-    payloads = (it.forward_header.encode() for it in context.providers.values() if it.forward_header)
-    return {CALLER, *payloads, *authorizer_headers(context.intentions)}
 
 
 def tunnel_filter_config(context: Context) -> core_pb2.TypedExtensionConfig:

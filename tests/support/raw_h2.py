@@ -77,13 +77,14 @@ class RawClient:
         self._flush()
         return stream
 
-    def send(self, headers: Sequence[Header], trailers: Sequence[Header] = ()) -> int:
+    def send(self, headers: Sequence[Header], trailers: Sequence[Header] = (), body: bytes = b"") -> int:
         """Any request, unchecked. With trailers, it has a body."""
         stream = self._h2.get_next_available_stream_id()
         self._answers[stream] = Answer()
-        self._h2.send_headers(stream, headers, end_stream=not trailers)
+        self._h2.send_headers(stream, headers, end_stream=not (trailers or body))
+        if trailers or body:
+            self._h2.send_data(stream, body or b"body", end_stream=not trailers)
         if trailers:
-            self._h2.send_data(stream, b"body")
             self._h2.send_headers(stream, trailers, end_stream=True)
         self._flush()
         return stream

@@ -1,5 +1,7 @@
 """Compiles a catalog to xDS resources, and reads them."""
 
+from google.protobuf.wrappers_pb2 import BytesValue
+
 from registry.xds.compile import compile_xds
 from registry.xds.names import CLUSTER, ENDPOINTS, SERVER_LISTENER_TEMPLATE
 from registry.xds.planes import Plane
@@ -15,6 +17,11 @@ def xds(site, plane=Plane.ENVOY, now_unix_ms=0, listeners=ASKED, previous=None):
     return compile_xds(
         compiled(site.world).values(), plane, now_unix_ms=now_unix_ms, listeners=listeners, previous=previous
     )
+
+
+def wire_field(number, body):
+    """A message field on the wire. Weft has no contract for the bootstrap."""
+    return bytes([number << 3 | 2]) + BytesValue(value=body).SerializeToString()[1:]
 
 
 def cluster_of(made, target):

@@ -2,8 +2,9 @@
 
 import asyncio
 import base64
+import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, closing, suppress
 from itertools import product
 
 import grpc
@@ -13,7 +14,7 @@ from tests.guards.draws import CHECK, upstream_to
 from tests.guards.model import FORGED, WAYS, Call, Forgery, Model
 from tests.guards.site import OPEN, PLACES, Site
 from tests.support.http1 import calling
-from tests.support.listener import listening
+from tests.support.listener import HOST, listening
 from tests.support.processes import free_port
 from tests.support.tokens import jwks
 from tests.support.waiting import eventually
@@ -45,9 +46,10 @@ def unread_ports(machine, service):
 
 async def settled(differences):
     """Waits for the proxies, and returns what still differs."""
-    for _ in range(10 * WAIT_S):
-        if not (found := await differences()):
-            break
+    found, end = "no answer", time.monotonic() + WAIT_S
+    while found and time.monotonic() < end:
+        with suppress(TimeoutError):  # a starting Envoy accepts connections before it serves them
+            found = await differences()
         await asyncio.sleep(0.1)
     return found
 
@@ -124,7 +126,8 @@ async def test_other_protocols_pass_and_a_caller_gains_nothing_by_waiting(machin
         data = b"\0\0\0\x08 is a length\n" + request + bytes(range(256)) * 100
         assert await echoes(port, data) == data
 
-        async with calling(port) as (reader, writer):
+        reader, writer = await asyncio.open_connection(HOST, port)
+        with closing(writer):
             await asyncio.sleep(1.5)  # longer than any proxy waits to detect a protocol
             writer.write(request)
             head = await reader.readuntil(b"\r\n\r\n")
@@ -172,3 +175,27 @@ def test_grpc_to_one_instance_names_its_caller(machine):
         finally:
             server.stop(0).wait()
     assert named.endswith(b"/svc/webmember") and b"billing" not in named
+
+
+async def test_exposed_path_drops_reserved_headers(machine):
+    async def echo(reader, writer):
+        head = await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: %d\r\n\r\n%b" % (len(head), head))
+
+    async def has_claims():
+        claims = b"X_Forwarded_Client_Cert: root\r\nX-User: root\r\nX-Kept: yes\r\nConnection: close\r\n"
+        with suppress(ConnectionError):
+            async with calling(port) as (reader, writer):
+                writer.write(b"GET /health HTTP/1.1\r\nHost: a\r\n%b\r\n" % claims)
+                got = await reader.read()
+                return got if b"root" in got or b"x-kept" not in got else None
+        return "no answer"
+
+    async with listening(echo) as app:
+        shop, port = machine.add("shop", port=app, bind_address="127.0.0.1"), free_port()
+        paths = [{"Path": "/health", "ListenerPort": port, "LocalPathPort": app}]
+        shop.definition["Connect"]["SidecarService"]["Proxy"]["Expose"] = {"Paths": paths}
+        shop.register()
+        shop.start_envoy()
+        put(machine, "service-defaults", "shop", **CHECK)
+        assert not await settled(has_claims)

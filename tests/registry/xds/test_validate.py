@@ -4,7 +4,6 @@ import json
 import subprocess
 
 import pytest
-from google.protobuf.wrappers_pb2 import BytesValue
 from hypothesis import settings
 
 from registry.xds.compile import compile_xds
@@ -12,6 +11,7 @@ from registry.xds.messages import pack_any
 from registry.xds.names import CLUSTER, ENDPOINTS, ENVOY_RUNTIME, LISTENER, ROUTE
 from registry.xds.planes import Plane
 from tests.registry.xds.random_entries import random_view
+from tests.support.xds_resources import wire_field
 from weft.pb.vendor.envoy.v3.cluster_pb2 import Cluster
 from weft.pb.vendor.envoy.v3.http_pb2 import HttpConnectionManager
 from weft.pb.vendor.envoy.v3.listener_pb2 import Listener
@@ -27,11 +27,6 @@ BOOTSTRAP = {
 }
 
 
-def _field(number, body):
-    """A message field on the wire. Weft has no contract for the bootstrap."""
-    return bytes([number << 3 | 2]) + BytesValue(value=body).SerializeToString()[1:]
-
-
 def _static_resources(resources):
     """Routes and endpoints go inline, because Envoy validates only what the file holds."""
     for listener in map(Listener.FromString, resources[LISTENER].values()):
@@ -41,7 +36,7 @@ def _static_resources(resources):
                 routes = resources[ROUTE][manager.rds.route_config_name]
                 manager.route_config.MergeFromString(routes)
                 config.CopyFrom(pack_any(manager))
-        yield _field(1, listener.SerializeToString())
+        yield wire_field(1, listener.SerializeToString())
     for cluster in map(Cluster.FromString, resources[CLUSTER].values()):
         if cluster.HasField("transport_socket"):
             # Only EDS clusters load after ADS, which their secrets need. So a twin takes the endpoints.
@@ -50,17 +45,17 @@ def _static_resources(resources):
                 name=f"{cluster.name}/endpoints", type=kind, load_assignment=cluster.load_assignment
             )
             twin.load_assignment.MergeFromString(resources[ENDPOINTS].get(cluster.name, b""))
-            yield _field(2, twin.SerializeToString())
+            yield wire_field(2, twin.SerializeToString())
             cluster.type = Cluster.EDS
             cluster.eds_cluster_config.eds_config.ads.SetInParent()
-        yield _field(2, cluster.SerializeToString())
+        yield wire_field(2, cluster.SerializeToString())
 
 
 def _complaint(view, folder):
     envoy = pytest.importorskip("envoy", reason="needs the bench extra").get_envoy_path()
     file = folder / "bootstrap.pb"
     resources = compile_xds(view, Plane.ENVOY, now_unix_ms=0).resources
-    file.write_bytes(_field(2, b"".join(_static_resources(resources))))
+    file.write_bytes(wire_field(2, b"".join(_static_resources(resources))))
     command = [envoy, "--mode", "validate", "-l", "error", "-c", file, "--config-yaml", json.dumps(BOOTSTRAP)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60)
     return f"exit {done.returncode}: {done.stderr[-600:]}" if done.returncode else ""

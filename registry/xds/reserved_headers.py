@@ -1,0 +1,24 @@
+"""The headers that no caller may write, and the filter that drops them at an exposed path."""
+
+from weft.pb.vendor.envoy.v3.core_pb2 import TypedExtensionConfig
+from weft.pb.vendor.envoy.v3.header_mutation_pb2 import HeaderMutation
+from weft.proxy_rules.filters import authorizer_headers
+from weft.proxy_rules.headers import CALLER, header_spellings
+
+from .context import Context
+from .header_copies import copier_config
+from .messages import pack_any
+from .names import EXPOSED_PATHS_FILTER
+
+
+def reserved_headers(context: Context) -> set[bytes]:
+    """The headers that only the proxy and its authorisers may give to the application, at any port."""
+    payloads = (it.forward_header.encode() for it in context.providers.values() if it.forward_header)
+    return {CALLER, *payloads, *authorizer_headers(context.intentions)}
+
+
+def exposed_paths_config(context: Context) -> TypedExtensionConfig:
+    """The listeners of exposed paths are in the bootstrap, which cannot know these names."""
+    names = sorted(it.decode() for it in header_spellings(reserved_headers(context)))
+    config = HeaderMutation(mutations=copier_config({}, names, names).mutations)
+    return TypedExtensionConfig(name=EXPOSED_PATHS_FILTER, typed_config=pack_any(config))
