@@ -75,13 +75,13 @@ TABLE: dict[str, tuple[Any, Action, str]] = {
     "perhaps more": (case(HALF, calls(200, 8), calls(200, 1)), HOLD, "perhaps worse: 8 of 200 calls failed"),
     "perhaps, to the end": (case(HALF, calls(2000, 40), calls(2000, 20), 600), ON, "good"),
     "likely, to the end": (case(HALF, calls(2000, 70), calls(2000, 20), 600), BACK, "not proven good"),
-    "far worse, with few old calls": (case(SMALL, calls(35, 9), calls(35), 600), BACK, "9 of 35 calls failed"),
-    "far more 404, with few old calls": (
+    "far worse than few calls": (case(SMALL, calls(35, 9), calls(35), 600), BACK, "9 of 35 calls failed"),
+    "far more 404 than few calls": (
         case(SMALL, calls(35, client_errors=9), calls(20), 600),
         BACK,
         "9 of 35 calls got a 4xx answer",
     ),
-    "as bad, with few old calls": (case(SMALL, calls(35, 9), calls(35, 6), 600), ON, "good: 35 calls"),
+    "as bad as few calls": (case(SMALL, calls(35, 9), calls(35, 6), 600), ON, "good: 35 calls"),
     "too few more to matter": (case(HALF, calls(10**6, 4000), calls(10**6)), ON, "good"),
     "given up": (
         case(HALF, calls(200, unanswered=100, given_up=100), FINE, 5),
