@@ -25,7 +25,14 @@ from .released_columns import RELEASED_COLUMNS, RELEASED_LEVEL
 from .subsets import Subset, subset_of
 
 DISPENSABLE = frozenset(
-    ("intention.position", "seen_call.by_method", "seen_call.unnamed_ms", "seen_method", "restore_part")
+    (
+        "intention.position",
+        "maker",
+        "seen_call.by_method",
+        "seen_call.unnamed_ms",
+        "seen_method",
+        "restore_part",
+    )
 )
 """The tables and columns without which an older server allows and routes the same calls."""
 

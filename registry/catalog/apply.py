@@ -24,6 +24,7 @@ from .schema import COMMAND_VERSION, HANDLERS, new_draft
 from .settling import apply_settle_time, apply_time_ms
 from .state import State, WatchKey
 from .steps import run_steps
+from .tables.makers import record_maker
 from .tables.spare_certificates import update_spares
 
 _RUN = {it.kind: it.run for it in (*HANDLERS, apply_expire, apply_restore, apply_settle_time)}
@@ -57,6 +58,8 @@ def apply_steps(state: State, command: Command, index: int) -> Generator[None, N
         if command.HasField("author"):
             number = yield from record_change(draft, state, command)
             value = number if command.HasField("apply_entries") else value
+        if command.HasField("maker"):
+            record_maker(draft, command)
         update_spares(draft, state)
     except CommandRefused as refusal:
         draft = new_draft(state, index, now_ms)

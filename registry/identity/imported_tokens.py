@@ -15,7 +15,7 @@ from ..catalog.state import State
 from ..catalog.tables.acl_policies import Policy, get_policy
 from ..catalog.tables.imported_acl import IMPORTED_BY_DIGEST, Imported, imported_roles_of
 from ..catalog.tables.peerings import established_peer
-from ..catalog.tables.shared_roles import ROLE_IMPORTS, TOKEN_BLOCKS, RoleImport
+from ..catalog.tables.shared_roles import ROLE_IMPORTS, RoleImport, is_blocked
 from .errors import TokenUnknown
 from .resolve import applies_in
 
@@ -55,7 +55,7 @@ def imported_permissions(state: State, row: Imported, now_ms: int) -> Permission
     roles = tuple(it.body for it in imported_roles_of(state, token))
     if consent is None or not roles or 0 < token.expires_ms <= now_ms:
         raise TokenUnknown("ACL not found")
-    if (row.peer, row.id) in state[TOKEN_BLOCKS]:
+    if is_blocked(state, row.id):
         reason = "it is blocked in this cluster"
     elif now_ms > consent.valid_until_ms(state):
         reason = f"that cluster has been cut off for over {format_duration(consent.max_stale_ms / 1000)}"

@@ -8,9 +8,13 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ..catalog.command import REQUEST_ID_BYTES, Builder, Stamp
 from ..catalog.cross_table.history import add_author, is_entry_command
+from ..catalog.feature_level import all_servers_support
 from ..catalog.settling import log_time_after
 from ..catalog.state import State
 from ..catalog.tables.log_time import LOG_TIME, LogTime
+from ..catalog.tables.makers import add_maker, made_by
+from ..catalog.tables.shared_roles import needs_lasting_blocks
+from ..levels import FeatureLevel
 from .audit_context import AUDIT_TRAIL, AuditTrail
 from .port import Log, Result
 
@@ -41,13 +45,22 @@ class Writer:
         return result
 
     def build_command(self, build: Builder) -> Command:
-        """Builds the command. A change of config entries also gets its author, for the history."""
+        """Builds the command. A change of config entries also gets its author, for the history. A new
+        session, token or join token gets its maker."""
         command = build(self._stamp())
         if is_entry_command(command):
             trail = AUDIT_TRAIL.get() or AuditTrail(actor=LEADER)
             author = Author(accessor_id=trail.accessor_id, actor=trail.actor, note=trail.note)
             add_author(self._log.view(), command, author, self._log.status().member_ids)
+        elif made_by(command):
+            if (caller := AUDIT_TRAIL.get()) and caller.accessor_id and self.supports(FeatureLevel.MAKERS):
+                add_maker(self._log.view(), command, caller.accessor_id)
+        elif needs_lasting_blocks(self._log.view(), command) and self.supports(FeatureLevel.LASTING_BLOCKS):
+            command.version = max(command.version, FeatureLevel.LASTING_BLOCKS)
         return command
+
+    def supports(self, level: FeatureLevel) -> bool:
+        return all_servers_support(self._log.view(), level, self._log.status().member_ids)
 
     def _stamp(self) -> Stamp:
         return Stamp(self.now_ms(), self._entropy(REQUEST_ID_BYTES))

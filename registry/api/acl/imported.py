@@ -10,7 +10,7 @@ from ...catalog.state import State
 from ...catalog.tables.acl_policies import Policy
 from ...catalog.tables.acl_roles import Role
 from ...catalog.tables.imported_acl import IMPORTED_ACL, Imported, imported_roles_of
-from ...catalog.tables.shared_roles import ROLE_IMPORTS, TOKEN_BLOCKS
+from ...catalog.tables.shared_roles import ROLE_IMPORTS, is_blocked
 from ...identity.errors import TokenUnknown
 from ...identity.imported_tokens import imported_permissions
 from ..http.errors import BadRequest
@@ -48,8 +48,8 @@ def render_token(row: Imported, state: State, secret: str = HIDDEN) -> Json:
         {"ID": qualified(it.id, it.peer), "Name": qualified(it.role().name, it.peer)}
         for it in imported_roles_of(state, own)
     ]
-    is_blocked = (row.peer, row.id) in state[TOKEN_BLOCKS]
-    return views.render_token(own, state, secret) | {"Roles": links, "Home": row.peer, "Blocked": is_blocked}
+    more = {"Roles": links, "Home": row.peer, "Blocked": is_blocked(state, row.id)}
+    return views.render_token(own, state, secret) | more
 
 
 def render_expanded(call: Call, row: Imported) -> Json:

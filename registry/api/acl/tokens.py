@@ -21,7 +21,7 @@ from ...catalog.tables.acl_tokens import (
 )
 from ...catalog.tables.holders import count_without_token, obtained_by_token, orphaned_logins, revoke_by_token
 from ...catalog.tables.imported_acl import TOKEN, Imported, get_imported
-from ...catalog.tables.shared_roles import TOKEN_BLOCKS
+from ...catalog.tables.shared_roles import is_blocked
 from ...cluster.servers import TOKEN_META, registered_servers
 from ...identity.authenticator import Authenticator
 from ...identity.errors import TokenUnknown
@@ -218,7 +218,7 @@ async def delete(call: Call) -> Reply:
         raise BadRequest("Invalid credentials: the parameter must be ?credentials=revoke, or omitted")
     state = latest_state(call)
     shared = get_imported(state, TOKEN, accessor)
-    if shared and not (revokes and (shared.peer, shared.id) in state[TOKEN_BLOCKS]):
+    if shared and not (revokes and is_blocked(state, shared.id)):
         imported.reject_if_imported(state, accessor)
     if get_token(state, accessor):
         await remove(call, token=accessor)

@@ -232,7 +232,9 @@ def login_to_pb(login: Login | None) -> acl_pb2.AclLogin | None:
     return acl_pb2.AclLogin(**login._asdict()) if login else None
 
 
-def login_from_pb(message: acl_pb2.AclToken | MintCredential | RecordLeafHolder) -> Login | None:
+def login_from_pb(
+    message: acl_pb2.AclToken | acl_pb2.AclMaker | MintCredential | RecordLeafHolder,
+) -> Login | None:
     login = message.login
     return (
         Login(login.issuer, login.subject, tuple(login.binding_rules)) if message.HasField("login") else None

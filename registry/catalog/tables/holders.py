@@ -53,15 +53,22 @@ def login_of(state: State, accessor_id: str) -> Login | None:
     return token.login if token and token.login and all_servers_support(state, FeatureLevel.SHARING) else None
 
 
+def all_holders(state: State) -> dict[str, Login | None]:
+    """The tokens whose credentials or leaves work, or may work again: accessor ids, with their logins."""
+    leaves = (it for it in state[LEAF_HOLDERS].values() if (it.leaf_key, it.serial) in state[LEAVES])
+    found: dict[str, Login | None] = {}
+    for rows in state[CREDENTIALS_BY_ACCESSOR].values(), state[SUSPENDED_BY_ACCESSOR].values(), leaves:
+        for it in rows:
+            found[it.accessor_id] = it.login or found.get(it.accessor_id)
+    return found
+
+
 def orphaned_logins(state: State) -> dict[str, Login]:
     """The logins whose tokens are gone, but whose credentials or leaves still work, by accessor id."""
-    leaves = (it for it in state[LEAF_HOLDERS].values() if (it.leaf_key, it.serial) in state[LEAVES])
-    logins = {it.accessor_id: it.login for it in state[CREDENTIALS].values() if it.login}
-    logins |= {it.accessor_id: it.login for it in leaves if it.login}
     return {
         accessor: login
-        for accessor, login in logins.items()
-        if not (get_token(state, accessor) or get_imported(state, TOKEN, accessor))
+        for accessor, login in all_holders(state).items()
+        if login and not (get_token(state, accessor) or get_imported(state, TOKEN, accessor))
     }
 
 

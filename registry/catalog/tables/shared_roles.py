@@ -57,9 +57,10 @@ class RoleImport:
 
 @dataclass(frozen=True, slots=True)
 class TokenBlock:
-    """It outlives its token, because a restore at the peer can bring that back."""
+    """It outlives its token and its peering: a restore at the peer, or a new peering, can bring the token
+    back. It holds for the token of any peer, because the home may return under another name."""
 
-    peer: str
+    peer: str  # the home's name at the time of the block
     token: str  # the peer's accessor id
 
 
@@ -71,6 +72,7 @@ ROLE_IMPORTS = Table(Layout("role_import", RoleImport), place=93, key=("peer",),
 TOKEN_BLOCKS = Table(
     Layout("token_block", TokenBlock), place=94, key=("peer", "token"), watches=acl_watch_keys
 )
+BLOCKS_BY_TOKEN = TOKEN_BLOCKS.index("token", "peer")
 FORMER_EXPORTS = Table(Layout("former_export", FormerExport), place=97, key=("peer",))
 CONSENTS: tuple[Table[Any], ...] = ROLE_EXPORTS, ROLE_IMPORTS, TOKEN_BLOCKS
 
@@ -91,6 +93,18 @@ def shares_roles(state: State, peer: str) -> bool:
     return state[ROLE_EXPORTS].has_prefix((peer,)) or (peer,) in state[ROLE_IMPORTS]
 
 
+def is_blocked(state: State, token: str) -> bool:
+    """`token` is the accessor id in its home."""
+    return state[BLOCKS_BY_TOKEN].has_prefix((token,))
+
+
+def needs_lasting_blocks(state: State, command: Command) -> bool:
+    """Whether the command has another result from the level LASTING_BLOCKS on."""
+    consent = command.share_roles
+    ends_peering = command.HasField("delete_peering") or command.update_peer_link.terminate
+    return bool(state[TOKEN_BLOCKS]) and (ends_peering or (consent.withdraws and consent.HasField("token")))
+
+
 def share_roles(stamp: Stamp, consent: ShareRoles) -> Command:
     command = new_command(stamp, FeatureLevel.SHARING)
     command.share_roles.CopyFrom(consent)
@@ -100,6 +114,9 @@ def share_roles(stamp: Stamp, consent: ShareRoles) -> Command:
 @handles("share_roles")
 def _apply_share_roles(draft: Draft, command: ShareRoles) -> Generator[None, None, str]:
     state, peer = draft.state, command.peer
+    if command.withdraws and command.HasField("token") and draft.has_level(FeatureLevel.LASTING_BLOCKS):
+        draft.delete(TOKEN_BLOCKS, *state[BLOCKS_BY_TOKEN].prefix((command.token,)))
+        return ""
     refuse_unless(
         established_peer(state, peer), f"no peering {peer[:64]!r} is established; see: weft peering status"
     )
@@ -146,7 +163,8 @@ def _delete_with_role(draft: Draft, role: Role) -> None:
 @on_delete(PEERINGS)
 def _delete_with_peering(draft: Draft, peering: Peering) -> None:
     for table in CONSENTS:
-        draft.delete(table, *draft.state[table].prefix((peering.name,)))
+        if table is not TOKEN_BLOCKS or not draft.has_level(FeatureLevel.LASTING_BLOCKS):
+            draft.delete(table, *draft.state[table].prefix((peering.name,)))
 
 
 @on_delete(ROLE_EXPORTS)

@@ -14,13 +14,16 @@ from registry.backup.wrapping import OTHER_DATACENTER, unwrap, wrap
 from registry.catalog import snapshot
 from registry.catalog.apply import apply
 from registry.catalog.cross_table.entries import set_config_entry
+from registry.catalog.cross_table.registrations import register
 from registry.catalog.state import State
 from registry.catalog.tables.cluster import init_cluster
 from registry.catalog.tables.intentions import Intention, set_intention
+from registry.catalog.tables.makers import MAKERS, add_maker
 from registry.catalog.tables.seen_calls import record_calls
+from registry.catalog.tables.sessions import Session, create_session
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.levels import FeatureLevel
-from tests.support.catalog import CLUSTER, stamp
+from tests.support.catalog import CLUSTER, node, stamp
 from tests.support.released import FOURTH_RELEASE, THIRD_RELEASE, released_source
 from tests.support.sources import PROJECT
 from weft.pb.catalog.v1.change_pb2 import NoteCalls
@@ -112,6 +115,13 @@ def test_older_server_may_restore_without_the_order_of_sources_and_seen_methods(
     )
     assert wrapped(state) != list(snapshot.encode(state))
     assert not is_refused(state)
+
+
+def test_older_server_may_restore_without_the_makers_of_sessions():
+    session = create_session(stamp(), Session("0c0ffee0-1111-4111-8111-111111111111", node().name))
+    add_maker(State(), session, "a token")
+    state = state_after(register(stamp(), node(), []), session)
+    assert state[MAKERS] and not is_refused(state)
 
 
 def test_trap_37_older_server_must_refuse_a_newer_entry_or_intention():

@@ -119,6 +119,31 @@ class AclLogin(_message.Message):
 Global___AclLogin: _TypeAlias = AclLogin  # noqa: Y015
 
 @_typing.final
+class AclMaker(_message.Message):
+    """The token that asks for a new session, token or join token."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ACCESSOR_ID_FIELD_NUMBER: _builtins.int
+    LOGIN_FIELD_NUMBER: _builtins.int
+    accessor_id: _builtins.str
+    @_builtins.property
+    def login(self) -> Global___AclLogin: ...
+    def __init__(
+        self,
+        *,
+        accessor_id: _builtins.str = ...,
+        login: Global___AclLogin | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["login", b"login"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accessor_id", b"accessor_id", "login", b"login"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AclMaker: _TypeAlias = AclMaker  # noqa: Y015
+
+@_typing.final
 class AclGrants(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -606,7 +631,9 @@ Global___EndUiSession: _TypeAlias = EndUiSession  # noqa: Y015
 
 @_typing.final
 class ShareRoles(_message.Message):
-    """Gives or withdraws one consent to shared roles. The peering must be established."""
+    """Gives or withdraws one consent to shared roles. The peering must be established.
+    From level 42, withdrawing a block needs no peering.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -1,0 +1,81 @@
+"""Which token has made a session, a token or a join token, because these outlive it."""
+
+from dataclasses import dataclass
+from typing import Any
+
+from weft.pb.catalog.v1.acl_pb2 import AclMaker, SetAcl
+from weft.pb.catalog.v1.command_pb2 import Command
+
+from ...levels import FeatureLevel
+from ..columns import Layout
+from ..draft import Draft, on_delete
+from ..state import State
+from ..table import Table
+from .acl_tokens import TOKENS, Login, Token, login_from_pb, login_to_pb
+from .holders import login_of
+from .join_tokens import JOIN_TOKENS, JoinToken
+from .sessions import SESSIONS, Session
+
+SESSION, TOKEN, JOIN_TOKEN = "session", "token", "join-token"
+MADE_TABLES: dict[str, Table[Any]] = {SESSION: SESSIONS, TOKEN: TOKENS, JOIN_TOKEN: JOIN_TOKENS}
+
+
+@dataclass(frozen=True, slots=True)
+class Maker:
+    """The token `accessor_id` has made the row `id` of a table in MADE_TABLES.
+
+    `login` is that token's. Tokens and join tokens also inherit the login that has made their maker, so that
+    deleting a token in between hides nothing.
+    """
+
+    kind: str
+    id: str
+    accessor_id: str
+    login: Login | None = None
+
+
+MAKERS = Table(Layout("maker", Maker, unshared=("id",)), place=100, key=("kind", "id"))
+MAKERS_BY_ACCESSOR = MAKERS.index("accessor_id", "kind", "id")
+
+
+def made_by(command: Command) -> list[tuple[str, str]]:
+    """Returns the kind and id of each row that the command creates and whose maker is recorded."""
+    match command.WhichOneof("body"):
+        case "create_session":
+            return [(SESSION, command.create_session.session.id)]
+        case "set_acl" if command.set_acl.mode == SetAcl.MODE_CREATE:
+            return [(TOKEN, it.accessor_id) for it in command.set_acl.tokens]
+        case "create_join_token":
+            return [(JOIN_TOKEN, command.create_join_token.token.id)]
+        case "change_secrets" if command.change_secrets.HasField("create_token"):
+            return [(JOIN_TOKEN, command.change_secrets.create_token.token.id)]
+    return []
+
+
+def add_maker(state: State, command: Command, accessor_id: str) -> None:
+    """Makes the command record that this token has asked for it."""
+    login = login_of(state, accessor_id)
+    if not (login or command.HasField("create_session")) and (own := state[MAKERS].get((TOKEN, accessor_id))):
+        login = own.login
+    command.maker.CopyFrom(AclMaker(accessor_id=accessor_id, login=login_to_pb(login)))
+    command.version = max(command.version, FeatureLevel.MAKERS)
+
+
+def record_maker(draft: Draft, command: Command) -> None:
+    for kind, row_id in made_by(command):
+        draft.put(MAKERS, Maker(kind, row_id, command.maker.accessor_id, login_from_pb(command.maker)))
+
+
+@on_delete(SESSIONS)
+def _delete_with_session(draft: Draft, row: Session) -> None:
+    draft.delete_key(MAKERS, SESSION, row.id)
+
+
+@on_delete(TOKENS)
+def _delete_with_token(draft: Draft, row: Token) -> None:
+    draft.delete_key(MAKERS, TOKEN, row.accessor_id)
+
+
+@on_delete(JOIN_TOKENS)
+def _delete_with_join_token(draft: Draft, row: JoinToken) -> None:
+    draft.delete_key(MAKERS, JOIN_TOKEN, row.id)
