@@ -7,7 +7,7 @@ import re
 from collections.abc import Mapping
 
 from ..filter import rows
-from . import openapi
+from . import impact, openapi
 from .acl import routes as acl
 from .agent import routes as agent_routes
 from .catalog import coordinate, health, listings, prepared_query
@@ -68,6 +68,7 @@ ROUTES: tuple[Route, ...] = (
     *acl.ROUTES,
     *agent_routes.ROUTES,
     *change_routes.ROUTES,
+    *impact.ROUTES,
     *mesh_routes.ROUTES,
     *enrolment.ROUTES,
     *rejoining.ROUTES,

@@ -47,7 +47,7 @@ ELSEWHERE = {
 """What goes on until it is ended, or needs more than one machine, by its first word."""
 REFUSED = {
     "weft doctor": "fix what is marked above",
-    "weft acl token delete --subject ada": "no token has the subject",
+    "weft acl token delete --subject ada": "nothing of ada was found",
     "weft join-token delete 0123456789abcdef": "there was no join token",
     "weft operator remove-agent vm-9": "no agent had joined",
     "weft operator raft remove-peer": "was not found",

@@ -366,11 +366,13 @@ def _swallows_nothing(served: str, path: str) -> bool:
 def unlisted() -> list[str]:
     """Routes of Consul's paths that no group names; ours (`/`, the document, `/v1/mesh`) are not Consul's."""
     ours = {"/", "/v1/internal/dns", "/v1/openapi.json", "/v1/operator/raft/transfer-leader"}
-    ours |= {route.path for route in ROUTES if route.path.startswith("/v1/mesh/")}
+    ours |= {route.path for route in ROUTES if route.path.startswith(("/v1/mesh/", "/v1/impact/"))}
     ours |= {"/v1/agent/metrics/sidecar", "/v1/agent/condition", "/v1/operator/backup"}
     ours |= {route.path for route in ROUTES if route.path.startswith(("/v1/internal/ui/", "/v1/ui-session"))}
     ours |= {it.path for it in (*enrolment.ROUTES, *rejoining.ROUTES)}
-    ours |= {f"/v1/acl/{it}" for it in ("block/:accessor", "export/:peer", "import/:peer", "peers")}
+    ours |= {
+        f"/v1/acl/{it}" for it in ("block/:accessor", "export/:peer", "holdings", "import/:peer", "peers")
+    }
     listed = {
         route.path
         for group in GROUPS

@@ -318,6 +318,11 @@ def multi_cluster_options(function: F) -> F:
     return _registry_options(function, "connect", lambda make: make, takes_several=True)
 
 
+def api_list_options(function: F) -> F:
+    """Like `api_options`, but `--cluster` may name several, and `api` is a list."""
+    return _registry_options(function, "api", lambda make: make(), takes_several=True)
+
+
 def _registry_options(
     function: F,
     name: str,
@@ -332,7 +337,8 @@ def _registry_options(
                 names = _cluster_names(context, address, is_address_flag=bool(value))
                 if len(names) > 1 and not takes_several:
                     raise UsageError(
-                        "only `weft plan` and `weft apply` take several clusters; pass a single --cluster"
+                        "only `weft plan`, `weft apply` and `weft acl token delete` take several clusters; "
+                        "pass a single --cluster"
                     )
                 if names:
                     flags = (_flag_value(context, it) for it in ("token", "token_file", "ca_file"))

@@ -47,7 +47,8 @@ def confirm_revocation(api: ApiClient, peers: Collection[str]) -> None:
     """Raises ClickException unless all of these peers confirm."""
     left = unconfirmed_peers(api, peers)
     if done := sorted({*peers} - {*left}):
-        say(f"Confirmed by {', '.join(done)}.", err=True)
+        rest = "Credentials that were obtained there keep working; see: weft acl token delete --help"
+        say(f"Confirmed by {', '.join(done)}. {rest}", err=True)
     if left:
         raise click.ClickException(
             f"revoked here, but not confirmed by {', '.join(left)}. Access may continue there until the link "

@@ -1,5 +1,6 @@
 """`weft acl`: tokens, policies and roles."""
 
+from shlex import quote
 from typing import Any
 
 import click
@@ -8,12 +9,16 @@ from click.decorators import FC
 from weft.kernel import holders
 from weft.kernel.errors import Unavailable
 
-from ..client.api import ApiClient, ApiError, api_options, errors_in_file
+from ..client.api import ApiClient, api_list_options, api_options, errors_in_file
+from ..client.holdings import Holder, Row, fetch_holdings, list_logins, parse_holder, require_one_issuer
+from ..client.impact import yes_option
 from ..client.shared_roles import affected_peers, confirm_revocation
 from ..options.basic import description_option, read_text_or_stdin
+from ..views import survivors
 from ..views.output import say, show, show_result, show_text, takes_format
 from .acl_logins import GROUPS, format_grants, sharing_rows
 from .acl_peers import peer
+from .acl_revoke import ACCEPTABLE, revoke_everything
 from .acl_update import delete_by_name, fetch_by_name, grant_options, new_description, new_name, update
 
 TEXT_CHARS_MAX = 64 * 1024  # the registry's limit for a policy's rules
@@ -95,20 +100,20 @@ def _subject_options(function: FC) -> FC:
     return subject(issuer(function))
 
 
-def _list_tokens(api: ApiClient, subject: str | None, issuer: str | None) -> list[dict[str, Any]]:
-    """Selects here, because an older server would ignore the filter and return all tokens."""
-    if not subject and (subject, issuer) != (None, None):
-        raise click.UsageError("--subject needs a name, and --issuer needs --subject")
-    query = {"consistent": "", "ended": ""} if subject else {}
-    rows: list[dict[str, Any]] = api.get("/v1/acl/tokens", imported="", **query)
-    if not subject:
-        return rows
-    logins = [(it, it.get("Login", {})) for it in rows if "AuthMethod" in it or "Ended" in it]
-    if unknown := sum(not login.get("Subject") for _, login in logins):
-        say(f"warning: logins without a recorded subject: {unknown}; see: weft acl token list", err=True)
-    return [
-        it for it, login in logins if login.get("Subject") == subject and issuer in (None, login["Issuer"])
-    ]
+def _list_tokens(api: ApiClient, subject: str | None, issuer: str | None) -> list[Row]:
+    if (subject, issuer) == (None, None):
+        return list(api.get("/v1/acl/tokens", imported=""))
+    holder = parse_holder(None, subject, issuer)
+    _warn_of_nameless_logins(fetch_holdings(api, holder))
+    return list_logins(api, holder)
+
+
+def _warn_of_nameless_logins(holdings: Row) -> None:
+    count = (
+        "this server cannot count them" if holdings.get("IsPartial") else holdings["Unrecorded"].get("login")
+    )
+    if count:
+        say(f"warning: logins without a recorded subject: {count}; see: weft acl token list", err=True)
 
 
 @token.command("list")
@@ -166,22 +171,62 @@ def token_update(api: ApiClient, form: str, accessor: str, description: str | No
     is_flag=True,
     help="Also revoke the credentials and certificates obtained with the token, even if it is deleted.",
 )
-@api_options
+@click.option(
+    "--everything",
+    is_flag=True,
+    allow_from_autoenv=False,
+    help="Also end credentials and sessions, block imported tokens, and fail if any access survives.",
+)
+@click.option(
+    "--accept",
+    type=click.Choice(ACCEPTABLE),
+    multiple=True,
+    allow_from_autoenv=False,
+    metavar="KIND",
+    help=f"Let --everything accept that this survives: {', '.join(ACCEPTABLE)}. Repeat it for several.",
+)
+@api_list_options
 @takes_format
 def token_delete(
-    api: ApiClient, form: str, accessor: str | None, subject: str | None, issuer: str | None, revokes: bool
+    api: list[ApiClient],
+    form: str,
+    accessor: str | None,
+    subject: str | None,
+    issuer: str | None,
+    revokes: bool,
+    everything: bool,
+    accept: tuple[str, ...],
 ) -> None:
     """Delete a token, and list the instances whose credentials were obtained with it.
 
     The token stops working at once. The credentials keep working unless you revoke them. `weft run` needs its
-    token to report health, so give those instances a new token first.
+    token to report health, so give those instances a new token first. If the token is shared, the command
+    fails unless each peer confirms the revocation.
 
-    If the token is shared, the command fails unless each peer confirms the revocation.
+    To revoke a person in all clusters, and learn what survives:
+
+    \b
+      weft acl token delete --subject ada --everything --cluster east,west
+
+    With several clusters, --revoke-credentials implies --everything.
     """
-    rows = _select_tokens(api, accessor, subject, issuer)
-    own = [it for it in rows if accessor or "Home" not in it]
+    holder = parse_holder(accessor, subject, issuer)
+    if everything or (revokes and len(api) > 1):
+        revoke_everything(api, holder, accept, form)
+    elif accept or len(api) > 1:
+        raise click.UsageError("--accept and several clusters need --everything")
+    else:
+        _delete_in_one_cluster(api[0], holder, form, revokes=revokes)
+
+
+def _delete_in_one_cluster(api: ApiClient, holder: Holder, form: str, *, revokes: bool) -> None:
+    accessor, subject, _ = holder
+    rows, holdings = _select_tokens(api, holder)
+    own = [it for it in rows if accessor or "Home" not in it or "Ended" in it]
     documents, lines, peers = [], [], set[str]()
     for row in own:
+        if subject and "Ended" in row and not (row["Credentials"] or holdings.get("IsPartial")):
+            continue  # it holds only sessions
         if "Ended" in row and not revokes:
             lines.append(f"Token {row['AccessorID']} has {_ENDED}. To revoke them, add --revoke-credentials.")
             continue
@@ -191,16 +236,28 @@ def token_delete(
         peers |= affected_peers(api)
     if subject and own:
         lines.append(f"{subject} can log in again while a JWT of theirs is valid and matches a binding rule.")
-    if peers and revokes:
-        named_there = "" if subject else f" for {accessor}@HOME, with this cluster's name as HOME"
-        lines.append(f"Credentials issued by a peer stay valid. Repeat this command there{named_there}.")
     show_result(form, documents[0] if accessor else documents, *lines)
+    _warn_of_survivors(rows, holdings, accessor or f"--subject {quote(subject or '')}")
     confirm_revocation(api, peers)
-    if homes := sorted({it["Home"] for it in rows if "Home" in it and not it["Blocked"]}):
+    if homes := sorted({it["Home"] for it in rows if "Home" in it and not (it["Blocked"] or "Ended" in it)}):
         raise click.ClickException(
             f"{subject} still has tokens from {', '.join(homes)}; delete them there, or see: weft acl token "
             f"block"
         )
+
+
+def _warn_of_survivors(rows: list[Row], holdings: Row, selection: str) -> None:
+    remedy = f"weft acl token delete {selection} --everything"
+    texts = [it.text for it in survivors.made_tokens("", holdings)]
+    if count := sum(len(it["Sessions"]) for it in rows):
+        texts.append(f"sessions that keep their locks: {count}; to end them: {remedy}")
+    if peers := [it["Name"] for it in holdings["Peers"] if it["MayHold"]]:
+        texts.append(
+            f"credentials obtained in {', '.join(peers)} are not listed, and keep working; to end them, run "
+            f"there: {remedy}"
+        )
+    for text in texts:
+        say(f"warning: {text}", err=True)
 
 
 @token.command("block")
@@ -212,10 +269,10 @@ def token_block(
     api: ApiClient, form: str, accessor: str | None, subject: str | None, issuer: str | None
 ) -> None:
     """Block an imported token in this cluster. This works even if its home cluster is unreachable."""
-    rows = [it for it in _select_tokens(api, accessor, subject, issuer) if "Ended" not in it]
+    rows = [it for it in _select_tokens(api, parse_holder(accessor, subject, issuer))[0] if "Ended" not in it]
     blocked = [it["AccessorID"] for it in rows if accessor or "Home" in it]
     for it in blocked:
-        api.call("PUT", f"/v1/acl/block/{it}")
+        api.write("PUT", f"/v1/acl/block/{it}")
     show_result(form, {"Blocked": blocked}, *(f"Blocked: token {it}" for it in blocked))
     if len(blocked) < len(rows):
         raise click.ClickException(f"{subject} still has tokens of this cluster; see: weft acl token delete")
@@ -230,7 +287,7 @@ def token_unblock(
     api: ApiClient, form: str, accessor: str | None, subject: str | None, issuer: str | None
 ) -> None:
     """Let a blocked token work again."""
-    rows = _select_tokens(api, accessor, subject, issuer)
+    rows, _ = _select_tokens(api, parse_holder(accessor, subject, issuer))
     blocked = [it["AccessorID"] for it in rows if accessor or it.get("Blocked")]
     for it in blocked:
         api.call("DELETE", f"/v1/acl/block/{it}")
@@ -238,27 +295,19 @@ def token_unblock(
     show_result(form, {"Unblocked": blocked}, *lines)
 
 
-def _select_tokens(
-    api: ApiClient, accessor: str | None, subject: str | None, issuer: str | None
-) -> list[dict[str, Any]]:
-    """The tokens of one person, or the named one. That may be deleted already."""
-    if bool(accessor) == ((subject, issuer) != (None, None)):
-        raise click.UsageError("specify either ACCESSOR or --subject")
-    if accessor:
-        try:
-            return [api.get(f"/v1/acl/token/{accessor}") | {"AccessorID": accessor}]
-        except ApiError as error:
-            if error.status != 403:
-                raise
-            return [{"AccessorID": accessor}]
-    rows = _list_tokens(api, subject, issuer)
+def _select_tokens(api: ApiClient, holder: Holder) -> tuple[list[Row], Row]:
+    """Returns the tokens of one person, or the named one, and their holdings. The named one may be gone."""
+    holdings = fetch_holdings(api, holder)
+    rows = holdings["Tokens"]
+    if holder.accessor:
+        named: Row = next((it for it in rows if it["AccessorID"] == holder.accessor), {"Sessions": []})
+        known = {} if named.get("Ended") else named  # the server answers for a token that is gone
+        return [known | {"AccessorID": holder.accessor, "Sessions": named["Sessions"]}], holdings
+    _warn_of_nameless_logins(holdings)
     if not rows:
-        raise click.ClickException(f"no token has the subject {subject}; see: weft acl token list")
-    if len(issuers := sorted({it["Login"]["Issuer"] for it in rows})) > 1:
-        raise click.UsageError(
-            f"several issuers have this subject; choose with --issuer: {', '.join(map(repr, issuers))}"
-        )
-    return rows
+        raise click.ClickException(f"no token has the subject {holder}; see: weft acl token list")
+    require_one_issuer(rows)
+    return rows, holdings
 
 
 def _delete_token(api: ApiClient, accessor: str, revokes: bool) -> tuple[dict[str, Any], list[str]]:
@@ -361,11 +410,12 @@ def policy_update(
 
 @policy.command("delete")
 @click.argument("name")
+@yes_option
 @api_options
 @takes_format
-def policy_delete(api: ApiClient, form: str, name: str) -> None:
+def policy_delete(api: ApiClient, form: str, name: str, yes: bool) -> None:
     """Delete the policy NAME. Its tokens lose its permissions."""
-    delete_by_name(api, form, "policy", name)
+    delete_by_name(api, form, "policy", name, yes=yes)
 
 
 def _show_token(form: str, row: dict[str, Any]) -> None:

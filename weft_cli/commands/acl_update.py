@@ -9,6 +9,7 @@ import click
 from click.decorators import FC
 
 from ..client.api import ApiClient, ApiError
+from ..client.impact import write_after_warning
 from ..client.shared_roles import affected_peers, confirm_revocation, unconfirmed_peers
 from ..views.output import say, show_result
 
@@ -95,11 +96,15 @@ def update(
     return new
 
 
-def delete_by_name(api: ApiClient, form: str, kind: str, name: str) -> None:
+def delete_by_name(api: ApiClient, form: str, kind: str, name: str, *, yes: bool = False) -> None:
     """Deletes the policy or role with this name or id. Raises ApiError."""
     row = fetch_by_name(api, kind, name)
     rules = _rules_that_bind(api, kind, row["Name"])
-    api.call("DELETE", f"/v1/acl/{kind}/{row['ID']}")
+    path = f"/v1/acl/{kind}/{row['ID']}"
+    if kind == "policy":
+        write_after_warning(api, f"policy/{row['ID']}", "DELETE", path, yes=yes)
+    else:
+        api.call("DELETE", path)
     show_result(form, {"ID": row["ID"], "Name": name}, f"Deleted: {kind} {name}")
     for rule in rules:
         _warn_of_lost_binding(rule, f"delete {rule['ID']}")

@@ -6,6 +6,7 @@ from typing import Any
 import click
 
 from ..client.api import ApiClient, api_options
+from ..client.impact import write_after_warning, yes_option
 from ..options.aliases import command_alias
 from ..views.output import show, show_result, takes_format
 
@@ -51,16 +52,24 @@ def get_config(api: ApiClient, form: str) -> None:
     metavar="N",
     help="Signing requests per second; 0 is no limit.",
 )
+@yes_option
 @api_options
 @takes_format
 def set_config(
-    api: ApiClient, form: str, leaf_ttl: str | None, root_ttl: str | None, csr_per_second: int | None
+    api: ApiClient,
+    form: str,
+    leaf_ttl: str | None,
+    root_ttl: str | None,
+    csr_per_second: int | None,
+    yes: bool,
 ) -> None:
     """Change the given settings and keep the others. Then show all settings."""
     settings = {"LeafCertTTL": leaf_ttl, "RootCertTTL": root_ttl, "CSRMaxPerSecond": csr_per_second}
     changes = {name: value for name, value in settings.items() if value is not None}
-    if changes:
-        api.call("PUT", CONFIGURATION, body={"Config": changes})
+    if leaf_ttl:
+        write_after_warning(api, f"leaf-ttl/{leaf_ttl}", "PUT", CONFIGURATION, {"Config": changes}, yes=yes)
+    elif changes:
+        api.write("PUT", CONFIGURATION, body={"Config": changes})
     _show_config(api, form)
 
 

@@ -11,6 +11,7 @@ from weft.kernel.durations import format_duration
 from weft.kernel.files import read_text
 
 from ..client.api import ApiClient, ApiError, api_options
+from ..client.impact import write_after_warning, yes_option
 from ..options.aliases import command_alias
 from ..views.output import say, show, show_result, takes_format, warn_if_acl_filtered
 
@@ -250,13 +251,15 @@ def _format_age(seconds: float | None, suffix: str = "") -> str:
 
 @command.command()
 @click.argument("name")
+@yes_option
 @api_options
 @takes_format
-def delete(api: ApiClient, form: str, name: str) -> None:
+def delete(api: ApiClient, form: str, name: str, yes: bool) -> None:
     """Delete the peering NAME, with its imported services, roots, roles and tokens.
 
     Calls in both directions fail from then on. Config entries and intentions that name the peer stay.
+    The command first says what it cuts off, and which credentials keep working.
     """
     _fetch_peering(api, name)
-    api.write("DELETE", f"/v1/peering/{name}")
+    write_after_warning(api, f"peering/{name}", "DELETE", f"/v1/peering/{name}", yes=yes)
     show_result(form, {"Name": name}, f"Deleted: peering {name}")

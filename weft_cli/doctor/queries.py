@@ -9,7 +9,8 @@ from typing import Any
 from weft.kernel.errors import WeftError
 
 from ..client.api import ApiClient, ApiError
-from . import certificates, dead_ends, peers, troubles
+from ..client.holdings import PATH as HOLDINGS_PATH
+from . import certificates, credentials, dead_ends, peers, troubles
 from . import checks as mesh
 from .finding import Finding, is_consequence, limit_findings, note
 from .remedies import Remedies
@@ -155,6 +156,9 @@ def _check_peers(client: QueryClient, services: dict[str, Any], remedies: Remedi
     rows = client.get("/v1/peerings", "peerings") or []
     for row in rows:
         yield from peers.check_peering(row, remedies)
+    with suppress(WeftError):  # it needs ACLs, acl:read and a server that has the route
+        orphans = credentials.check_orphans(client.last_client.get(HOLDINGS_PATH, orphaned="true"), remedies)
+        yield from limit_findings(orphans, remedies.run_as_operator("doctor"))
     callers = {
         it["Proxy"]["DestinationServiceName"]: it["ID"]
         for it in services.values()

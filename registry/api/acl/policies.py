@@ -2,8 +2,11 @@
 
 from dataclasses import replace
 
+from weft.kernel.warning_header import warning_header
+
 from ...catalog.acl_rules import Mode
 from ...catalog.tables.acl_policies import Policy, all_policies, get_policy, policy_by_name
+from .. import impact
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call
 from ..http.query import parse_uuid
@@ -58,8 +61,9 @@ async def delete(call: Call) -> Reply:
     policy_id = call.require_name("Missing policy ID")
     if get_policy(latest_state(call), policy_id) is None:
         raise NotFound("Cannot find policy to delete")
+    texts = list(impact.of_policy_deletion(call, policy_id))
     await remove(call, policy=policy_id)
-    return call.json(True)
+    return call.json(True, warning_header(texts, "see weft doctor"))
 
 
 async def _save_policy(call: Call, row: Policy, mode: Mode) -> Reply:

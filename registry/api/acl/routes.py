@@ -2,7 +2,7 @@
 
 from ..http.permission import ACL_READ, ACL_WRITE, IN_HANDLER, OPEN
 from ..http.route import Route, at_leader, diagnostic, get_route, with_meta, write
-from . import login, methods, policies, roles, sharing, templates, tokens
+from . import holdings, login, methods, policies, roles, sharing, templates, tokens
 from .blocking import blocking_route
 from .warnings import method_peers, policy_peers, role_peers, token_peers, with_warnings
 
@@ -24,6 +24,7 @@ ROUTES: tuple[Route, ...] = (
     write("DELETE", "/v1/acl/block/:accessor", sharing.unblock_token, ACL_WRITE),
     write("PUT", "/v1/acl/export/:peer", sharing.export_role_to_peer, ACL_WRITE),
     write("DELETE", "/v1/acl/export/:peer", sharing.unexport_role, ACL_WRITE),
+    get_route("/v1/acl/holdings", holdings.read, ACL_READ),
     write("PUT", "/v1/acl/import/:peer", sharing.accept_roles, ACL_WRITE),
     write("DELETE", "/v1/acl/import/:peer", sharing.reject_roles, ACL_WRITE),
     at_leader(get_route("/v1/acl/peers", sharing.list_peers, ACL_READ)),

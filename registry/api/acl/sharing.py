@@ -27,6 +27,7 @@ from ...catalog.tables.shared_roles import (
     TOKEN_BLOCKS,
     RoleImport,
     exported_roles,
+    is_blocked,
     share_roles,
 )
 from ...identity.imported_tokens import ceiling_policy
@@ -34,6 +35,7 @@ from ...local_services.fields import Fields
 from ...peering.limits import SHARED_TOKENS_MAX
 from ...peering.links import PeerState
 from ...peering.role_outbox import export_role
+from .. import impact
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call, Dependencies
 from ..http.respond import Reply
@@ -102,12 +104,15 @@ async def accept_roles(call: Call) -> Reply:
 
 async def reject_roles(call: Call) -> Reply:
     """Stops accepting a peer's roles. All its tokens stop working here."""
-    return await _propose(call, ShareRoles(peer=call.require_name(_NO_PEER), policy="", withdraws=True))
+    await _propose(call, ShareRoles(peer=call.require_name(_NO_PEER), policy="", withdraws=True))
+    return call.json(True, warning_header(list(impact.surviving_credentials(call, call.name))))
 
 
 async def block_token(call: Call) -> Reply:
     """Blocks an imported token in this cluster. This works while its home is cut off."""
-    return await _set_block(call, withdraws=False)
+    await _set_block(call, withdraws=False)
+    texts = impact.surviving_credentials(call, split_qualified(call.name)[1], call.name)
+    return call.json(True, warning_header(list(texts)))
 
 
 async def unblock_token(call: Call) -> Reply:
@@ -117,7 +122,7 @@ async def unblock_token(call: Call) -> Reply:
 async def _set_block(call: Call, *, withdraws: bool) -> Reply:
     require_acls(call)
     state, (token, peer) = latest_state(call), split_qualified(call.require_name("Missing token AccessorID"))
-    if not get_imported(state, TOKEN, call.name) and (peer, token) not in state[TOKEN_BLOCKS]:
+    if not get_imported(state, TOKEN, call.name) and not (peer and is_blocked(state, token)):
         raise NotFound("Cannot find imported token; use ACCESSOR@PEER, as shown by `weft acl token list`")
     return await _propose(call, ShareRoles(peer=peer, token=token, withdraws=withdraws))
 
@@ -188,10 +193,15 @@ def _import_status(
     if roles and not health.is_live:
         ends = "stopped" if now_ms > until_ms else "stop"
         problems.append(f"the peer is cut off: its tokens {ends} working here at {rfc3339_ms(until_ms)}")
+    blocks = (
+        it
+        for it in state[TOKEN_BLOCKS].values()
+        if it.peer == peer or (peer, TOKEN, it.token) in state[IMPORTED_ACL]
+    )
     return {
         "Roles": sorted(qualified(it.name, peer) for it in roles),
         "Tokens": sum(1 for _ in state[IMPORTED_ACL].prefix((peer, TOKEN))),
-        "Blocked": [qualified(it.token, peer) for it in state[TOKEN_BLOCKS].prefix((peer,))],
+        "Blocked": sorted({qualified(it.token, peer) for it in blocks}),
         "Ceiling": ceiling and {"ID": ceiling.id, "Name": ceiling.name},
         "MaxStale": format_duration(consent.max_stale_ms / 1000),
         "Synced": bool(contact.open_session and contact.open_session.has_synced_roles(state)),

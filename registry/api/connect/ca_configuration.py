@@ -8,6 +8,7 @@ import re
 from ca.rotation import Phase, due_ms
 from weft.kernel.durations import format_duration
 from weft.kernel.timestamps import rfc3339, rfc3339_ms
+from weft.kernel.warning_header import warning_header
 
 from ...acl.access import Access
 from ...catalog.tables.authority import (
@@ -19,6 +20,7 @@ from ...catalog.tables.authority import (
     rotation_state,
 )
 from ...local_services.fields import Fields
+from .. import impact
 from ..http.errors import BadRequest
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
 from ..http.respond import Reply
@@ -78,10 +80,11 @@ async def update_config(call: Call) -> Reply:
     row = read_authority(call.parts.log.view()).rows
     settings = call.parse_body(lambda fields: _parse_request(fields, row))
     expected, rotate = _parse_cas(call), call.query.boolean("rotate")
+    texts = list(impact.of_ca_settings(call.parts.log.view(), settings))
     await call.parts.writer.propose(
         lambda stamp: configure_ca(stamp, settings, rotate=rotate, expected_index=expected)
     )
-    return Reply()
+    return Reply(headers=warning_header(texts))
 
 
 def _parse_request(fields: Fields, row: Authority) -> CaSettings:

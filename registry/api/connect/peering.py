@@ -30,20 +30,19 @@ from ...peering.links import PeerState
 from ...peering.session import Session
 from ...peering.status import export_mismatches, export_warnings, gateway_warnings, state_of
 from ...peering.token import parse_token
+from .. import impact
 from ..acl import sharing
 from ..acl.warnings import offline_peer_warnings
 from ..http import can_read
 from ..http.errors import BadRequest
 from ..http.handling import Call, Dependencies, ReadRequest, ReadResult, read_result
-from ..http.permission import Guard, GuardKind
+from ..http.permission import PEERING_READ, PEERING_WRITE
 from ..http.respond import Reply
 from ..http.route import Route, at_leader, read, write
 from ..http.views import Json
 
 log = structlog.get_logger(__name__)
 
-PEERING_READ = Guard(GuardKind.BEFORE, "peering", Access.READ)
-PEERING_WRITE = Guard(GuardKind.BEFORE, "peering", Access.WRITE)
 _KEYS = (WATCH_PEER_LINKS, WATCH_PEER_HEALTH)
 _NO_NAME = "Must specify a name to fetch."
 
@@ -121,8 +120,10 @@ async def delete(call: Call) -> Reply:
     """Deletes a peering with its imports and roots. The peer then shows TERMINATED."""
     command, state = DeletePeering(name=call.require_name(_NO_NAME)), call.parts.log.view()
     has_tokens = state[ROLE_EXPORTS].has_prefix((call.name,)) or (call.name,) in state[FORMER_EXPORTS]
+    texts = offline_peer_warnings(state, [call.name] if has_tokens else [])
+    texts += impact.of_peering_deletion(call, call.name)
     await _require_peering(call.parts).writer.propose(peering_command(delete_peering=command))
-    return Reply(headers=warning_header(offline_peer_warnings(state, [call.name] if has_tokens else [])))
+    return Reply(headers=warning_header(texts, "see weft doctor"))
 
 
 def get(reading: ReadRequest) -> ReadResult:

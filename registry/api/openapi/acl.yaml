@@ -3,6 +3,7 @@ about: Tokens, policies, roles and logins, and the roles that clusters share. An
 
 parameters:
   accessor: string The token's `AccessorID`. That of an imported token ends with `@PEER`.
+  accessor.held: string Select this token. Without `@PEER`, it also selects the copies that were imported from peers.
   authmethod: string Only those of this auth method.
   bindingrule: string Only tokens from the binding rule with this id.
   cas: uint64 Write only if this is the `ModifyIndex`. Otherwise the answer is 409.
@@ -11,8 +12,10 @@ parameters:
   expanded: flag Add the token's policies and roles in full.
   id: string The object's `ID`.
   imported: bool Also list those that peers share with this cluster.
+  issuer: string With `subject`, only logins of this issuer.
   name: string The object's `Name`.
   name.template: string The template's name, such as `builtin/service`.
+  orphaned: bool Select the tokens of peers that no longer work here, but hold a credential or a session.
   peer: string The peering's name.
   policy: string Only those with the policy of this id.
   role: string Only tokens with the role of this id.
@@ -67,6 +70,12 @@ operations:
     200: bool
     404: text
     409: text
+  GET /v1/acl/holdings:
+    summary: List what a person or a token holds
+    about: Give one of `subject`, `accessor` and `orphaned`. The answer has no secrets. Without `acl:write`, the names of
+      credentials, sessions and made tokens are `<hidden>`.
+    takes: subject issuer accessor.held orphaned
+    200: Holdings
   POST /v1/internal/acl/authorize:
     summary: Check rights of the request's own token
     rights: none
@@ -82,6 +91,7 @@ operations:
   GET /v1/acl/policy/name/{name}: {summary: Read a policy by name, takes: index wait, 200: Policy, 404: text}
   PUT /v1/acl/policy/{id}: {summary: Update a policy, takes: cas, body: Policy, headers: X-Weft-Warnings X-Weft-Peers, 200: Policy, 404: text, 409: text}
   DELETE /v1/acl/policy/{id}: {summary: Delete a policy, takes: cas, headers: X-Weft-Warnings X-Weft-Peers, 200: bool, 404: text, 409: text}
+  GET /v1/impact/policy/{id}: {summary: Say what deleting a policy would cut off, 200: "string[] The warnings that the deletion would have."}
   GET /v1/acl/templated-policies: {summary: List policy templates, 200: map<PolicyTemplate> By name.}
   GET /v1/acl/templated-policy/name/{name}: {summary: Read a policy template, takes: name.template, 200: PolicyTemplate, 404: text}
   POST /v1/acl/templated-policy/preview/{name}:
@@ -147,8 +157,8 @@ operations:
     404: text
   DELETE /v1/acl/export/{peer}: {summary: Stop exporting a role, takes: role.name!, 200: bool, 404: text}
   PUT /v1/acl/import/{peer}: {summary: Accept a peer's roles, body: RoleImport, headers: X-Weft-Warnings, 200: bool, 404: text}
-  DELETE /v1/acl/import/{peer}: {summary: Stop accepting a peer's roles, about: All its tokens stop working here., 200: bool, 404: text}
-  PUT /v1/acl/block/{accessor}: {summary: Block an imported token, about: This works while its home is cut off., 200: bool, 404: text}
+  DELETE /v1/acl/import/{peer}: {summary: Stop accepting a peer's roles, about: All its tokens stop working here., headers: X-Weft-Warnings, 200: bool, 404: text}
+  PUT /v1/acl/block/{accessor}: {summary: Block an imported token, about: This works while its home is cut off. The block outlives the peering., headers: X-Weft-Warnings, 200: bool, 404: text}
   DELETE /v1/acl/block/{accessor}: {summary: Unblock an imported token, 200: bool, 404: text}
   GET /v1/acl/peers:
     summary: List what is shared with each peer
@@ -252,6 +262,29 @@ answers:
   BootstrapToken:
     extends: Token
     ID: string The same as `SecretID`.
+  Holdings:
+    TrustDomain Datacenter: string
+    Tokens:
+      - AccessorID: string
+        Login?:
+          Issuer Subject: string
+        Home?: string The peer that it is or was imported from.
+        Blocked?: bool
+        Ended?: bool The token is gone.
+        ReadsSecrets: bool It has `acl:write`.
+        Credentials: string[] Instance keys, and `service/NAME` for a service's certificate.
+        Sessions: string[] Their ids.
+    Made:
+      - Kind: enum(token,join-token)
+        ID Description: string
+        UsedBy?: string The last node that joined with it.
+    Unrecorded: map<int> By kind, how many objects have no recorded maker.
+    AuthMethods: string[] With `subject`, the methods by which a new login may succeed.
+    Peers:
+      - Name: string
+        TrustDomain: string Empty if the peering is deleted.
+        MayHold: bool It shares or shared roles with this cluster, so ask it too.
+        CutOff: bool No revocation reaches it now.
   PolicyTemplate:
     TemplateName Description: string
     Schema: string The JSON Schema of its variables.

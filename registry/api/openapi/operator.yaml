@@ -6,6 +6,7 @@ about: |
   A join token authenticates the first three. The last shows only roots and addresses.
 
 parameters:
+  duration: duration The new `LeafCertTTL`.
   address: string The server's Raft address, in place of `id`.
   id: string The server's id.
   id.token: string The join token's `ID`.
@@ -73,9 +74,11 @@ operations:
     summary: Update the CA's settings
     about: An omitted field keeps its value.
     takes: cas rotate
+    headers: X-Weft-Warnings
     body: CaConfiguration
     200: empty
     409: text
+  GET /v1/impact/leaf-ttl/{duration}: {summary: Say what a leaf lifetime would put at risk, 200: "string[] The warnings that the update would have."}
 
   GET /v1/snapshot: {summary: Save a snapshot, takes: stale, 200: bytes(application/x-gzip) The archive.}
   PUT /v1/snapshot:

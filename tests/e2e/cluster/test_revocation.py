@@ -12,10 +12,11 @@ from tests.support.agents import joining_agent, when_known
 from tests.support.mesh import HOST
 from tests.support.processes import Processes, free_port
 from tests.support.released import SECOND_RELEASE, released_weft
-from tests.support.servers import running_servers
+from tests.support.servers import TOKEN, running_servers
 from tests.support.waiting import eventually
 from weft_cli.client.api import ApiClient
 from weft_cli.client.rows import instance_and_sidecar_ids
+from weft_cli.program import run
 
 ADMIN = {"Policies": [{"Name": "global-management"}]}
 
@@ -198,3 +199,18 @@ def test_old_sidecar_receives_deny_despite_invalid_stored_route(tmp_path):
             True,
             False,
         )
+
+
+def test_revocation_at_a_follower_ends_a_session_and_names_a_made_token(tmp_path, capsys):
+    with running_servers(tmp_path, 3) as cluster:
+        leader, (follower, other) = cluster.leader(), cluster.followers()
+        accessor, secret = known_token(leader, follower)
+        session = json.loads(other.call("PUT", "/v1/session/create", {"Checks": []}, token=secret)[2])["ID"]
+        made = json.loads(other.call("PUT", "/v1/acl/token", {}, token=secret)[2])["AccessorID"]
+        words = f"acl token delete --everything {accessor} --http-addr {follower.told['http']}"
+        capsys.readouterr()
+        assert run([*words.split(), "--format=json", f"--token={TOKEN}"]) == 1
+        shown = json.loads(capsys.readouterr().out)
+        assert shown["Clusters"][0]["Sessions"] == [session]
+        assert made in next(it["Text"] for it in shown["Survivors"] if it["Kind"] == "made")
+        assert not leader.ok("GET", "/v1/session/list")

@@ -12,7 +12,7 @@ from tests.e2e.peering import named_app
 from tests.support.etcd import running_etcd
 from tests.support.forking import WEFT
 from tests.support.processes import Processes, free_port
-from tests.support.released import THIRD_RELEASE, released_weft
+from tests.support.released import FOURTH_RELEASE, THIRD_RELEASE, released_weft
 from tests.support.servers import TOKEN
 from tests.support.tokens import public_pem, token
 from tests.support.waiting import eventually
@@ -29,6 +29,7 @@ class Clusters:
 
     def __init__(self, folder, processes, capsys):
         self.folder, self.processes, self.capsys = folder, processes, capsys
+        self.ports = {}
 
     def weft(self, line, *more, code=0):
         self.capsys.readouterr()
@@ -52,6 +53,7 @@ class Clusters:
         self.weft(f"cluster write {name} {address}" + " --login-at east" * (name != "east"))
         eventually(lambda: not run(["peering", "list", f"--cluster={name}-admin"]), f"{name} serves", 60)
         self.weft(f"acl policy create team --cluster {name}-admin --rules", RULES)
+        self.ports[name] = port
         return port
 
     def start_on_etcd(self, name, url):
@@ -149,6 +151,40 @@ def test_peer_on_earlier_release_gets_no_shared_acl_role_and_stays_peered(cluste
     assert "ACL not found" in weft("catalog services --cluster west", code=1).err
     assert "upgrade" in weft("acl peer accept east --ceiling team --cluster west-admin", code=1).err
     eventually(lambda: "ACTIVE" in weft("peering list --cluster west-admin").out, "it stays peered")
+    said = weft(
+        "acl token delete --subject ada --revoke-credentials --cluster east-admin,west-admin", code=1
+    ).out
+    assert "east-admin: deleted token" in said
+    assert "[failed] west-admin: could not list what they hold: this server does not record" in said
+    assert "too old to say" in weft("peering delete east --cluster west-admin").err
+
+
+def test_revocation_through_an_agent_ends_what_a_peer_on_the_last_release_knows(clusters, tmp_path):
+    weft, port = clusters.weft, free_port()
+    clusters.start("west", program=released_weft(tmp_path, FOURTH_RELEASE))
+    own = f"--data-dir={tmp_path}/agent --node-name=a1 --http-port={port} --dns-port=-1 --advertise=127.0.0.1"
+    joins = f"--server=127.0.0.1:{clusters.ports['east']} --join-token-file={tmp_path}/east/keys/agents.join"
+    clusters.spawn("agent", f"agent {own} {joins}")
+    clusters.peer("west")
+    weft("acl peer accept east --ceiling team --cluster west-admin")
+    weft("acl peer export west developers --cluster east-admin")
+    weft(f"cluster write agent --http-addr 127.0.0.1:{port} --login-at east")
+    weft(f"cluster write vm --http-addr 127.0.0.1:{port} --token-file {tmp_path}/east/keys/management.token")
+    weft("login --cluster east --method corp --bearer-token-file ada.jwt")
+    (tmp_path / "shop.json").write_text('{"Name": "shop", "Port": 1, "Connect": {"SidecarService": {}}}')
+    for name in "agent", "west":
+        eventually(lambda it=name: not run(["acl", "token", "read", f"--cluster={it}"]), "she is known", 60)
+        weft(f"services register shop.json --credential {name}.credential --cluster {name}")
+
+    said = weft(
+        "acl token delete --everything --subject ada --cluster vm,west-admin --format json", code=1
+    ).out
+    at_home, at_peer = json.loads(said)["Clusters"]
+    assert at_home["Credentials"] == ["east/a1/shop"]
+    assert [it.rpartition("/")[2] for it in at_peer["Credentials"]] == ["shop"]
+    left = {(it["Kind"], it["Cluster"]) for it in json.loads(said)["Survivors"] if it["Kind"] != "cut-off"}
+    # The command cannot know that the address of east is in the cluster of the agent.
+    assert left == {("login", "vm"), ("unrecorded", "west-admin"), ("unasked", "east-admin")}
 
 
 def test_agent_on_earlier_release_enforces_acl_limit_on_token_from_peer(clusters, tmp_path):

@@ -1,98 +1,34 @@
 """Roles that east, their home, shares with west."""
 
-import asyncio
-from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from functools import partial
 
 import pytest
 
-from ca.operator_key import generate_file
 from registry.catalog import snapshot
 from registry.catalog.tables.credentials import CREDENTIALS
 from registry.catalog.tables.imported_acl import IMPORTED_ACL
 from registry.catalog.tables.peer_health import health_of
 from registry.identity.imported_tokens import shared_digest
 from tests.support.acl import acl_id
-from tests.support.acl_registry import MANAGEMENT, Guarded, guarded_registry
-from tests.support.peering import Cable, accept, ends, hand_driven, invite, join
-from tests.support.tokens import public_pem, token
+from tests.support.acl_registry import MANAGEMENT, guarded_registry
+from tests.support.peering import accept, ends, hand_driven, invite
+from tests.support.shared_roles import (
+    ACCEPT,
+    CEILING,
+    WRITES_KEYS,
+    acl,
+    login_at,
+    refusal,
+    role,
+    save,
+    state,
+    writes,
+)
 from tests.support.waiting import until
 from weft.pb.peering.v1 import peering_pb2 as pb
 from weft.pb.peering.v1.roles_pb2 import SharedRole, SharedToken
 from weft_cli.client import shared_roles
-from weft_cli.program import run
-
-WRITES_KEYS = 'key_prefix "" { policy = "write" }'
-CEILING = 'acl = "write" key_prefix "shop/" { policy = "write" } service_prefix "" { policy = "write" }'
-ACCEPT = {"Ceiling": {"Name": "ceiling"}}
-
-
-def state(api):
-    return api.client.registry.log.view()
-
-
-async def acl(api, path, body=None, method="PUT"):
-    return await api.told(method, f"/v1/acl/{path}", body)
-
-
-async def role(api, name, rules, **more):
-    await acl(api, "policy", {"Name": name, "Rules": rules, **more})
-    return await acl(api, "role", {"Name": name, "Policies": [{"Name": name}]})
-
-
-async def writes(api, row, key="shop/a"):
-    status, text = await api.call("PUT", f"/v1/kv/{key}", b"", row["SecretID"])
-    assert status in (200, 403), text
-    return status == 200
-
-
-async def refusal(api, row):
-    status, text = await api.call("GET", "/v1/acl/token/self", None, row["SecretID"])
-    assert status == 403
-    return text
-
-
-async def save(api):
-    return (await api.client.call("GET", "/v1/snapshot", X_Consul_Token=MANAGEMENT))[2]
-
-
-@dataclass
-class Pair:
-    home: Guarded
-    peer: Guarded
-    cable: Cable
-
-    async def synced(self):
-        async def is_synced():
-            ours, theirs = [(await acl(it, "peers", method="GET"))[0] for it in (self.home, self.peer)]
-            is_confirmed = ours["Export"]["ConfirmedIndex"] == ours["Export"]["Index"]
-            return is_confirmed and (not theirs["Import"] or theirs["Import"]["Synced"])
-
-        await until(is_synced)
-
-    async def token(self, *roles, **more):
-        row = await acl(self.home, "token", {"Roles": [{"Name": it} for it in roles], **more})
-        await self.synced()
-        return row
-
-
-@pytest.fixture
-async def pair(monkeypatch, tmp_path):
-    """The peer allows by default, which must add nothing."""
-    generate_file(tmp_path / "ca.key")
-    monkeypatch.setenv("WEFT_CA_KEY_FILE", str(tmp_path / "ca.key"))
-    async with (
-        guarded_registry(default_allow=True) as peer,
-        guarded_registry() as home,
-        Cable(peer.client) as cable,
-    ):
-        await join(home.client, peer.client, acl_token=MANAGEMENT, ServerExternalAddresses=[cable.address])
-        await role(home, "ops", f'acl = "write" {WRITES_KEYS}')
-        await acl(home, "export/west?role=ops")
-        await acl(peer, "policy", {"Name": "ceiling", "Rules": CEILING})
-        await acl(peer, "import/east", ACCEPT)
-        yield Pair(home, peer, cable)
 
 
 async def test_imported_token_gets_only_exported_roles_capped_by_ceiling_policy(pair):
@@ -227,28 +163,6 @@ async def test_reestablishing_peering_that_imports_roles_requires_acl_write(pair
     unused = await invite(pair.peer.client, acl_token=secret)
     await acl(pair.peer, "import/east", ACCEPT)
     assert "withdrawn" in (await accept(pair.home.client, unused, acl_token=MANAGEMENT))[1]
-
-
-@pytest.fixture
-def weft(command_output):
-    async def command(api, line, code=0):
-        command_output.readouterr()
-        words = [*line.split(), "--http-addr", api.client.registry.http, "--token", MANAGEMENT]
-        assert await asyncio.to_thread(run, words) == code, command_output.readouterr()
-        return "".join(command_output.readouterr())
-
-    return command
-
-
-async def login_at(pair, **method):
-    if not await acl(pair.home, "auth-methods", method="GET"):
-        config = {"JWTValidationPubKeys": [public_pem("p256")], "JWTSupportedAlgs": ["ES256"]}
-        await acl(pair.home, "auth-method", {"Name": "corp", "Type": "jwt", "Config": config, **method})
-        await acl(pair.home, "binding-rule", {"AuthMethod": "corp", "BindType": "role", "BindName": "ops"})
-    bearer = token({"sub": "ada", "iat": state(pair.home).time_ms // 1000})
-    row = await acl(pair.home, "login", {"AuthMethod": "corp", "BearerToken": bearer}, "POST")
-    await pair.synced()
-    return row
 
 
 @pytest.mark.parametrize(

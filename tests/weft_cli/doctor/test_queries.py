@@ -43,6 +43,7 @@ SOUND: dict[str, Any] = {
     "/v1/mesh/ignored": [],
     "/v1/mesh/graph": {"Unreachable": [], "Unserved": []},
     "/v1/peerings": [],
+    "/v1/acl/holdings": {"Tokens": []},
     "/v1/connect/intentions/check": {"Allowed": True},
 }
 

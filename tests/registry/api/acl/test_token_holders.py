@@ -115,3 +115,19 @@ def test_credential_holders_header_is_truncated():
     total, names, _ = holders.from_headers(headers)
     assert (total, names[-1]) == (10_000, f"dc1/node/{len(names) - 1}")
     assert len(headers[holders.NAMES]) <= holders.NAMES_BYTES_MAX
+
+
+async def test_holdings_name_the_sessions_of_a_deleted_token(client):
+    wish = {"Policies": [{"Name": "global-management"}]}
+    made = json.loads(await client.put(f"/v1/acl/token?token={TOKEN}", wish))
+    session, _ = [
+        json.loads(await client.put(f"/v1/session/create?token={it}", {"Checks": []}))["ID"]
+        for it in (made["SecretID"], TOKEN)
+    ]
+    await delete(client, made["AccessorID"])
+    path = f"/v1/acl/holdings?accessor={made['AccessorID']}&token={TOKEN}"
+    shown = await client.get(path)
+    assert [(it["Ended"], it["Sessions"]) for it in shown["Tokens"]] == [(True, [session])]
+    assert not {"session", "token"} & {*shown["Unrecorded"]}
+    await client.put(f"/v1/session/destroy/{session}?token={TOKEN}", b"")
+    assert (await client.get(path))["Tokens"] == []

@@ -1,0 +1,108 @@
+"""`/v1/acl/holdings`: what a person or a token holds in this cluster, and where else they may hold more."""
+
+from collections.abc import Collection, Iterator
+
+from msgspec.structs import replace
+
+from weft.kernel.peers import split_qualified
+
+from ...acl.access import Access
+from ...acl.secrets import HIDDEN
+from ...catalog.state import State
+from ...catalog.tables import makers
+from ...catalog.tables.acl_tokens import TOKENS, Login
+from ...catalog.tables.holders import obtained_by_token
+from ...catalog.tables.imported_acl import TOKEN, get_imported
+from ...catalog.tables.join_tokens import JOIN_TOKENS
+from ...catalog.tables.peer_health import health_of
+from ...catalog.tables.peerings import established_peer, established_peers
+from ...catalog.tables.shared_roles import FORMER_EXPORTS, is_blocked, shares_roles
+from ...identity import holdings
+from ..http.errors import BadRequest
+from ..http.handling import Call
+from ..http.respond import Reply
+from ..http.views import Json
+from .context import latest_state, require_acls
+from .warnings import token_peers
+
+
+async def read(call: Call) -> Reply:
+    """Never shows a secret. Without acl:write, it also hides the names of what the tokens hold."""
+    authenticator, query, state = require_acls(call), call.query, latest_state(call)
+    subject, accessor, orphaned = query.text("subject"), query.text("accessor"), query.boolean("orphaned")
+    issuer = query.text("issuer") if query.flag("issuer") else None
+    if sum(map(bool, (subject, accessor, orphaned))) != 1:
+        raise BadRequest("specify exactly one of subject, accessor and orphaned")
+    unrecorded = holdings.count_unrecorded(state, it.accessor_id if (it := authenticator.management) else "")
+    made, methods = list[makers.Maker](), list[str]()
+    if subject:
+        tokens = holdings.tokens_of_person(state, subject, issuer)
+        made = holdings.made_by_person(state, subject, issuer)
+        methods = holdings.open_auth_methods(state, () if issuer is None else (issuer,))
+        unrecorded["login"] = holdings.count_nameless_logins(state)
+    elif accessor:
+        tokens, made = holdings.tokens_with_id(state, accessor), holdings.made_by_token(state, accessor)
+        if authenticator.token(state, accessor):  # the servers' management token works without its row
+            tokens.setdefault(accessor, None)
+    else:
+        shared = (it for it in holdings.holding_tokens(state).items() if split_qualified(it[0])[1])
+        tokens = {key: login for key, login in shared if not authenticator.by_accessor(state, key)}
+    homes = {split_qualified(it)[1] for it in tokens} - {""}
+    if (accessor,) in state[TOKENS]:
+        holders = token_peers(state, replace(call, name=accessor))
+    else:  # nothing says where an ended token or an earlier login has been used
+        holders = {it.name for it in established_peers(state) if shares_roles(state, it.name)}
+        holders |= {it.peer for it in state[FORMER_EXPORTS].values()}
+    return call.json(
+        {
+            "TrustDomain": state.cluster.trust_domain if state.cluster else "",
+            "Datacenter": state.datacenter,
+            "Tokens": [_render_token(call, state, *it) for it in sorted(tokens.items())],
+            "Made": [_render_made(call, state, it) for it in made],
+            "Unrecorded": dict(+unrecorded),
+            "AuthMethods": methods,
+            "Peers": list(_render_peers(state, homes | holders)),
+        }
+    )
+
+
+def _visible(call: Call, name: str) -> str:
+    return name if call.caller.may.allows("acl", "", Access.WRITE) else HIDDEN
+
+
+def _render_token(call: Call, state: State, accessor: str, login: Login | None) -> Json:
+    own_id, home = split_qualified(accessor)
+    caller = require_acls(call).by_accessor(state, accessor)
+    exists = caller or (accessor,) in state[TOKENS] or get_imported(state, TOKEN, accessor)
+    return {
+        "AccessorID": accessor,
+        **({"Login": {"Issuer": login.issuer, "Subject": login.subject}} if login else {}),
+        **({"Home": home, "Blocked": is_blocked(state, own_id)} if home else {}),
+        **({} if exists else {"Ended": True}),
+        "ReadsSecrets": caller is not None and caller.may.allows("acl", "", Access.WRITE),
+        "Credentials": [_visible(call, it) for it in obtained_by_token(state, accessor)],
+        "Sessions": [_visible(call, it.id) for it in holdings.sessions_of(state, accessor)],
+    }
+
+
+def _render_made(call: Call, state: State, row: makers.Maker) -> Json:
+    token = state[makers.MADE_TABLES[row.kind]].get((row.id,))
+    joined = state[JOIN_TOKENS].get((row.id,))
+    return {
+        "Kind": row.kind,
+        "ID": _visible(call, row.id),
+        "Description": _visible(call, token.description if token else ""),
+        **({"UsedBy": _visible(call, joined.redeemed_by)} if joined and joined.redeemed_by else {}),
+    }
+
+
+def _render_peers(state: State, holders: Collection[str]) -> Iterator[Json]:
+    """`holders` may include former peers."""
+    for name in sorted({*(it.name for it in established_peers(state)), *holders}):
+        peering = established_peer(state, name)
+        yield {
+            "Name": name,
+            "TrustDomain": peering.trust_domain if peering else "",
+            "MayHold": name in holders,
+            "CutOff": peering is not None and not health_of(state, name).is_live,
+        }

@@ -1,0 +1,132 @@
+"""`/v1/impact/*`: what a write would cut off, or leave running. The write itself warns in the same words.
+
+These are reads of their own, because an older server would ignore a `?dry-run` and do the write.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+
+from ca.authority import LEAF_TTL_MIN
+from weft.kernel.durations import InvalidDuration, format_duration, parse_duration_s
+from weft.kernel.peers import qualified, split_qualified
+
+from ..acl.access import Access
+from ..acl.authorizer import Authorizer
+from ..catalog.state import State
+from ..catalog.tables.authority import CaSettings, read_authority
+from ..catalog.tables.credentials import CREDENTIALS
+from ..catalog.tables.holders import all_holders, obtained_by_token
+from ..catalog.tables.imported_acl import IMPORTED_ACL, TOKEN
+from ..catalog.tables.imported_services import IMPORTED_SERVICES
+from ..catalog.tables.members import MEMBERS
+from ..catalog.tables.peerings import established_peer
+from ..catalog.tables.shared_roles import FORMER_EXPORTS, ROLE_EXPORTS, ROLE_IMPORTS, TOKEN_BLOCKS
+from ..levels import FeatureLevel
+from ..mesh.exports import exported_names
+from .http import can_read
+from .http.errors import BadRequest
+from .http.handling import Call
+from .http.permission import ACL_READ, OPERATOR_READ, PEERING_READ
+from .http.respond import Reply
+from .http.route import Route, get_route
+
+NAMES_SHOWN_MAX = 5  # per warning, because all warnings of a write share one header
+SHORT_LEAF_TTL_MS = 60 * 60 * 1000  # Consul's minimum; half of it is little time to repair the servers
+
+
+def of_peering_deletion(call: Call, peer: str) -> Iterator[str]:
+    state, may = call.parts.log.view(), call.caller.may
+    imported = [qualified(it.name, peer) for it in state[IMPORTED_SERVICES].prefix((peer,))]
+    if imported:
+        yield f"calls to the services of {peer} fail: {_format_names(imported, may, can_read.mesh_service)}"
+    if established_peer(state, peer) and (exported := exported_names(state, peer).rows):
+        yield f"calls from {peer} to our services fail: {_format_names(exported, may, can_read.service_name)}"
+    yield from _of_refusing_tokens(call, peer)
+    if state[ROLE_EXPORTS].has_prefix((peer,)) or (peer,) in state[FORMER_EXPORTS]:
+        yield (
+            f"our shared tokens stop working in {peer}, but the credentials that they obtained there do not; "
+            "to list them, run there: weft doctor"
+        )
+    if state[TOKEN_BLOCKS].has_prefix((peer,)) and not call.parts.writer.supports(
+        FeatureLevel.LASTING_BLOCKS
+    ):
+        yield f"the blocks of tokens from {peer} are lost, because a server is too old to keep them"
+
+
+def of_policy_deletion(call: Call, policy_id: str) -> Iterator[str]:
+    for consent in call.parts.log.view()[ROLE_IMPORTS].values():
+        if consent.ceiling == policy_id:
+            yield (
+                f"this policy is the ceiling for {consent.peer}, whose tokens do not work without one; "
+                f"to set another: weft acl peer accept {consent.peer} --ceiling POLICY"
+            )
+            yield from _of_refusing_tokens(call, consent.peer)
+
+
+def _of_refusing_tokens(call: Call, peer: str) -> Iterator[str]:
+    if count := sum(1 for _ in call.parts.log.view()[IMPORTED_ACL].prefix((peer, TOKEN))):
+        yield f"tokens from {peer} that stop working here: {count}"
+    yield from surviving_credentials(call, peer)
+
+
+def surviving_credentials(call: Call, peer: str, accessor_id: str = "") -> Iterator[str]:
+    """Warns of the credentials that a peer's tokens, or this one of them, have obtained here."""
+    state = call.parts.log.view()
+    tokens = [it for it in all_holders(state) if split_qualified(it)[1] == peer and accessor_id in ("", it)]
+    if names := [name for it in tokens for name in obtained_by_token(state, it)]:
+        shown = _format_names(names, call.caller.may, lambda may, _: may.allows("acl", "", Access.WRITE))
+        remedy = (
+            f"run: weft acl token delete {accessor_id} --everything" if accessor_id else "see: weft doctor"
+        )
+        yield f"credentials obtained with tokens from {peer} keep working: {shown}; to end them, {remedy}"
+
+
+def of_ca_settings(state: State, new: CaSettings) -> Iterator[str]:
+    """Leaves are renewed within half of their lifetime, so the other half is all that an outage may take."""
+    old, half_s = read_authority(state).rows.settings, new.leaf_ttl_ms / 2000
+    ttl = format_duration(new.leaf_ttl_ms / 1000)
+    if new.leaf_ttl_ms < min(SHORT_LEAF_TTL_MS, old.leaf_ttl_ms):
+        yield (
+            f"with LeafCertTTL {ttl}, certificates expire and calls fail once a sidecar cannot reach a "
+            f"leader for {format_duration(half_s)}; use 1h or more"
+        )
+    holders = len(state[CREDENTIALS]) + len(state[MEMBERS])
+    if new != old and 0 < new.csr_per_s_max * half_s < holders:
+        yield (
+            f"with LeafCertTTL {ttl}, renewals need more than CSRMaxPerSecond {new.csr_per_s_max}, so "
+            "certificates may expire and calls fail; raise either"
+        )
+
+
+def _format_names(
+    names: Sequence[str], may: Authorizer, is_visible: Callable[[Authorizer, str], bool]
+) -> str:
+    shown = [it for it in names if is_visible(may, it)][:NAMES_SHOWN_MAX]
+    if not shown:
+        return str(len(names))
+    return ", ".join(shown) + (f" and {len(names) - len(shown)} more" if len(names) > len(shown) else "")
+
+
+async def _get_peering(call: Call) -> Reply:
+    return call.json(list(of_peering_deletion(call, call.require_name("Missing peer name"))))
+
+
+async def _get_policy(call: Call) -> Reply:
+    return call.json(list(of_policy_deletion(call, call.require_name("Missing policy ID"))))
+
+
+async def _get_leaf_ttl(call: Call) -> Reply:
+    state = call.parts.log.view()
+    try:
+        ttl_ms = round(parse_duration_s(call.name) * 1000)
+    except InvalidDuration as error:
+        raise BadRequest(f"LeafCertTTL: {error}") from None
+    if ttl_ms < LEAF_TTL_MIN.total_seconds() * 1000:
+        return call.json([])  # the write is refused
+    return call.json(list(of_ca_settings(state, read_authority(state).rows.settings.with_leaf_ttl(ttl_ms))))
+
+
+ROUTES: tuple[Route, ...] = (
+    get_route("/v1/impact/leaf-ttl/:duration", _get_leaf_ttl, OPERATOR_READ),
+    get_route("/v1/impact/peering/:name", _get_peering, PEERING_READ),
+    get_route("/v1/impact/policy/:id", _get_policy, ACL_READ),
+)

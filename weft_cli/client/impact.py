@@ -1,0 +1,36 @@
+"""Says what a write will cut off, before the write."""
+
+import sys
+from typing import Any
+
+import click
+import orjson
+
+from weft.kernel.warning_header import WARNINGS
+
+from ..views.output import say
+from .api import ApiClient, ApiError
+
+yes_option = click.option(
+    "--yes", is_flag=True, help="On a terminal, do not ask before cutting anything off."
+)
+
+
+def write_after_warning(
+    api: ApiClient, impact: str, method: str, path: str, body: Any = None, *, yes: bool
+) -> None:
+    """Prints the warnings of `/v1/impact/<impact>`, and asks for consent on a terminal. Then writes."""
+    try:
+        texts = api.get(f"/v1/impact/{impact}")
+    except ApiError as error:
+        texts = []  # the write reports bad input and missing rights
+        if error.status == 404:
+            say("warning: this server is too old to say what the change cuts off", err=True)
+    for text in texts:
+        say(f"warning: {text}", err=True)
+    if texts and not yes and sys.stdin.isatty() and sys.stderr.isatty():
+        click.confirm("Continue?", abort=True, err=True)
+    api.call(method, path, None, body)
+    for text in orjson.loads(api.response_headers.get(WARNINGS, "[]")):
+        if text not in texts:
+            say(f"warning: {text}", err=True)

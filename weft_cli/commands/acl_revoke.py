@@ -1,0 +1,180 @@
+"""`weft acl token delete --everything`: ends all access in several clusters, and names what survives."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+
+import click
+
+from weft.kernel import holders
+from weft.kernel.errors import Unavailable, WeftError
+
+from ..client import cluster_store
+from ..client.api import ApiClient, ApiError
+from ..client.holdings import NOT_FOUND, Holder, Row, fetch_holdings, require_one_issuer
+from ..client.shared_roles import affected_peers, unconfirmed_peers
+from ..views import survivors
+from ..views.output import show_result
+from ..views.survivors import Kind, Survivor
+
+ACCEPTABLE = [it.value for it in Kind if it is not Kind.FAILED]
+
+
+@dataclass
+class Revocation:
+    """The work in one cluster. A failure is recorded, and stops no other step or cluster."""
+
+    api: ApiClient
+    holder: Holder
+    before: Row | None = None  # None if the cluster did not answer
+    latest: Row | None = None  # None if it did not answer the last time
+    peers: set[str] = field(default_factory=set)  # those that must drop a deleted token
+    ended: dict[str, list[str]] = field(
+        default_factory=lambda: {"Deleted": [], "Blocked": [], "Credentials": [], "Sessions": []}
+    )
+    errors: list[str] = field(default_factory=list)
+
+    @property
+    def name(self) -> str:
+        return self.api.cluster or (self.before and self.before["Datacenter"]) or self.api.registry
+
+    def survey(self) -> None:
+        self.latest = None
+        with self._recording_failure("could not list what they hold"):
+            self.latest = fetch_holdings(self.api, self.holder)
+            self.before = self.before or self.latest
+
+    def end(self, *, imported: bool) -> None:
+        """Ends all that the last survey has found. A token goes first, so that it can obtain nothing more."""
+        for token in self.latest["Tokens"] if self.latest else ():
+            if imported or "@" not in token["AccessorID"]:
+                with self._recording_failure(f"could not end token {token['AccessorID']}"):
+                    self._end_token(token)
+                for session in token["Sessions"]:
+                    with self._recording_failure(f"could not end session {session}"):
+                        self.api.call("PUT", f"/v1/session/destroy/{session}")
+                        self.ended["Sessions"].append(session)
+
+    def _end_token(self, token: Row) -> None:
+        accessor, is_stored = token["AccessorID"], not token.get("Ended")
+        if is_stored and "Home" in token and not token["Blocked"]:
+            with _unless_gone():
+                self.api.call("PUT", f"/v1/acl/block/{accessor}")
+                self.ended["Blocked"].append(accessor)
+        with _unless_gone():
+            self.api.call("DELETE", f"/v1/acl/token/{accessor}", {"credentials": "revoke"})
+            self.ended["Deleted"] += [accessor] if is_stored and "Home" not in token else []
+            self.peers |= affected_peers(self.api)
+            if (revoked := holders.from_headers(self.api.response_headers)) is None:
+                raise Unavailable("this server cannot revoke its credentials; upgrade the servers")
+            names = list(dict.fromkeys((*token["Credentials"], *revoked.names)))
+            more = revoked.total - len(names)
+            self.ended["Credentials"] += names + [f"{more} more instances"] * (more > 0)
+
+    def await_peers(self) -> None:
+        """Lets connected peers drop the deleted tokens, so that these need no block."""
+        with suppress(WeftError):  # each peer is asked itself, or is named as not asked
+            unconfirmed_peers(self.api, self.peers)
+
+    def find_survivors(self) -> Iterator[Survivor]:
+        yield from (Survivor(Kind.FAILED, self.name, it) for it in dict.fromkeys(self.errors))
+        if self.before and self.latest:
+            yield from survivors.still_held(self.name, self.latest)
+            yield from survivors.beyond_tokens(self.name, self.before, self.latest)
+            if self.ended["Credentials"]:
+                yield from survivors.cut_off_peers(self.name, self.latest)
+
+    @property
+    def has_match(self) -> bool:
+        found = self.before and (
+            self.before["Made"] or [it for it in self.before["Tokens"] if "IsGuess" not in it]
+        )
+        return bool(found) or any(self.ended.values())
+
+    @contextmanager
+    def _recording_failure(self, what: str) -> Iterator[None]:
+        try:
+            yield
+        except WeftError as error:
+            self.errors.append(f"{what}: {error}")
+
+
+@contextmanager
+def _unless_gone() -> Iterator[None]:
+    try:
+        yield
+    except ApiError as error:
+        if error.status != NOT_FOUND or "Cannot find" not in error.text:
+            raise
+
+
+def revoke_everything(apis: Sequence[ApiClient], holder: Holder, accept: Sequence[str], form: str) -> None:
+    """Raises ClickException if anything survives whose kind is not in `accept`."""
+    clusters = [Revocation(api.without_waiting(), holder) for api in apis]
+    for it in clusters:
+        it.survey()
+    if holder.subject:
+        require_one_issuer([token for it in clusters if it.before for token in it.before["Tokens"]])
+    _end_everywhere([it for it in clusters if it.before])
+    left = [*(each for it in clusters for each in it.find_survivors()), *_find_gaps(holder, clusters)]
+    kinds = sorted({it.kind.value for it in left}.difference(accept))
+    document = {
+        "Complete": not kinds,
+        "Clusters": [{"Cluster": it.name, "Answered": bool(it.latest), **it.ended} for it in clusters],
+        "Survivors": [{"Kind": it.kind, "Cluster": it.cluster, "Text": it.text} for it in left],
+    }
+    lines = [line for it in clusters for line in _format_ended(it)]
+    lines += ["Survives:"] * bool(left)
+    lines += [f"  [{it.kind}] {it.cluster}: {it.text}" for it in left]
+    lines += [] if kinds else [f"Revoked {holder} in {', '.join(it.name for it in clusters)}."]
+    show_result(form, document, *lines)
+    if kinds:
+        remedy = (
+            "repeat the command" if Kind.FAILED in kinds else "or pass --accept for what you have checked"
+        )
+        raise click.ClickException(
+            f"the revocation is incomplete ({', '.join(kinds)}); follow the lines above, {remedy}"
+        )
+
+
+def _end_everywhere(clusters: Sequence[Revocation]) -> None:
+    for it in clusters:
+        it.end(imported=False)
+    for it in clusters:
+        it.await_peers()
+    for it in clusters:
+        it.survey()
+        it.end(imported=True)
+    for it in clusters:
+        if it.latest:
+            it.survey()
+
+
+def _find_gaps(holder: Holder, clusters: Sequence[Revocation]) -> Iterator[Survivor]:
+    """Names the clusters that were not asked, and a holder that no cluster knows."""
+    asked = {it.name: it.before for it in clusters if it.before}
+    peers = {
+        it.cluster: it for it in survivors.unasked_peers(asked, [it.name for it in clusters if not it.before])
+    }
+    yield from peers.values()
+    if holder.subject:  # a person may log in anywhere, while only peers accept a token
+        addresses = {it.api.registry for it in clusters}
+        others = {
+            it.address: name for name, it in cluster_store.read().items() if it.address not in addresses
+        }
+        text = "it is in `weft cluster list`, and was not asked; add it to --cluster"
+        yield from (Survivor(Kind.UNASKED, name, text) for name in others.values() if name not in peers)
+    if asked and not any(it.has_match for it in clusters):
+        text = f"nothing of {holder} was found; check the spelling, unless it is revoked already"
+        yield Survivor(Kind.UNMATCHED, ", ".join(asked), text)
+
+
+def _format_ended(it: Revocation) -> list[str]:
+    verbs = {
+        "Deleted": "deleted token",
+        "Blocked": "blocked token",
+        "Credentials": "revoked the credential of",
+        "Sessions": "ended session",
+    }
+    lines = [f"{it.name}: {verbs[key]} {name}" for key, names in it.ended.items() for name in names]
+    return lines or [f"{it.name}: {'nothing was ended' if it.before else 'no answer'}"]

@@ -1,0 +1,22 @@
+"""Sans-IO. Finds what a peer's tokens have left running here, although they no longer work."""
+
+from collections.abc import Iterator, Mapping
+from shlex import quote
+from typing import Any
+
+from .finding import Finding, format_names, note
+from .remedies import Remedies
+
+
+def check_orphans(holdings: Mapping[str, Any], remedies: Remedies) -> Iterator[Finding]:
+    """These are only notes, because an instance is meant to outlive the login that has registered it."""
+    for token in holdings["Tokens"]:
+        accessor, login = token["AccessorID"], token.get("Login")
+        held = [f"the credential of {it}" for it in token["Credentials"]]
+        held += [f"session {it}" for it in token["Sessions"]]
+        whose = f" of {login['Subject']}" if login else ""
+        text = f"the shared token {accessor}{whose} no longer works here, but these do: {format_names(held)}"
+        yield note(
+            f"{text}; end them if they should not",
+            remedies.run_as_operator(f"acl token delete {quote(accessor)} --everything"),
+        )
