@@ -26,6 +26,7 @@ from ..catalog.tables.intentions import Intention
 from ..catalog.tables.nodes import watch_node
 from ..catalog.tables.services import (
     SERVICES_BY_CONNECT,
+    TERMINATING_GATEWAY,
     Service,
     get_instance,
     instance_key,
@@ -36,6 +37,7 @@ from ..discovery_chain.compile import compile_chain
 from ..errors import ImpossibleChain
 from ..intentions.match import action_for, policy_tables
 from ..mesh.filter_rows import to_filter_row
+from ..mesh.gateways.egress_links import find_egress_link
 from .graph import routed_service, service_and_subset
 from .method_callers import MethodCallers
 from .monitored import Monitored, find_monitored
@@ -213,10 +215,15 @@ class Reporter:
             self._allowed_in.clear()
         credit = partial(self._attribute_cached, state)
         leads_nowhere = partial(self._is_unknown_target, state)
-        counted = parse_sidecar_calls(message, self.service, credit, self._was_allowed, leads_nowhere)
+        linked = partial(self._is_linked, state) if self._row.kind == TERMINATING_GATEWAY else None
+        counted = parse_sidecar_calls(message, self.service, credit, self._was_allowed, leads_nowhere, linked)
         if not monitored.guarded:
             return counted
         return ((self._with_reporter(monitored, edge), tally) for edge, tally in counted)
+
+    def _is_linked(self, state: State, service: str) -> bool:
+        link = find_egress_link(state, service)
+        return link is not None and link.gateway == self.service
 
     def _with_reporter(self, monitored: Monitored, edge: Edge) -> Edge:
         """Names this instance on each edge that a watch judges. `attribute_edge` does so for canaries."""

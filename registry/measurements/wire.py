@@ -67,17 +67,21 @@ def parse_sidecar_calls(
     credit: Credit = lambda edge: edge,
     was_allowed: Callable[[Edge], bool] = lambda _: False,
     leads_nowhere: Callable[[Edge], bool] = lambda _: False,
+    linked: Callable[[str], bool] | None = None,
 ) -> Counted:
     """Yields the calls that a sidecar of `service` has measured. Raises InvalidMeasurement.
 
     `credit` returns the edge to count under, or None if intentions deny the edge. A denied edge counts only
     its denied calls, with two exceptions. All calls count if the edge `was_allowed` a moment ago. Failed
     calls count if the edge `leads_nowhere`, because no sidecar exists there to deny them.
+    The calls that an egress gateway receives count for the service that they were for, if that is `linked`.
     """
     _require(len(message.calls) <= CALLS_MAX, f"more than {CALLS_MAX} calls in one message")
     for call in message.calls:
         tally = _parse_tally(call)
         edge = _sidecar_edge(service, call.side, call.peer, call.route, call.target)
+        if linked and edge.inbound and linked(call.target):
+            edge = edge._replace(destination=call.target)
         if (credited := credit(edge)) is not None:
             yield credited, tally
         elif tally.failed + tally.unanswered == tally.ended and leads_nowhere(edge):

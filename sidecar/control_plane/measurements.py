@@ -101,6 +101,7 @@ class LoadMeter:
             )
         else:
             message.peer, message.queued = source, max(0, series.queued)
+            message.target = destination  # an egress gateway answers for several services
         return message
 
 

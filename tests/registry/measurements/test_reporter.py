@@ -9,12 +9,15 @@ from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.tables import experiments
 from registry.catalog.tables.experiments import Experiment
 from registry.catalog.tables.intentions import set_intention
+from registry.catalog.tables.services import TERMINATING_GATEWAY
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.config_entries.schema import canonical_json
 from registry.measurements import reporter as module
 from registry.measurements.reporter import CatalogCache, Reporter
 from registry.measurements.tally import Edge
 from registry.measurements.verdict import intentions_apply
+from sidecar.control_plane.measurements import LoadMeter
+from sidecar.telemetry.stats import OUTCOME, Direction, Telemetry
 from tests.support.catalog import World, intention, proxy, read_instance, service, stamp
 from tests.support.imports import put_import
 from tests.support.tallies import message
@@ -213,3 +216,17 @@ def test_service_named_other_is_not_taken_for_the_overflow(world: World) -> None
     assert orders.called_by("other") is None
     world.do(set_intention(stamp(), intention("other", "orders")))
     assert orders.called_by("other") == Edge(True, "other", "orders", "", V2, "dc1/n1/orders-2")
+
+
+@pytest.mark.parametrize(
+    ("reporter", "called", "credited"),
+    [("out", "pay", "pay"), ("out", "orders", "out"), ("out", "", "out"), ("orders-1", "pay", "orders")],
+)
+def test_only_its_egress_gateway_reports_the_calls_to_a_linked_service(world, reporter, called, credited):
+    world.register(service("pay"), service("out", kind=TERMINATING_GATEWAY))
+    write(world, "terminating-gateway", Name="out", Services=[{"Name": "pay"}, {"Name": "orders"}])
+    meter = LoadMeter(telemetry := Telemetry())
+    telemetry.series(Direction.INBOUND, "web", called).ended[OUTCOME[200] - 1] += 1
+    row = read_instance(world.state, f"dc1/n1/{reporter}").rows
+    ((edge, _),) = Reporter(CatalogCache(True), row).accepted_calls(world.state, meter.collect())
+    assert edge[:3] == (True, "web", credited)

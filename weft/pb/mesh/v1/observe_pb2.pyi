@@ -445,7 +445,7 @@ class Measurement(_message.Message):
     route: _builtins.str
     """OUTBOUND only: the route that matched"""
     target: _builtins.str
-    """OUTBOUND only: the target id"""
+    """The target id (OUTBOUND), or the service that was called (INBOUND), which older sidecars omit."""
     latency_sum_s: _builtins.float
     injected: _builtins.int
     """INBOUND only: ended calls that an injected fault made fail"""
