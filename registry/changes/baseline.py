@@ -2,20 +2,23 @@
 
 import math
 from collections import defaultdict
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import dropwhile
 from statistics import fmean, median_low
 from typing import NamedTuple
 
 from weft.kernel.outcomes import OUTSIDE
+from weft.kernel.peers import split_qualified
 
 from ..canary.significance import LIKELY, excess_over_old
 from ..catalog.state import State
 from ..catalog.tables.change_watches import Baseline, ChangeWatch, Denial, Exposure, Profile
 from ..catalog.tables.changes import CHANGES
+from ..catalog.tables.seen_calls import SEEN_CALLS
 from ..catalog.tables.services import API_GATEWAY, INGRESS_GATEWAY, SERVICES_BY_NAME
 from ..intentions.match import action_for
 from ..measurements.flows import NO_FIGURES, Figures, Pair, Steps, Traffic
+from ..measurements.history import HOUR_S
 from ..measurements.preview import Effect
 from ..measurements.report_interval import period_s
 from ..measurements.stop_conditions import REQUESTS_MIN
@@ -29,16 +32,18 @@ from .successes import Counts
 EDGES_MAX = 1000  # a watch judges the busiest edges; each takes up to 350 bytes of the command
 MINUTE_CALLS_MIN = 100  # an edge with fewer calls in the last minute is compared with its last hour
 SLICE_S = 5
+BASELINE_SLICES_MIN = 2
 HARM_S, RECOVERY_S = 15, 3  # how long before and after its undo a change shows in the reports
 HEALTHY_SHARE = 0.9  # below it, an edge's latency is mostly that of its errors
 
 
 class RecentTraffic(NamedTuple):
-    """The traffic of two spans that end at `now_ms`."""
+    """The traffic of two spans that end at `now_ms`. Before the last `complete_s`, reports are missing."""
 
     minute: Traffic
     hour: Traffic
     now_ms: int
+    complete_s: float
 
 
 def build_watch(
@@ -49,6 +54,10 @@ def build_watch(
     # The called side counts a call under its own name, so a new route moves it to another edge.
     unreported = (it for it in flows.values() if not it.by_caller and it.destination in scope.rerouted)
     arrivals = {(it.source, to) for it in unreported for to in chain_of(plan.after, it.destination).services}
+    is_early = baseline_wait_s(state, recent) > 0
+    # A new leader may have seen no call of an edge. The scope cannot name a peer's callers, but the log can.
+    recorded = recorded_pairs(state, sorted(scope.called | scope.called_by_peers | scope.rerouted))
+    arrivals |= {it for it in recorded if scope.changes_edge(*it) and (is_early or split_qualified(it[0])[1])}
     candidates = dict.fromkeys((*flows, *sorted(arrivals | scope.admitted), *sorted(scope.edges)))
     pairs = list(candidates)[:EDGES_MAX]
     entrances = {(OUTSIDE, it[0]) for it in pairs if it in scope.relistened and it[0] != OUTSIDE}
@@ -60,11 +69,12 @@ def build_watch(
     exposed = yield from _exposed_services(state, recent.hour)
     called = sorted(scope.called)[:EDGES_MAX] if len(flows) <= EDGES_MAX else []
     ports = sorted(set[int]().union(*scope.ports.values()))
-    baselines, profiles, services = [], [], set(called)
+    baselines, profiles, closures, services = [], [], [], set(called)
     for pair in pairs:
         now = links[pair].calls if pair in links else Tally()
         is_direct = is_ingress(state, pair[pair[0] == OUTSIDE])
-        may_close = pair in scope.relistened or pair in scope.closed
+        is_unexported = (split_qualified(pair[0])[1], pair[1]) in scope.unexported
+        may_close = pair in scope.relistened or pair in scope.closed or is_unexported
         profile = Profile(
             by_called=by_called[pair],
             only_admitted=pair[0] != OUTSIDE and not (scope.changes_edge(*pair) or pair in arrivals),
@@ -80,8 +90,9 @@ def build_watch(
         shares = _error_counts(flows[pair].figures if pair in flows else NO_FIGURES, slices[pair])
         if pair in scope.only_closed and accepts(Effect(*pair, 0, "deny", 0)):
             per_minute = 0
+            closures.append(Denial(*pair, is_accepted=True))
         baselines.append(Baseline(*pair, *shares, now.waiting, per_minute, may_close))
-        profiles.append(profile)
+        profiles.append(profile._replace(measured_s=SLICE_S) if is_early else profile)
         services |= {pair[1], *chain_of(plan.after, pair[1]).services}
         yield
     _inherit_baselines(baselines, profiles)
@@ -96,7 +107,7 @@ def build_watch(
         round(duration_s * 1000),
         tuple(sorted(services)),
         tuple(baselines),
-        tuple(denials[:EDGES_MAX]),
+        tuple((denials + closures)[:EDGES_MAX]),
         profiles=tuple(profiles),
         called=tuple(called),
     )
@@ -118,8 +129,25 @@ def is_ingress(state: State, service: str) -> bool:
     return row is not None and row.kind in (API_GATEWAY, INGRESS_GATEWAY)
 
 
-def lacks_baseline(state: State, now_ms: int) -> bool:
-    return len(set(range(SPAN_S)) - _undone_change_ages_s(state, now_ms)) < 2 * SLICE_S
+def baseline_wait_s(state: State, recent: RecentTraffic) -> int:
+    """How long it takes until the last minute has enough seconds with all reports and no undone change."""
+    period, disturbed = period_s(state), _undone_change_ages_s(state, recent.now_ms)
+    needed_s = BASELINE_SLICES_MIN * math.ceil(SLICE_S / period) * period
+    usable = [it for it in range(-SPAN_S, SPAN_S) if it + 1 <= recent.complete_s and it not in disturbed]
+    waits = (it for it in range(SPAN_S) if sum(0 <= age + it < SPAN_S for age in usable) >= needed_s)
+    return next(waits, SPAN_S)
+
+
+def lacks_baseline(watch: ChangeWatch) -> bool:
+    """Whether the change did not wait for `baseline_wait_s`. If it did, each rate spans several slices."""
+    return any(it.measured_s == SLICE_S for it in watch.profiles)
+
+
+def recorded_pairs(state: State, services: Iterable[str]) -> Iterator[Pair]:
+    """The calls of the last hour to these services, as the log has them. A new leader may have seen none."""
+    for service in services:
+        rows = state[SEEN_CALLS].prefix((service,))
+        yield from ((it.source, service) for it in rows if state.time_ms - it.last_ms <= HOUR_S * 1000)
 
 
 def _undone_change_ages_s(state: State, now_ms: int) -> set[int]:

@@ -2,7 +2,7 @@
 
 Bad calls count if both sides report them, or several callers do. The catalog is a second witness where no
 called side can report: it knows that a target has no instance, or that an intention denies a caller.
-`successes.py` judges the calls that no longer come.
+`successes.py` judges the calls that no longer come. Missing figures neither undo a change nor let it pass.
 """
 
 import math
@@ -11,8 +11,9 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from weft.kernel.outcomes import OUTSIDE
+from weft.kernel.peers import split_qualified
 
-from ..canary.checks import CLIENT_ERRORS, ERRORS, Measure, slowdown_measure, words_for
+from ..canary.checks import CANCELLED, CLIENT_ERRORS, ERRORS, Measure, slowdown_measure, words_for
 from ..canary.decide import WAITING_FACTOR, WAITING_MIN
 from ..canary.operation_checks import Finding, Harm, OperationStats, bad_calls, name_most
 from ..canary.significance import CERTAIN, LIKELY, excess_over_expected, excess_over_old
@@ -24,7 +25,7 @@ from ..measurements.evidence import Calls, Evidence, Trust
 from ..measurements.flows import Pair, Steps
 from ..measurements.graph import routed_service
 from ..measurements.meter import Meter
-from ..measurements.operations import NO_CALLS, UNNAMED, Operation, Outcomes
+from ..measurements.operations import ROUTE, UNNAMED, Operation, Outcomes
 from ..measurements.reasons import DENIED, unpack_reasons
 from ..measurements.report_interval import period_s
 from ..measurements.reporter import is_placeholder
@@ -33,16 +34,16 @@ from ..measurements.tally import METHOD, Edge, Tally
 from ..measurements.verdict import intentions_apply
 from ..mesh.endpoints import endpoints, has_instance, has_sidecars, subset_of
 from ..mesh.gateways.egress_links import find_egress_link
-from .baseline import EDGES_MAX, is_ingress
+from .baseline import EDGES_MAX, is_ingress, lacks_baseline, recorded_pairs
 from .operation_baseline import EarlierReports, OperationBaseline
 from .scope import chain_of
 from .successes import BAD_CALLS_MIN, Confidence, Regression, SuccessTracker
 
 PUSH_S = 1.0  # a change reaches the proxies within this time
-RECONNECT_S = 10.0  # after an election, the proxies report again within this time
 SETTLE_S = 4.0  # an undo reaches the sidecars, and their reports the leader, within this time
 QUIET_PER_MINUTE = 60  # below this many successes, three failed calls in a row are significant
 USUAL_FACTOR = 1.5  # the rate of the bad calls that an operation had before may grow by this much
+SUSPECTS_NAMED = 4  # without earlier figures, the leader cannot tell which failing operation is new
 _NO_PROFILE = Profile(counts_redirects=True, is_shifted=True, port_bits=1)  # used with older servers
 _CATALOG = "catalog"  # the reporter's name for what the catalog confirms
 _REJECTED = CLIENT_ERRORS._replace(words="were refused or got a 4xx answer")
@@ -66,9 +67,9 @@ class ChangeEvaluator:
         self,
         watch: ChangeWatch,
         now_s: float,
-        leads_since_s: float,
+        complete_since_s: float,
         default_allow: bool,
-        earlier: EarlierReports,
+        earlier: EarlierReports | None,
     ) -> None:
         self.watch = watch
         self.began_s = now_s
@@ -90,7 +91,7 @@ class ChangeEvaluator:
         self._unserved: dict[str, bool] = {}  # by target, until the next verdict
         self._failed_behind = Counter[str]()  # by service: its failed calls on edges that are not changed
         self._ignore_until_s: dict[str, float] = {}  # by service
-        self._successes = self._new_success_tracker(max(now_s + PUSH_S, leads_since_s + RECONNECT_S))
+        self._successes = self._new_success_tracker(max(now_s + PUSH_S, complete_since_s))
 
     def _new_success_tracker(self, began_s: float) -> SuccessTracker:
         edges = ((it, self._profiles[pair]) for pair, it in self._baselines.items())
@@ -161,7 +162,8 @@ class ChangeEvaluator:
     def _get_meter(self, state: State, pair: Pair) -> Meter | None:
         has_room = pair[1] in self._called and len(self._meters) < len(self._baselines) + EDGES_MAX
         if pair not in self._meters and (pair in self._baselines or has_room):
-            self._meters[pair] = Meter("", self.began_s, self.began_s + PUSH_S + period_s(state))
+            settled_s = self.began_s + PUSH_S + period_s(state)
+            self._meters[pair] = Meter("", self.began_s, settled_s, counts_peers=True)
         return self._meters.get(pair)
 
     def _lacks_healthy_instance(self, state: State, edge: Edge) -> bool:
@@ -190,7 +192,7 @@ class ChangeEvaluator:
             yield
         losses = yield from self._successes.find_regressions(now_s, period_s(state))
         if self.has_losses:  # the missing successes may be in the missing reports
-            losses = [it._replace(weight=min(it.weight, Confidence.SUSPECT)) for it in losses]
+            losses = [it.at_most(Confidence.SUSPECT) for it in losses]
         harms += self._classify_findings(state, findings)
         harms += (it for it in losses if not self._denials.get(it.pair))
         discounted = (self._discount_upstream_failure(state, it) for it in harms)
@@ -205,10 +207,17 @@ class ChangeEvaluator:
             return Verdict(Outcome.UNDONE, f"{worst.text}; a strict watch undoes in doubt", *worst.pair)
         if not is_over:
             return Verdict()
-        if worst:
-            outcome = Outcome.UNJUDGED if worst.weight is Confidence.UNUSUAL else Outcome.IN_DOUBT
-            return Verdict(outcome, worst.text, *worst.pair)
-        return (yield from self._final_verdict(state))
+        is_wary = self.watch.undoes_doubt or self._operations.is_lost
+        if worst and worst.weight >= (Confidence.UNCHECKED if is_wary else Confidence.SUSPECT):
+            return Verdict(Outcome.IN_DOUBT, worst.text, *worst.pair)
+        if lacks_baseline(self.watch):
+            return Verdict(Outcome.IN_DOUBT, "the leader had not yet measured the calls before the change")
+        if self.has_losses:
+            return Verdict(Outcome.IN_DOUBT, "measurements were lost")
+        verdict = yield from self._final_verdict(state)
+        if worst and verdict.outcome != Outcome.IN_DOUBT:
+            return Verdict(Outcome.UNJUDGED, worst.text, *worst.pair)
+        return verdict
 
     def _classify_findings(self, state: State, findings: list[_Finding]) -> Iterator[Regression]:
         """A finding is proof if it is confirmed, or if a second calling service shares it."""
@@ -272,41 +281,59 @@ class ChangeEvaluator:
     def _evaluate_operations(
         self, state: State, now_s: float, pair: Pair, meter: Meter
     ) -> Iterator[Regression]:
-        """A finding without proof makes the change unjudged, so that even a strict watch keeps it."""
+        """An operation without figures of its own is compared with its whole edge. Only proof undoes."""
         edge = self._baselines.get(pair)
         if not meter.operations.ended or edge is None or self._profiles[pair].only_admitted:
             return
         rejected = edge.calls * edge.rejected // max(1, edge.answered)
-        good = max(0, edge.calls - edge.failed - rejected)
-        whole = Outcomes(good, edge.failed, rejected, edge.calls if edge.waiting else 0)
-        old, trust = self._operations.of_edge(state, pair, whole), _trust_level(state, pair)
+        whole = Outcomes(max(0, edge.calls - edge.failed - rejected), edge.failed, rejected)
+        own, trust = self._operations.of_edge(state, pair), _trust_level(state, pair)
+        old = {it: own.get(it, whole) for it in meter.operations.ended}
         stats = OperationStats.of_meter(meter, now_s, trust, meter.whole.reconcile(trust), old)
-        for it in sorted(stats.findings("before"), key=lambda it: it.operation):
-            is_proof = (
-                it.harm >= Harm.WORSE
-                and not self._operations.was_failing(state, pair, it.operation, it.measure)
-                and self._is_caused_by_change(now_s, pair, it, stats)
-            )
-            yield Regression(Confidence.PROVEN if is_proof else Confidence.UNUSUAL, it.text, pair)
+        findings = sorted(stats.findings("before"), key=lambda it: (-it.harm, it.operation))
+        suspects = list(dict.fromkeys(it.operation for it in findings if it.operation not in own))
+        for it in findings:
+            is_own = it.operation in own
+            if self._operations.was_failing(state, pair, it.operation, it.measure):
+                weight = Confidence.UNUSUAL
+            else:
+                weight = self._weigh_operation(now_s, pair, it, stats, is_own=is_own)
+            text = it.text if is_own else it.text.removesuffix("before") + "on the whole edge before"
+            others = [str(each) for each in suspects[:SUSPECTS_NAMED] if each != it.operation]
+            if others and weight is Confidence.UNCHECKED:
+                text += f"; see also {', '.join(others)}"
+            yield Regression(weight, text, pair)
 
-    def _is_caused_by_change(self, now_s: float, pair: Pair, it: Finding, stats: OperationStats) -> bool:
-        """A baseline covers more calls than the finding: a method's other callers, or a new route's whole
-        edge. All of its bad calls may have been these. And a client outside the mesh may add bad calls."""
-        old, is_new = stats.old.get(it.operation, NO_CALLS), it.operation in self._operations.new_routes
-        if is_new:
-            scale = stats.whole.by_callers.calls / max(1, self._baselines[pair].calls)
-        else:
+    def _weigh_operation(
+        self, now_s: float, pair: Pair, it: Finding, stats: OperationStats, *, is_own: bool
+    ) -> Confidence:
+        """A baseline covers more calls than the finding: a method's other callers, or the whole edge. All of
+        its bad calls may have been these. And a client outside the mesh may add bad calls."""
+        old, edge = stats.old[it.operation], self._baselines[pair]
+        if is_own:
             scale = (now_s - self.began_s + PUSH_S) / self._operations.span_s
-        usual = bad_calls(old, it.measure) * scale * USUAL_FACTOR
-        if excess_over_expected(it.bad, usual).neg_log_p <= LIKELY:
-            return False
+        else:
+            scale = stats.whole.by_callers.calls / max(1, edge.calls)
         exposure, total = self._profiles[pair].exposure, self._successes.total(pair)
         if it.measure is CLIENT_ERRORS:
             may_be_external = exposure == Exposure.DIRECT or (exposure and total.by_proxy < it.bad)
         else:
             may_be_external = exposure == Exposure.DIRECT and total.unroutable < it.bad
-        are_successes_missing = it.harm is Harm.DEAD and not is_new and old.good * scale > LIKELY
-        return are_successes_missing or not may_be_external
+        are_successes_missing = it.harm is Harm.DEAD and is_own and old.good * scale > LIKELY
+        if may_be_external and not are_successes_missing:
+            return Confidence.UNCHECKED if self._operations.is_lost else Confidence.UNUSUAL
+        is_part_of_edge = self._operations.is_lost or it.operation in self._operations.new_routes
+        may_have_waited = it.measure is CANCELLED and edge.waiting > 0
+        is_comparable = is_own or (is_part_of_edge and not may_have_waited)
+        usual = bad_calls(old, it.measure) * scale * USUAL_FACTOR
+        is_proof = it.harm >= Harm.WORSE and excess_over_expected(it.bad, usual).neg_log_p > LIKELY
+        if is_comparable and is_proof:
+            return Confidence.PROVEN
+        # A route's bad calls that reach the application are judged as those of their methods.
+        own = self._operations.methods
+        by_methods = sum(bad_calls(calls, it.measure) for each, calls in stats.new.items() if each in own)
+        is_judged = it.operation.kind == ROUTE and total.by_proxy < BAD_CALLS_MIN and by_methods * 2 > it.bad
+        return Confidence.UNUSUAL if is_judged else Confidence.UNCHECKED
 
     def _expected_calls(self, old: Baseline, now_s: float) -> int:
         is_shifted = self._profiles[old.source, old.destination].is_shifted
@@ -326,18 +353,26 @@ class ChangeEvaluator:
             elif (old.calls or self._profiles[pair].was_open) and not self._denials.get(pair):
                 quiet += 1
             yield
-        if self.has_losses:
-            return Verdict(Outcome.UNJUDGED, "measurements were lost")
         if not judged:
             needed = f"no touched edge had {REQUESTS_MIN} confirmed calls both before and after the change"
-            return Verdict(Outcome.UNJUDGED, f"too little traffic to judge: {needed}")
+            is_unchecked = self.watch.undoes_doubt and self._misses_successes(state, quiet)
+            outcome = Outcome.IN_DOUBT if is_unchecked else Outcome.UNJUDGED
+            return Verdict(outcome, f"too little traffic to judge: {needed}")
         good = f"{sum(judged):,} calls on {_format_edge_count(len(judged))} failed no more often than before"
         outcome = Outcome.UNJUDGED if self.watch.blind else Outcome.GOOD
         unjudged = f"; {_format_edge_count(quiet)} had too little traffic to judge" if quiet else ""
         return Verdict(outcome, good + unjudged)
 
+    def _misses_successes(self, state: State, quiet_edges: int) -> bool:
+        """Whether the touched edges were in use, and none has been seen to work since."""
+        recorded = (it for it in recorded_pairs(state, self._services) if not self._denials.get(it))
+        was_used = quiet_edges > 0 or any(it in self._baselines or it[1] in self._called for it in recorded)
+        return was_used and not self.watch.blind and self._successes.most_successes() < REQUESTS_MIN
+
 
 def _trust_level(state: State, pair: Pair) -> Trust:
+    if split_qualified(pair[0])[1]:  # only the called side reports, and must not be left out
+        return Trust.BOTH_SIDES
     services = (it for it in chain_of(state, pair[1]).services if not is_placeholder(state, it))
     can_confirm = any(
         has_sidecars(state, it) or not (has_instance(state, it) or find_egress_link(state, it))

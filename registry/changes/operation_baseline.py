@@ -1,6 +1,7 @@
 """What each gRPC method and named route looked like before a watched change.
 
-The leader takes this from its own measurements when the watch begins. A later leader does not have it.
+The leader takes this from its own measurements when the watch begins. A later leader does not have it,
+and compares each of them with the baseline of its whole edge, which is in the log.
 """
 
 from collections import defaultdict
@@ -37,15 +38,17 @@ class EarlierReports(NamedTuple):
 class OperationBaseline:
     """Has routes by edge, and methods for all callers together."""
 
-    def __init__(self, number: int, services: Collection[str], reports: EarlierReports) -> None:
-        self.span_s = max(1.0, reports.span_s)
+    def __init__(self, number: int, services: Collection[str], reports: EarlierReports | None) -> None:
+        self.is_lost = reports is None
+        self.span_s = max(1.0, reports.span_s if reports else 0)
         self._number = number
         self._services = services
-        self._unread: EarlierReports | None = reports
+        self._unread = reports
         self._calls = defaultdict[Pair, dict[Operation, Outcomes]](dict)
         self._moment = defaultdict[Pair, dict[Operation, Outcomes]](dict)
         self._newest = defaultdict[Pair, dict[Operation, Outcomes]](dict)  # one report each
         self.new_routes: set[Operation] = set()  # these names now stand for other requests
+        self.methods: set[Operation] = set()  # those with earlier calls
 
     def load(self, state: State) -> Steps[None]:
         """Sums the reports at the first call. Leaves out those of a change that has been undone."""
@@ -79,13 +82,15 @@ class OperationBaseline:
             tally, operation = Tally.from_rows([row]), Operation(kind, name)
             tally.count_as_refused(0)
             outcomes = Outcomes.from_tally(tally).with_waiting(tally.waiting)
+            if kind == METHOD:
+                self.methods.add(operation)
             self._newest[pair].setdefault(operation, outcomes)
             for span in (self._calls, self._moment) if age_s <= MOMENT_S else (self._calls,):
                 span[pair][operation] = span[pair].get(operation, NO_CALLS).plus(outcomes)
 
-    def of_edge(self, state: State, pair: Pair, whole: Outcomes) -> ByOperation:
-        """A new route is compared with the `whole` edge, from which it takes its calls."""
-        return _of_edge(self._calls, state, pair) | dict.fromkeys(self.new_routes, whole)
+    def of_edge(self, state: State, pair: Pair) -> ByOperation:
+        calls = _of_edge(self._calls, state, pair)
+        return {operation: it for operation, it in calls.items() if operation not in self.new_routes}
 
     def was_failing(self, state: State, pair: Pair, operation: Operation, measure: Measure) -> bool:
         """Whether the operation had begun to fail just before the change."""

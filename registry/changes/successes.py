@@ -1,7 +1,8 @@
 """Finds the successes that a watched change has cost. A total outage reports no failures.
 
 A caller that stops looks like an outage. So a loss proves harm only if bad calls have taken the place of the
-good ones, or if it began with a change of their listener. Bad calls that come on top cost no success.
+good ones, or if it began with a change of their listener or the end of their export. Bad calls that come on
+top cost no success.
 """
 
 import math
@@ -13,6 +14,7 @@ from operator import add, sub
 from typing import NamedTuple
 
 from weft.kernel.outcomes import OUTSIDE
+from weft.kernel.peers import split_qualified
 
 from ..catalog.tables.change_watches import Baseline, Exposure, Profile
 from ..measurements.flows import Pair, Steps
@@ -27,6 +29,7 @@ DRIFT, DRIFT_PER_S, DRIFT_MAX = 0.2, 0.001, 0.5  # the share by which a rate may
 CEASED = 0.1  # of the expected successes
 MOVED = 0.25  # lost successes have moved if other edges gain this share of them beyond chance
 BAD_CALLS_MIN = 3
+SILENT_CALLS_MIN = 5  # chance explains the absence of this many calls once in 150 times
 _UNROUTABLE = NO_INSTANCE, FAULT, "connect_failed", "app_unreachable"
 
 
@@ -70,6 +73,7 @@ Sides = Mapping[tuple[str, str, bool], Counts]
 
 class Confidence(IntEnum):
     UNUSUAL = auto()  # the traffic differs, as it would with a scanner or with fewer users
+    UNCHECKED = auto()  # an outage would look like this, but the figures that could tell are missing
     SUSPECT = auto()  # chance may explain it
     UNPROVEN = auto()  # significant, but the change may not be the cause
     PROVEN = auto()
@@ -79,6 +83,9 @@ class Regression(NamedTuple):
     weight: Confidence
     text: str
     pair: Pair
+
+    def at_most(self, weight: Confidence) -> "Regression":
+        return self._replace(weight=min(self.weight, weight))
 
 
 class _Comparison(NamedTuple):
@@ -123,6 +130,10 @@ class SuccessTracker:
         """As the callers report it."""
         return self._totals.get((*pair, False), NONE)
 
+    def most_successes(self) -> int:
+        """Those of the busiest edge, as either side reports them."""
+        return max((it.good for it in self._totals.values()), default=0)
+
     def find_regressions(self, now_s: float, period_s: float) -> Steps[list[Regression]]:
         """A loss counts only if seen twice in a row: after a stall, the leader has unread reports."""
         if now_s < self._began_s:
@@ -144,9 +155,7 @@ class SuccessTracker:
                 harms += self._evaluate_proxy(balances, span_s, since_change=since_s == onset[0])
                 yield
         last, self._found = self._found, {(it.weight, it.pair) for it in harms}
-        return [
-            it if (it.weight, it.pair) in last else it._replace(weight=Confidence.UNUSUAL) for it in harms
-        ]
+        return [it if (it.weight, it.pair) in last else it.at_most(Confidence.UNCHECKED) for it in harms]
 
     def _compare_edge(
         self, pair: Pair, now: Sides, before: Sides, span_s: float, period_s: float, drift: float
@@ -194,6 +203,9 @@ class SuccessTracker:
             elif since_change and not is_outside and is_shut and own >= BAD_CALLS_MIN:
                 text = f"no new call succeeded, and the sidecar could not parse {own:,.0f} connections"
                 yield Regression(Confidence.PROVEN, text, pair)
+            is_silent = since_change and not it.good and it.expected >= SILENT_CALLS_MIN
+            if is_silent and not elsewhere(profile.is_shifted, profile.port_bits)[0]:
+                yield Regression(Confidence.UNCHECKED, _describe_loss(it, span_s, old, 0), pair)
 
     def _gains_on_other_edges(
         self, balances: Mapping[Pair, _Comparison], is_shifted: bool, port_bits: int
@@ -223,7 +235,8 @@ def _describe_loss(it: _Comparison, span_s: float, old: Baseline, excess: float)
     text = f"successes fell from {old.per_minute:,} to {it.good / span_s * 60:,.0f} a minute"
     if excess >= BAD_CALLS_MIN:
         return f"{text}, while more calls failed, or were refused or redirected"
-    return f"{text}, after their listener changed" if old.may_close else text
+    cause = "export ended" if split_qualified(old.source)[1] else "listener changed"
+    return f"{text}, after their {cause}" if old.may_close else text
 
 
 def _min_span_s(period_s: float) -> float:

@@ -18,11 +18,15 @@ class Meter:
 
     `lacks_inbound` is set if an older server forwards measurements, since it omits the called side's reports.
     `has_losses` is set if reports were lost, which may have held the bad calls. Callers in other clusters
-    report to their own servers, so their calls cannot be confirmed here. They count only in `peer_calls`.
+    report to their own servers, so their calls cannot be confirmed here. They count only in `peer_calls`,
+    unless `counts_peers` is set.
     """
 
-    def __init__(self, target: str, since_s: float, settled_s: float = -math.inf) -> None:
+    def __init__(
+        self, target: str, since_s: float, settled_s: float = -math.inf, *, counts_peers: bool = False
+    ) -> None:
         self.target = target
+        self._counts_peers = counts_peers
         self.lacks_inbound = False
         self.has_losses = False
         self.peer_calls = 0
@@ -33,7 +37,7 @@ class Meter:
         self._gauges = Gauges()  # holds one sample per edge, so that each reporter is counted separately
 
     def add(self, now_s: float, edge: Edge, tally: Tally) -> None:
-        if split_qualified(edge.source)[1]:
+        if not self._counts_peers and split_qualified(edge.source)[1]:
             self.peer_calls += tally.ended
             return
         self.statuses |= tally.statuses
@@ -48,7 +52,7 @@ class Meter:
 
     def add_method(self, now_s: float, edge: Edge, tally: Tally) -> None:
         """Takes an item of `Report.methods`. `add` gets the same calls."""
-        if not split_qualified(edge.source)[1]:
+        if self._counts_peers or not split_qualified(edge.source)[1]:
             self.operations.add(now_s, edge, tally)
 
     def recent(self, now_s: float) -> Evidence:

@@ -44,6 +44,8 @@ REPORT_EDGES = 1000  # edges per message: 10 ms of work, and under gRPC's 4 MiB 
 UNSENT_MAX = 50_000  # the most edges that a follower buffers for its next report to the leader
 CONNECTED_S = 3.0  # how long another server's report of a connected sidecar stays valid
 ELECTION_S = 5.0  # a new leader ignores reported losses for this long, because the election caused them
+RECONNECT_S = 10.0  # the sidecars report to a new leader within this time, which is their longest back-off
+STALL_S = 15.0  # a leader that has stood still for this long has missed reports, like a new one
 
 Listener = Callable[[Sequence[tuple[Edge, Tally]]], None]
 
@@ -133,7 +135,8 @@ class Aggregator:
     def _reset(self, *, leads: bool) -> None:
         """Resets all measurements for a new role. A follower's partial data must not mix with a leader's."""
         self.leads = leads
-        self._started_s = self._now()
+        self._started_s = self._active_s = self._now()
+        self.complete_since_s = self._started_s + RECONNECT_S  # all sidecars report from this time on
         self.store = TrafficStore(self._started_s, self._is_in_mesh)
         self._answers = Window[Edge]()  # per answering instance, for the stop conditions of experiments
         self._unsent: dict[Edge, Tally] = {}
@@ -149,7 +152,10 @@ class Aggregator:
         """Returns the monotonic time. Also drops all measurements if this server's role has changed."""
         if self._to_leader is not None and self._to_leader.is_elsewhere == self.leads:
             self._reset(leads=not self.leads)
-        return self._now()
+        last_s, self._active_s = self._active_s, self._now()
+        if self._active_s - last_s > STALL_S:
+            self.complete_since_s = self._active_s + RECONNECT_S
+        return self._active_s
 
     @property
     def window(self) -> Window[Edge]:

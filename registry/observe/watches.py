@@ -1,9 +1,10 @@
 """The leader judges each watched change once a second, and undoes one that does harm.
 
-A new leader has no measurements, so it watches for the whole duration again.
+A leader that is new, or has stood still, lacks measurements. So it watches for the whole duration again.
 """
 
 import asyncio
+import math
 from collections.abc import Sequence
 from functools import partial
 
@@ -18,6 +19,7 @@ from ..catalog.cross_table.entry_sets import apply_entries
 from ..catalog.state import State
 from ..catalog.tables.change_watches import RUNNING_WATCHES, Outcome, Verdict, end_watch, verdict_to_pb
 from ..catalog.tables.changes import REVISIONS
+from ..catalog.tables.services import SERVICES
 from ..changes.evaluator import ChangeEvaluator
 from ..changes.operation_baseline import EarlierReports
 from ..changes.undo import is_irreversible, undo_plan
@@ -42,6 +44,7 @@ class Watches:
         self._default_allow = default_allow
         self._evaluators: dict[int, ChangeEvaluator] = {}
         self._rows: object = None  # the table that `_evaluators` follows
+        self._complete_since_s = aggregator.complete_since_s
         aggregator.on_any = self._on_report
         aggregator.on_judged_methods = self._on_methods
 
@@ -49,15 +52,15 @@ class Watches:
         """Runs before each report, because the first report after a change may hold its only failures."""
         state, now = self._writer.view(), self._aggregator.now()
         rows = state[RUNNING_WATCHES] if self._aggregator.leads else None
+        if (since_s := self._aggregator.complete_since_s) != self._complete_since_s:
+            self._complete_since_s, self._rows, self._evaluators = since_s, None, {}
         if rows is not self._rows:
             old, self._rows, self._evaluators = self._evaluators, rows, {}
             for it in rows.values() if rows else ():
                 evaluator = old.get(it.number)
                 if not (evaluator and evaluator.watch == it):
-                    since_s = self._aggregator.collecting_since_s
-                    evaluator = ChangeEvaluator(
-                        it, now, since_s, self._default_allow, self._reports_before(now)
-                    )
+                    earlier = self._reports_before(now) if now >= since_s else None
+                    evaluator = ChangeEvaluator(it, now, since_s, self._default_allow, earlier)
                 self._evaluators[it.number] = evaluator
         return state, now
 
@@ -81,6 +84,10 @@ class Watches:
                 evaluator.add(state, now, edge, tally)
 
     async def run(self) -> None:
+        """Call this once the catalog is up to date. If it has no proxy yet, no report can be missing."""
+        state, _ = self._sync_evaluators()
+        if not any(it.proxy or it.is_gateway for it in state[SERVICES].values()):
+            self._aggregator.complete_since_s = -math.inf
         while True:
             await asyncio.sleep(POLL_INTERVAL_S)
             await self.tick()

@@ -118,6 +118,9 @@ class Shop:
         self.sent(statuses, **more)
         self.received(statuses, **more)
 
+    def elect(self):
+        self.aggregator._reset(leads=True)
+
     async def run(self, seconds, each_second=lambda: None):
         for _ in range(seconds):
             self.now += 1

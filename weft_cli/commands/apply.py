@@ -25,6 +25,7 @@ RESULTS = {"good": ("applied", 0), "unjudged": ("unjudged", 0), "undone": ("undo
 NEEDS_ATTENTION = "needs-attention", 5
 POLL_INTERVAL_S = 0.5
 OUTAGE_S = 60.0  # the command outlasts an election, or a restart of its server
+BASELINE_WAITS_MAX = 3  # each election starts the wait again
 
 
 def _parse_watch(context: click.Context, option: click.Parameter, text: str | None) -> str:
@@ -70,6 +71,12 @@ def command(connect: Callable[[], list[ApiClient]], form: str, directory: Path, 
 def _apply(progress: Progress, folder: Folder, form: str, options: dict[str, Any]) -> None:
     api, report = progress.api, say if form != "json" else lambda *_: None
     plan = folder.plan(api, options["since"])
+    for _ in range(BASELINE_WAITS_MAX):
+        if not (options["watch"] and (wait_s := plan.get("BaselineInS"))):
+            break
+        say(f"Waiting {wait_s}s, until the leader has measured the calls to compare with.", err=True)
+        time.sleep(wait_s)
+        plan = folder.plan(api, options["since"])
     report(*plan_lines(plan))
     request = {"Since": plan["Since"], "Watch": options["watch"], "AcceptDenials": options["accept_denials"]}
     if options["strict"]:

@@ -13,7 +13,7 @@ from ...acl.access import Access
 from ...catalog.cross_table.entry_sets import apply_entries, refuse_if_changed
 from ...catalog.feature_level import all_servers_support
 from ...catalog.tables.change_watches import CHANGE_WATCHES, ChangeWatch, Outcome, watch_to_pb
-from ...changes.baseline import EDGES_MAX, build_watch, lacks_baseline
+from ...changes.baseline import EDGES_MAX, baseline_wait_s, build_watch
 from ...changes.drift import adopts_entries, last_change
 from ...changes.plan import Plan, Problem
 from ...errors import Conflict
@@ -129,9 +129,10 @@ async def _build_watch(call: Call, plan: Plan, seconds: float, proposal: Proposa
         return proposal.accept_denials and bool(visible_source(call.caller.may, it))
 
     recent, reach = await measure_impact(call, plan)
-    if proposal.strict and lacks_baseline(plan.before, recent.now_ms):
+    if proposal.strict and (wait_s := baseline_wait_s(plan.before, recent)):
         raise Conflict(
-            "no baseline traffic for --watch: changes were undone in the last minute; retry in 20 s"
+            "no baseline traffic for --watch: the leader is new, or changes were undone in the last minute; "
+            f"retry in {wait_s} s"
         )
     return replace(
         await compute_in_slices(build_watch(plan, reach, recent, seconds, accepts)),

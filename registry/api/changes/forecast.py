@@ -12,7 +12,7 @@ from ...acl.access import Access
 from ...acl.authorizer import Authorizer
 from ...changes import warnings
 from ...changes.access.finding import Level, format_findings
-from ...changes.baseline import RecentTraffic
+from ...changes.baseline import RecentTraffic, baseline_wait_s
 from ...changes.certificates import uncovered_hosts
 from ...changes.impact import Impact, assess_impact
 from ...changes.plan import Plan
@@ -51,7 +51,9 @@ async def measure_impact(call: Call, plan: Plan) -> tuple[RecentTraffic, Impact]
         assert traffic is not None  # only a time in the past can be missing
         return traffic
 
-    recent = RecentTraffic(await traffic_over(SPAN_S), await traffic_over(HOUR_S), call.parts.writer.now_ms())
+    complete_s = aggregator.now() - aggregator.complete_since_s
+    minute, hour = await traffic_over(SPAN_S), await traffic_over(HOUR_S)
+    recent = RecentTraffic(minute, hour, call.parts.writer.now_ms(), complete_s)
     open_calls = aggregator.store.open_calls()
     impact = await compute_in_slices(assess_impact(plan, recent.hour, open_calls, call.parts.default_allow))
     return recent, impact
@@ -87,7 +89,15 @@ async def forecast(call: Call, plan: Plan, proposal: Proposal) -> Json:
         notes.append(f"The plan checks only {PROXIES_MAX} services with Envoy or proxyless gRPC.")
     uncut = {service for service, _ in others}
     traffic = [_render_effect(it, cuts=it.destination not in uncut) for it in effects]
-    return {"Warnings": warnings[:PROBLEMS_MAX], "Traffic": traffic, "Matches": matches, "Notes": notes}
+    shown: Json = {
+        "Warnings": warnings[:PROBLEMS_MAX],
+        "Traffic": traffic,
+        "Matches": matches,
+        "Notes": notes,
+    }
+    if wait_s := baseline_wait_s(plan.before, recent):
+        shown["BaselineInS"] = wait_s
+    return shown
 
 
 def _visible_effects(may: Authorizer, effects: Iterable[Effect]) -> Steps[list[Effect]]:

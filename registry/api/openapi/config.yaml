@@ -103,7 +103,7 @@ operations:
     body: Proposal
     headers: X-Weft-Warnings
     200: Applied
-    409: text An entry has changed after `Since`, or `Strict` meets a warning's `Risk` or a watch that has not passed.
+    409: text An entry has changed after `Since`, or `Strict` meets a warning's `Risk`, a watch that has not passed, or a plan's `BaselineInS`.
   GET /v1/mesh/changes:
     summary: List changes
     sees: *readable
@@ -242,6 +242,7 @@ answers:
         Calls:
           - Source Method: string
     Notes?: string[]
+    BaselineInS?: int The seconds until the leader has measured enough for a `Watch`, as after an election.
   Applied:
     Number: int The new change, or 0 if nothing differs.
     Unsettled?: int An earlier change of these entries that has not passed its watch.

@@ -20,7 +20,7 @@ class Outcome(StrEnum):
     WATCHING = "watching"
     GOOD = "good"
     UNJUDGED = "unjudged"  # too few calls, or no reports of some
-    IN_DOUBT = "in-doubt"  # calls may fail, but the reports do not prove it
+    IN_DOUBT = "in-doubt"  # calls may fail, but the reports do not prove it, or are missing
     UNDONE = "undone"
     STUCK = "stuck"  # calls fail, but the old entries are no longer valid
     SUPERSEDED = "superseded"  # a later change has touched one of the entries
@@ -46,7 +46,7 @@ class Baseline(NamedTuple):
     rejected: int = 0  # 4xx answers, and refusals by sidecars
     waiting: int = 0  # the calls that had no answer yet at the time of the change
     per_minute: int = 0  # the rate that the successes have kept up to the change
-    may_close: bool = False  # the change alters the port, the protocol or the TLS of their listener
+    may_close: bool = False  # the change ends their export, or alters their listener's port, protocol or TLS
 
 
 class Exposure(IntEnum):
@@ -71,7 +71,7 @@ class Profile(NamedTuple):
     p90_us: int = 0
     is_shifted: bool = False  # the change may move calls between this edge and the caller's others
     port_bits: int = 0  # one for each port of the gateway; calls move only between edges that share one
-    measured_s: int = 0  # the span of the baseline's rate
+    measured_s: int = 0  # the span of the baseline's rate; see `lacks_baseline`
 
 
 class Denial(NamedTuple):

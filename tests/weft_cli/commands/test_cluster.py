@@ -1,7 +1,9 @@
 """`weft cluster`, the address and token that `--cluster` selects, and changes in several clusters."""
 
 import json
+import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -66,6 +68,19 @@ def clusters(weft):
     yield fakes
     for it in fakes:
         it.close()
+
+
+def test_watched_apply_waits_for_a_baseline_and_plans_again(weft, clusters, monkeypatch):
+    def sleep(seconds):
+        slept.append(seconds)
+        clusters[0].answers(PLAN, "/v1/mesh/plan")
+
+    slept = []
+    monkeypatch.setattr(apply, "time", SimpleNamespace(sleep=sleep, monotonic=time.monotonic))
+    clusters[0].answers(PLAN | {"BaselineInS": 17}, "/v1/mesh/plan")
+    assert "Waiting" not in weft("apply mesh --cluster east")
+    assert weft("apply mesh --watch 1m --cluster east").count("Waiting 17s") == 1
+    assert slept == [17, 0]
 
 
 def test_write_and_delete_are_idempotent(weft):

@@ -225,7 +225,7 @@ async def test_failure_of_unchanged_backend_does_not_roll_back_gateway_change(si
     limit = entry("rate-limits", "edge", Limits=[{"Name": "all", "RequestsPerSecond": 500}])
     number = await site.apply(limit, Watch="15s", Strict=True)
     await site.run(17, lambda: site.both(calls, by="edge", waiting=waiting))
-    assert await outcome(site, number) == "unjudged"
+    assert await outcome(site, number) == "in-doubt"
 
 
 async def test_accepting_one_closed_port_still_rolls_back_on_outage_of_other_port(site):
@@ -263,7 +263,7 @@ async def test_outage_that_began_just_before_change_causes_no_rollback(shop):
 
 async def test_new_leader_takes_baseline_calls_from_raft_log(shop):
     await shop.run(1, lambda: shop.both(GOOD))
-    shop.aggregator._reset(leads=True)
+    shop.elect()
     number = await shop.apply(default("deny"), Watch="15s")
     await shop.run(1, lambda: shop.both({403: 1}, denied=1))
     assert await outcome(shop, number) == "undone"

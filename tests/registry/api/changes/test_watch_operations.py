@@ -65,9 +65,9 @@ async def test_change_is_undone_at_the_tenth_bad_call(shop, traffic, route, stat
 CASES = {
     "it always failed": ([(20, INTERNAL)], 16, "good"),
     "it began to fail before the change": ([(30, OK), (2, INTERNAL)], 16, "unjudged"),
-    "it had no calls": ([(20, None)], 16, "unjudged"),
+    "it had no calls": ([(20, None)], 16, "in-doubt"),
     "its last call is over a minute old": ([(3, OK), (70, None)], 16, "undone"),
-    "too few calls": ([(20, OK)], 5, "unjudged"),
+    "too few calls": ([(20, OK)], 5, "in-doubt"),
 }
 
 
@@ -97,3 +97,21 @@ async def test_new_denial_names_its_method(shop, traffic):
     number = await shop.apply(GETS, Watch="15s")
     await traffic.run(1, DENIED, reasons={"denied": 1})
     assert "1 call was denied, first for method shop.Till/Pay" in (await traffic.verdict(number))[1]
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "outcome"),
+    [
+        (OK, OK, "good"),
+        (OK, INTERNAL, "undone"),
+        (OK, DENIED, "undone"),
+        (INTERNAL, INTERNAL, "in-doubt"),
+    ],
+)
+async def test_new_leader_compares_a_method_with_its_whole_edge(shop, traffic, before, after, outcome):
+    await traffic.run(20, before)
+    number = await shop.apply(CHANGE, Watch="15s", Strict=True)
+    shop.elect()
+    await traffic.run(21, after)
+    found, reason = await traffic.verdict(number)
+    assert (found, "shop.Till/Pay" in reason) == (outcome, outcome != "good"), reason
