@@ -11,7 +11,7 @@ from functools import partial
 import structlog
 
 from tests.changes import methods
-from tests.changes.trials import judged
+from tests.changes.trials import election_of, judged
 from tests.support import own_network, virtual_time
 
 
@@ -31,16 +31,19 @@ def main():
     parser.add_argument("--method-seeds", type=int, default=60, help="for the service with 50 methods")
     parser.add_argument("--jobs", type=int)
     given = parser.parse_args()
-    table, slowest_s, exceptions = Counter(), 0, 0
+    table, outages, slowest_s, exceptions = Counter(), Counter(), Counter(), 0
     with multiprocessing.Pool(given.jobs, initializer=own_network.enter) as pool:
         for seed, text, strict, plain, broken in pool.imap(
             run, given.only or range(given.first, given.first + given.seeds)
         ):
-            row = strict.harm, strict.outcome, plain.outcome if plain else "-"
+            election = election_of(seed) or "-"
+            row = strict.harm, election, strict.outcome, plain.outcome if plain else "-"
             table[row] += 1
-            slowest_s = max(slowest_s, strict.after_s * (row[:2] == ("most", "undone")))
+            if strict.harm == "most":
+                slowest_s[election] = max(slowest_s[election], round(strict.after_s, 1))
+                outages.update(strict.edges)
             print(f"{seed:4}", *(f"{it:9}" for it in row), f"{strict.after_s:4.1f} s  {text}", flush=True)
-            if broken or given.only:
+            if broken or given.only or strict.outcome == "in-doubt":
                 print(
                     f"     {broken.upper()} {strict.edges}: {strict.reason}; without --strict: "
                     f"{plain and plain.reason}"
@@ -48,18 +51,22 @@ def main():
             exceptions += bool(broken)
         seeds = range(given.first, given.first + (0 if given.only else given.method_seeds))
         for seed, text, trial, broken in pool.imap(partial(run, judge=methods.judged), seeds):
-            is_harmful = text in methods.HARMFUL
-            row = (
-                ("1 of 50 methods", "-", trial.outcome)
-                if is_harmful
-                else ("0 of 50 methods", trial.outcome, "-")
+            election = methods.election_of(seed) or "-"
+            if text in methods.HARMFUL:
+                table["1 of 50 methods", election, "-", trial.outcome] += 1
+            else:
+                table["0 of 50 methods", election, trial.outcome, "-"] += 1
+            print(
+                f"{seed:4} {election:9} {trial.outcome:9} {text}: {broken.upper()} {trial.reason}", flush=True
             )
-            table[row] += 1
-            print(f"{seed:4} {trial.outcome:9} {text}: {broken.upper()} {trial.reason}", flush=True)
             exceptions += bool(broken)
-    for row, count in (("\ncalls that fail", "--strict", "without"), "changes"), *sorted(table.items()):
+    head = "\ncalls that fail", "election", "--strict", "without"
+    for row, count in (head, "changes"), *sorted(table.items()):
         print(*(f"{it:16}" for it in row), count)
-    print(f"The slowest undo of an outage took {slowest_s:.1f} s. Exceptions: {exceptions}.")
+    print(f"Outages by client: {dict(outages)}")
+    print(
+        f"The slowest undo of an outage, in seconds by election: {dict(slowest_s)}. Exceptions: {exceptions}."
+    )
     return bool(exceptions)
 
 

@@ -15,10 +15,20 @@ from tests.support.processes import free_port
 PORTS = "orders", "stock", "pay", "db", "egress", "partner", "https", "tcp", "http"
 VALUES = True, 1, 64, 503, "1ms", "7s", "v2", "/b", "127.0.0.1", "POST", {"b": "c"}
 CALLS_OUT = "Remote", "Tracing"  # with these, a proxy would dial another host
+# These files decide on calls to and from the peer, and through the egress gateway.
+BORDER = (
+    "mesh",
+    "exported-services",
+    "sameness-group",
+    "terminating-gateway",
+    "egress",
+    "service-intentions/pay",
+)
+BORDER_SHARE = 0.4
 
 
 def working_folder(ports):
-    """A folder cannot hold a canary. No listener names the ACME entry, and no peer exists."""
+    """A folder cannot hold a canary. No listener names the ACME entry."""
     versions = {it: {"Filter": f"Service.Meta.version == {it}"} for it in ("v1", "v2")}
     items = {"Match": {"HTTP": {"PathPrefix": "/items"}}}
     drill = {"Name": "drill", "Percent": 100, "Match": {"HTTP": {"PathPrefix": "/drill"}}}
@@ -29,6 +39,7 @@ def working_folder(ports):
         "Protocol": "http",
         "Services": [{"Name": "stock", "Hosts": ["stock.test"]}],
     }
+    buyer = {"Name": "buyer", "Action": "allow"}
     return deepcopy(
         [
             {"Kind": "proxy-defaults", "Name": "global", "Config": {"local_connect_timeout_ms": 2000}},
@@ -36,6 +47,7 @@ def working_folder(ports):
                 "Kind": "mesh",
                 "Name": "mesh",
                 "HTTP": {"Incoming": {"RequestNormalization": {"MergeSlashes": True}}},
+                "Peering": {"MaxLeafAge": "48h"},
             },
             entry("defaults", Protocol="http", LocalRequestTimeoutMs=2000),
             entry("defaults", "db", MaxInboundConnections=1000),
@@ -57,11 +69,16 @@ def working_folder(ports):
             entry("rate-limits", Limits=limits),
             entry("rate-limits", "edge", Limits=deepcopy(limits)),
             default("deny"),
-            GETS | {"Sources": [*GETS["Sources"], {"Name": "edge", "Action": "allow"}]},
+            GETS
+            | {"Sources": [*GETS["Sources"], {"Name": "edge", "Action": "allow"}, buyer | {"Peer": "west"}]},
             intentions("stock", web="allow", door="allow"),
             intentions("db", web="allow", edge="allow"),
             intentions("shop", edge="allow"),
-            intentions("pay", web="allow"),
+            entry(
+                "intentions",
+                "pay",
+                Sources=[{"Name": "web", "Action": "allow"}, buyer | {"SamenessGroup": "shops"}],
+            ),
             PROVIDER | {"Kind": "jwt-provider", "Name": "idp", "Issuer": "idp"},
             SHOP,
             gateway(listener(ports["https"], "shop"), tcp),
@@ -81,7 +98,10 @@ def working_folder(ports):
             {
                 "Kind": "exported-services",
                 "Name": "default",
-                "Services": [{"Name": "orders", "Consumers": [{"Peer": "west"}]}],
+                "Services": [
+                    {"Name": "orders", "Consumers": [{"Peer": "west"}]},
+                    {"Name": "pay", "Consumers": [{"SamenessGroup": "shops"}]},
+                ],
             },
             {"Kind": "sameness-group", "Name": "shops", "Members": [{"Peer": "west"}]},
             {
@@ -98,15 +118,18 @@ def working_folder(ports):
 def mutations(folder, seed):
     """Yields a description and the changed folder, until the caller finds one that is valid."""
     rng = random.Random(seed)
+    names = BORDER if rng.random() < BORDER_SHARE else ""
     for _ in range(1000):
         changed = deepcopy(folder)
-        places = [it for file in changed for it in _objects(file, KINDS[file["Kind"]], _name(file))]
+        files = [it for it in changed if _name(it).startswith(names)]
+        places = [it for file in files for it in _objects(file, KINDS[file["Kind"]], _name(file))]
         path, holder, specs = rng.choice(places)
         (action,) = rng.choices(("drop the file", "drop", "alter", "add"), (1, 2, 5, 6))
         present = [it for it in holder if it != "Kind"]
         absent = [it for it in specs if it not in holder and it not in CALLS_OUT]
         if action == "drop the file":
-            yield f"{_name(changed.pop(rng.randrange(len(changed))))}: deleted", changed
+            changed.remove(file := rng.choice(files))
+            yield f"{_name(file)}: deleted", changed
         elif action == "add" and absent:
             holder[field] = _new(rng, specs[field := rng.choice(absent)])
             yield f"{path}.{field} = {holder[field]!r:.50}", changed
@@ -167,4 +190,6 @@ def _altered(rng, value, spec):
             return value[1:] if spec.inner else [_altered(rng, it, spec) for it in value]
         case dict():
             return dict(list(value.items())[1:])
+    if re.fullmatch(r"\d+h", value):
+        return rng.choice(("1h", "24h"))
     return rng.choice(_choices(spec) or (value[:-1], value + "x", "1ms", "stock"))

@@ -3,7 +3,7 @@
 from contextlib import closing
 from functools import partial
 
-from tests.changes.site import STRICT, Site, running_site
+from tests.changes.site import BEFORE, DURING, STRICT, Site, running_site
 from tests.support.changes import entry
 from tests.support.ingress import definition
 from tests.support.processes import free_port
@@ -108,25 +108,36 @@ def _answer(pay, wire, sid):
     (pay if head[":path"] == PAY else refuses(int(head["wanted"])))(wire, sid)
 
 
+def election_of(seed):
+    return ("", BEFORE, "", DURING, "")[seed // len(CHANGES) % 5]
+
+
 async def judged(seed):
     """Returns the change, its trial, and the promise that it breaks, if any. Each change gets the mode in
-    which the watch errs more easily."""
+    which the watch errs more easily. A new leader lacks the methods' figures, so it need only not pass it."""
     text, changed = list(CHANGES.items())[seed % len(CHANGES)]
     is_routed = changed["Kind"] == "service-router"
     folder = [it for it in FOLDER if is_routed or it["Kind"] != "service-router"]
     entries = [changed if it["Kind"] == changed["Kind"] else it for it in folder]
-    async with running_site(seed, partial(MethodSite, folder=folder)) as site:
+    election = election_of(seed)
+    async with running_site(seed, partial(MethodSite, folder=folder), election) as site:
         options = {"Watch": "90s"} if text in HARMFUL else {"Watch": "45s", **STRICT}
-        trial = await site.trial(entries, **options)
-    is_undone = trial.outcome == "undone"
+        trial = await site.trial(entries, election=election, **options)
+    is_undone, name = trial.outcome == "undone", "route till/0" if is_routed else PAY[1:]
     if text in HARMLESS:
-        broken = {"undone without harm": is_undone, "calls failed": trial.harm != "none"}
+        broken = {
+            "undone without harm": is_undone,
+            "calls failed": trial.harm != "none",
+            "not passed": trial.exit_code and election != DURING,
+        }
+    elif election == DURING:
+        broken = {"exit 0 despite an outage": not trial.exit_code, "not named": name not in trial.reason}
     else:
         bad = [it for it in site.calls["Pay"] if not it.is_good]
         overdue = [it for it in bad if it.began_s + it.took_s + REPORT_S < bad[0].began_s + trial.after_s]
         broken = {
             "not undone in time": not is_undone or len(overdue) >= PAY_CALLS,
-            "not named": ("route till/0" if is_routed else PAY[1:]) not in trial.reason,
+            "not named": name not in trial.reason,
             "calls fail after the undo": is_undone and not trial.recovered,
         }
     return text, trial, ", ".join(it for it in broken if broken[it])

@@ -1,15 +1,11 @@
-"""A working mesh with every kind of entry, under load from inside and outside, on the virtual clock.
-
-The registry, the proxies, the sockets and TLS are real. This file stands in for the gRPC streams between the
-registry and the proxies, which would need the real clock.
-"""
+"""A working mesh with every kind of entry, under load from inside and outside, on the virtual clock."""
 
 import asyncio
+import math
 import random
 import time
 from collections import defaultdict
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
-from datetime import timedelta
 from functools import partial
 from statistics import median
 from typing import NamedTuple
@@ -17,25 +13,24 @@ from typing import NamedTuple
 import aiohttp
 import orjson
 
-from registry.measurements.gauges import build_sample
-from registry.measurements.reporter import Reporter
-from registry.mesh.compile import ProxyCompiler, Settings
-from sidecar.control_plane.measurements import LoadMeter
-from sidecar.gateways.roles import engine_for
-from sidecar.policy.compile import compile_snapshot
-from sidecar.telemetry.stats import Telemetry
+from tests.changes.cluster import TICKS_PER_S, Cluster
 from tests.changes.folder import PORTS, working_folder
-from tests.support import proxy_engines
+from tests.support.changes import entry
 from tests.support.ingress import definition, trusting
 from tests.support.listener import HOST, listening
+from tests.support.peering import export
 from tests.support.processes import free_port
 from tests.support.registry import running_registry
 from tests.support.tokens import token
 from weft.kernel.change_risks import Risk
+from weft_cli.commands.apply import NEEDS_ATTENTION, RESULTS
 from weft_cli.supervisor.instance import Upstream
 
-TICK_S, RATE, PATIENCE_S, WARM_S = 0.25, 5, 3, 16
-STRICT = {"Strict": True, "Accept": [Risk.LOST_GUARD]}  # a refusal would spare the watch its work
+TICK_S, RATE, PATIENCE_S, WARM_S = 1 / TICKS_PER_S, 5, 3, 16
+BEFORE, DURING = "before", "during"  # when an election takes place
+ELECTION_WITHIN_S = 3  # of the change
+# A refusal would spare the watch its work.
+STRICT = {"Strict": True, "Accept": [it for it in Risk if it is not Risk.SLOWER]}
 PING, PONG = b"*1\r\n$4\r\nPING\r\n", b"+PONG\r\n"
 
 
@@ -55,19 +50,21 @@ class Trial(NamedTuple):
     after_s: float
     recovered: bool
 
+    @property
+    def exit_code(self):
+        return RESULTS.get(self.outcome, NEEDS_ATTENTION)[1]
+
 
 class Site:
+    upstreams = "orders", "stock", "pay", "db"
+
     def __init__(self, client, stack, seed):
-        self.client, self.registry, self._stack, self._rng = (
-            client,
-            client.registry,
-            stack,
-            random.Random(seed),
-        )
+        self.client, self._stack, self._rng = client, stack, random.Random(seed)
+        self.cluster = Cluster(client, stack)
+        self._clusters = [self.cluster]
         self.ports = {it: free_port() for it in PORTS}
         self.folder = working_folder(self.ports)
-        self.calls, self.broken, self._proxies, self._tasks = defaultdict(list), set(), {}, set()
-        self._compiler = ProxyCompiler(Settings(True))
+        self.calls, self.broken, self._tasks = defaultdict(list), set(), set()
         tls = {"ssl": trusting(), "server_hostname": "shop.test"}
         signed = {"Authorization": f"Bearer {token({'exp': int(time.time()) + 3600})}"}
         self.clients = {
@@ -91,17 +88,10 @@ class Site:
         enter = self._stack.enter_async_context
         await self.apply(self.folder)
         definitions = await self._start_applications()
-        for it in definitions:
-            await self.client.put("/v1/agent/service/register", it)
-        trust = proxy_engines.Mesh(self.state.cluster.trust_domain)
-        for it in definitions:
-            await self._start_proxy(
-                f"dc1/n1/{it['ID']}", trust.tls(it["Name"], ttl=timedelta(days=1)), trust.clock
-            )
+        await self.cluster.start_proxies(definitions)
         timeout = aiohttp.ClientTimeout()
         self._browser, self._http = [await enter(aiohttp.ClientSession(timeout=timeout)) for _ in range(2)]
         self._stack.push_async_callback(self._stop_calls)
-        self._index, self._ticks = self.state.index, 0
 
     async def _start_applications(self):
         """Returns the definitions of all services with a proxy."""
@@ -118,7 +108,7 @@ class Site:
             definitions.append(definition(name, port) | {"ID": name + version, "Meta": {"version": version}})
         port = await enter(listening(partial(self._application, "pay"), self.ports["partner"]))
         await self.client.put("/v1/agent/service/register", {"Name": "pay", "Address": HOST, "Port": port})
-        upstreams = [Upstream(it, self.ports[it]).to_json() for it in ("orders", "stock", "pay", "db")]
+        upstreams = self._upstreams(*self.upstreams)
         definitions.append(definition("web", free_port(), upstreams) | {"ID": "web"})
         definitions[-1]["Connect"]["SidecarService"]["Proxy"]["Config"] = {
             "egress_bind_port": self.ports["egress"]
@@ -128,25 +118,14 @@ class Site:
             definitions.append({"Kind": f"{kind}-gateway", "Name": name, "ID": name, **own})
         return definitions
 
-    async def _start_proxy(self, key, tls, clock):
-        snapshot, telemetry = self._snapshot(key), Telemetry()
-        engine = engine_for(snapshot.role)(
-            snapshot=snapshot, tls=tls, telemetry=telemetry, clock=clock, rng=random.Random(7)
-        )
-        await engine.start()
-        self._stack.push_async_callback(engine.close)
-        reporter = Reporter(self.registry.aggregator.rules, self._compiler.proxy_row(self.state, key))
-        self._proxies[key] = engine, LoadMeter(telemetry), reporter
+    def _upstreams(self, *names):
+        return [Upstream(it, self.ports[it]).to_json() for it in names]
 
-    @property
-    def state(self):
-        return self.registry.log.view()
-
-    def _snapshot(self, key):
-        resources = self._compiler.resources(self.state, key)
-        return compile_snapshot(
-            self.registry.renewer._keys.add_private_keys(self.state, resources), self.state.index
-        )
+    async def plan(self, entries):
+        body = {"Entries": entries, "Owner": "git", "Prune": True}
+        status, *_, answer = await self.client.call("POST", "/v1/mesh/plan", body)
+        assert status == 200, answer
+        return orjson.loads(answer)
 
     async def apply(self, entries, **options):
         body = {"Entries": entries, "Owner": "git", "Prune": True, **options}
@@ -155,33 +134,35 @@ class Site:
         return orjson.loads(answer)["Number"]
 
     async def run(self, seconds):
-        """Calls arrive by chance. Each proxy reports once a second, and gets a change within a tick."""
+        """Calls arrive by chance."""
         for _ in range(round(seconds / TICK_S)):
-            is_new, self._index = self.state.index != self._index, self.state.index
-            for at, (key, (engine, meter, reporter)) in enumerate(self._proxies.items()):
-                if is_new:
-                    engine.swap_snapshot(self._snapshot(key))
-                if (self._ticks + at) % round(1 / TICK_S) == 0 and (message := meter.collect()):
-                    report = reporter.read(self.state, message)
-                    self.registry.aggregator.on_sidecar_report(
-                        report, build_sample(at, 1, report.calls, report.parts)
-                    )
+            for cluster in self._clusters:
+                await cluster.tick()
             for name, rate in self.rates.items():
                 left_s = TICK_S
                 while (left_s := left_s - self._rng.expovariate(rate)) > 0:
                     self._tasks.add(task := asyncio.create_task(self._call(name)))
                     task.add_done_callback(self._tasks.discard)
-            self._ticks += 1
             await asyncio.sleep(TICK_S)
 
-    async def trial(self, entries, meanwhile=None, **options):
+    async def trial(self, entries, meanwhile=None, *, election="", waits=True, **options):
+        """`weft apply` `waits` for a baseline, which released versions do not."""
+        if election == BEFORE:
+            self.cluster.elect(self._rng)
+            await self.run(self._rng.uniform(0, ELECTION_WITHIN_S))
+            while waits and (wait_s := (await self.plan(entries)).get("BaselineInS")):
+                await self.run(wait_s)
         began_s, before = time.monotonic(), await self.client.get("/v1/mesh/entries")
         number = await self.apply(entries, **{"Watch": "20s"} | options)
         if meanwhile:
             await meanwhile()
+        elects_s = began_s + self._rng.uniform(0, ELECTION_WITHIN_S) if election == DURING else math.inf
         while (watch := (await self.client.get(f"/v1/mesh/change/{number}?brief"))["Watch"])[
             "Outcome"
         ] == "watching":
+            if time.monotonic() + 0.5 > elects_s:
+                elects_s = math.inf
+                self.cluster.elect(self._rng)
             await self.run(0.5)
         ended_s, recovered = time.monotonic(), False
         if watch["Outcome"] == "undone":
@@ -263,6 +244,33 @@ class Site:
             writer.write(b"HTTP/1.1 %b X\r\ncontent-length: 2\r\n\r\nok" % status)
 
 
+class PeeredSite(Site):
+    """`web` calls `ledger` in west, whose `buyer` calls `orders`, and `pay` through the egress gateway."""
+
+    upstreams = *Site.upstreams, "ledger@west"
+
+    def __init__(self, client, stack, seed):
+        super().__init__(client, stack, seed)
+        for source, name in ("web", "ledger@west"), ("buyer", "orders@east"), ("buyer", "pay@east"):
+            self.ports[name] = free_port()
+            self.clients[f"{source} → {name}"] = partial(self._get, name)
+        self.rates = dict.fromkeys(self.clients, RATE)
+
+    async def start(self):
+        enter = self._stack.enter_async_context
+        west = Cluster(await enter(running_registry()), self._stack)
+        self._clusters.append(west)
+        await west.import_from(self.cluster, "east", "west")
+        await self.cluster.import_from(west, "west", "east")
+        await export(west.client, "east", "ledger")
+        allowed = entry("intentions", "ledger", Sources=[{"Name": "web", "Peer": "east", "Action": "allow"}])
+        await west.client.put("/v1/config", allowed)
+        port = await enter(listening(partial(self._application, "ledger")))
+        buyer = definition("buyer", free_port(), self._upstreams("orders@east", "pay@east"))
+        await west.start_proxies([definition("ledger", port) | {"ID": "ledger"}, buyer | {"ID": "buyer"}])
+        await super().start()
+
+
 async def _database(reader, writer):
     while await reader.read(99) == PING:
         await asyncio.sleep(0.03 - time.monotonic() % 0.01)
@@ -270,10 +278,12 @@ async def _database(reader, writer):
 
 
 @asynccontextmanager
-async def running_site(seed=0, kind=Site):
+async def running_site(seed=0, kind=Site, election=""):
+    """An election before the change makes the earlier calls useless, so few are made."""
     async with running_registry() as client, AsyncExitStack() as stack:
         site = kind(client, stack, seed)
         await site.start()
-        await site.run(WARM_S)
-        assert not (failed := site._failed(time.monotonic() - WARM_S + 1)), list(failed)
+        began_s = time.monotonic()
+        await site.run(4 if election == BEFORE else WARM_S)
+        assert not (failed := site._failed(began_s + 1)), list(failed)
         yield site
