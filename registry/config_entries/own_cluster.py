@@ -27,8 +27,10 @@ def self_references(entry: Entry, datacenter: str) -> Iterator[tuple[str, object
 
 def rewrite_self_references(entry: Entry, datacenter: str, stored: Entry | None) -> Entry:
     """Returns the entry as this datacenter stores it. A reference that `stored` holds as written stays so,
-    or else an unrelated edit would put it into force. Raises InvalidEntry."""
-    kept = {_fingerprint(it) for _, it in self_references(stored, datacenter)} if stored else set()
+    or else an unrelated edit would put it into force. A source that denies never stays, because it widens no
+    access. Raises InvalidEntry."""
+    as_written = self_references(stored, datacenter) if stored else ()
+    kept = {_fingerprint(it) for _, it in as_written if not _denies(it)}
 
     def is_rewritten(part: object) -> bool:
         return _is_self_reference(part, datacenter) and _fingerprint(part) not in kept
@@ -59,6 +61,10 @@ def _is_self_reference(part: object, datacenter: str) -> bool:
     if isinstance(part, InboundMatch):
         return any(it.endswith(f"@{datacenter.lower()}") for it in part.sources)
     return getattr(part, "peer", None) == datacenter.lower()
+
+
+def _denies(part: object) -> bool:
+    return isinstance(part, SourceIntention) and part.action == "deny"
 
 
 def _fingerprint(part: object) -> bytes:

@@ -123,7 +123,8 @@ def write_folder(
         kind, name = key = entry_key(entry)
         file = known.get(key) or known.get((kind, ""))
         stored = orjson.dumps(entry)
-        if file and _normalize_entry(file.body, datacenter, stored) == _normalize_entry(stored):
+        readings = (_normalize_entry(file.body, it, stored) for it in (datacenter, "")) if file else ()
+        if file and _normalize_entry(stored) in readings:
             continue
         if file and (amended := amend(file)) is not None:
             safe[file.path] = amended

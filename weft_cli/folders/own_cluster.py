@@ -1,13 +1,13 @@
 """Translates `Peer = "west"` for the cluster west itself, before a folder is sent there.
 
 The servers of an early 0.3.0 do not translate. They store such a reference as written, where it matches
-nothing, and later servers leave a stored one alone.
+nothing.
 """
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
@@ -94,17 +94,15 @@ def _parse(body: bytes) -> "Entry | None":
 
 
 def _translate(entry: "Entry", datacenter: str, stored: "Entry | None") -> tuple[bytes, list[str]]:
-    """Returns the new body if it differs, and the paths of the references that stay without effect. A
-    stored deny is put into force, because that widens no access. Raises InvalidEntry."""
+    """Returns the new body if it differs, and the paths of the references that stay without effect.
+    Raises InvalidEntry."""
     from registry.config_entries.kinds import encode_entry
     from registry.config_entries.own_cluster import rewrite_self_references, self_references
-    from registry.config_entries.service_intentions import ServiceIntentions, SourceIntention
+    from registry.config_entries.service_intentions import SourceIntention
 
     def is_for_others(part: object) -> bool:
         return isinstance(part, SourceIntention) and (part.name, part.action) == ("*", "allow")
 
-    if isinstance(stored, ServiceIntentions):
-        stored = replace(stored, sources=tuple(it for it in stored.sources if it.action != "deny"))
     local = rewrite_self_references(entry, datacenter, stored)
     paths = [path for path, part in self_references(local, datacenter) if not is_for_others(part)]
     return b"" if local == entry else encode_entry(local), paths

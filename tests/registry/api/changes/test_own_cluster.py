@@ -97,6 +97,16 @@ async def test_unrelated_edit_does_not_activate_intention_with_own_cluster_as_pe
     assert await is_allowed(shop)
 
 
+async def test_stored_deny_with_own_cluster_as_peer_takes_effect_with_next_apply(shop, tmp_path):
+    written = sources(ALLOW | OWN | {"Action": "deny"})
+    await shop.told("PUT", "/v1/config", written)
+    assert await is_allowed(shop)
+    (tmp_path / "a.json").write_bytes(orjson.dumps(written))
+    assert write_folder(tmp_path, await shop.get("entries"), force=False, datacenter="dc1") == []
+    await shop.apply(written)
+    assert not await is_allowed(shop)
+
+
 async def test_plan_flags_joining_sameness_group_that_has_wildcard_allow(shop):
     await shop.apply(default("deny"), group(WEST), sources(ALLOW | ANY | {"SamenessGroup": "shops"}))
     assert "lost-guard" in [it.get("Risk") for it in (await shop.plan(group(OWN, WEST)))["Warnings"]]
