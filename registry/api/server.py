@@ -282,8 +282,8 @@ class Api:
                 return leader_reply
         if route.needs is Requires.STATE:
             body = await read_body(request) if route.method == "POST" else b""
-            options, is_cli = _parse_options(query, request), "User-Agent" not in request.headers
-            parsed = ParsedRead(route, name, query, options, keeps, body, peer, is_cli)
+            options, is_old_cli = _parse_options(query, request), "User-Agent" not in request.headers
+            parsed = ParsedRead(route, name, query, options, keeps, body, peer, is_old_cli)
             return await self._reads.read(parsed, authorize, source)
         body = await read_body(request, route.too_large) if route.needs is Requires.BODY else b""
         update = partial(catch_up, parts, route, query, secret, arrived)

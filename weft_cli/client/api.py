@@ -17,6 +17,7 @@ import click
 import orjson
 from click.core import ParameterSource
 
+from weft import __version__
 from weft.kernel.addresses import is_loopback, join_host_port
 from weft.kernel.errors import ConfigError, Unavailable, UsageError, WeftError
 from weft.kernel.files import read_token
@@ -36,6 +37,7 @@ TOKEN_FILE_VARIABLES = ("WEFT_HTTP_TOKEN_FILE", "CONSUL_HTTP_TOKEN_FILE")
 ROOT_VARIABLES = ("WEFT_CACERT", "CONSUL_CACERT")
 CLUSTER_VARIABLE = "WEFT_CLUSTER"
 DEFAULT_PORTS = {"http": 8500, "https": 8501}
+USER_AGENT = f"Weft/{__version__}"  # servers take a client without one for 0.3.0 or older
 UNIX = "unix://"
 TIMEOUT_S = 30.0
 # How long to wait for a local registry to start, and the pause between attempts to connect.
@@ -98,7 +100,7 @@ class ApiClient:
         self.token = parse_token_text(token, "token") or parse_token_text(
             login_store.token_for(self.registry), f"login file {login_store.file()}"
         )
-        self._headers = {"X-Consul-Token": self.token} if self.token else {}
+        self._headers = {"User-Agent": USER_AGENT} | ({"X-Consul-Token": self.token} if self.token else {})
         self._awaits_start = is_local(self.registry)
         self._is_filtered = False  # ACLs have removed rows from a response
         self.is_default_deny = False  # the default ACL policy is deny

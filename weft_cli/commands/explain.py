@@ -110,7 +110,7 @@ def command(
 def _fetch_proxy_view(api: ApiClient, service: str, instance: str, without: str) -> "ProxyView":
     """Fetches the configuration that the registry would send to the sidecar of `service`. Raises Unexplained,
     or the sidecar's own error if a sidecar would refuse the configuration."""
-    from google.protobuf.json_format import ParseDict
+    from google.protobuf.json_format import ParseDict, ParseError
 
     from sidecar.policy.explain_request import ProxyView, Unexplained
     from weft.pb.mesh.v1 import mesh_pb2
@@ -120,7 +120,16 @@ def _fetch_proxy_view(api: ApiClient, service: str, instance: str, without: str)
         response = api.get(f"/v1/mesh/proxy/{service}", **query)
     except ApiError as refusal:
         raise Unexplained(refusal.text or str(refusal)) from None
-    return ProxyView(response, (ParseDict(it, mesh_pb2.Resource()) for it in response["Resources"]))
+
+    def parse(resource: dict[str, Any]) -> mesh_pb2.Resource:
+        try:
+            return ParseDict(resource, mesh_pb2.Resource())
+        except ParseError:
+            where = f"{resource['name']} of {service}"
+            say(f"warning: this ignores the newer settings in {where}; upgrade this command line", err=True)
+            return ParseDict(resource, mesh_pb2.Resource(), ignore_unknown_fields=True)
+
+    return ProxyView(response, map(parse, response["Resources"]))
 
 
 def _unsupported_settings(api: ApiClient, services: set[str]) -> dict[str, list[str]]:

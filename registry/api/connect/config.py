@@ -124,7 +124,8 @@ def _get_entry(reading: ReadRequest, kind: str, name: str) -> ReadResult:
     require_access(reading.caller, kind, name, Access.READ)
     if kind == SERVICE_INTENTIONS:
         seen = read_entry(reading.state, name)
-        shown = _render_intentions(seen.rows, reading.is_cli_update) if seen.rows else None
+        has_ids = reading.is_old_cli and reading.query.flag("consistent")
+        shown = _render_intentions(seen.rows, has_ids) if seen.rows else None
         return read_result(seen, shown) if shown else _not_found(seen.index, seen.keys, kind, name)
     read = read_config_entry(reading.state, kind, name)
     row = read.rows

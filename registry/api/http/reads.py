@@ -37,7 +37,7 @@ class ParsedRead(Struct, frozen=True):
     matches: Callable[[Row], bool]
     body: bytes
     peer: str  # "" for this cluster
-    is_cli: bool = False  # released command lines send no User-Agent, unlike Consul's clients
+    is_old_cli: bool = False
 
 
 class Reads:
@@ -78,14 +78,22 @@ class Reads:
         route, name, query = request.route, request.name, request.query
         read_filter = ReadFilter(caller)
         key = None
-        is_cli_update = request.is_cli and query.flag("consistent")
-        if route.is_cached and not is_cli_update:
+        # Of the cached routes, only a consistent read of intentions differs for an old command line.
+        if route.is_cached and not (request.is_old_cli and query.flag("consistent")):
             key = cache_key(route.path, name, query, _cache_authorizer(request, caller.may))
         if key and (cached := self._cache.get(key, state)):
             read_filter.has_filtered = cached.left_out
             return cached.answer, read_filter
         reading = ReadRequest(
-            state, query, name, self._parts, caller, read_filter, request.matches, request.body, is_cli_update
+            state,
+            query,
+            name,
+            self._parts,
+            caller,
+            read_filter,
+            request.matches,
+            request.body,
+            request.is_old_cli,
         )
         answer = cast(ReadHandler, route.handler)(reading)
         if key:

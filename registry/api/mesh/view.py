@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from google.protobuf.json_format import MessageToDict
 
+from weft.kernel.peers import CLAIMS
 from weft.pb.mesh.v1.mesh_pb2 import GatewayAddress
 
 from ...acl.access import Access
@@ -19,6 +20,7 @@ from ...mesh.view import View, build_view
 from ..http import can_read
 from ..http.handling import ReadRequest, ReadResult, read_result
 from ..http.views import Json
+from .released_fields import as_released
 from .view_filter import filter_view
 
 
@@ -36,7 +38,8 @@ def get_proxy_config(reading: ReadRequest) -> ReadResult:
         nothing = state.read(None, watch_connect(service))
         return ReadResult(None, nothing.index, nothing.keys, missing=str(error))
     resources = [
-        MessageToDict(it, preserving_proto_field_name=True) for _, it in sorted(compiled.resources.items())
+        MessageToDict(as_released(it) if reading.is_old_cli else it, preserving_proto_field_name=True)
+        for _, it in sorted(compiled.resources.items())
     ]
     keys = compiled.keys | {WATCH_PEER_HEALTH} if compiled.peer_targets else compiled.keys
     read = state.read(None, *sorted(keys))
@@ -51,7 +54,9 @@ def readable_view(reading: ReadRequest, service: str, instance: str, without: st
     def may_read(node: str) -> bool:
         return bool(reading.read_filter.filter([node], can_read.node_name))
 
-    compiled = build_view(reading.state, compiler, service, instance, may_read, ALL_FEATURES - {without})
+    # An old command line cannot test the newer claims, so it gets the rules that an old sidecar gets.
+    features = ALL_FEATURES - {without, CLAIMS if reading.is_old_cli else ""}
+    compiled = build_view(reading.state, compiler, service, instance, may_read, features)
     # Check the proxy's own service too. It differs from `service` if the proxy is an egress gateway.
     _authorize(reading.caller, compiled.resources["proxy"].proxy.service)
     return filter_view(compiled, reading.read_filter)

@@ -1,6 +1,8 @@
 """`weft plan`, `apply` and the history, against a real registry."""
 
 import json
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -11,7 +13,6 @@ from tests.support.released import THIRD_RELEASE, released_weft
 from tests.support.servers import TOKEN, running_servers
 from tests.support.sources import PROJECT
 from tests.support.text_encodings import SPELLINGS
-from weft_cli.client.api import ApiClient
 from weft_cli.folders import files
 from weft_cli.program import run
 
@@ -181,11 +182,13 @@ def test_deny_that_names_own_cluster_works_at_a_release_that_does_not_translate(
             assert server.ok("GET", path) == {"Allowed": allowed}
 
 
-def test_only_a_command_line_that_updates_a_source_sees_its_id(dev, weft):
+def test_only_an_old_command_line_that_updates_a_source_sees_its_id(dev, weft):
     dev.ok("PUT", "/v1/config", intentions(web="allow"))
     (row,) = dev.ok("GET", "/v1/connect/intentions")
     path = "/v1/config/service-intentions/orders"
     for _ in range(2):  # neither answer may come from the other's cache
         assert "LegacyID" not in dev.ok("GET", f"{path}?consistent")["Sources"][0]
-        assert ApiClient(dev.http).get(path, consistent="")["Sources"][0]["LegacyID"] == row["ID"]
+        with closing(HTTPConnection(dev.http)) as old:
+            old.request("GET", f"{path}?consistent")
+            assert json.load(old.getresponse())["Sources"][0]["LegacyID"] == row["ID"]
     assert "LegacyID" not in weft("config read service-intentions orders")

@@ -3,10 +3,13 @@
 import json
 from collections.abc import Callable, Iterator
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from tests.support.dev import Dev, running_dev
+from weft_cli.client.api import ApiClient
+from weft_cli.commands import explain
 from weft_cli.program import run
 
 Weft = Callable[..., str]
@@ -224,3 +227,11 @@ def test_api_rejects_unexplainable_request_with_reason(
 ) -> None:
     found, text = dev.call("POST", "/v1/mesh/explain", {"Source": "web", "Destination": "orders"} | change)
     assert found == status and message in text.decode()
+
+
+def test_trap_66_settings_of_a_newer_server_are_ignored_with_a_warning(fake, capsys):
+    fake.answers({"Index": 1, "Resources": [{"name": "proxy", "proxy": {"service": "web", "quota": 1}}]})
+    with patch("sidecar.policy.explain_request.ProxyView", lambda _, resources: list(resources)):
+        (resource,) = explain._fetch_proxy_view(ApiClient(fake.address), "web", "", "")
+    assert resource.proxy.service == "web"
+    assert "ignores the newer settings in proxy of web" in capsys.readouterr().err
