@@ -33,6 +33,8 @@ EACH_RELEASE = [
 ]
 VERSION_0_2 = "abaa7955e2c42859da8e9d0c28d93356083b4ad0"  # docs/operating/upgrading.md has steps for it
 ROOTS = ("weft*", "registry", "sidecar", "ca")
+_LINES = (PROJECT / "tests/weft_cli/options/released_commands.txt").read_text().splitlines()
+RELEASED_COMMANDS = dict(line.split(":") for line in _LINES if not line.startswith("#"))
 
 
 def released_source(folder: Path, commit: str = FIRST_RELEASE, paths: Sequence[str] = ROOTS) -> Path:

@@ -1,22 +1,19 @@
 """Every released spelling still works."""
 
-from pathlib import Path
-
 import click
 import pytest
 
+from tests.support.released import RELEASED_COMMANDS
 from tools.command_tree import leaves
 from weft_cli.options.aliases import FlagAlias
 from weft_cli.program import run
 
 COMMANDS = leaves()
-_LINES = Path(__file__).with_name("released_commands.txt").read_text().splitlines()
-RELEASED = dict(line.split(":") for line in _LINES if not line.startswith("#"))
 
 
-@pytest.mark.parametrize("path", RELEASED)
+@pytest.mark.parametrize("path", RELEASED_COMMANDS)
 def test_flags_and_arguments_from_previous_release_still_parse(path, monkeypatch):
-    context, words = COMMANDS[path], RELEASED[path].split()
+    context, words = COMMANDS[path], RELEASED_COMMANDS[path].split()
     for it in context.command.params:  # X is no file, port or duration
         if not isinstance(it, FlagAlias):
             monkeypatch.setattr(it, "callback", None)
