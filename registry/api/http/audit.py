@@ -5,6 +5,7 @@ from msgspec import Struct, field
 from weft.kernel.addresses import join_host_port
 
 from ...audit.event import Detail, Event, Outcome
+from ...catalog.cross_table.history import is_entry_command
 from ...cluster.forward import FORWARDED
 from ...errors import OutcomeUnknown
 from ...replica.audit_context import AuditTrail
@@ -57,10 +58,13 @@ class AuditContext(Struct):
 
     def _detail(self, request: Request, status: int | None) -> dict[str, Detail]:
         query, names = request.rel_url.query, self.route.audited_params if self.route else ()
+        # Elsewhere, `?note` is the output of a check.
+        has_note = self.trail.command is not None and is_entry_command(self.trail.command)
         detail: dict[str, Detail] = {
             "status": status or 0,
             "forwarded": FORWARDED in request.headers,
             "sync": SYNC in request.headers,
+            "note": self.trail.note if has_note else "",
             **{it: query.get(it, "") for it in names},
         }
         return {key: value for key, value in detail.items() if value}

@@ -65,6 +65,17 @@ async def test_write_is_audited_before_response(tmp_path: Path) -> None:
     assert body not in text
 
 
+async def test_note_of_a_change_is_audited_but_not_the_output_of_a_check(tmp_path: Path) -> None:
+    path = tmp_path / "audit.log"
+    async with audited(path, acl=False) as client:
+        await client.put("/v1/config?note=why", {"Kind": "service-defaults", "Name": "web"})
+        await client.put("/v1/connect/intentions/exact?source=a&destination=b&note=why", {"Action": "deny"})
+        await client.call("DELETE", "/v1/config/service-defaults/web?note=why")
+        await client.put("/v1/agent/check/register", {"Name": "beat", "TTL": "1h"})
+        await client.put("/v1/agent/check/pass/beat?note=output", b"")
+    assert [it["detail"]["note"] for it in lines_of(path) if "note" in it["detail"]] == ["why"] * 3
+
+
 async def test_denied_reads_and_writes_are_audited(tmp_path: Path) -> None:
     path = tmp_path / "audit.log"
     async with audited(path) as client:
