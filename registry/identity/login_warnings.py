@@ -1,4 +1,4 @@
-"""Sans-IO. Finds auth methods that admit too much, and binding rules that can match nobody."""
+"""Sans-IO. Finds auth methods that admit too much, and binding rules that match nobody or grant nothing."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -6,8 +6,12 @@ from collections.abc import Iterator
 from ..catalog.state import State
 from ..catalog.tables.acl_auth_methods import AuthMethod
 from ..catalog.tables.acl_binding_rules import BINDING_RULES, BindingRule
+from ..catalog.tables.acl_policies import policy_by_name
+from ..catalog.tables.acl_roles import role_by_name
 from ..errors import InvalidCommand
 from .login_rules import mapped_names, parse_jwt_config, unmapped_names
+
+_FINDERS = {"role": role_by_name, "policy": policy_by_name}
 
 
 def login_warnings(state: State, method: AuthMethod, only: BindingRule | None = None) -> Iterator[str]:
@@ -24,6 +28,22 @@ def login_warnings(state: State, method: AuthMethod, only: BindingRule | None = 
         if count > 1 and only is None:
             yield f"{count} claims are mapped to {name}, but rules see only one; give each its own name"
     mapped = ", ".join(sorted(counts)) or "nothing"
-    for rule in [only] if only else state[BINDING_RULES].values():
-        if rule.auth_method == method.name and (names := ", ".join(sorted(unmapped_names(rule, config)))):
+    rules = [
+        it for it in ([only] if only else state[BINDING_RULES].values()) if it.auth_method == method.name
+    ]
+    for rule in rules:
+        if names := ", ".join(sorted(unmapped_names(rule, config))):
             yield f"binding rule {rule.id} matches nobody: it reads {names}, but the method maps {mapped}"
+    # One line for all, so that these do not push a warning of too much access out of doctor's list.
+    if dangling := [it for it in rules if _is_dangling(state, it)]:
+        rule, *others = dangling
+        more = f" (more such rules: {len(others)})" if others else ""
+        yield (
+            f"binding rule {rule.id} grants nothing: the {rule.bind_type} {rule.bind_name!r} does not exist; "
+            f"create it, or correct BindName{more}"
+        )
+
+
+def _is_dangling(state: State, rule: BindingRule) -> bool:
+    find = _FINDERS.get(rule.bind_type)
+    return find is not None and "${" not in rule.bind_name and find(state, rule.bind_name) is None

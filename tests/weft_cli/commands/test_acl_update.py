@@ -170,6 +170,17 @@ def test_create_and_doctor_warn_of_open_method_and_unmapped_name(guarded, tmp_pa
     assert "set BoundAudiences" in said("acl", "auth-method", "create", "open", "--config", str(config))
     rule = "--method=open", "--bind-type=role", "--bind-name=ops", "--selector=temp not in list.group"
     assert "matches nobody: it reads list.group" in said("acl", "binding-rule", "create", *rule)
+    for kind, name, warns in (
+        ("role", "opz", True),
+        ("policy", "ops", True),
+        ("policy", "keys", False),
+        ("role", "${value.name}", False),
+    ):
+        shown = said(
+            "acl", "binding-rule", "create", "--method=open", f"--bind-type={kind}", f"--bind-name={name}"
+        )
+        assert (f"grants nothing: the {kind} {name!r} does not exist" in shown) == warns
     notes = [it for it in said("doctor").splitlines() if "auth-method/open: " in it]
     said("acl", "auth-method", "delete", "open")
-    assert len(notes) == 2 and "BoundAudiences" in notes[0] and "list.group" in notes[1]
+    assert len(notes) == 3 and "BoundAudiences" in notes[0] and "list.group" in notes[1]
+    assert "grants nothing" in notes[2] and "(more such rules: 1)" in notes[2]
