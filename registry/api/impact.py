@@ -84,7 +84,7 @@ def of_ca_settings(state: State, new: CaSettings) -> Iterator[str]:
     """Leaves are renewed within half of their lifetime, so the other half is all that an outage may take."""
     old, half_s = read_authority(state).rows.settings, new.leaf_ttl_ms / 2000
     ttl = format_duration(new.leaf_ttl_ms / 1000)
-    if new.leaf_ttl_ms < min(SHORT_LEAF_TTL_MS, old.leaf_ttl_ms):
+    if new.leaf_ttl_ms < SHORT_LEAF_TTL_MS and new.leaf_ttl_ms != old.leaf_ttl_ms:
         yield (
             f"with LeafCertTTL {ttl}, certificates expire and calls fail once a sidecar cannot reach a "
             f"leader for {format_duration(half_s)}; use 1h or more"
