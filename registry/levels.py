@@ -54,4 +54,4 @@ class FeatureLevel(IntEnum):
     SUSPENSION = RUNNING = LINEAGE = 39
     METHODS = GRPC_MESSAGE = 40  # the gRPC methods of seen calls; AccessLogs.GRPCMessage
     CLAIMS = 41  # a JWT requirement that tests one word of a claim, or a boolean
-    MAKERS = LASTING_BLOCKS = 42  # who made a session, token or join token; blocks outlive their peering
+    MAKERS = LASTING_BLOCKS = 42  # who made a session, secret or peering; blocks outlive their peering

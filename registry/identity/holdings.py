@@ -16,6 +16,7 @@ from ..catalog.tables.imported_acl import IMPORTED_ACL, TOKEN
 from ..catalog.tables.join_tokens import JOIN_TOKENS
 from ..catalog.tables.makers import MAKERS, MAKERS_BY_ACCESSOR, Maker
 from ..catalog.tables.members import MEMBERS
+from ..catalog.tables.peer_links import PEER_LINKS
 from ..catalog.tables.sessions import SESSIONS, Session
 from ..catalog.tables.shared_roles import ROLE_IMPORTS
 from .login_rules import parse_jwt_config
@@ -59,23 +60,21 @@ def sessions_of(state: State, accessor_id: str) -> list[Session]:
 
 
 def made_by_person(state: State, subject: str, issuer: str | None) -> list[Maker]:
-    """The tokens and join tokens that the person has made, directly or with a token of their making."""
-    return [it for it in _made_tokens(state) if _is_person(it.login, subject, issuer)]
+    """All but sessions that the person has made, directly or with a token of their making."""
+    return [it for it in _all_made(state) if _is_person(it.login, subject, issuer)]
 
 
 def made_by_token(state: State, accessor_id: str) -> list[Maker]:
-    """The tokens and join tokens that this token has made, and those that these have made in turn."""
+    """All but sessions that this token has made, and that its tokens have made in turn."""
     left = [
-        it
-        for it in _made_tokens(state)
-        if accessor_id in (it.accessor_id, split_qualified(it.accessor_id)[0])
+        it for it in _all_made(state) if accessor_id in (it.accessor_id, split_qualified(it.accessor_id)[0])
     ]
     found: dict[tuple[str, str], Maker] = {}
     while left:
         row = left.pop()
-        if row.kind != makers.SESSION and (row.kind, row.id) not in found:
+        if _is_lasting(state, row) and (row.kind, row.id) not in found:
             found[row.kind, row.id] = row
-            left += state[MAKERS_BY_ACCESSOR].prefix((row.id,))
+            left += state[MAKERS_BY_ACCESSOR].prefix((row.id,)) if row.kind == makers.TOKEN else ()
     return [found[key] for key in sorted(found)]
 
 
@@ -93,6 +92,14 @@ def count_unrecorded(state: State, management_id: str) -> Counter[str]:
             for it in state[JOIN_TOKENS].values()
             if it.indexes.create not in founding
         ),
+        # An agent counts with its join token, as long as that exists.
+        *(
+            (makers.AGENT, it.node)
+            for it in state[MEMBERS].values()
+            if (it.join_token,) not in state[JOIN_TOKENS]
+        ),
+        *((makers.PEERING_TOKEN, it.name) for it in state[PEER_LINKS].values() if _has_token(state, it.name)),
+        *((makers.PEERING, it.name) for it in state[PEER_LINKS].values() if it.may_connect),
     )
     counts = Counter(key[0] for key in rows if key not in state[MAKERS])
     return counts + Counter(credential=count_without_token(state))
@@ -112,9 +119,18 @@ def open_auth_methods(state: State, issuers: Collection[str]) -> list[str]:
     return [it.name for it in methods if not issuers or parse_jwt_config(it).issuer in ("", *issuers)]
 
 
-def _made_tokens(state: State) -> Iterator[Maker]:
-    for kind in makers.TOKEN, makers.JOIN_TOKEN:
-        yield from state[MAKERS].prefix((kind,))
+def _all_made(state: State) -> Iterator[Maker]:
+    return (it for it in state[MAKERS].values() if _is_lasting(state, it))
+
+
+def _is_lasting(state: State, row: Maker) -> bool:
+    """A revocation ends sessions, and an expired peering token keeps its row."""
+    return _has_token(state, row.id) if row.kind == makers.PEERING_TOKEN else row.kind != makers.SESSION
+
+
+def _has_token(state: State, peer: str) -> bool:
+    link = state[PEER_LINKS].get((peer,))
+    return link is not None and bool(link.token_digest) and link.token_expires_ms > state.time_ms
 
 
 def _is_person(login: Login | None, subject: str, issuer: str | None) -> bool:

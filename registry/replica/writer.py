@@ -46,7 +46,7 @@ class Writer:
 
     def build_command(self, build: Builder) -> Command:
         """Builds the command. A change of config entries also gets its author, for the history. A new
-        session, token or join token gets its maker."""
+        session, secret or peering gets its maker."""
         command = build(self._stamp())
         if is_entry_command(command):
             trail = AUDIT_TRAIL.get() or AuditTrail(actor=LEADER)

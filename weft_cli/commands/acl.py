@@ -248,7 +248,7 @@ def _delete_in_one_cluster(api: ApiClient, holder: Holder, form: str, *, revokes
 
 def _warn_of_survivors(rows: list[Row], holdings: Row, selection: str) -> None:
     remedy = f"weft acl token delete {selection} --everything"
-    texts = [it.text for it in survivors.made_tokens("", holdings)]
+    texts = [it.text for it in survivors.made_by_holder("", holdings)]
     if count := sum(len(it["Sessions"]) for it in rows):
         texts.append(f"sessions that keep their locks: {count}; to end them: {remedy}")
     if peers := [it["Name"] for it in holdings["Peers"] if it["MayHold"]]:

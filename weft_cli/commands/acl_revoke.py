@@ -122,11 +122,15 @@ def revoke_everything(apis: Sequence[ApiClient], holder: Holder, accept: Sequenc
         "Complete": not kinds,
         "Clusters": [{"Cluster": it.name, "Answered": bool(it.latest), **it.ended} for it in clusters],
         "Survivors": [{"Kind": it.kind, "Cluster": it.cluster, "Text": it.text} for it in left],
+        "Unchecked": survivors.UNCHECKED,
     }
     lines = [line for it in clusters for line in _format_ended(it)]
     lines += ["Survives:"] * bool(left)
     lines += [f"  [{it.kind}] {it.cluster}: {it.text}" for it in left]
-    lines += [] if kinds else [f"Revoked {holder} in {', '.join(it.name for it in clusters)}."]
+    lines.append(f"Not checked: {survivors.UNCHECKED}")
+    if not kinds:
+        where = ", ".join(it.name for it in clusters)
+        lines.append(f"Revoked the tokens, credentials and sessions of {holder} in {where}.")
     show_result(form, document, *lines)
     if kinds:
         remedy = (
@@ -177,4 +181,6 @@ def _format_ended(it: Revocation) -> list[str]:
         "Sessions": "ended session",
     }
     lines = [f"{it.name}: {verbs[key]} {name}" for key, names in it.ended.items() for name in names]
+    if any(not name.startswith("service/") for name in it.ended["Credentials"]):  # a leaf has no instance
+        lines.append(f"{it.name}: the revoked instances stay registered, also in DNS; deregister them")
     return lines or [f"{it.name}: {'nothing was ended' if it.before else 'no answer'}"]

@@ -11,7 +11,16 @@ _PLURALS = {
     "session": "sessions",
     "token": "tokens",
     "join-token": "join tokens",
+    "agent": "agents",
+    "peering-token": "peering tokens",
+    "peering": "peerings",
 }
+UNCHECKED = (
+    "what they wrote stays, such as instances without a sidecar, keys, config entries and prepared queries, "
+    "and secrets that they read stay valid; find their writes in the audit logs of servers and agents, and "
+    "with: weft config history"
+)
+"""True of every revocation, because these rows have no maker. So it is always said, and fails nothing."""
 
 
 class Kind(StrEnum):
@@ -42,29 +51,46 @@ def still_held(cluster: str, holdings: Row) -> Iterator[Survivor]:
         yield from (Survivor(Kind.FAILED, cluster, f"{it} still works; repeat the command") for it in held)
 
 
-def made_tokens(cluster: str, holdings: Row) -> Iterator[Survivor]:
+def made_by_holder(cluster: str, holdings: Row) -> Iterator[Survivor]:
     """Services may depend on these, so a revocation only names them."""
-    for it in holdings["Made"]:
-        about = f" ({it['Description']})" if it["Description"] else ""
-        if it["Kind"] == "token":
-            text = (
-                f"the token {it['ID']}{about} that they made works; to end it: weft acl token delete "
-                f"{it['ID']} --everything"
-            )
-        else:
-            used = f", and has admitted {it['UsedBy']}" if "UsedBy" in it else ""
-            text = (
-                f"the join token {it['ID']}{about} that they made exists{used}; to end it: weft join-token "
-                f"delete {it['ID']}"
-            )
-        yield Survivor(Kind.MADE, cluster, text)
+    return (Survivor(Kind.MADE, cluster, _describe_made(it)) for it in holdings["Made"])
+
+
+def _describe_made(row: Row) -> str:
+    name, about = row["ID"], f" ({row['Description']})" if row["Description"] else ""
+    match row["Kind"]:
+        case "token":
+            what = f"the token {name}{about} that they made works"
+            remedy = f"acl token delete {name} --everything"
+        case "join-token":
+            used = f", and has admitted {row['UsedBy']}" if "UsedBy" in row else ""
+            what = f"the join token {name}{about} that they made exists{used}"
+            remedy = f"join-token delete {name}"
+        case "agent":
+            what = f"the agent {name} has joined with a join token that they made"
+            remedy = f"operator remove-agent {name}"
+        case "peering-token" if row.get("Renews"):
+            what = f"the unused token that they made to renew the peering with {name} works"
+            remedy = f"peering invite {name}, with the options of its first invitation"
+        case "peering-token":
+            what = f"the unused peering token for {name} that they made works"
+            remedy = f"peering delete {name}"
+        case "peering":
+            what = f"the peering with {name} rests on a peering token that they made or accepted"
+            remedy = f"peering delete {name}"
+        case other:  # from a newer server
+            return f"the {other} {name}{about} that they made exists"
+    return f"{what}; to end it: weft {remedy}"
 
 
 def beyond_tokens(cluster: str, before: Row, after: Row) -> Iterator[Survivor]:
     """What the end of tokens, credentials and sessions does not reach in this cluster."""
-    yield from made_tokens(cluster, after)
+    yield from made_by_holder(cluster, after)
     if any(it["ReadsSecrets"] for it in before["Tokens"]):
-        text = "they had acl:write, and could read the secret of every token; replace those that matter"
+        text = (
+            "they had acl:write, and could read the secret of every token, snapshots and the servers' keys; "
+            "replace those that matter"
+        )
         yield Survivor(Kind.SECRETS, cluster, text)
     if methods := after["AuthMethods"]:
         text = (

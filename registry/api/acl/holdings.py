@@ -86,13 +86,15 @@ def _render_token(call: Call, state: State, accessor: str, login: Login | None) 
 
 
 def _render_made(call: Call, state: State, row: makers.Maker) -> Json:
-    token = state[makers.MADE_TABLES[row.kind]].get((row.id,))
-    joined = state[JOIN_TOKENS].get((row.id,))
+    joined = state[JOIN_TOKENS].get((row.id,)) if row.kind == makers.JOIN_TOKEN else None
+    token = state[TOKENS].get((row.id,)) if row.kind == makers.TOKEN else joined
+    is_renewal = row.kind == makers.PEERING_TOKEN and established_peer(state, row.id)
     return {
         "Kind": row.kind,
         "ID": _visible(call, row.id),
         "Description": _visible(call, token.description if token else ""),
         **({"UsedBy": _visible(call, joined.redeemed_by)} if joined and joined.redeemed_by else {}),
+        **({"Renews": True} if is_renewal else {}),
     }
 
 

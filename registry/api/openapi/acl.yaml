@@ -275,9 +275,11 @@ answers:
         Credentials: string[] Instance keys, and `service/NAME` for a service's certificate.
         Sessions: string[] Their ids.
     Made:
-      - Kind: enum(token,join-token)
-        ID Description: string
+      - Kind: enum(token,join-token,agent,peering-token,peering)
+        ID: string For an agent its node, and for a peering or its token the peer's name.
+        Description: string
         UsedBy?: string The last node that joined with it.
+        Renews?: bool The peering token is for an established peering.
     Unrecorded: map<int> By kind, how many objects have no recorded maker.
     AuthMethods: string[] With `subject`, the methods by which a new login may succeed.
     Peers:

@@ -23,6 +23,7 @@ from ..state import State
 from ..tables.acl_policies import POLICIES, Policy, get_policy, policy_by_name
 from ..tables.imported_acl import IMPORTED_ACL, delete_imported_acl, put_imported
 from ..tables.imported_services import IMPORTED_SERVICES, ImportedService
+from ..tables.makers import MAKERS, peering_makers
 from ..tables.peer_gateways import PEER_GATEWAYS, PeerGateways
 from ..tables.peer_health import PEER_HEALTH, PeerHealth, health_of, put_health
 from ..tables.peer_links import DELETED_LINKS, PEER_LINKS, PEER_LINKS_BY_ID, PeerLink, link_if_current
@@ -340,6 +341,9 @@ def _preserve_peerings(draft: Draft, before: State) -> Generator[None, None, Non
         for row in before[table].values():
             draft.put(table, row)
             yield
+    draft.delete(MAKERS, *peering_makers(draft.state))
+    for maker in peering_makers(before):
+        draft.put(MAKERS, maker)
     for consent in before[ROLE_IMPORTS].values():
         _preserve_ceiling_policy(draft, consent, get_policy(before, consent.ceiling))
 

@@ -1,30 +1,32 @@
-"""Which token has made a session, a token or a join token, because these outlive it."""
+"""Which token has made a session, a secret or a peering, or has admitted an agent. All these outlive it."""
 
-from dataclasses import dataclass
-from typing import Any
+from dataclasses import dataclass, replace
 
 from weft.pb.catalog.v1.acl_pb2 import AclMaker, SetAcl
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...levels import FeatureLevel
 from ..columns import Layout
-from ..draft import Draft, on_delete
+from ..draft import Draft, on_delete, on_put
 from ..state import State
 from ..table import Table
 from .acl_tokens import TOKENS, Login, Token, login_from_pb, login_to_pb
 from .holders import login_of
 from .join_tokens import JOIN_TOKENS, JoinToken
+from .members import MEMBERS, Member
+from .peer_links import PEER_LINKS, PeerLink
 from .sessions import SESSIONS, Session
 
 SESSION, TOKEN, JOIN_TOKEN = "session", "token", "join-token"
-MADE_TABLES: dict[str, Table[Any]] = {SESSION: SESSIONS, TOKEN: TOKENS, JOIN_TOKEN: JOIN_TOKENS}
+AGENT, PEERING_TOKEN, PEERING = "agent", "peering-token", "peering"
 
 
 @dataclass(frozen=True, slots=True)
 class Maker:
-    """The token `accessor_id` has made the row `id` of a table in MADE_TABLES.
+    """The token `accessor_id` has made this. The `id` of an agent is its node, and that of a peering or its
+    unused token is the peer's name. Whoever made a join or peering token has also made what it has admitted.
 
-    `login` is that token's. Tokens and join tokens also inherit the login that has made their maker, so that
+    `login` is that token's. All but sessions also inherit the login that has made their maker, so that
     deleting a token in between hides nothing.
     """
 
@@ -49,6 +51,10 @@ def made_by(command: Command) -> list[tuple[str, str]]:
             return [(JOIN_TOKEN, command.create_join_token.token.id)]
         case "change_secrets" if command.change_secrets.HasField("create_token"):
             return [(JOIN_TOKEN, command.change_secrets.create_token.token.id)]
+        case "invite_peer":
+            return [(PEERING_TOKEN, command.invite_peer.name)]
+        case "accept_peer":
+            return [(PEERING, command.accept_peer.name)]
     return []
 
 
@@ -64,6 +70,42 @@ def add_maker(state: State, command: Command, accessor_id: str) -> None:
 def record_maker(draft: Draft, command: Command) -> None:
     for kind, row_id in made_by(command):
         draft.put(MAKERS, Maker(kind, row_id, command.maker.accessor_id, login_from_pb(command.maker)))
+
+
+def peering_makers(state: State) -> list[Maker]:
+    return [it for kind in (PEERING_TOKEN, PEERING) for it in state[MAKERS].prefix((kind,))]
+
+
+def _inherit_maker(draft: Draft, kind: str, row_id: str, token_key: tuple[str, str]) -> None:
+    if maker := draft.state[MAKERS].get(token_key):
+        draft.put(MAKERS, replace(maker, kind=kind, id=row_id))
+    else:
+        draft.delete_key(MAKERS, kind, row_id)
+
+
+@on_put(MEMBERS)
+def _follow_join_token(draft: Draft, old: Member | None, row: Member) -> None:
+    if old is None or old.join_token != row.join_token:
+        _inherit_maker(draft, AGENT, row.node, (JOIN_TOKEN, row.join_token))
+
+
+@on_put(PEER_LINKS)
+def _follow_peering_token(draft: Draft, old: PeerLink | None, row: PeerLink) -> None:
+    if old and old.token_digest not in (b"", row.token_digest):
+        if row.used_token_digest == old.token_digest:
+            _inherit_maker(draft, PEERING, row.name, (PEERING_TOKEN, row.name))
+        draft.delete_key(MAKERS, PEERING_TOKEN, row.name)
+
+
+@on_delete(MEMBERS)
+def _delete_with_member(draft: Draft, row: Member) -> None:
+    draft.delete_key(MAKERS, AGENT, row.node)
+
+
+@on_delete(PEER_LINKS)
+def _delete_with_link(draft: Draft, row: PeerLink) -> None:
+    draft.delete_key(MAKERS, PEERING_TOKEN, row.name)
+    draft.delete_key(MAKERS, PEERING, row.name)
 
 
 @on_delete(SESSIONS)

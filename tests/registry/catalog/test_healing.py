@@ -23,13 +23,15 @@ from registry.catalog.tables.checks import CHECKS
 from registry.catalog.tables.cluster import init_cluster
 from registry.catalog.tables.credentials import CREDENTIALS, mint_credential, record_leaf, revoke_credential
 from registry.catalog.tables.holders import obtained_by_token, revoke_by_token
-from registry.catalog.tables.join_tokens import JoinToken, create_join_token
+from registry.catalog.tables.join_tokens import JoinToken, create_join_token, delete_join_token
 from registry.catalog.tables.last_restore import LAST_RESTORE, lineage_of, with_recovery
 from registry.catalog.tables.leaves import leaves_of
+from registry.catalog.tables.makers import add_maker
 from registry.catalog.tables.members import MEMBERS, agent_leaf_key, redeem_join_token, remove_agent
 from registry.catalog.tables.revocations import REVOCATIONS
 from registry.catalog.tables.services import SERVICES
 from registry.catalog.tables.suspended_credentials import TTL_MS
+from registry.identity.holdings import count_unrecorded, made_by_token
 from tests.support import token_rows
 from tests.support.catalog import World, check, digest, node, proxy, root, server, service, set_roots, stamp
 from tests.support.token_rows import accessor
@@ -178,6 +180,24 @@ def test_restore_keeps_newer_agent_and_instance_and_can_still_revoke_it(world):
     assert leaves_of(state, agent_leaf_key("vm"))
     world.do(revoke_credential(stamp(), KEY))
     assert revoked(world) == [7]
+
+
+def test_agent_keeps_the_maker_of_its_join_token_until_another_replaces_it(world):
+    def made():
+        return [it.kind for it in made_by_token(world.state, accessor(1))]
+
+    command = create_join_token(stamp(), JoinToken(f"{2:016x}", CODE, "vm", expires_ms=FAR_MS))
+    add_maker(world.state, command, accessor(1))
+    world.do(command)
+    saved = list(encode(world.state))
+    join(world, 2)
+    restore(world, saved)
+    assert made() == ["agent", "join-token"]
+    world.do(delete_join_token(stamp(), f"{2:016x}"))
+    assert made() == ["agent"]
+    join(world, 1)
+    world.do(delete_join_token(stamp(), f"{1:016x}"))
+    assert (made(), count_unrecorded(world.state, "")["agent"]) == ([], 1)
 
 
 def test_restore_keeps_redeployed_instance_and_its_predecessor_stays_revoked(deployed):

@@ -14,7 +14,7 @@ from registry.catalog.tables.peerings import established_peer
 from registry.catalog.tables.sessions import SESSIONS
 from registry.replica.writer import Writer
 from tests.support.acl_registry import MANAGEMENT
-from tests.support.peering import imported, join
+from tests.support.peering import accept, imported, invite, join
 from tests.support.processes import free_port
 from tests.support.shared_roles import ACCEPT, acl, login_at, refusal, save, state, writes
 from tests.support.waiting import until
@@ -140,7 +140,7 @@ async def test_session_that_cannot_be_ended_fails_the_command(pair, ada, command
     words += " --accept unasked"
     assert await asyncio.to_thread(run, words.split()) == 1
     said = command_output.readouterr().out
-    assert "could not end session" in said and "still works" in said and "Revoked ada" not in said
+    assert "could not end session" in said and "still works" in said and "Revoked" not in said
 
 
 async def test_tokens_that_the_person_made_are_named_and_kept(pair, ada, revoke, weft):
@@ -157,7 +157,55 @@ async def test_tokens_that_the_person_made_are_named_and_kept(pair, ada, revoke,
     assert "secrets east" in left and "unrecorded east" not in left
     assert [it.id for it in state(pair.home)[SESSIONS].values()] == [kept]
     await revoke(f"{last['AccessorID']} --cluster east --accept secrets", 0)
-    assert [it.id for it in state(pair.home)[MAKERS].values()] == [joins["ID"]]
+    assert [it.id for it in state(pair.home)[MAKERS].values()] == [joins["ID"], "west"]
+
+
+async def test_success_says_what_was_not_checked(pair, ada, weft):
+    said = await weft(
+        pair.home,
+        "acl token delete --subject ada --everything --accept login --accept unasked --accept cut-off",
+    )
+    assert "the revoked instances stay registered" in said
+    unchecked, result = said.splitlines()[-2:]
+    assert unchecked.startswith("Not checked: ") and "instances without a sidecar" in unchecked
+    assert result == "Revoked the tokens, credentials and sessions of ada in dc1."
+
+
+async def test_peering_token_and_peering_that_the_person_made_are_named(pair, ada, revoke, weft):
+    async def made(cluster):
+        _, left = await revoke(f"--subject ada --cluster {cluster}", 1)
+        assert f"unrecorded {cluster}" not in left
+        return left.get(f"made {cluster}", "")
+
+    await set_rules(pair.home, "ops", 'peering = "write" acl = "write"')
+    saved = await save(pair.home)
+    await invite(pair.home.client, "north", acl_token=ada["SecretID"])
+    await pair.home.told("PUT", "/v1/snapshot", saved)
+    rights = {"Policies": [{"Name": "global-management"}]}
+    hers = (await pair.home.told("PUT", "/v1/acl/token", rights, ada["SecretID"]))["SecretID"]
+    assert "for north that they made works; to end it: weft peering delete north" in await made("east")
+    await weft(pair.home, "peering delete north")
+    assert "north" not in await made("east")
+
+    await weft(pair.home, "peering delete west")
+    await until(lambda: not established_peer(state(pair.peer), "east"))
+    token = await invite(pair.home.client, "west", acl_token=hers)
+    assert (await accept(pair.peer.client, token, "east", acl_token=MANAGEMENT))[0] == 200
+    await invite(pair.home.client, "west", acl_token=hers)
+    assert "to renew the peering with west" in await made("east")
+    token = await invite(pair.home.client, "west", acl_token=MANAGEMENT)
+    said = await made("east")
+    assert "the peering with west rests on" in said and "renew" not in said
+    assert (await accept(pair.peer.client, token, "east", acl_token=MANAGEMENT))[0] == 200
+    assert "peering" not in await made("east")
+
+
+async def test_peering_that_a_token_accepted_is_named(pair, revoke):
+    row = await acl(pair.home, "token", {"Policies": [{"Name": "global-management"}]})
+    token = await invite(pair.peer.client, "east", acl_token=MANAGEMENT)
+    assert (await accept(pair.home.client, token, acl_token=row["SecretID"]))[0] == 200
+    _, left = await revoke(f"{row['AccessorID']} --http-addr {pair.home.client.registry.http}", 1)
+    assert "weft peering delete west" in left["made dc1"]
 
 
 async def test_what_was_made_beside_an_older_server_is_named_as_unrecorded(pair, ada, revoke, monkeypatch):
@@ -227,6 +275,8 @@ async def test_deletions_say_what_they_cut_and_ask_only_on_a_terminal(pair, ada,
         assert await writes(pair.peer, ada)
         assert "warning" not in await weft(pair.peer, "ca set-config --leaf-ttl 1h")
         assert "a leader for 5m" in await weft(pair.peer, "ca set-config --leaf-ttl 10m --yes")
+        assert "a leader for 10m" in await weft(pair.peer, "ca set-config --leaf-ttl 20m --yes")
+        assert "warning" not in await weft(pair.peer, "ca set-config --leaf-ttl 20m")
     assert "the ceiling for east" in await weft(pair.peer, "acl policy delete ceiling")
     assert not await writes(pair.peer, ada)
 
