@@ -17,6 +17,7 @@ from ..catalog.state import Cluster, State, WatchKey
 from ..catalog.tables.checks import CHECKS_BY_SERVICE
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config, watch_config_entry
 from ..catalog.tables.imported_services import IMPORTED_SERVICES, watch_imported
+from ..catalog.tables.intentions import INTENTION_DEFAULTS, INTENTIONS, WILDCARD, watch_intention_destination
 from ..catalog.tables.nodes import NODES
 from ..catalog.tables.peer_gateways import PEER_GATEWAYS, WATCH_PEER_GATEWAYS
 from ..catalog.tables.peer_health import WATCH_PEER_HEALTH, health_of
@@ -56,6 +57,7 @@ from .routes import default_target
 from .settings import UpstreamSettings, gateway_mode
 from .size_limits import UpstreamCost, spare_bytes, upstreams_over_budget
 from .targets import NEVER, compile_target, imported_target
+from .tcp_streams import has_http_rules
 from .transparent import original_destinations
 
 T = TypeVar("T")
@@ -153,8 +155,9 @@ class OutboundCompiler:
             name, proxy = upstream.host, caller.proxy
             address = caller.state[ADDRESSES].get((name,)) if proxy.mode else None
             inputs = (caller.cluster, address, caller.state[CONFIG_ENTRIES], linked)
-            of = (upstream, proxy.mode, proxy.rest_json, caller.knows_peering, caller.knows_ports)
-            make = partial(_compile_upstream, caller, upstream, linked)
+            protocol = self._listener_protocol(caller.state, upstream, linked)
+            of = (upstream, protocol, proxy.mode, proxy.rest_json, caller.knows_peering, caller.knows_ports)
+            make = partial(_compile_upstream, caller, upstream, linked, protocol)
             yield self._memo.resource(f"upstream/{upstream.name}", of, inputs, make)
             for (key, target), port in product(linked.chain.targets.items(), linked.leads_to):
                 users.setdefault((key, port), []).append(upstream.name)
@@ -190,6 +193,17 @@ class OutboundCompiler:
             imported = self._peer_endpoints(caller.state, remote, gateway_mode(settings))
             yield self._filter_by_port(imported, port, caller.knows_ports)
 
+    def _listener_protocol(self, state: State, row: Upstream, linked: LinkedChain) -> "pb.Protocol.ValueType":
+        """A client that chooses among instances needs their own handshakes and PINGs. So it gets a TCP
+        stream, unless the port's rules would refuse that."""
+        if linked.protocol or not row.destination_instance:
+            return linked.protocol
+        service, port = row.destination, row.destination_port or default_port_of(linked.ports)
+        inputs = (state[INTENTIONS], state[INTENTION_DEFAULTS], state[CONFIG_ENTRIES])
+        make = partial(has_http_rules, state, service, port)
+        needs_http = self._memo.get(f"http rules/{service}", port, inputs, make)
+        return pb.PROTOCOL_UNSPECIFIED if needs_http else pb.PROTOCOL_TCP
+
     def _filter_by_port(self, instances: pb.Resource, port: str, knows_ports: bool) -> pb.Resource:
         """Returns the endpoints that have the port. A proxy that knows no ports gets none, because it would
         call their default port."""
@@ -217,6 +231,8 @@ class OutboundCompiler:
             chain = self._compile_chain(state, cluster, upstream, protocol)
             if not upstream.destination_peer:
                 yield watch_service(chain.service)  # for its ports
+            if upstream.destination_instance:
+                yield from map(watch_intention_destination, (upstream.destination, WILDCARD))
             yield from (watch_config_entry(*entry) for entry in chain.reads)
             for service in chain.services:
                 yield from (watch_connect(service), watch_service(service))
@@ -424,7 +440,9 @@ def _failover_count(remote: PeerTarget) -> int:
     return len(remote.export.target.failover) if remote.export else -1
 
 
-def _compile_upstream(caller: Caller, row: Upstream, linked: LinkedChain) -> pb.Resource:
+def _compile_upstream(
+    caller: Caller, row: Upstream, linked: LinkedChain, protocol: "pb.Protocol.ValueType"
+) -> pb.Resource:
     """Builds an upstream's resource. A sidecar that is too old gets `orders@west` or `orders:grpc` as a plain
     service name, and answers calls to it with 503."""
     is_known = caller.knows_peering and (caller.knows_ports or not row.destination_port)
@@ -440,9 +458,7 @@ def _compile_upstream(caller: Caller, row: Upstream, linked: LinkedChain) -> pb.
             bind_port=row.local_bind_port,
             bind_socket_path=row.local_bind_socket_path,
             bind_socket_mode=int(row.local_bind_socket_mode or "600", 8) if has_socket else 0,
-            # A client that chooses among instances needs their own handshakes and PINGs.
-            protocol=linked.protocol
-            or (pb.PROTOCOL_TCP if row.destination_instance else pb.PROTOCOL_UNSPECIFIED),
+            protocol=protocol,
             default_port=default_port_of(linked.ports),
             routes=linked.routes,
             default_target=default_target(linked.routes),

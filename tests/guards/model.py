@@ -108,7 +108,7 @@ class Model:
         """What the application gets, or None."""
         call, service = forgery.call, service_of(forgery.call.place)
         declared, is_asked = self._protocol(call.place), self._asks_authorizer(call.place)
-        chosen = {"service": declared, "instance": declared or "tcp"}.get(forgery.way, forgery.way)
+        chosen = declared if forgery.way in ("service", "instance") else forgery.way
         needs_jwt = any("JWT" in self.entry("service-intentions", it) for it in (service, "*"))
         if not self.admits(call) or (chosen == "tcp" and (declared == "http" or is_asked or needs_jwt)):
             return None

@@ -9,8 +9,10 @@ from registry.catalog import snapshot
 from registry.catalog.cross_table.registrations import deregister_services, register
 from registry.catalog.tables.services import Upstream
 from registry.catalog.tables.virtual_addresses import enable_reuse_delay
+from sidecar.config.traffic import Protocol
 from tests.registry.dns.test_answer import resolver
 from tests.registry.mesh.clusters import Site
+from tests.sidecar.gateways.jwt_rules import PROVIDER, asks
 from tests.support.catalog import node, proxy, stamp
 from tests.support.changes import entry
 from tests.support.dns import rcode, texts
@@ -89,10 +91,38 @@ async def test_upstream_to_unknown_instance_is_listed_by_dead_ends_endpoint(mesh
     ]
 
 
-async def test_explain_shows_l7_permissions_rejecting_tcp(mesh):
+async def test_caller_of_an_instance_speaks_http_only_while_the_rules_need_it(mesh):
     await mesh.instances("a")
     await mesh.caller("api/a")
     assert "api allows" in await mesh.explain("web", "api/a")
     permissions = [{"Action": "allow", "HTTP": {"PathPrefix": "/"}}]
     await mesh.write(entry("intentions", "api", Sources=[{"Name": "web", "Permissions": permissions}]))
+    assert await mesh.call() == "a" and "api allows" in await mesh.explain("web", "api/a")
+    assert (await mesh.dial())[0] == ""
+    await mesh.write(entry("intentions", "api", Sources=[{"Name": "web", "Action": "allow"}]))
+    assert (await mesh.dial())[0] == "a"
+
+
+async def test_explain_shows_l7_permissions_rejecting_tcp(mesh):
+    await mesh.instances("a")
+    await mesh.caller("api/a")
+    await mesh.write(entry("defaults", "web", UpstreamConfig={"Defaults": {"Protocol": "tcp"}}))
+    permissions = [{"Action": "allow", "HTTP": {"PathPrefix": "/"}}]
+    await mesh.write(entry("intentions", "api", Sources=[{"Name": "web", "Permissions": permissions}]))
     assert (await mesh.dial())[0] == "" and "accept only HTTP" in await mesh.explain("web", "api/a")
+
+
+@pytest.mark.parametrize(
+    ("kind", "name", "fields"),
+    [
+        ("service-defaults", "db", {"ExtAuthz": {"Service": "policy"}}),
+        ("service-intentions", "db", {"JWT": asks()}),
+        ("service-intentions", "*", {"JWT": asks()}),
+    ],
+)
+def test_upstream_of_an_instance_detects_http_for_an_authorizer_or_a_jwt(site, kind, name, fields):
+    site.world.register(proxy("web-1", "web", upstreams=(Upstream("db", 5000, destination_instance="m1"),)))
+    site.put("jwt-provider", PROVIDER["Name"], **PROVIDER)
+    assert site.sidecar().upstreams["db/m1"].protocol is Protocol.TCP
+    site.put(kind, name, **fields)
+    assert site.sidecar().upstreams["db/m1"].protocol is Protocol.UNKNOWN
