@@ -30,6 +30,7 @@ class Impact(NamedTuple):
     flows: list[Flow]
     effects: list[Effect]
     rare: list[SeenCall]  # calls of the last month that the plan would deny, but that the last hour lacks
+    denied: list[Effect]  # those of `effects` whose intention or default turns to deny
 
 
 def assess_impact(
@@ -57,12 +58,12 @@ def assess_impact(
     found = yield from predict_effects(plan.before, plan.after, totals, open_calls, default_allow)
     intention = partial(_effective_intention, default_allow=default_allow)
     changed = [it for it in found if intention(plan.before, it) != intention(plan.after, it)]
-    known = {it[:2] for it in changed}
+    known, denied_now = {it[:2] for it in changed}, [it for it in changed if it.action == "deny"]
     changed += (Effect(*pair, calls, "deny", 0) for pair, calls in (+rerouted).items() if pair not in known)
     changed = _with_ended_exports(plan, flows, changed, open_calls)
     called = scope.called | scope.called_by_peers | ruled
     rare = yield from _rare_denied_calls(plan, called, {it[:2] for it in changed}, default_allow)
-    return Impact(scope, flows, changed, rare)
+    return Impact(scope, flows, changed, rare, denied_now)
 
 
 def _with_ended_exports(

@@ -7,7 +7,7 @@ An object speaks for those of its fields that say nothing. Plans, watches and wa
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from enum import Enum, Flag, auto
+from enum import Flag, auto
 from typing import Any, NamedTuple
 
 
@@ -38,7 +38,7 @@ class Calls(Flag):
     ALL = INBOUND | TO_CLUSTER | TO_PEERS | TO_OUTSIDE
 
 
-class Guards(Enum):
+class Guards(Flag):
     """A guard that several fields form together. `registry/changes/access` compares its compiled form."""
 
     PORT = auto()  # what a port asks of every caller
@@ -47,6 +47,8 @@ class Guards(Enum):
     ROUTE = auto()  # where calls lead, and so which guards they meet
     LISTENER = auto()  # what an ingress gateway asks of its clients
     EGRESS = auto()  # where applications may connect outside the mesh
+    STREAM = auto()  # whether a TCP stream passes unread, so that its caller can write identity headers
+    LINK = auto()  # how an egress gateway verifies a service behind it
 
 
 class Weakened(NamedTuple):

@@ -67,7 +67,8 @@ _MODES = ("none", "local", "remote")
 _EVERY_LISTENER = Affects(ENDPOINTS | Proxies.LINKED | Proxies.MESH_GATEWAY, Calls.INBOUND)
 _TCP_STREAMS = Affects(SERVING, Calls.ALL)
 _DIALING = Affects(Proxies.SIDECAR | Proxies.CALLERS, Calls.INBOUND)
-_CONFIG = Affects(SERVING | CALLING, Calls.INBOUND | Calls.TO_SOME, Guards.ROUTE)
+_CONFIG = Affects(SERVING | CALLING, Calls.INBOUND | Calls.TO_SOME, Guards.ROUTE | Guards.STREAM)
+_PROTOCOL = Affects(SERVING | Proxies.CALLERS, Calls.INBOUND, Guards.STREAM)
 _PROXY_HEADER = Affects(Proxies.SIDECAR, Calls.INBOUND, refused_by=Proxies.LINKED)
 _AUTHORIZER = Affects(CALLING, Calls.INBOUND, Guards.PORT, refused_by=Proxies.LINKED | Proxies.EGRESS_GATEWAY)
 
@@ -283,7 +284,7 @@ class RateLimits:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PortDefaults:
     name: str = port_name("The port's name in the registration.", name="Name")
-    protocol: str = text(
+    protocol: Annotated[str, _PROTOCOL] = text(
         "Protocol", "The port's protocol. The service's covers only its default port.", choices=PROTOCOLS
     )
     virtual_port: int = integer(
@@ -324,7 +325,7 @@ class ServiceDefaults(Entry):
     KIND: ClassVar[str] = "service-defaults"
     IS_OF_SERVICE: ClassVar[bool] = True
 
-    protocol: Annotated[str, AT_BOTH_SIDES] = text(
+    protocol: Annotated[str, _PROTOCOL] = text(
         "Protocol", "If empty, sidecars detect the protocol from the first bytes.", choices=PROTOCOLS
     )
     max_inbound_connections: Annotated[int, _EVERY_LISTENER] = integer(

@@ -6,14 +6,14 @@ from typing import Annotated, ClassVar
 
 from ..levels import FeatureLevel
 from . import checks
-from .affects import Affects, Calls, Proxies
+from .affects import Affects, Calls, Guards, Proxies
 from .entry import Entry
 from .errors import InvalidEntry
 from .fields import flag, objects, tenancy, text
 from .schema import refuse_unless
 
 HOST_NAME = re.compile(r"(?=.{1,253}$)(?![_-])[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*(?<![_-])")
-_LINKS = Affects(Proxies.LINKED | Proxies.CALLERS, Calls.INBOUND)
+_LINKS = Affects(Proxies.LINKED | Proxies.CALLERS, Calls.INBOUND, Guards.LINK)
 
 
 def _check_file_path(value: str, path: str) -> None:

@@ -90,3 +90,54 @@ def test_field_that_is_declared_as_ignored_is_named_with_its_reason():
     assert list(ignored_settings(World.set_up().state, entry, lambda _: True)) == [
         ("TLS.Incoming.TLSMinVersion", "has no effect: sidecars always use TLS 1.3")
     ]
+
+
+def test_closing_egress_is_named_but_is_no_lost_guard():
+    def closed(old, new):
+        return findings("egress", "global", old, new, Level.STRICTER)
+
+    for narrow in {}, {"Rules": [API | {"Ports": [8443]}]}:
+        assert closed({"Rules": [API]}, narrow) == ["this ends or narrows egress to api.a.test"]
+    assert closed({"DefaultAllow": True}, {}) == ["this ends egress to all hosts without a rule"]
+    assert not closed({"Rules": [API]}, {"Rules": [{"Name": "wide", "Hosts": ["*.a.test"]}]})
+
+
+TCP, HTTP = {"Protocol": "tcp"}, {"Protocol": "http"}
+
+
+@pytest.mark.parametrize(
+    ("kind", "name", "fields", "place"),
+    [
+        ("service-defaults", "orders", lambda it: it, "orders"),
+        ("service-defaults", "orders", lambda it: {"Ports": [{"Name": "admin"} | it]}, "orders:admin"),
+        ("proxy-defaults", "global", lambda it: {"Config": {"protocol": it["Protocol"]}}, "*"),
+    ],
+)
+def test_tcp_loses_a_guard_after_http_and_is_a_note_after_no_protocol(kind, name, fields, place):
+    http, tcp = fields(HTTP), fields(TCP)
+    forged = f"forge x-forwarded-client-cert at {place}"
+    assert findings(kind, name, http, tcp) == [f"this lets callers {forged}"]
+    assert findings(kind, name, None, tcp, Level.OPENED) == [f"if it serves HTTP, callers can now {forged}"]
+    for harmless in (None, tcp), (tcp, http), (http, None), (tcp, None):
+        assert not findings(kind, name, *harmless)
+
+
+def test_gateway_that_loses_tls_warns_but_another_name_or_root_does_not():
+    def change(*services):
+        old = {"Services": [{"Name": "pay", "CAFile": "/ca.pem", "SNI": "pay.test"}]}
+        return "terminating-gateway", "out", old, {"Services": list(services)}
+
+    assert findings(*change({"Name": "pay"})) == ["this removes TLS between the gateway out and pay"]
+    assert not findings(*change({"Name": "new"}, {"Name": "pay", "CAFile": "/ca.pem"})) + findings(*change())
+    other = change({"Name": "pay", "CAFile": "/other.pem"})
+    assert findings(*other, Level.OPENED) == ["the gateway out trusts another CAFile for pay"]
+
+
+def test_export_of_all_services_notes_only_the_callers_that_an_intention_allows():
+    world, key = World.set_up(), ("exported-services", "default")
+    put(world, "service-intentions", "stock", Sources=[{"Name": "web", "Peer": "west", "Action": "allow"}])
+    put(world, *key, Services=[{"Name": "orders", "Consumers": [{"Peer": "west"}]}])
+    before = world.state
+    put(world, *key, Services=[{"Name": "*", "Consumers": [{"Peer": "west"}]}])
+    found = run_steps(access_changes(before, world.state, [key], True))
+    assert [it[:3] for it in found] == [(Level.OPENED, "this allows", "web@west → stock")]

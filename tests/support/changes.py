@@ -78,6 +78,7 @@ class Shop:
         took_s=0.02,
         queued=0,
         handed_back=0,
+        streamed=0,
         **reasons,
     ):
         telemetry = Telemetry()
@@ -90,7 +91,7 @@ class Shop:
         call = message.calls[0] if message.calls else message.calls.add(peer=peer)
         call.side = call.SIDE_INBOUND if side is Direction.INBOUND else call.SIDE_OUTBOUND
         call.target, call.open, call.waiting = target, open_calls, waiting
-        call.queued, call.handed_back = queued, handed_back
+        call.queued, call.handed_back, call.request_bytes = queued, handed_back, streamed
         self.deliver(instance, peer, message)
 
     def deliver(self, instance, peer, message):

@@ -24,7 +24,7 @@ from ..connect import warnings
 from ..http.errors import BadRequest
 from ..http.handling import Call
 from ..http.respond import Reply
-from .forecast import forecast, measure_impact
+from .forecast import forecast, measure_impact, plan_findings
 from .proposal import Proposal, plan_proposal, read_proposal, unpruned_warnings
 from .risks import find_risks, unmeasured_services
 from .views import render_diffs, visible_source
@@ -96,7 +96,7 @@ async def apply(call: Call) -> Reply:
 
 
 async def _reject_unaccepted_risks(call: Call, plan: Plan, proposal: Proposal, blind: list[str]) -> None:
-    access = await warnings.visible_findings(call, (plan.before, plan.after), [it.key for it in plan.edits])
+    access = await plan_findings(call, plan)
     if why := strict_apply_error(await find_risks(call, plan, proposal, access, blind), proposal.accept):
         raise Conflict(why)
 

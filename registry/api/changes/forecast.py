@@ -11,7 +11,8 @@ from weft.kernel.timestamps import rfc3339_ms
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
 from ...changes import warnings
-from ...changes.access.finding import Level, format_findings
+from ...changes.access.finding import Finding, Level, format_findings
+from ...changes.access.streams import MAY_BE_HTTP, measured_stream_findings
 from ...changes.baseline import RecentTraffic, baseline_wait_s
 from ...changes.certificates import uncovered_hosts
 from ...changes.impact import Impact, assess_impact
@@ -43,16 +44,31 @@ _EFFECTS = {
 }
 
 
+async def _traffic_over(call: Call, plan: Plan, span_s: float) -> Traffic:
+    traffic = (await call.parts.server.aggregator.recent_traffic(span_s, period_s(plan.before))).traffic
+    assert traffic is not None  # only a time in the past can be missing
+    return traffic
+
+
+async def plan_findings(call: Call, plan: Plan, hour: Traffic | None = None) -> list[Finding]:
+    """Without `hour`, reads the traffic only if it may show a lost guard."""
+    states, keys, may = (plan.before, plan.after), [it.key for it in plan.edits], call.caller.may
+    findings = await visible_findings(call, states, keys)
+    if hour is None and any(it.text == MAY_BE_HTTP for it in findings):
+        hour = await _traffic_over(call, plan, HOUR_S)
+    measured = await compute_in_slices(measured_stream_findings(states, keys, hour.flows if hour else ()))
+    return findings + [
+        it
+        for it in measured
+        if can_read.mesh_service(may, it.service) and may.allows_intention(it.service, Access.READ)
+    ]
+
+
 async def measure_impact(call: Call, plan: Plan) -> tuple[RecentTraffic, Impact]:
     aggregator = call.parts.server.aggregator
 
-    async def traffic_over(span_s: float) -> Traffic:
-        traffic = (await aggregator.recent_traffic(span_s, period_s(plan.before))).traffic
-        assert traffic is not None  # only a time in the past can be missing
-        return traffic
-
     complete_s = aggregator.now() - aggregator.complete_since_s
-    minute, hour = await traffic_over(SPAN_S), await traffic_over(HOUR_S)
+    minute, hour = await _traffic_over(call, plan, SPAN_S), await _traffic_over(call, plan, HOUR_S)
     recent = RecentTraffic(minute, hour, call.parts.writer.now_ms(), complete_s)
     open_calls = aggregator.store.open_calls()
     impact = await compute_in_slices(assess_impact(plan, recent.hour, open_calls, call.parts.default_allow))
@@ -64,7 +80,7 @@ async def forecast(call: Call, plan: Plan, proposal: Proposal) -> Json:
         return {"Warnings": [], "Traffic": [], "Notes": []}
     recent, reach = await measure_impact(call, plan)
     others, states = await xds_proxies(call), (plan.before, plan.after)
-    access = await visible_findings(call, states, [it.key for it in plan.edits])
+    access = await plan_findings(call, plan, recent.hour)
     warnings = await find_risks(call, plan, proposal, access, await unmeasured_services(call, reach.scope))
     warnings += [{"Text": it} for it in format_findings(access, Level.STRICTER)]
     warnings += await compute_in_slices(_collect_warnings(call, plan, reach, recent))
@@ -125,6 +141,10 @@ def _collect_warnings(call: Call, plan: Plan, reach: Impact, recent: RecentTraff
         for it in reach.rare
         if (source := visible_source(call.caller.may, Effect(it.source, it.destination, 0, "deny", 0)))
     )
+    denied = yield from _visible_effects(call.caller.may, reach.denied)
+    text = "this denies callers of the last hour:"
+    cut = (Finding(Level.STRICTER, text, f"{it.source} → {it.destination}") for it in denied)
+    texts[:0] = format_findings(cut, Level.STRICTER)
     ruled = {it.name for it in plan.edits if it.kind in INTENTION_KINDS}
     texts += yield from denial_warnings(call, (plan.before, plan.after), reach.scope.called | ruled)
     found = yield from warnings.offline_warnings(plan)

@@ -8,6 +8,7 @@ from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ...catalog.tables.config_entries import get_config
 from ...config_entries.mesh_wide import Egress, EgressRule
+from ...measurements.flows import Steps
 from .finding import Finding, Level, States
 
 Network = IPv4Network | IPv6Network
@@ -28,24 +29,24 @@ class _Grant(NamedTuple):
         return _allows_all(own.ports, its.ports) and _allows_all(own.sources, its.sources)
 
 
+_GrantsByHost = dict[Network | str, list[_Grant]]
+
+
 def diff_egress(states: States) -> Iterator[Finding | None]:
     old, new = (get_config(it, Egress.KIND, Egress.ONLY_NAME) for it in states)
-    if not isinstance(old, Egress) or old.default_allow:
+    if not isinstance(old, Egress):
+        return
+    if old.default_allow:
+        if isinstance(new, Egress) and not new.default_allow:
+            yield Finding(Level.STRICTER, "this ends egress to", "all hosts without a rule")
         return
     if not isinstance(new, Egress) or new.default_allow:
         yield Finding(Level.WARNING, "this removes the egress allow-list for", "all services")
         return
-    known: dict[Network | str, list[_Grant]] = {}
-    for rule in old.rules:
-        for it in _grants(rule):
-            known.setdefault(it.network or it.host, []).append(it)
-        yield None
-    added = []
-    for rule in (it for it in new.rules if it not in old.rules):
-        for it in _grants(rule):
-            if not any(own.covers(it) for wider in _wider_hosts(it) for own in known.get(wider, ())):
-                added.append(it)
-            yield None
+    known, kept = (yield from _grants_by_host(old)), (yield from _grants_by_host(new))
+    for it in (yield from _uncovered((it for it in old.rules if it not in new.rules), kept)):
+        yield Finding(Level.STRICTER, "this ends or narrows egress to", it.host)
+    added = yield from _uncovered((it for it in new.rules if it not in old.rules), known)
     vast = _vast_networks(it.network for it in added if it.network)
     for it in added:
         same = known.get(it.network or it.host, ())
@@ -57,6 +58,24 @@ def diff_egress(states: States) -> Iterator[Finding | None]:
             )
         else:
             yield Finding(Level.OPENED, "this allows egress to", it.host)
+
+
+def _grants_by_host(entry: Egress) -> Steps[_GrantsByHost]:
+    grants: _GrantsByHost = {}
+    for rule in entry.rules:
+        for it in _grants(rule):
+            grants.setdefault(it.network or it.host, []).append(it)
+        yield
+    return grants
+
+
+def _uncovered(rules: Iterable[EgressRule], others: _GrantsByHost) -> Steps[list[_Grant]]:
+    found = []
+    for it in (grant for rule in rules for grant in _grants(rule)):
+        if not any(own.covers(it) for wider in _wider_hosts(it) for own in others.get(wider, ())):
+            found.append(it)
+        yield
+    return found
 
 
 def _grants(rule: EgressRule) -> Iterator[_Grant]:

@@ -15,7 +15,9 @@ from ...measurements.flows import Steps
 from .addresses import diff_egress
 from .finding import Finding, Guarding, Level, States
 from .gateways import diff_gateways
+from .links import diff_links
 from .services import diff_services
+from .streams import diff_streams
 
 
 def access_changes(
@@ -28,7 +30,7 @@ def access_changes(
     for key in keys:
         kind: Any = KINDS[key[0]]
         guards = {it.guards for it in declared_effects(kind)}
-        for guard in (it for it in Guards if it in guards):
+        for guard in {each for it in guards if isinstance(it, Guards) for each in it}:
             guarding[guard].append(key)
         if any(isinstance(it, Weakened) for it in guards):
             valued.append(key)
@@ -36,7 +38,9 @@ def access_changes(
         *(_diff_values(states, key) for key in valued),
         diff_egress(states) if guarding[Guards.EGRESS] else (),
         diff_services(states, guarding, default_allow),
+        diff_streams(states, guarding),
         diff_gateways(states, guarding),
+        diff_links(states, guarding[Guards.LINK]),
     ):
         if it:
             findings.append(it)

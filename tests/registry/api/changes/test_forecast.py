@@ -96,3 +96,18 @@ async def test_plan_warns_about_features_unsupported_by_connected_data_plane(sho
     plan = await shop.plan(limit)
     assert plan["Warnings"][1:] == [{"Text": "service orders: gRPC ignores RateLimits (at orders)"}]
     assert "report no calls" in plan["Notes"][-1]
+
+
+@pytest.mark.parametrize(
+    "change", [GETS, entry("defaults", Protocol="http"), entry("defaults", ExtAuthz={"Service": "stock"})]
+)
+async def test_plan_warns_if_a_port_with_streams_begins_to_need_http(shop, change):
+    async def warnings():
+        return [it for it in (await shop.plan(change))["Warnings"] if "TCP streams" in it["Text"]]
+
+    await shop.run(2, lambda: shop.both({200: 3}))
+    assert not await warnings()
+    await shop.run(2, lambda: shop.both({200: 3}, streamed=100))
+    await shop.run(70)
+    text = "some calls of the last hour may be TCP streams, which are refused from now on at orders"
+    assert await warnings() == [{"Text": text}]

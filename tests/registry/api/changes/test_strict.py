@@ -135,3 +135,27 @@ async def test_strict_apply_refuses_to_prune_or_open_the_egress_allow_list(shop,
     then = [ONCE, egress | {"Rules": rules}] if rules else [ONCE]
     assert "egress allow-list" in (await risks(shop, *then))["lost-guard"]
     assert await strictly(shop, *then) == 409
+
+
+@pytest.mark.parametrize(("streamed", "status"), [(0, 409), (100, 200)], ids=["requests", "tcp streams"])
+async def test_declaring_tcp_loses_a_guard_only_if_http_calls_were_seen(shop, streamed, status):
+    await shop.run(5, lambda: shop.both({200: 3}, streamed=streamed))
+    tcp = entry("defaults", Protocol="tcp")
+    assert list(await risks(shop, tcp)) == ["lost-guard"] * (not streamed)
+    assert await strictly(shop, tcp) == status
+
+
+async def test_tcp_for_a_new_service_or_one_more_port_is_no_risk(shop):
+    await shop.run(5, lambda: shop.both({200: 3}))
+    assert not await risks(shop, entry("defaults", Ports=[{"Name": "sql", "Protocol": "tcp"}]))
+    await shop.apply({"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}})
+    assert not await risks(shop, entry("defaults", "db", Protocol="tcp"))
+    assert "lost-guard" in await risks(shop, entry("defaults", "stock", Protocol="tcp"))
+
+
+async def test_pruning_intentions_in_use_warns_but_passes(shop):
+    await shop.apply(default("deny"), intentions(web="allow"), **GIT)
+    await shop.run(5, lambda: shop.both({200: 3}))
+    warnings = (await shop.plan(default("deny"), **GIT))["Warnings"]
+    assert warnings == [{"Text": "this denies callers of the last hour: web → orders"}]
+    assert await strictly(shop, default("deny")) == 200
