@@ -73,6 +73,7 @@ class ChangeEvaluator:
     ) -> None:
         self.watch = watch
         self.began_s = now_s
+        self._complete_since_s = complete_since_s
         self.has_losses = False
         self._default_allow = default_allow
         self._services = frozenset(watch.services)
@@ -197,7 +198,8 @@ class ChangeEvaluator:
         harms += (it for it in losses if not self._denials.get(it.pair))
         discounted = (self._discount_upstream_failure(state, it) for it in harms)
         worst = max(discounted, key=lambda it: it.weight, default=None)
-        is_over = now_s - self.began_s >= self.watch.duration_ms / 1000 and (
+        watched_s = now_s - max(self.began_s, self._complete_since_s)
+        is_over = watched_s >= self.watch.duration_ms / 1000 and (
             self._successes.is_ready or not any(it.per_minute for it in self.watch.baselines)
         )
         if worst and worst.weight is Confidence.PROVEN:
@@ -345,7 +347,9 @@ class ChangeEvaluator:
         for pair, old in self._baselines.items():
             meter = self._meters.get(pair)
             new = (meter.whole if meter else Evidence()).reconcile(_trust_level(state, pair))
-            calls, is_worse = new.confirmed, any(it.by_any > LIKELY for it in _compare_error_rates(new, old))
+            is_from_peer = bool(split_qualified(pair[0])[1])  # then only the called side reports here
+            calls = new.by_called.calls if is_from_peer else new.confirmed
+            is_worse = any(it.by_any > LIKELY for it in _compare_error_rates(new, old))
             if pair[0] == OUTSIDE or (is_worse and self._profiles[pair].only_admitted):
                 continue
             if min(calls, old.calls) >= REQUESTS_MIN:

@@ -1,5 +1,6 @@
 """Missing figures neither undo a change nor let it pass."""
 
+from itertools import cycle
 from uuid import uuid4
 
 import pytest
@@ -72,8 +73,18 @@ async def test_late_reports_during_a_watch_are_no_outage(shop, gap, calls, expec
     gap(shop)
     await shop.run(10)
     assert await outcome(shop, number) == "watching"
-    await shop.run(12, lambda: shop.both(calls))
+    await shop.run(17, lambda: shop.both(calls))
     assert await outcome(shop, number) == expected
+
+
+@GAPS
+async def test_strict_watch_undoes_a_slow_callers_outage_also_after_a_gap(shop, gap):
+    rates = cycle((1, 2))
+    await shop.run(20, lambda: shop.both({200: next(rates)}))
+    number = await shop.apply(NEW_PROTOCOL, Watch="15s", Strict=True)
+    gap(shop)
+    await shop.run(27)
+    assert await outcome(shop, number) == "undone"
 
 
 async def test_watch_with_lost_reports_does_not_pass(shop):
@@ -111,6 +122,14 @@ async def test_silence_of_a_slow_caller_does_not_pass_beside_a_busy_one(shop):
     assert await outcome(shop, number) == "in-doubt"
 
 
+async def test_calls_from_a_peer_are_enough_to_pass_a_change(shop):
+    await shop.apply(PEER_ALLOWED)
+    await shop.run(20, lambda: shop.received(GOOD, by="web@west"))
+    number = await shop.apply(LIMIT, Watch="15s", Strict=True)
+    await shop.run(17, lambda: shop.received(GOOD, by="web@west"))
+    assert await outcome(shop, number) == "good"
+
+
 async def test_strict_watch_sees_failures_that_only_calls_from_a_peer_get(shop):
     def calls(statuses):
         shop.both(GOOD)
@@ -139,5 +158,5 @@ async def test_new_leader_does_not_pass_the_end_of_an_export_that_the_log_knows_
     shop.elect()
     await shop.run(waits_s)
     number = await shop.apply(exports("stock"), Watch="5s", Strict=strict, Accept=list(Risk))
-    await shop.run(7)
+    await shop.run(17)
     assert await outcome(shop, number) == "in-doubt"

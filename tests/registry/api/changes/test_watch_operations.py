@@ -112,6 +112,6 @@ async def test_new_leader_compares_a_method_with_its_whole_edge(shop, traffic, b
     await traffic.run(20, before)
     number = await shop.apply(CHANGE, Watch="15s", Strict=True)
     shop.elect()
-    await traffic.run(21, after)
+    await traffic.run(27, after)
     found, reason = await traffic.verdict(number)
     assert (found, "shop.Till/Pay" in reason) == (outcome, outcome != "good"), reason
