@@ -46,7 +46,7 @@ def upgrade(installed: Path) -> None:
 def test_previous_release_still_exports_spans_after_files_are_upgraded_on_disk(installed: Path) -> None:
     span = ended()
     call = repr(span).replace(repr(span.call.direction), "old.Direction.OUTBOUND")
-    call = call.replace(", trace_state=''", "")  # the released class lacks these fields
+    call = call.replace(", trace_state='', grpc_message=''", "")  # the released class lacks these fields
     call = call.replace(f", outcome={span.outcome!r}", "")
     with http_collector() as received:
         command = [sys.executable, "-c", FIRST_SPAN.format(call=call), received.endpoint]
