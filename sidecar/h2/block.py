@@ -206,7 +206,7 @@ class Extra:
 
     def value(self, name: bytes) -> bytes | None:
         """The value of the first field of that name."""
-        fields = self.get_fields(frozenset((name,))) if name in self.wire else ()
+        fields = self.get_fields(frozenset((name,))) if self.wire.find(name) >= 0 else ()
         return fields[0][1] if fields else None
 
 

@@ -20,7 +20,9 @@ GENERATION_MAX: Final = 1024  # at least so many answers are kept, and at most t
 
 def _fingerprint(request: Block, body: list[bytes] | None) -> int:
     first: bytes = body[0] if body else b""
-    return hash(request.head.path) ^ hash(part(first, 0, min(len(first), COMPARED_BYTES)))
+    if len(first) > COMPARED_BYTES:
+        first = part(first, 0, COMPARED_BYTES)
+    return hash(request.head.path) ^ hash(first)
 
 
 def _repetition_key(request: Block) -> int:
@@ -41,10 +43,11 @@ class RecentAnswers:
         if len(self._newer) >= GENERATION_MAX:
             self._older, self._newer = self._newer, {}
         key = _fingerprint(request, body)
-        if key in self._newer:
-            self._newer[~key] = self._newer[key]  # the answer before the last
+        last = self._newer.get(key)
+        if last is not None:
+            self._newer[~key] = last  # the answer before the last
         self._newer[key] = now
-        if PREVIOUS_ATTEMPTS in request.extra.wire:
+        if request.extra.wire.find(PREVIOUS_ATTEMPTS) >= 0:  # `in` first tries it as an int: 0.3 µs more
             self._newer[_repetition_key(request)] = now
 
     def is_lost_hedge(self, request: Block, body: list[bytes] | None, started: float, now: float) -> bool:
