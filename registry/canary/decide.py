@@ -49,6 +49,7 @@ WAITING_MIN = 0.1  # the lowest "normal" number of waiting calls; a rollback the
 OPEN_MIN = 1.0  # the lowest "normal" number of open calls; a rollback then needs at least 10 open
 LOST_MIN = 3  # a version with no healthy instance is rolled back once this many calls have failed or wait
 BROKEN_SHARE = 0.01  # an instance that fails no more than this share of its calls is not broken
+FAR_MARGIN = 0.05  # wide enough for an old share that is too low by chance
 PERHAPS = "perhaps worse: "
 DOUBT = "in doubt, as one side alone says so: "
 
@@ -286,7 +287,7 @@ def _find_far_worse(canary: ServiceCanary, step: StepStats) -> str:
     """
     for it in comparisons(canary, step.baseline):
         new, old = step.new.count(it.measure.axis), it.old.calls
-        share = tolerated_share(old.sure / max(1, old.good + old.sure), it.measure.margin)
+        share = tolerated_share(old.sure / max(1, old.good + old.sure), FAR_MARGIN)
         excess = excess_over_expected(new.sure, (new.good + new.sure) * share)
         if not it.old.seconds and excess.neg_log_p > LIKELY:
             return PERHAPS + describe_regression(it, new.good, new.sure, old.sure, step.statuses)

@@ -82,6 +82,7 @@ TABLE: dict[str, tuple[Any, Action, str]] = {
         "9 of 35 calls got a 4xx answer",
     ),
     "as bad as few calls": (case(SMALL, calls(35, 9), calls(35, 6), 600), ON, "good: 35 calls"),
+    "slightly worse than few calls": (case(HALF, calls(1200, 18), calls(100), 600), ON, "good: 1200 calls"),
     "too few more to matter": (case(HALF, calls(10**6, 4000), calls(10**6)), ON, "good"),
     "given up": (
         case(HALF, calls(200, unanswered=100, given_up=100), FINE, 5),
