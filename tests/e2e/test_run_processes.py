@@ -91,6 +91,21 @@ def test_exit_code_on_shutdown_propagates_through_wrapper_script(run):
         assert process.wait(60) == 3
 
 
+def test_server_is_signalled_only_after_its_wrapper_scripts_have_died(run):
+    code = """
+import os, signal
+parent = os.getppid()
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+print("begun", flush=True)
+signal.sigwait([signal.SIGTERM])
+os._exit(3 if os.getppid() != parent else 4)
+"""
+    with started(run(behind(NO_EXEC, behind(NO_EXEC, [sys.executable, "-ISc", code])))) as (process, output):
+        output.expect("begun")
+        process.terminate()
+        assert process.wait(60) == 3
+
+
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_weft_run_exits_with_same_signal_as_child_process(run, number):
     script = "sh -c 'echo begun; exec sleep 600' & wait"  # the background command ignores SIGINT

@@ -61,6 +61,7 @@ class Application:
         self._exited = asyncio.Event()
         self._signalled: set[int] = set()  # groups that have had the stop signal
         self._orphans: set[int] = set()  # processes that we have adopted during the stop
+        self._wrappers: set[int] = set()  # scripts that have had the stop signal before their group
         self._spared: set[int] = set()  # not signalled yet, since a script's trap may stop them
         self._spared_until = math.inf
         # None unless we stop with SIGINT. Then: the pids that ignore SIGINT and got the stop signal instead.
@@ -186,14 +187,27 @@ class Application:
         for group in groups - self._signalled:
             if self._interrupted is not None:
                 signal_group(group, signal.SIGINT)
+            elif self._end_wrapper_scripts(group, processes):
+                continue
             elif not self._signal_script(group, processes):
                 signal_group(group, number)
             signal_group(group, signal.SIGCONT)
-        self._signalled |= groups
+            self._signalled.add(group)
         if self._interrupted is not None:  # a script's background commands ignore SIGINT
             deaf = {it.pid for it in processes if process_tree.ignores_signal(it.pid, signal.SIGINT)}
             signal_each(deaf - self._interrupted, number)
             self._interrupted |= deaf
+
+    def _end_wrapper_scripts(self, group: int, processes: Sequence[process_tree.Process]) -> bool:
+        """Signals the group's topmost scripts that die of the stop signal. Returns whether one is left.
+        Their children must wait, because a dying shell may still reap its server and lose the exit code."""
+        number = self._program.stop_signal
+        members = [it for it in processes if it.group == group]
+        scripts = {it.pid for it in members if process_tree.is_script_killed_by(it, number)}
+        signal_each(scripts, number)
+        signal_each(scripts, signal.SIGCONT)
+        self._wrappers |= scripts
+        return any(it.pid in self._wrappers for it in members)
 
     def _signal_script(self, group: int, processes: Sequence[process_tree.Process]) -> bool:
         """If `group` is led by a shell script that traps the stop signal, signals all but the script's

@@ -80,6 +80,12 @@ def pids_under_trap(script: Process, number: int) -> set[int]:
     return {it.pid for it in below if number in _handled_signals(it.pid)}
 
 
+def is_script_killed_by(process: Process, number: int) -> bool:
+    """Whether the process is a shell with children that neither traps nor ignores the signal."""
+    is_script = bool(process.children) and _executable_name(process.pid) in _SHELLS
+    return is_script and number not in _read_signal_masks(process.pid, "SigCgt:", "SigIgn:")
+
+
 def ignores_signal(pid: int, number: int) -> bool:
     return number in _read_signal_masks(pid, "SigIgn:")
 
