@@ -7,10 +7,6 @@ class WorkerLost(Unavailable):
     """Expected. The process at the other end of a channel is gone."""
 
 
-class FetchFailed(Unavailable):
-    """Expected. A remote key set could not be fetched."""
-
-
 class TapsFull(Unavailable):
     """Expected. The limit of open taps is reached."""
 

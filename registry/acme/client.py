@@ -27,8 +27,10 @@ from josepy.jwa import ES256
 from josepy.jwk import JWK
 
 from weft import __version__
-from weft.kernel import pem, trust
+from weft.kernel import pem
 from weft.kernel.errors import Unavailable
+from weft.kernel.outgoing.blocking_sessions import outside_session
+from weft.kernel.outgoing.routes import FetchFailed
 from weft.kernel.site_certificates import parse_leaf
 from weft.kernel.tls import memory_file
 
@@ -104,12 +106,11 @@ class _Network(client.ClientNetwork):
     """Speaks only HTTPS, bounds each response, and ends the order once `stop` is set."""
 
     def __init__(self, account_key: str, roots_file: str, stop: threading.Event) -> None:
-        machine_roots = trust.bundle("REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE")
-        key, roots = JWK.load(account_key.encode()), cast(bool, roots_file or machine_roots or True)
+        key, roots = JWK.load(account_key.encode()), cast(bool, roots_file or True)
         super().__init__(
             key, alg=ES256, verify_ssl=roots, user_agent=f"weft/{__version__}", timeout=REQUEST_TIMEOUT_S
         )
-        self.session.adapters.pop("http://")
+        self.session = outside_session()
         self.session.hooks["response"].append(self._buffer_response)
         self.stop = stop
         self.retry_after_s = 0.0
@@ -265,7 +266,8 @@ def _failed_hosts(error: Exception, hosts: Sequence[str]) -> list[str]:
 
 def _is_unreachable(error: Exception) -> bool:
     is_unreadable = isinstance(error, requests.JSONDecodeError)
-    return not is_unreadable and (isinstance(error, OSError) or isinstance(error.__context__, OSError))
+    is_cut_off = isinstance(error, OSError | FetchFailed) or isinstance(error.__context__, OSError)
+    return is_cut_off and not is_unreadable
 
 
 def _describe_error(error: Exception, entry: AcmeCertificate) -> str:
@@ -282,4 +284,5 @@ def _describe_error(error: Exception, entry: AcmeCertificate) -> str:
 
 
 def _root_cause(error: BaseException) -> BaseException:
-    return _root_cause(error.__context__) if error.__context__ else error
+    cause = None if isinstance(error, FetchFailed) else error.__context__
+    return _root_cause(cause) if cause else error

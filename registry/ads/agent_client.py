@@ -9,6 +9,7 @@ import grpc
 
 from weft.kernel.errors import Unavailable, UsageError
 from weft.kernel.limits import CONFIG_MESSAGE_BYTES_MAX
+from weft.kernel.outgoing.channels import open_channel
 from weft.pb.vendor.envoy.v3.core_pb2 import Node
 from weft.pb.vendor.envoy.v3.discovery_pb2 import DiscoveryRequest, DiscoveryResponse
 from weft.pb.vendor.envoy.v3.tls_pb2 import Secret
@@ -19,7 +20,6 @@ from ..xds.names import LEAF_SECRET, SECRET
 _OPTIONS = (
     ("grpc.max_receive_message_length", CONFIG_MESSAGE_BYTES_MAX),
     ("grpc.max_reconnect_backoff_ms", 1_000),
-    ("grpc.enable_http_proxy", 0),
 )
 _REFUSALS = (grpc.StatusCode.PERMISSION_DENIED, grpc.StatusCode.NOT_FOUND, grpc.StatusCode.INVALID_ARGUMENT)
 
@@ -43,7 +43,7 @@ class AgentClient:
 
     def __init__(self, target: str, proxy_id: str, token: str) -> None:
         self._target = target
-        self._channel = grpc.aio.insecure_channel(target, _OPTIONS)
+        self._channel = open_channel(target, None, _OPTIONS)
         self._metadata = ((PROXY_KEY, proxy_id), (TOKEN_KEY, token))
 
     async def close(self) -> None:

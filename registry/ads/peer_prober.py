@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import structlog
 
-from weft.kernel import dialling
+from weft.kernel import dialling, trust
 from weft.kernel.addresses import is_ip
 from weft.mesh_client.session import Resources
 from weft.pb.mesh.v1 import mesh_pb2 as pb
@@ -28,7 +28,7 @@ PROBE_INTERVAL_S = 3.0  # with the probe's and Envoy's time-outs, detection stay
 HEALTHY_THRESHOLD = 2  # probe rounds that must succeed before Envoy's health checks are turned off
 REFUSALS_MAX = 8  # probe attempts while all are refused; a load balancer may pick another replica each time
 PATHS_MAX = 4  # the most paths probed per peer, and the most addresses probed per DNS name
-_CLIENT = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+_CLIENT = trust.client_context()
 
 
 class Result(Enum):

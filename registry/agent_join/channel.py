@@ -5,6 +5,7 @@ from typing import Any
 import grpc
 import grpc.aio
 
+from weft.kernel.outgoing.channels import open_channel
 from weft.kernel.peers import server_name
 from weft.pb.agent.v1 import agent_pb2 as pb
 from weft.pb.agent.v1 import agent_pb2_grpc
@@ -20,7 +21,6 @@ _OPTIONS: tuple[tuple[str, Any], ...] = (
     ("grpc.max_reconnect_backoff_ms", 1_000),
     ("grpc.enable_retries", 0),
     ("grpc.use_local_subchannel_pool", 1),  # a new certificate needs a new connection
-    ("grpc.enable_http_proxy", 0),
 )
 
 
@@ -36,7 +36,7 @@ class ServerChannel:
             membership.chain_pem.encode(),
         )
         name = ("grpc.ssl_target_name_override", server_name(membership.datacenter))
-        self._channel = grpc.aio.secure_channel(address, credentials, options=(name, *_OPTIONS))
+        self._channel = open_channel(address, credentials, options=(name, *_OPTIONS))
         self._stub: Any = agent_pb2_grpc.AgentsStub(self._channel)
 
     async def close(self) -> None:

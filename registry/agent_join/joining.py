@@ -19,8 +19,9 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 from google.protobuf import json_format
 
 from ca.bundle import der_to_pem
-from weft.kernel import dialling
+from weft.kernel import dialling, trust
 from weft.kernel.errors import WeftError
+from weft.kernel.outgoing.sessions import open_session
 from weft.kernel.peers import server_name
 from weft.kernel.systemd import notify
 from weft.kernel.tls import peer_chain
@@ -91,7 +92,7 @@ class Joiner:
     async def _try_server(self, server: str, key: ec.EllipticCurvePrivateKey) -> pb.JoinResponse:
         """Raises JoinRefused, UntrustedServer, ServersUnreachable."""
         endpoint = await pinned_endpoint(server, self._token.pins, self._datacenter)
-        async with aiohttp.ClientSession() as session:
+        async with open_session() as session:
             return await request_join(session, endpoint, self._token, self._node, key)
 
 
@@ -178,7 +179,7 @@ async def check_servers(servers: Sequence[str], pins: Sequence[bytes]) -> list[s
             return str(error)
         return ""
 
-    async with aiohttp.ClientSession() as session:
+    async with open_session() as session:
         return [it for it in await asyncio.gather(*map(check, servers)) if it]
 
 
@@ -199,9 +200,8 @@ def _pinned_root(server: str, chain: Sequence[x509.Certificate], pins: Sequence[
 
 async def _fetch_certificates(server: str) -> list[x509.Certificate]:
     parts = urlsplit(f"https://{server}")
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = trust.unverified_context()  # the caller checks the pin instead
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # the caller checks the pin instead
     try:
         async with asyncio.timeout(TIMEOUT_S):
             _, writer = await dialling.open_connection(
@@ -224,7 +224,6 @@ async def _fetch_certificates(server: str) -> list[x509.Certificate]:
 
 
 def tls_context_for(root_pem: str) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # checks the name and the chain
+    context = trust.client_context(root_pem)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.load_verify_locations(cadata=root_pem)
     return context

@@ -17,6 +17,7 @@ from weft.kernel.addresses import join_host_port, port_of
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import ConfigError, WeftError
 from weft.kernel.lineage import Lineage
+from weft.kernel.outgoing.sessions import open_session
 from weft.kernel.peers import server_name
 from weft.kernel.svid import UntrustedPeer, Verifier
 from weft.pb.agent.v1 import agent_pb2 as pb
@@ -86,7 +87,7 @@ class Recovery:
     async def attempt(self, text: JoinText | None, *, as_stranger: bool = False) -> MembershipStatus | None:
         """Makes one recovery attempt. Returns None if the agent got a new certificate, or else its current
         state. With `as_stranger`, the agent joins with the token `text` alone, without its old key."""
-        async with aiohttp.ClientSession() as session:
+        async with open_session() as session:
             try:
                 own, foreign = await self._find_servers(session, text)
                 if own is None:

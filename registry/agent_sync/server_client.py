@@ -19,9 +19,11 @@ import structlog
 from multidict import CIMultiDict
 from yarl import URL
 
+from weft.kernel import trust
 from weft.kernel.addresses import join_host_port
 from weft.kernel.bodies import read_up_to
 from weft.kernel.errors import WeftError
+from weft.kernel.outgoing.sessions import open_session
 from weft.kernel.tls import load_ca_file
 
 from ..agent_join.lookup import Endpoint
@@ -69,7 +71,7 @@ class Trust:
 
     def ssl_context(self) -> ssl.SSLContext:
         """Raises ConfigError."""
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # checks the name and the chain
+        context = trust.client_context()
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         if self.ca_file:
             load_ca_file(context, self.ca_file, "--tls-ca")
@@ -313,11 +315,10 @@ def _should_fail_over(response: OpenResponse) -> bool:
 
 
 def _create_session(connector: CheckedConnector) -> aiohttp.ClientSession:
-    return aiohttp.ClientSession(
+    return open_session(
         connector=connector,
         cookie_jar=aiohttp.DummyCookieJar(),
         timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S),
-        trust_env=False,
         auto_decompress=False,
         skip_auto_headers=("User-Agent", "Accept", "Accept-Encoding", "Content-Type"),
     )

@@ -14,10 +14,13 @@ from urllib.parse import parse_qsl, urlencode
 import aiohttp
 import grpc
 
+from weft.kernel import trust
 from weft.kernel.aio import Tasks
 from weft.kernel.bodies import BodyTooLarge, read_all
 from weft.kernel.durations import parse_duration_s
 from weft.kernel.errors import ConfigError, UsageError
+from weft.kernel.outgoing.channels import open_channel
+from weft.kernel.outgoing.sessions import open_session
 from weft.kernel.warning_header import WARNINGS
 from weft.pb.agent.v1.agent_pb2 import Rival
 from weft.pb.mesh.v1 import mesh_pb2 as pb
@@ -121,7 +124,7 @@ class LeaderClient:
 
     def _http_session(self) -> aiohttp.ClientSession:
         if self._session is None:
-            self._session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=TIMEOUT_S))
+            self._session = open_session(timeout=aiohttp.ClientTimeout(total=TIMEOUT_S))
         return self._session
 
     def _tls_context(self) -> ssl.SSLContext:
@@ -201,7 +204,7 @@ class LeaderClient:
         return channel
 
     def _open_channel(self, address: str) -> grpc.aio.Channel:
-        return grpc.aio.secure_channel(
+        return open_channel(
             address,
             grpc.ssl_channel_credentials(self._material().roots_pem),
             options=(
@@ -239,7 +242,7 @@ def _cap_blocking_wait(target: str) -> str:
 
 
 def _build_tls_context(roots_pem: bytes) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # checks the name and the chain
+    context = trust.client_context()
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     try:
         context.load_verify_locations(cadata=roots_pem.decode("ascii"))

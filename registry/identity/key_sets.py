@@ -1,28 +1,22 @@
 """Fetches and caches the keys of auth methods, with limits on time, size, rate and target addresses."""
 
 import asyncio
-import ssl
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-import aiohttp
 import structlog
+from yarl import URL
 
-from weft.kernel import pem, trust
-from weft.kernel.blocking import on_disk
-from weft.kernel.bodies import BodyTooLarge, read_all
+from weft.kernel import pem
 from weft.kernel.jose import PublicKey
+from weft.kernel.outgoing import outside
 
 from ..acl.key_set import DISCOVERY_PATH, InvalidKeyResponse, RemoteKeys, parse_jwks_uri, read_key_set
-from ..local_services.errors import ForbiddenAddress
-from ..local_services.sockets import checked_connector
 from .errors import KeysUnreachable
 
 log = structlog.get_logger(__name__)
 
-TIMEOUT_S = 5.0  # the timeout of one fetch; a login waits for the fetch
-BODY_BYTES_MAX = 256 * 1024  # a JWKS that includes certificate chains reaches about 20 KiB
 FRESH_S = 300.0  # cached keys are used this long without a new fetch
 STALE_S = 3600.0  # cached keys are used this long if the identity provider does not answer
 RETRY_DELAY_S = 10.0  # the minimum between two fetches, so that forged tokens cannot flood the provider
@@ -61,9 +55,7 @@ class KeySets:
             entry.asked_at = now
             try:
                 entry.keys, entry.fetched_at = await _fetch_keys(source), now
-            except (OSError, ssl.SSLError, aiohttp.ClientError, TimeoutError, ValueError) as error:
-                self._on_fetch_error(source, entry, now, error)
-            except (InvalidKeyResponse, ForbiddenAddress) as error:
+            except (outside.FetchFailed, InvalidKeyResponse, ValueError) as error:
                 self._on_fetch_error(source, entry, now, error)
             return entry.keys
 
@@ -83,29 +75,12 @@ class KeySets:
 
 
 async def _fetch_keys(source: RemoteKeys) -> tuple[PublicKey, ...]:
-    roots = pem.certificates(source.ca_pem.encode(), "the CA certificate").decode() if source.ca_pem else None
-    context = (
-        ssl.create_default_context(cadata=roots)
-        if roots
-        else await on_disk(trust.DIRECTORY, trust.default_context)
-    )
-    connector = checked_connector(ssl=context)
-    jar = aiohttp.DummyCookieJar()
-    limit = aiohttp.ClientTimeout(total=TIMEOUT_S)
-    async with aiohttp.ClientSession(connector=connector, cookie_jar=jar, timeout=limit) as http:
-        url = source.url
-        if source.discovered:
-            url = parse_jwks_uri(await _fetch_body(http, url.rstrip("/") + DISCOVERY_PATH), url)
-        return read_key_set(await _fetch_body(http, url))
+    roots = pem.certificates(source.ca_pem.encode(), "the CA certificate").decode() if source.ca_pem else ""
 
+    async def get(url: str) -> bytes:
+        return await outside.get(str(URL(url)), roots_pem=roots)  # URL escapes what is not ASCII
 
-async def _fetch_body(http: aiohttp.ClientSession, url: str) -> bytes:
-    """Fetches exactly the operator's URL, without redirects. Raises InvalidKeyResponse,
-    aiohttp.ClientError."""
-    async with http.get(url, allow_redirects=False, headers={"Accept": "application/json"}) as answer:
-        if answer.status != 200:
-            raise InvalidKeyResponse(f"{url}: HTTP status {answer.status}")
-        try:
-            return await read_all(answer.content, BODY_BYTES_MAX)
-        except BodyTooLarge as error:
-            raise InvalidKeyResponse(f"{url}: {error}") from None
+    url = source.url
+    if source.discovered:
+        url = parse_jwks_uri(await get(url.rstrip("/") + DISCOVERY_PATH), url)
+    return read_key_set(await get(url))

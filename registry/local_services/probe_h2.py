@@ -96,8 +96,7 @@ async def _exchange(
 ) -> CheckResult:
     context = None
     if not definition.h2ping_plaintext:
-        context = await tls_context(definition)
-        context.set_alpn_protocols(["h2"])
+        context = await tls_context(definition, "h2")
     reader, writer = await target.open(context, definition.tls_server_name)
     try:
         tls = writer.get_extra_info("ssl_object")  # None without TLS, or if the peer has closed

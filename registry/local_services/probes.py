@@ -20,6 +20,8 @@ from weft.kernel.addresses import is_ip, join_host_port
 from weft.kernel.blocking import on_disk
 from weft.kernel.bodies import read_up_to
 from weft.kernel.logs import without_secrets
+from weft.kernel.outgoing.channels import open_channel
+from weft.kernel.outgoing.sessions import open_session
 
 from ..catalog.tables.checks import CRITICAL, PASSING, WARNING, Check, CheckDefinition
 from .addresses import AddressPolicy
@@ -120,7 +122,7 @@ def _http_client(policy: AddressPolicy) -> aiohttp.ClientSession:
     """Creates a client for one probe, so that probes share no connection, cookie or proxy."""
     connector = checked_connector(policy, limit=0)
     jar: AbstractCookieJar = aiohttp.DummyCookieJar()
-    return aiohttp.ClientSession(connector=connector, cookie_jar=jar, trust_env=False, auto_decompress=False)
+    return open_session(connector=connector, cookie_jar=jar, auto_decompress=False)
 
 
 def _health_from_http_status(status: int) -> str:
@@ -199,7 +201,6 @@ async def _open_channel(definition: CheckDefinition, resolved: Target) -> grpc.a
     literals = (str(address[0]) for *_, address in addresses)
     name = definition.tls_server_name or host
     options: list[tuple[str, Any]] = [
-        ("grpc.enable_http_proxy", 0),
         ("grpc.use_local_subchannel_pool", 1),  # a probe must not share another's failed connection
         ("grpc.max_receive_message_length", OUTPUT_BYTES_MAX),
         ("grpc.default_authority", f"{name}:{port}"),
@@ -211,5 +212,5 @@ async def _open_channel(definition: CheckDefinition, resolved: Target) -> grpc.a
     if definition.grpc_use_tls:
         options.append(("grpc.ssl_target_name_override", name))
         credentials = grpc.ssl_channel_credentials(await on_disk(trust.DIRECTORY, trust.grpc_roots))
-        return grpc.aio.secure_channel(target, credentials, options=options)
-    return grpc.aio.insecure_channel(target, options=options)
+        return open_channel(target, credentials, options=options)
+    return open_channel(target, None, options=options)

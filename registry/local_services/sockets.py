@@ -11,7 +11,6 @@ from aiohttp.abc import ResolveResult
 
 from weft.kernel import dialling, trust
 from weft.kernel.addresses import split_host_port
-from weft.kernel.blocking import on_disk
 
 from ..catalog.tables.checks import Check, CheckDefinition
 from .addresses import ANYWHERE, AddressPolicy, restrict_to
@@ -92,9 +91,10 @@ async def resolve(target: str, policy: AddressPolicy, kind: socket.SocketKind = 
     return Target(host, addresses, port)
 
 
-async def tls_context(definition: CheckDefinition) -> ssl.SSLContext:
-    context = await on_disk(trust.DIRECTORY, trust.default_context)
-    if definition.tls_skip_verify:
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
+async def tls_context(definition: CheckDefinition, alpn: str = "") -> ssl.SSLContext:
+    if not definition.tls_skip_verify:
+        return await trust.load_default_context(alpn)
+    context = trust.unverified_context()
+    if alpn:
+        context.set_alpn_protocols([alpn])
     return context

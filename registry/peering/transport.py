@@ -9,6 +9,7 @@ import grpc
 
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import WeftError
+from weft.kernel.outgoing.channels import open_channel
 from weft.kernel.peers import tunnel_name
 from weft.pb.peering.v1 import peering_pb2 as pb
 from weft.pb.peering.v1.peering_pb2_grpc import PeeringStub
@@ -61,9 +62,8 @@ async def connect(
 def _open_channel(path: DialPath, credentials: grpc.ChannelCredentials, name: str) -> grpc.aio.Channel:
     """The `dns:` prefix keeps gRPC from taking a host named `unix` for a Unix socket."""
     target = f"{tunnel_name(path.address)}:443" if path.via else path.address
-    proxy = ("grpc.http_proxy", f"http://{path.via}") if path.via else ("grpc.enable_http_proxy", 0)
-    options = (("grpc.ssl_target_name_override", name), proxy, *_OPTIONS)
-    return grpc.aio.secure_channel(f"dns:///{target}", credentials, options)
+    options = (("grpc.ssl_target_name_override", name), *_OPTIONS)
+    return open_channel(f"dns:///{target}", credentials, options, gateway=path.via)
 
 
 async def _first_ready(channels: dict[DialPath, grpc.aio.Channel]) -> DialPath:

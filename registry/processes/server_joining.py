@@ -7,9 +7,11 @@ from http import HTTPStatus
 
 import aiohttp
 
+from weft.kernel import trust
 from weft.kernel.bodies import BodyTooLarge, read_all
 from weft.kernel.errors import ConfigError, Unavailable, WeftError
 from weft.kernel.limits import PRIVATE_FILE_BYTES_MAX
+from weft.kernel.outgoing.sessions import open_session
 from weft.kernel.systemd import notify
 
 from ..agent_join.joining import discover_root
@@ -52,7 +54,7 @@ async def fetch_secrets(text: ServerJoinText, node: str, asker: str) -> ClusterS
 async def _request_join(server: str, text: ServerJoinText, body: dict[str, str]) -> tuple[int, bytes]:
     """Sends one join request, and returns the response's status and body. The request holds a secret, so the
     server's certificate must chain to the root that the token pins."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = trust.client_context()
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     # Skip the host name check: the name contains the datacenter, which we do not know yet. Skipping is safe,
     # because the pinned root signs only the servers of one datacenter.
@@ -60,7 +62,7 @@ async def _request_join(server: str, text: ServerJoinText, body: dict[str, str])
     context.load_verify_locations(cadata=await discover_root(server, text.token.pins))
     try:
         async with (
-            aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(REQUEST_TIMEOUT_S)) as session,
+            open_session(timeout=aiohttp.ClientTimeout(REQUEST_TIMEOUT_S)) as session,
             session.put(f"https://{server}{PATH}", json=body, ssl=context, allow_redirects=False) as answer,
         ):
             return answer.status, await read_all(answer.content, PRIVATE_FILE_BYTES_MAX)

@@ -13,6 +13,7 @@ from yarl import URL
 
 from weft.kernel.bodies import read_up_to
 from weft.kernel.errors import WeftError
+from weft.kernel.outgoing.sessions import open_session
 
 log = structlog.get_logger(__name__)
 
@@ -59,7 +60,8 @@ class Prometheus:
         try:
             async with (
                 asyncio.timeout(TIMEOUT_S),
-                aiohttp.request("GET", url, allow_redirects=False) as response,
+                open_session() as session,
+                session.get(url, allow_redirects=False) as response,
             ):
                 if response.status not in _FORWARDED_STATUSES or response.content_type != "application/json":
                     raise self._record_outage(f"status {response.status}, {response.content_type}")

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import structlog
 
-from weft.kernel import dialling
+from weft.kernel import dialling, trust
 from weft.kernel.blocking import on_disk, on_disk_or
 from weft.kernel.errors import ConfigError
 from weft.kernel.tls import load_ca_file
@@ -61,7 +61,7 @@ class TlsDialer(PlainDialer):
         files = (Path(it).stat() for it in (tls.ca_file, tls.cert_file, tls.key_file) if it)
         stamp = [(it.st_ino, it.st_ctime_ns, it.st_size) for it in files]
         if self._loaded is None or self._loaded[0] != stamp:
-            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context = trust.client_context()
             context.minimum_version = ssl.TLSVersion.TLSv1_2  # outside servers may lack TLS 1.3
             context.hostname_checks_common_name = False
             load_ca_file(context, Path(tls.ca_file), "CAFile")

@@ -1,1 +1,1 @@
-"""Remote key sets of JWT providers. Begin with `cache`, which keeps them fresh. `fetch` downloads a set."""
+"""Remote key sets of JWT providers. `cache` keeps them fresh."""

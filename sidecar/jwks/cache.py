@@ -13,6 +13,7 @@ import structlog
 from weft.kernel.aio import Tasks
 from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
+from weft.kernel.outgoing.outside import get
 from weft.proxy_rules.key_sets import JWKS_BYTES_MAX, Key, parse_jwks
 
 from ..config.admission import JwtProvider, RemoteKeys
@@ -20,7 +21,6 @@ from ..policy.jwks_refresh import RefreshSchedule
 from ..policy.tokens import KeySet, inline_keys
 from ..telemetry.counters import KEY_FETCHES
 from ..telemetry.stats import Telemetry
-from .fetch import get
 
 Fetch = Callable[[str, float, int], Awaitable[bytes]]
 

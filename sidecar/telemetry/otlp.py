@@ -15,6 +15,7 @@ import structlog
 from weft.kernel import trust
 from weft.kernel.exposition import Exemplar
 from weft.kernel.histogram import BOUNDS_S
+from weft.kernel.outgoing.channels import DIRECT
 
 from .calls import EndedCall
 from .counters import SPANS
@@ -132,24 +133,27 @@ def exporter_for(endpoint: str) -> "SpanExporter":
     # Silence the library, which logs every failed attempt. `_log_change` logs once per outage instead.
     logging.getLogger("opentelemetry").setLevel(logging.CRITICAL)
     parts = urlsplit(endpoint)
-    overrides = "OTEL_EXPORTER_OTLP_CERTIFICATE", "OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE"
     if parts.scheme.startswith("http"):
-        import requests
         from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter as Http
+
+        from weft.kernel.outgoing.blocking_sessions import TrustingAdapter, inner_session
 
         from .racing_adapter import RacingAdapter
 
-        session = requests.Session()
-        session.mount(f"{parts.scheme}://{parts.netloc}/", RacingAdapter(endpoint, TIMEOUT_S))
-        session.trust_env = False  # ignore HTTP_PROXY and the like, which are meant for web traffic
+        class Adapter(RacingAdapter, TrustingAdapter):
+            """Joined here, because a running sidecar of an older version loads `racing_adapter` too."""
+
+        session = inner_session()
+        session.mount(f"{parts.scheme}://{parts.netloc}/", Adapter(endpoint, TIMEOUT_S))
         whole = parts if parts.path.strip("/") else parts._replace(path=TRACES_PATH)
-        return Http(whole.geturl(), trust.bundle(*overrides), timeout=TIMEOUT_S, session=session)
+        return Http(whole.geturl(), timeout=TIMEOUT_S, session=session)
     import grpc
     from opentelemetry.exporter.otlp.proto.grpc.trace_exporter import OTLPSpanExporter as Grpc
 
     insecure = parts.scheme == "grpc"
     # `Any`, because the exporter declares string values, but gRPC needs an integer here.
-    options: Any = (("grpc.enable_http_proxy", 0),)
+    options: Any = DIRECT
+    overrides = "OTEL_EXPORTER_OTLP_CERTIFICATE", "OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE"
     roots = None if insecure else trust.grpc_roots(*overrides)
     credentials = grpc.ssl_channel_credentials(roots) if roots else None
     return Grpc(parts.netloc, insecure, credentials, timeout=TIMEOUT_S, channel_options=options)

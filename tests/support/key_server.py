@@ -11,6 +11,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from tests.support.listener import ACCEPT_TURNS, close_listener
 
+OUTSIDE_NAME = "idp.example.test"  # also in the certificate, since no client asks a proxy for localhost
+
 
 def answer(body: bytes, status: str = "200 OK", *more: str) -> bytes:
     lines = (f"HTTP/1.1 {status}", f"Content-Length: {len(body)}", *more)
@@ -79,7 +81,7 @@ def _certificate() -> bytes:
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "key server")])
     now = datetime.now(UTC)
-    names = x509.SubjectAlternativeName([x509.DNSName("localhost")])
+    names = x509.SubjectAlternativeName([x509.DNSName("localhost"), x509.DNSName(OUTSIDE_NAME)])
     certificate = (
         x509.CertificateBuilder(name, name, key.public_key(), 1, now, now + timedelta(days=1))
         .add_extension(names, critical=False)

@@ -24,5 +24,5 @@ def test_only_dialling_module_opens_connections() -> None:
         and called not in OURS
     ]
     assert not wrong, (
-        f"call dialling.create_connection, or weft_cli.client.connecting in blocking code: {wrong}"
+        f"call dialling.create_connection, or weft.kernel.outgoing.connecting in blocking code: {wrong}"
     )

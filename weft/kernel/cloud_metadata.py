@@ -14,6 +14,9 @@ _METADATA = frozenset(
         "192.0.0.192",  # Oracle Cloud, older images
     )
 )
+METADATA_NAMES = frozenset(  # a proxy in the cloud resolves these, even if this machine does not
+    ("metadata", "metadata.google.internal", "metadata.goog", "instance-data", "instance-data.ec2.internal")
+)
 _NAT64 = ipaddress.ip_network("64:ff9b::/96")  # RFC 6052: an IPv4 address in the last 32 bits
 _SIX_TO_FOUR = ipaddress.ip_network("2002::/16")  # RFC 3056
 

@@ -18,6 +18,7 @@ from ..kernel.errors import ConfigError
 from ..kernel.limits import CONFIG_MESSAGE_BYTES_MAX
 from ..kernel.lineage import METADATA_KEY as LINEAGE_KEY
 from ..kernel.lineage import Lineage
+from ..kernel.outgoing.channels import open_channel
 from ..kernel.own_address import has_address_changed, is_local_address, own_address
 from ..kernel.timestamps import rfc3339
 from . import DATA_PLANE_KEY, HEARTBEATS, PROBLEMS_MAX
@@ -43,8 +44,6 @@ _OPTIONS: tuple[tuple[str, Any], ...] = (
     ("grpc.min_reconnect_backoff_ms", 2_000),  # despite its name, the handshake time-out
     ("grpc.max_reconnect_backoff_ms", 1_000),
     ("grpc.enable_retries", 0),
-    # A proxy named in the environment is meant for web browsers, not for the control plane.
-    ("grpc.enable_http_proxy", 0),
 )
 
 
@@ -186,7 +185,7 @@ class Session:
     def _stub(self) -> "mesh_pb2_grpc.MeshAsyncStub":
         if self._channel is None:
             pinned = grpc.ssl_channel_credentials(root_certificates=self._root)
-            self._channel = grpc.aio.secure_channel(self.address, pinned, options=_OPTIONS)
+            self._channel = open_channel(self.address, pinned, options=_OPTIONS)
         return mesh_pb2_grpc.MeshStub(self._channel)
 
     @asynccontextmanager

@@ -18,17 +18,17 @@ import orjson
 from click.core import ParameterSource
 
 from weft import __version__
+from weft.kernel import trust
 from weft.kernel.addresses import is_loopback, join_host_port
 from weft.kernel.errors import ConfigError, Unavailable, UsageError, WeftError
 from weft.kernel.files import read_token
+from weft.kernel.outgoing.connecting import HttpConnection, HttpsConnection
 from weft.kernel.text import parse_token_text, trim
 from weft.kernel.tls import load_ca_file
-from weft.kernel.trust import add_machine_roots
 from weft.kernel.warning_header import WARNINGS
 
 from ..views.output import CLIENT_KEY, say
 from . import cluster_store, login_store
-from .connecting import HttpConnection, HttpsConnection
 
 ADDRESS_DEFAULT = "127.0.0.1:8500"
 ADDRESS_VARIABLES = ("WEFT_HTTP_ADDR", "CONSUL_HTTP_ADDR")
@@ -261,12 +261,11 @@ class ApiClient:
             return _UnixConnection(self._path, timeout_s)
         if self._scheme == "http":
             return HttpConnection(self._host, self._port, timeout=timeout_s)
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # checks the name and the chain
         if self._ca_file:
+            context = trust.client_context()
             load_ca_file(context, Path(self._ca_file), "--ca-file")
         else:
-            context.load_default_certs()
-            add_machine_roots(context)
+            context = trust.default_context()
         return HttpsConnection(self._host, self._port, timeout=timeout_s, context=context)
 
 

@@ -6,10 +6,11 @@ from concurrent.futures import ThreadPoolExecutor
 from shlex import quote
 from typing import Any
 
+from weft.kernel import trust
 from weft.kernel.addresses import join_host_port
+from weft.kernel.outgoing.connecting import connect
 from weft.kernel.peers import qualified
 
-from ..client.connecting import connect
 from .deadline import lookup_hangs
 from .finding import Finding, format_names, limit_findings, note, problem
 from .remedies import Remedies, run_doctor_on
@@ -101,8 +102,7 @@ def handshake_failure(host: str, port: int, sni: str) -> str:
     """Returns why a TLS handshake fails, or "". The probe sends no data and verifies no identity."""
     if lookup_hangs(host):
         return "the resolver of this machine hangs"
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context = trust.unverified_context()
     try:
         plain = connect(host, port, PROBE_S)
     except (OSError, UnicodeError):

@@ -12,11 +12,12 @@ from typing import Any
 
 from cryptography import x509
 
+from weft.kernel import trust
 from weft.kernel.addresses import host_of, port_of
 from weft.kernel.clock import utc_now
 from weft.kernel.lineage import Lineage
+from weft.kernel.outgoing.connecting import HttpsConnection, connect
 
-from ..client.connecting import HttpsConnection, connect
 from .cluster import Reachability, Server
 from .deadline import lookup_hangs
 from .machine import is_local_address
@@ -62,12 +63,8 @@ def _probe_server(address: str, root_pem: str, token: str) -> Server:
 def _tls_context(root_pem: str) -> ssl.SSLContext:
     """Returns a TLS context that trusts `root_pem`, or verifies nothing if `root_pem` is empty. Host names
     are not checked, because that root signs only server certificates."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = trust.client_context(root_pem) if root_pem else trust.unverified_context()
     context.check_hostname = False
-    if root_pem:
-        context.load_verify_locations(cadata=root_pem)
-    else:
-        context.verify_mode = ssl.CERT_NONE
     return context
 
 

@@ -129,9 +129,11 @@ def _check_grpc(host: str, port: int, service: str) -> HealthResult:
     import grpc
     from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-    options = [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)]
+    from weft.kernel.outgoing.channels import open_blocking_channel
+
+    options = [("grpc.use_local_subchannel_pool", 1)]
     failure = ProbeResult.FAILED
-    with grpc.insecure_channel(join_host_port(host, port), options) as channel:
+    with open_blocking_channel(join_host_port(host, port), options) as channel:
         request = health_pb2.HealthCheckRequest(service=service)
         try:
             answer = health_pb2_grpc.HealthStub(channel).Check(request, timeout=CHECK_TIMEOUT_S)

@@ -9,8 +9,8 @@ from typing import Any
 
 from weft.kernel.addresses import port_of
 from weft.kernel.instance_states import State
+from weft.kernel.outgoing.connecting import HttpConnection
 
-from ..client.connecting import HttpConnection
 from .instance import Upstream
 
 TIMEOUT_S = 1.0

@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 import grpc
 
 from weft.kernel import trust
+from weft.kernel.outgoing.channels import open_channel
 from weft.pb.vendor.etcd.v3 import rpc_pb2 as pb
 from weft.pb.vendor.etcd.v3 import rpc_pb2_grpc as rpc
 
@@ -315,11 +316,11 @@ async def _watch_responses(call: Any) -> AsyncIterator[pb.WatchResponse]:
 def _open_channel(address: EtcdAddress, endpoint: str) -> grpc.aio.Channel:
     tls = address.tls
     if tls is None:
-        return grpc.aio.insecure_channel(endpoint, options=_OPTIONS)
+        return open_channel(endpoint, None, options=_OPTIONS)
     credentials = grpc.ssl_channel_credentials(
         tls.roots or trust.grpc_roots(), tls.key or None, tls.certificate or None
     )
-    return grpc.aio.secure_channel(endpoint, credentials, options=_OPTIONS)
+    return open_channel(endpoint, credentials, options=_OPTIONS)
 
 
 # Requests

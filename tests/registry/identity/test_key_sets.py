@@ -13,12 +13,13 @@ from structlog.testing import capture_logs
 
 from registry.acl.key_set import InvalidKeyResponse, RemoteKeys, parse_jwks_uri, read_key_set
 from registry.identity.errors import KeysUnreachable
-from registry.identity.key_sets import BODY_BYTES_MAX, FRESH_S, RETRY_DELAY_S, STALE_S, KeySets
+from registry.identity.key_sets import FRESH_S, RETRY_DELAY_S, STALE_S, KeySets
 from registry.processes.settings import AclSettings
 from tests.support.acl_registry import bootstrap, make
 from tests.support.key_server import KeyServer, answer, chunked
 from tests.support.registry import Client, running_registry
 from tests.support.tokens import jwk, jwks, key
+from weft.kernel.outgoing.outside import BODY_BYTES_MAX
 
 
 @pytest.fixture

@@ -9,8 +9,8 @@ import pytest
 
 from tests.support.processes import free_port
 from weft.kernel.errors import Unavailable
+from weft.kernel.outgoing.connecting import HttpConnection
 from weft_cli.client.api import START_S, ApiClient
-from weft_cli.client.connecting import HttpConnection
 
 
 class Late:

@@ -9,8 +9,8 @@ import pytest
 
 from tests.support.key_server import KeyServer, answer
 from tests.support.multi_address_hosts import CLOSED, LIVE, NAME, SILENT, resolve, silent
+from weft.kernel.outgoing.connecting import connect
 from weft_cli.client.api import ApiClient
-from weft_cli.client.connecting import connect
 
 PATIENCE_S = 20.0
 

@@ -1,17 +1,17 @@
-"""Opens blocking connections. If a name has several addresses, `weft.kernel.dialling` races them."""
+"""Opens blocking connections for inner traffic. `weft.kernel.dialling` races the addresses of a name."""
 
 import http.client
 import socket
 from typing import Any
 
-from weft.kernel.addresses import is_ip
+from ..addresses import is_ip
 
 
 def connect(host: str, port: int, timeout_s: float | None) -> socket.socket:
     """As `socket.create_connection`. Raises OSError, UnicodeError."""
     addresses = _look_up(host, port, timeout_s)
     if len(addresses) > 1:
-        from weft.kernel.dialling import race_blocking  # imported late, because it loads asyncio
+        from ..dialling import race_blocking  # imported late, because it loads asyncio
 
         return race_blocking(addresses, timeout_s)
     family, kind, protocol, _, address = addresses[0]
@@ -28,7 +28,7 @@ def connect(host: str, port: int, timeout_s: float | None) -> socket.socket:
 def _look_up(host: str, port: int, timeout_s: float | None) -> list[Any]:
     if is_ip(host):
         return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    from weft.kernel.blocking import look_up  # imported late, because it loads asyncio
+    from ..blocking import look_up  # imported late, because it loads asyncio
 
     try:
         return look_up(host, port, type=socket.SOCK_STREAM).result(timeout_s)

@@ -1,29 +1,19 @@
 """One document, from a real HTTPS server: what is taken, and what is not."""
 
 import asyncio
+import gzip
 import socket
-from collections.abc import AsyncIterator
 from ipaddress import ip_address
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-from sidecar.errors import FetchFailed
-from sidecar.jwks.fetch import HEAD_BYTES_MAX, get
 from tests.support.key_server import KeyServer, answer, chunked
 from tests.support.multi_address_hosts import CLOSED, LIVE, SILENT, resolve, silent
+from weft.kernel.outgoing.outside import HEAD_BYTES_MAX, FetchFailed, get, request
 
 MOST = 64 * 1024
 PATIENCE_S = 10.0
-
-
-@pytest.fixture
-async def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[KeyServer]:
-    running = await KeyServer(tmp_path).start()
-    monkeypatch.setenv("SSL_CERT_FILE", running.trust)
-    yield running
-    await running.stop()
 
 
 @pytest.mark.parametrize("said", [answer(b"{}"), chunked(b"{}")])
@@ -125,3 +115,27 @@ async def test_trap_28_hostname_resolving_to_cloud_metadata_is_rejected(
 async def test_unusable_uri_fails_with_reason(uri: str, why: str) -> None:
     with pytest.raises(FetchFailed, match=why):
         await get(uri, PATIENCE_S, MOST)
+
+
+async def test_form_is_posted_and_json_of_any_status_is_returned(server: KeyServer) -> None:
+    server.says = answer(b'{"error": "invalid_grant"}', "400 Bad Request")
+    response = await request(server.uri, form={"code": "a b&c"}, headers={"Authorization": "Basic eA=="})
+    assert (response.status, response.json()) == (400, {"error": "invalid_grant"})
+    (head,) = server.asked
+    assert head.startswith(b"POST /keys?v=1 ")
+    assert b"Authorization: Basic eA==\r\n" in head
+    assert b"Content-Length: %d\r\n" % len("code=a+b%26c") in head
+
+
+async def test_header_cannot_add_line(server: KeyServer) -> None:
+    with pytest.raises(FetchFailed, match="control character"):
+        await request(server.uri, headers={"Authorization": "a\r\nHost: b"})
+    assert not server.asked
+
+
+async def test_compressed_document_is_bounded_too(server: KeyServer) -> None:
+    server.says = answer(gzip.compress(b"{}"), "200 OK", "Content-Encoding: gzip")
+    assert await get(server.uri, PATIENCE_S, MOST) == b"{}"
+    server.says = answer(gzip.compress(bytes(MOST + 1)), "200 OK", "Content-Encoding: gzip")
+    with pytest.raises(FetchFailed, match="the document is over"):
+        await get(server.uri, PATIENCE_S, MOST)

@@ -1,0 +1,26 @@
+"""gRPC channels for inner traffic. gRPC would obey `grpc_proxy`, `https_proxy` and `http_proxy`."""
+
+from collections.abc import Sequence
+from typing import Any
+
+import grpc
+
+Options = Sequence[tuple[str, Any]]
+
+DIRECT: Options = (("grpc.enable_http_proxy", 0),)
+
+
+def open_channel(
+    target: str, credentials: grpc.ChannelCredentials | None, options: Options = (), *, gateway: str = ""
+) -> grpc.aio.Channel:
+    """Without `credentials`, the channel is plaintext. `gateway` is the address of a mesh gateway that takes
+    CONNECT requests."""
+    route = (("grpc.http_proxy", f"http://{gateway}"),) if gateway else DIRECT
+    if credentials is None:
+        return grpc.aio.insecure_channel(target, (*route, *options))
+    return grpc.aio.secure_channel(target, credentials, (*route, *options))
+
+
+def open_blocking_channel(target: str, options: Options = ()) -> grpc.Channel:
+    """A plaintext channel for code without an event loop."""
+    return grpc.insecure_channel(target, (*DIRECT, *options))

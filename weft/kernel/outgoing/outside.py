@@ -1,0 +1,228 @@
+"""One request for a small document of an outside host, bounded in time and size.
+
+asyncio reads the bytes, and `http.client` parses them, so that a sidecar needs no HTTP library. Redirects are
+not followed. Plain HTTP is allowed only on loopback. Blocking code calls these functions by `asyncio.run`.
+"""
+
+import asyncio
+import http.client
+import json
+import re
+import socket
+import ssl
+import zlib
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
+from io import BytesIO
+from typing import Any, NamedTuple, cast
+from urllib.parse import SplitResult, urlencode, urlsplit
+
+from ... import __version__
+from .. import dialling, trust
+from ..addresses import is_ip, is_loopback, join_host_port
+from .proxies import PORTS, Proxy
+from .routes import LOOK_UP_S, FetchFailed, allowed_addresses, check_host, find_proxy
+
+__all__ = ["FetchFailed", "Response", "get", "request"]
+
+TIMEOUT_S = 5.0  # for a whole request; a login waits for it
+BODY_BYTES_MAX = 256 * 1024  # a JWKS that includes certificate chains reaches about 20 KiB
+HEAD_BYTES_MAX = 32 * 1024
+_CHUNK_BYTES = 16 * 1024
+_HEADERS = {
+    "Accept": "application/json",
+    "Accept-Encoding": "identity",
+    "User-Agent": f"weft/{__version__}",
+    "Connection": "close",
+}
+
+_Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+
+
+class Response(NamedTuple):
+    url: str
+    status: int
+    body: bytes
+
+    def json(self) -> dict[str, Any]:
+        """The body's JSON object, at any status, since OAuth sends its errors so. Raises FetchFailed."""
+        with suppress(ValueError, RecursionError):
+            if isinstance(document := json.loads(self.body), dict):
+                return document
+        raise FetchFailed(f"{self.url}: the response (status {self.status}) is not a JSON object")
+
+
+async def get(
+    url: str, timeout_s: float = TIMEOUT_S, bytes_max: int = BODY_BYTES_MAX, *, roots_pem: str = ""
+) -> bytes:
+    """Returns the body of a 200 response. Raises FetchFailed."""
+    response = await request(url, roots_pem=roots_pem, timeout_s=timeout_s, bytes_max=bytes_max)
+    if response.status != http.HTTPStatus.OK:
+        hint = "; redirects are not followed" if 300 <= response.status < 400 else ""
+        raise FetchFailed(f"{url}: the response status is {response.status}, not 200{hint}")
+    return response.body
+
+
+async def request(
+    url: str,
+    *,
+    form: Mapping[str, str] | None = None,
+    headers: Mapping[str, str] | None = None,
+    roots_pem: str = "",
+    timeout_s: float = TIMEOUT_S,
+    bytes_max: int = BODY_BYTES_MAX,
+) -> Response:
+    """Sends a GET, or a POST of `form`, and returns the response of any status. `roots_pem` replaces the
+    machine's roots. Raises FetchFailed, whose text holds nothing of `form` and `headers`."""
+    parts, host, port = _parse_url(url)
+    proxy = find_proxy(host, port) if parts.scheme == "https" else None
+    where = f"{url} through {proxy}" if proxy else url
+    message = _encode_request(parts, form, headers or {})
+    try:
+        async with asyncio.timeout(timeout_s):
+            tls = await _tls_context(roots_pem) if parts.scheme == "https" else None
+            opening = _tunnel(proxy, host, port, tls) if proxy and tls else _direct(url, host, port, tls)
+            async with opening as (reader, writer):
+                writer.write(message)
+                received = await _read_response(reader, HEAD_BYTES_MAX + bytes_max)
+        return Response(url, *_parse_response(received, bytes_max))
+    except TimeoutError:
+        raise FetchFailed(f"{where}: no response in {timeout_s:g} s") from None
+    except (OSError, ValueError) as error:
+        raise FetchFailed(f"{where}: {_cause(error)}") from None
+    except (http.client.HTTPException, zlib.error) as error:
+        raise FetchFailed(f"{where}: the response is not HTTP ({type(error).__name__})") from None
+
+
+def _cause(error: Exception) -> str:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"{error.reason}: {error.verify_message}"
+    return getattr(error, "strerror", "") or str(error) or type(error).__name__
+
+
+def _parse_url(url: str) -> tuple[SplitResult, str, int]:
+    with suppress(ValueError, KeyError):
+        parts = urlsplit(url)
+        default_port = PORTS[parts.scheme]
+        if parts.hostname and url.isascii() and url.isprintable() and " " not in url:
+            return parts, parts.hostname, parts.port or default_port
+    raise FetchFailed(f"{url!r}: is not a valid http or https URL")
+
+
+async def _tls_context(roots_pem: str) -> ssl.SSLContext:
+    return trust.web_context(roots_pem) if roots_pem else await trust.load_default_context()
+
+
+def _encode_request(parts: SplitResult, form: Mapping[str, str] | None, headers: Mapping[str, str]) -> bytes:
+    target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+    fields = {"Host": parts.netloc.rpartition("@")[2], **_HEADERS, **headers}
+    if form is None:
+        return _encode_head(f"GET {target}", fields)
+    body = urlencode(form).encode()
+    fields |= {"Content-Type": "application/x-www-form-urlencoded", "Content-Length": str(len(body))}
+    return _encode_head(f"POST {target}", fields) + body
+
+
+def _encode_head(start: str, fields: Mapping[str, str]) -> bytes:
+    lines = [f"{start} HTTP/1.1", *(f"{name}: {value}" for name, value in fields.items())]
+    if not all(it.isprintable() for it in lines):
+        raise FetchFailed("a header of the request holds a control character")
+    return "\r\n".join((*lines, "", "")).encode()
+
+
+@asynccontextmanager
+async def _direct(url: str, host: str, port: int, tls: ssl.SSLContext | None) -> AsyncIterator[_Streams]:
+    allowed = allowed_addresses(host, await dialling.resolve_host(host, port))
+    if not tls and not (allowed := [it for it in allowed if is_loopback(str(it[4][0]))]):
+        raise FetchFailed(f"{url}: the URL must use https, except on loopback")
+    reader, writer = await dialling.open_connection(host, port, among=allowed, ssl=tls)
+    try:
+        yield reader, writer
+    finally:
+        writer.transport.abort()  # an orderly close of TLS would wait for the server
+
+
+@asynccontextmanager
+async def _tunnel(proxy: Proxy, host: str, port: int, tls: ssl.SSLContext) -> AsyncIterator[_Streams]:
+    check_host(host, await _known_addresses(host, port))
+    proxy_tls = await trust.load_default_context() if proxy.scheme == "https" else None
+    try:
+        reader, writer = await dialling.open_connection(proxy.host, proxy.port, ssl=proxy_tls)
+    except (OSError, ValueError) as error:
+        raise FetchFailed(proxy.failure(_cause(error))) from None
+    connection = writer.transport
+    try:
+        target = join_host_port(host, port)
+        writer.write(_encode_head(f"CONNECT {target}", {"Host": target, **proxy.headers}))
+        if not 200 <= (status := await _read_tunnel_status(proxy, reader)) < 300:
+            raise FetchFailed(proxy.refusal(target, status))
+        await writer.start_tls(tls, server_hostname=host)
+        yield reader, writer
+    finally:
+        connection.abort()
+
+
+async def _known_addresses(host: str, port: int) -> dialling.Addresses:
+    if not is_ip(host):
+        with suppress(OSError):  # includes the time-out
+            async with asyncio.timeout(LOOK_UP_S):
+                return await dialling.resolve_host(host, port)
+    return ()
+
+
+async def _read_tunnel_status(proxy: Proxy, reader: asyncio.StreamReader) -> int:
+    head = b""
+    while not re.search(rb"\n\r?\n", head) and len(head) < HEAD_BYTES_MAX:
+        if not (chunk := await reader.read(_CHUNK_BYTES)):
+            break
+        head += chunk
+    if status := re.match(rb"HTTP/1\.[01] +(\d{3})\b", head):
+        return int(status[1])
+    raise FetchFailed(proxy.failure("its response is not HTTP" if head else "it closed the connection"))
+
+
+async def _read_response(reader: asyncio.StreamReader, limit: int) -> bytes:
+    received = b""
+    while chunk := await reader.read(_CHUNK_BYTES):
+        received += chunk
+        if len(received) > limit:
+            raise ValueError(f"the response is over {limit} bytes")
+        if _is_complete(received):  # some servers ignore `Connection: close`
+            break
+    return received
+
+
+def _is_complete(received: bytes) -> bool:
+    head, end, body = received.partition(b"\r\n\r\n")
+    if not end:
+        return False
+    for line in head.lower().split(b"\r\n"):
+        name, _, value = line.partition(b":")
+        if name == b"content-length" and value.strip().isdigit():
+            return len(body) >= int(value)
+        if name == b"transfer-encoding":
+            return (b"\r\n" + body).endswith(b"\r\n0\r\n\r\n")
+    return False
+
+
+class _FakeSocket:
+    """A fake socket for `http.client`."""
+
+    def __init__(self, received: bytes) -> None:
+        self._received = received
+
+    def makefile(self, _mode: str) -> BytesIO:
+        return BytesIO(self._received)
+
+
+def _parse_response(received: bytes, bytes_max: int) -> tuple[int, bytes]:
+    response = http.client.HTTPResponse(cast(socket.socket, _FakeSocket(received)))
+    response.begin()
+    body = response.read(bytes_max + 1)
+    if response.getheader("Content-Encoding") == "gzip":  # an object store sends a file as it was stored
+        body = zlib.decompressobj(zlib.MAX_WBITS | 16).decompress(body, bytes_max + 1)
+    if len(body) > bytes_max:
+        raise ValueError(f"the document is over {bytes_max} bytes")
+    if response.length:
+        raise ValueError("the response is truncated")
+    return response.status, body
