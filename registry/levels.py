@@ -55,3 +55,4 @@ class FeatureLevel(IntEnum):
     METHODS = GRPC_MESSAGE = 40  # the gRPC methods of seen calls; AccessLogs.GRPCMessage
     CLAIMS = 41  # a JWT requirement that tests one word of a claim, or a boolean
     MAKERS = LASTING_BLOCKS = 42  # who made a session, secret or peering; blocks outlive their peering
+    OIDC = 43  # auth methods of the type oidc, their client secrets, and used sign-ins

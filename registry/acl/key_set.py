@@ -68,7 +68,7 @@ def parse_remote_keys(url: str, ca_pem: str, *, discovered: bool) -> RemoteKeys:
 
 def parse_jwks_uri(body: bytes, url: str) -> str:
     """Returns `jwks_uri` from the discovery document of the provider at `url`. Raises InvalidKeyResponse."""
-    document = _parse_json_object(body)
+    document = parse_json_object(body)
     if document.get("issuer") != url:
         raise InvalidKeyResponse("the provider's issuer does not match its URL")
     jwks_uri = document.get("jwks_uri")
@@ -80,7 +80,7 @@ def parse_jwks_uri(body: bytes, url: str) -> str:
 
 def read_key_set(body: bytes) -> tuple[PublicKey, ...]:
     """Returns the public signature keys, and skips weak or other keys. Raises InvalidKeyResponse."""
-    rows = _parse_json_object(body).get("keys")
+    rows = parse_json_object(body).get("keys")
     if not isinstance(rows, list) or len(rows) > KEYS_MAX:
         raise InvalidKeyResponse(f"the response must be a key set of at most {KEYS_MAX} keys")
     keys = tuple(key for row in rows if (key := parse_jwk(row)) is not None)
@@ -89,7 +89,7 @@ def read_key_set(body: bytes) -> tuple[PublicKey, ...]:
     return keys
 
 
-def _parse_json_object(body: bytes) -> Mapping[str, Any]:
+def parse_json_object(body: bytes) -> Mapping[str, Any]:
     try:
         document = orjson.loads(body_as_utf8(body))
     except (orjson.JSONDecodeError, ConfigError):

@@ -14,6 +14,7 @@ from ..acl.secrets import HIDDEN, SecretBox
 from ..catalog import snapshot
 from ..catalog.schema import COMMAND_VERSION
 from ..catalog.state import State
+from ..catalog.tables.acl_auth_methods import AUTH_METHODS, OIDC
 from ..catalog.tables.acl_tokens import TOKENS
 from ..catalog.tables.acme_orders import ACME_ORDERS
 from ..catalog.tables.authority import read_authority
@@ -26,6 +27,7 @@ from ..config_entries.ingress_gateways import InlineCertificate
 from ..config_entries.ingress_parts import acme_label
 from ..errors import LogCorrupt
 from ..identity.certificate_keys import CertificateKeys
+from ..identity.client_secrets import open_client_secret
 from ..identity.errors import KeyMismatch
 from ..identity.signing_key import SigningKey
 from .archive import META_VERSION, Meta, read_archive
@@ -77,7 +79,7 @@ def verify_ca_key(saved: LoadedSnapshot, keyring: Keyring) -> None:
 
 
 def undecryptable_secrets(saved: LoadedSnapshot, keyring: Keyring) -> list[str]:
-    """Names the tokens, peerings and certificates whose secrets these keys do not open."""
+    """Names the tokens, peerings, auth methods and certificates whose secrets these keys do not open."""
     state, box = saved.state, SecretBox(keyring.keys, saved.meta.cluster_id)
     sealed = [(f"token {row.accessor_id}", row.secret, row.accessor_id) for row in state[TOKENS].values()]
     sealed += [
@@ -90,6 +92,11 @@ def undecryptable_secrets(saved: LoadedSnapshot, keyring: Keyring) -> list[str]:
                 box.open(secret, binding)
         except KeyUnusable:
             closed.append(name)
+    for method in (it for it in state[AUTH_METHODS].values() if it.type == OIDC):
+        try:
+            open_client_secret(method, box)
+        except KeyUnusable:
+            closed.append(f"auth method {method.name}")
     certificates = CertificateKeys(keyring, os.urandom)
     for row in read_config_entries(state, InlineCertificate.KIND).rows:
         try:

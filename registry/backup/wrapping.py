@@ -32,6 +32,7 @@ DISPENSABLE = frozenset(
         "seen_call.unnamed_ms",
         "seen_method",
         "restore_part",
+        "used_sign_in",
     )
 )
 """The tables and columns without which an older server allows and routes the same calls."""

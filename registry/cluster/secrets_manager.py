@@ -14,6 +14,7 @@ from weft.kernel.errors import ConfigError
 from ..catalog.cross_table.cluster_secrets import SERVER_TOKEN_REFUSED, redeem_server_token, set_secrets
 from ..catalog.feature_level import all_servers_support
 from ..catalog.state import State
+from ..catalog.tables.acl_auth_methods import AUTH_METHODS
 from ..catalog.tables.acl_tokens import TOKENS
 from ..catalog.tables.acme_orders import ACME_ORDERS
 from ..catalog.tables.authority import read_authority
@@ -87,6 +88,7 @@ class SecretsManager:
         sealers = (
             ca_key.sealed_by if ca_key else "",
             *(row.secret.sealed_by for row in state[TOKENS].values()),
+            *(row.client_secret.sealed_by for row in state[AUTH_METHODS].values()),
             *(row.secret.sealed_by for row in state[PEER_LINKS].values() if row.dials),
             *(it.private_key.partition(":")[0] for it in entries if isinstance(it, InlineCertificate)),
             *(it.private_key.partition(":")[0] for it in state[RETIRED_KEYS].values()),

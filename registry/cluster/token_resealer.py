@@ -1,6 +1,7 @@
-"""Seals ACL tokens with the new operator key, so that they outlive the old one."""
+"""Seals ACL tokens and client secrets with the new operator key, so that they outlive the old one."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import islice
@@ -11,9 +12,13 @@ from ca.errors import KeyUnusable
 from ca.sealing import NONCE_BYTES
 
 from ..acl.secrets import SecretBox
+from ..catalog.acl_rules import Mode
+from ..catalog.cross_table.acl import set_acl
 from ..catalog.feature_level import all_servers_support
 from ..catalog.state import State
+from ..catalog.tables.acl_auth_methods import AUTH_METHODS
 from ..catalog.tables.acl_tokens import TOKENS, TOKENS_BY_CODE, Token, reseal_tokens
+from ..errors import CommandRefused
 from ..identity.authenticator import Authenticator
 from ..levels import FeatureLevel
 from ..replica.port import Log
@@ -44,6 +49,8 @@ class TokenResealer:
         first, *older = self._authenticator.secret_box(state).fingerprints
         if first != self._first:
             self._first, self._done = first, None
+        if older:
+            await self._reseal_methods(state, older)
         if not older or state[TOKENS] is self._done or not all_servers_support(state, FeatureLevel.RESEAL):
             return
         await self._log.read_index()
@@ -58,6 +65,15 @@ class TokenResealer:
                 if self._done is None:
                     log.info("ACL tokens need only the first operator key", fingerprint=box.fingerprints[0])
                 self._done = state[TOKENS]
+
+    async def _reseal_methods(self, state: State, older: list[str]) -> None:
+        for row in (it for it in state[AUTH_METHODS].values() if it.client_secret.sealed_by in older):
+            with suppress(CommandRefused):  # another write came first, or a sign-in will report the damage
+                rows = [self._authenticator.prepare_method(state, row, row)]
+                await self._writer.propose(
+                    partial(set_acl, rows=rows, mode=Mode.UPDATE, expected_index=row.indexes.modify)
+                )
+                log.info("client secret re-encrypted", auth_method=row.name)
 
     def _reseal_rows(self, state: State, box: SecretBox) -> Iterator[Token]:
         """Yields the resealed tokens. Skips unusable ones: damaged, or sharing a newer token's secret."""

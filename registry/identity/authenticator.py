@@ -15,17 +15,19 @@ from ..acl.rules import parse_rules
 from ..acl.secrets import SecretBox, is_placeholder
 from ..acl.templates import BUILT_IN, GLOBAL_MANAGEMENT_ID
 from ..catalog.state import State
-from ..catalog.tables.acl_auth_methods import AuthMethod
+from ..catalog.tables.acl_auth_methods import OIDC, AuthMethod
 from ..catalog.tables.acl_binding_rules import BindingRule
 from ..catalog.tables.acl_policies import POLICIES
 from ..catalog.tables.acl_roles import ROLES, Grants
 from ..catalog.tables.acl_tokens import TOKENS, TOKENS_BY_CODE, Token, get_token
 from ..catalog.tables.imported_acl import TOKEN, get_imported
 from ..catalog.tables.ui_sessions import SignOut, is_signed_out
+from .client_secrets import seal_client_secret
 from .errors import TokenUnknown
 from .imported_tokens import find_imported, imported_caller
 from .login_rules import parse_jwt_config, validate_binding_rule
 from .management import ManagementToken, derive_accessor
+from .oidc_config import parse_oidc_config
 from .resolve import CACHED_MAX, TokenResolver
 
 _MANAGEMENT_HOLDER = "Initial Management Token"
@@ -87,6 +89,10 @@ class Authenticator:
     @property
     def management(self) -> ManagementToken | None:
         return self._secrets.management()
+
+    @property
+    def operator_keys(self) -> tuple[OperatorKey, ...]:
+        return self._keyring.keys
 
     @property
     def sessions(self) -> SessionCipher:
@@ -193,9 +199,13 @@ class Authenticator:
         """The index that an operator has written to allow another bootstrap, or 0."""
         return self._reset_index()
 
-    def check_method(self, row: AuthMethod) -> None:
-        """Raises InvalidCommand if the method's configuration is invalid."""
-        parse_jwt_config(row)
+    def prepare_method(self, state: State, row: AuthMethod, old: AuthMethod | None = None) -> AuthMethod:
+        """Returns the row to store in place of `old`. Raises InvalidCommand for an invalid configuration."""
+        if row.type != OIDC:
+            parse_jwt_config(row)
+            return row
+        parse_oidc_config(row)
+        return seal_client_secret(row, old, self.secret_box(state), self._entropy(NONCE_BYTES))
 
     def check_rule(self, row: BindingRule) -> None:
         """Raises InvalidCommand if the binding rule is invalid."""

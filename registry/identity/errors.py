@@ -5,6 +5,8 @@ IdentityError
 ├── TokenUnknown      expected: a token that is not known
 ├── CutOff            expected: only the operator's token counts without a leader (NotReady)
 ├── KeysUnreachable   expected: the keys of an auth method cannot be fetched
+├── ProviderFailed    expected: an OIDC provider is unreachable, or breaks the protocol
+├── SignInPending     expected: the user has not yet approved a device
 ├── SignRateExceeded  expected: certificate requests over the rate
 ├── ServerCertificateUnusable  expected: the server's own certificate, key or root (ConfigError)
 └── KeyMismatch       expected: the CA key is not the one of the catalog's root (DataDirProblem)
@@ -39,6 +41,14 @@ class KeysUnreachable(IdentityError):
 
     def __init__(self) -> None:
         super().__init__("failed to fetch the auth method's keys: see this server's log, then retry")
+
+
+class ProviderFailed(IdentityError):
+    """Expected. An OIDC provider does not answer, or not as it should. The message names it and the cause."""
+
+
+class SignInPending(IdentityError):
+    """Expected. A device must poll again. The message is the error code of RFC 8628, section 3.5."""
 
 
 class SignRateExceeded(IdentityError):

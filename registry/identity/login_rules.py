@@ -28,7 +28,7 @@ from weft.kernel.json_fields import require_type
 from ..acl.key_set import KEYS_MAX, RemoteKeys, parse_remote_keys, read_pem
 from ..acl.templates import validate_identity_name
 from ..catalog.state import State
-from ..catalog.tables.acl_auth_methods import AuthMethod
+from ..catalog.tables.acl_auth_methods import JWT, OIDC, AuthMethod
 from ..catalog.tables.acl_binding_rules import BindingRule
 from ..catalog.tables.acl_policies import policy_by_name
 from ..catalog.tables.acl_roles import Grants, NodeIdentity, ServiceIdentity, TemplatedPolicy, role_by_name
@@ -50,30 +50,30 @@ ALGORITHMS: Mapping[str, type] = {
     "EdDSA": ed25519.Ed25519PublicKey,
 }
 
-_FIELDS = frozenset(
-    (
-        "JWTValidationPubKeys",
-        "JWKSURL",
-        "JWKSCACert",
-        "OIDCDiscoveryURL",
-        "OIDCDiscoveryCACert",
-        "BoundAudiences",
-        "BoundIssuer",
-        "JWTSupportedAlgs",
-        "ClaimMappings",
-        "ListClaimMappings",
-        "ExpirationLeeway",
-        "NotBeforeLeeway",
-        "ClockSkewLeeway",
-    )
+_COMMON_FIELDS = (
+    *("OIDCDiscoveryURL", "OIDCDiscoveryCACert", "BoundAudiences", "JWTSupportedAlgs"),
+    *("ClaimMappings", "ListClaimMappings"),
 )
-_SPELLINGS = {it.lower(): it for it in _FIELDS}
+_JWT_FIELDS = (
+    *("JWTValidationPubKeys", "JWKSURL", "JWKSCACert", "BoundIssuer"),
+    *("ExpirationLeeway", "NotBeforeLeeway", "ClockSkewLeeway"),
+)
+_OIDC_FIELDS = (
+    *("OIDCClientID", "OIDCClientSecret", "OIDCClientAssertion", "OIDCClientUsePKCE", "OIDCScopes"),
+    *("OIDCACRValues", "AllowedRedirectURIs", "VerboseOIDCLogging"),
+)
+_SPELLINGS = {it.lower(): it for it in (*_COMMON_FIELDS, *_JWT_FIELDS, *_OIDC_FIELDS)}
 _SELECTED = struct(value=TEXT_MAP, list=MapOf(TEXTS))
 _PLACEHOLDER = re.compile(r"\$\{\s*value\.([A-Za-z0-9_]{1,64})\s*\}")
 
 
 class LoginRefused(UsageError):
-    """Expected. The login's JWT is invalid, or no binding rule grants it anything."""
+    """Expected. The login's JWT is invalid, or no binding rule grants it anything. `details` are
+    for the server's log, and not for the caller."""
+
+    def __init__(self, message: str, **details: object) -> None:
+        super().__init__(message)
+        self.details = details
 
 
 class NotSigned(LoginRefused):
@@ -107,14 +107,14 @@ class Bearer:
 
 
 def parse_jwt_config(row: AuthMethod) -> JwtConfig:
-    """Parses an auth method's configuration. Raises InvalidCommand, naming the field."""
-    config = _normalize_keys(orjson.loads(row.config_json or b"{}"))
+    """Parses how an auth method of any type verifies a JWT. Raises InvalidCommand, naming the field."""
+    config = method_settings(row)
     keys, remote = _parse_keys(config)
     return JwtConfig(
         keys=keys,
-        algorithms=_parse_algorithms(_get_strings(config, "JWTSupportedAlgs", len(ALGORITHMS))),
-        audiences=frozenset(_get_strings(config, "BoundAudiences", KEYS_MAX)),
-        issuer=_get_string(config, "BoundIssuer") or (remote.url if remote and remote.discovered else ""),
+        algorithms=_parse_algorithms(get_strings(config, "JWTSupportedAlgs", len(ALGORITHMS))),
+        audiences=frozenset(get_strings(config, "BoundAudiences", KEYS_MAX)),
+        issuer=get_string(config, "BoundIssuer") or (remote.url if remote and remote.discovered else ""),
         claims=_parse_mappings(config, "ClaimMappings"),
         list_claims=_parse_mappings(config, "ListClaimMappings"),
         expiration_leeway_s=_parse_leeway(config, "ExpirationLeeway", LEEWAY_S),
@@ -124,12 +124,19 @@ def parse_jwt_config(row: AuthMethod) -> JwtConfig:
     )
 
 
-def _normalize_keys(config: Mapping[str, Any]) -> dict[str, Any]:
+def method_settings(row: AuthMethod) -> dict[str, Any]:
     """As in Consul, keys match in any letter case. Raises InvalidCommand."""
     settings: dict[str, Any] = {}
-    for key, value in config.items():
-        if (name := _SPELLINGS.get(key.lower())) is None:
-            raise InvalidCommand(f"Config.{key[:64]}: unknown setting for the type jwt")
+    is_oidc = row.type == OIDC
+    for key, value in orjson.loads(row.config_json or b"{}").items():
+        name = _SPELLINGS.get(key.lower())
+        # Consul's Go client sends the settings of the type jwt too, with empty values.
+        if name is None or (is_oidc and value and name in _JWT_FIELDS):
+            raise InvalidCommand(
+                f"Config.{key[:64]}: unknown setting for the type {OIDC if is_oidc else JWT}"
+            )
+        if not is_oidc and name in _OIDC_FIELDS:
+            raise InvalidCommand(f"Config.{name}: unknown setting for the type jwt; it needs the type oidc")
         if name in settings:
             raise InvalidCommand(f"Config.{name}: is set twice, with different spellings; keep one")
         settings[name] = value
@@ -146,16 +153,16 @@ def normalize_config(config: Mapping[str, Any]) -> dict[str, Any]:
                 check_unitless(settings[name])
         except InvalidDuration as error:
             raise InvalidCommand(f"Config.{name}: {error}") from None
-    algorithms = _get_strings(settings, "JWTSupportedAlgs", len(ALGORITHMS) + 1)
+    algorithms = get_strings(settings, "JWTSupportedAlgs", len(ALGORITHMS) + 1)
     names = list(dict.fromkeys(map(legacy_alg_name, algorithms)))
     return {key: names if names and key.lower() == "jwtsupportedalgs" else it for key, it in config.items()}
 
 
-def _get_string(config: Mapping[str, Any], name: str) -> str:
+def get_string(config: Mapping[str, Any], name: str) -> str:
     return require_type(config.get(name) or "", str, InvalidCommand, f"Config.{name}:")
 
 
-def _get_strings(config: Mapping[str, Any], name: str, maximum: int) -> list[str]:
+def get_strings(config: Mapping[str, Any], name: str, maximum: int) -> list[str]:
     value = config.get(name) or []
     if not isinstance(value, list) or len(value) > maximum or not all(isinstance(it, str) for it in value):
         raise InvalidCommand(f"Config.{name}: must be a list of at most {maximum} strings")
@@ -185,21 +192,21 @@ def _parse_leeway(config: Mapping[str, Any], name: str, default_s: float) -> flo
 
 
 def _parse_keys(config: Mapping[str, Any]) -> tuple[tuple[PublicKey, ...], RemoteKeys | None]:
-    texts = _get_strings(config, "JWTValidationPubKeys", KEYS_MAX)
-    urls = {name: _get_string(config, name) for name in ("JWKSURL", "OIDCDiscoveryURL")}
+    texts = get_strings(config, "JWTValidationPubKeys", KEYS_MAX)
+    urls = {name: get_string(config, name) for name in ("JWKSURL", "OIDCDiscoveryURL")}
     if sum(map(bool, (texts, *urls.values()))) != 1:
         raise InvalidCommand(
             "Config: exactly one of 'JWTValidationPubKeys', 'JWKSURL', or 'OIDCDiscoveryURL' must be set"
         )
     for url, certificate in (("JWKSURL", "JWKSCACert"), ("OIDCDiscoveryURL", "OIDCDiscoveryCACert")):
-        if _get_string(config, certificate) and not urls[url]:
+        if get_string(config, certificate) and not urls[url]:
             raise InvalidCommand(f"Config.{certificate}: requires {url}")
     if texts:
         where = "Config.JWTValidationPubKeys[{}]"
         return tuple(read_pem(text, where.format(at)) for at, text in enumerate(texts)), None
     if urls["JWKSURL"]:
-        return (), parse_remote_keys(urls["JWKSURL"], _get_string(config, "JWKSCACert"), discovered=False)
-    ca_pem = _get_string(config, "OIDCDiscoveryCACert")
+        return (), parse_remote_keys(urls["JWKSURL"], get_string(config, "JWKSCACert"), discovered=False)
+    ca_pem = get_string(config, "OIDCDiscoveryCACert")
     return (), parse_remote_keys(urls["OIDCDiscoveryURL"], ca_pem, discovered=True)
 
 
@@ -212,8 +219,8 @@ def _parse_algorithms(names: list[str]) -> tuple[str, ...]:
     return tuple(names) or ("RS256",)
 
 
-def verify_jwt(token: str, config: JwtConfig, now_s: float) -> Bearer:
-    """Verifies the token at `now_s` (Unix seconds), and returns its mapped claims. Raises LoginRefused."""
+def verify_claims(token: str, config: JwtConfig, now_s: float) -> dict[str, Any]:
+    """Verifies the token at `now_s` (Unix seconds), and returns its claims. Raises LoginRefused."""
     if len(token) > TOKEN_BYTES_MAX:
         raise LoginRefused("the bearer token is too long")
     claims = _verify_signature(token, config)
@@ -224,6 +231,11 @@ def verify_jwt(token: str, config: JwtConfig, now_s: float) -> Bearer:
     audiences = {claim_aud} if isinstance(claim_aud, str) else set(_claim_to_strings(claim_aud))
     if config.audiences and not config.audiences & audiences:
         raise LoginRefused("the bearer token is for another audience")
+    return claims
+
+
+def map_claims(claims: Mapping[str, Any], config: JwtConfig) -> Bearer:
+    """Raises LoginRefused if a mapped claim has the wrong type."""
     values, lists = (_mapped_claims(claims, it) for it in (config.claims, config.list_claims))
     return Bearer(
         {name: _claim_to_string(value) for name, value in values.items()},
@@ -231,6 +243,10 @@ def verify_jwt(token: str, config: JwtConfig, now_s: float) -> Bearer:
         _sanitize_claim(claims.get("iss")),
         _sanitize_claim(claims.get("sub")),
     )
+
+
+def lacks_mapped_claim(claims: Mapping[str, Any], config: JwtConfig) -> bool:
+    return any(_get_claim(claims, it) is None for it in (*config.claims, *config.list_claims))
 
 
 def _mapped_claims(claims: Mapping[str, Any], mappings: Mapping[str, str]) -> dict[str, Any]:
@@ -355,6 +371,17 @@ def apply_binding_rules(
     rules: Collection[BindingRule], bearer: Bearer, state: State, datacenter: str
 ) -> Grants:
     """Returns the grants of the binding rules that match `bearer`. Raises LoginRefused if there are none."""
+    if grants := rule_grants(rules, bearer, state, datacenter):
+        return grants
+    read = {name for it in rules for name in _names_read(it)}
+    present = _qualified_names(bearer.value, (name for name, it in bearer.list.items() if it))
+    missing = ", ".join(sorted(read.difference(present)))
+    hint = f"; it has no claim for {missing}" if missing else ""
+    raise LoginRefused(f"no binding rule grants permissions to this bearer token{hint}")
+
+
+def rule_grants(rules: Iterable[BindingRule], bearer: Bearer, state: State, datacenter: str) -> Grants | None:
+    """Raises LoginRefused or InvalidCommand if the claims give a matching rule no valid name."""
     policies: list[str] = []
     roles: list[str] = []
     services: list[ServiceIdentity] = []
@@ -375,13 +402,7 @@ def apply_binding_rules(
                 variable = _interpolate(rule.bind_vars.get("Name", rule.bind_vars.get("name", "")), bearer)
                 templated.append(TemplatedPolicy(name, variable))
     grants = Grants(*(tuple(dict.fromkeys(it)) for it in (policies, roles, services, nodes, templated)))  # type: ignore[arg-type]
-    if grants == Grants():
-        read = {name for it in rules for name in _names_read(it)}
-        present = _qualified_names(bearer.value, (name for name, it in bearer.list.items() if it))
-        missing = ", ".join(sorted(read.difference(present)))
-        hint = f"; it has no claim for {missing}" if missing else ""
-        raise LoginRefused(f"no binding rule grants permissions to this bearer token{hint}")
-    return grants
+    return None if grants == Grants() else grants
 
 
 def _interpolate(text: str, bearer: Bearer) -> str:

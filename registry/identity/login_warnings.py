@@ -4,12 +4,13 @@ from collections import Counter
 from collections.abc import Iterator
 
 from ..catalog.state import State
-from ..catalog.tables.acl_auth_methods import AuthMethod
+from ..catalog.tables.acl_auth_methods import OIDC, AuthMethod
 from ..catalog.tables.acl_binding_rules import BINDING_RULES, BindingRule
 from ..catalog.tables.acl_policies import policy_by_name
 from ..catalog.tables.acl_roles import role_by_name
 from ..errors import InvalidCommand
 from .login_rules import mapped_names, parse_jwt_config, unmapped_names
+from .oidc_config import parse_oidc_config
 
 _FINDERS = {"role": role_by_name, "policy": policy_by_name}
 
@@ -18,10 +19,13 @@ def login_warnings(state: State, method: AuthMethod, only: BindingRule | None = 
     """Yields the warnings about the method and its rules, or `only` about one rule."""
     try:
         config = parse_jwt_config(method)
+        oidc = parse_oidc_config(method) if method.type == OIDC else None
     except InvalidCommand as error:  # another version has stored it
         yield f"nobody can log in: {error}"
         return
-    if not config.audiences and only is None:
+    if oidc and oidc.declines_pkce and only is None:
+        yield "OIDCClientUsePKCE is ignored: Weft always uses PKCE"
+    if not (oidc or config.audiences) and only is None:
         yield "a JWT that the provider has issued for any other application logs in too; set BoundAudiences"
     counts = Counter(mapped_names(config))
     for name, count in counts.items():

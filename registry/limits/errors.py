@@ -4,6 +4,7 @@ LimitError        expected: a later retry may succeed
 ├── RateExceeded    requests a second, of all or of one source
 ├── TooManyWatches  parked blocking queries, of all, one token or one source
 ├── TooManyCalls    gRPC calls under way, of all or of one source
+├── TooManySignIns  requests to an identity provider for anonymous callers
 └── TooSlow         a request that takes too long to arrive
 """
 
@@ -24,6 +25,13 @@ class TooManyWatches(LimitError):
 
 class TooManyCalls(LimitError):
     """Expected. More gRPC calls under way than allowed."""
+
+
+class TooManySignIns(LimitError):
+    """Expected. More unsuccessful sign-ins than allowed."""
+
+    def __init__(self) -> None:
+        super().__init__("too many unsuccessful sign-ins; wait a few seconds, then sign in again")
 
 
 class TooSlow(LimitError):

@@ -51,6 +51,7 @@ from ..identity.certificate_keys import CertificateKeys
 from ..identity.credentials import Credentials
 from ..identity.issuer import Issuer
 from ..identity.key_sets import KeySets
+from ..identity.oidc_providers import OidcProviders
 from ..identity.rotation import Rotation
 from ..identity.server_proof import ServerProof
 from ..identity.server_tls import ServerTls
@@ -468,6 +469,7 @@ class Registry:
             rivals=rivals,
             dns=self._dns_resolver(replace(self.settings.dns or NO_DNS, recursors=())),
             key_sets=KeySets(monotonic),
+            oidc=OidcProviders(monotonic, self.tasks),
             members=self._members,
             authenticator=self.authenticator,
             to_leader=to_leader,

@@ -294,6 +294,7 @@ GROUPS = (
 )
 
 NOTES: dict[str, str] = {
+    "/v1/acl/oidc/auth-url": "always with PKCE; no `OIDCClientAssertion`",
     "/v1/agent/check/register": "no Docker checks; scripts where `--enable-script-checks` allows them",
     "/v1/agent/force-leave/:node": "a silent agent's node; servers: `weft operator raft remove-peer`",
     "/v1/agent/join/:address": "there is no gossip: succeeds for a member's address, otherwise 400",
@@ -319,8 +320,6 @@ NOTES: dict[str, str] = {
 
 REASONS: dict[str, str] = {
     "/debug/pprof/": "a profile of Go's runtime",
-    "/v1/acl/oidc/auth-url": "Enterprise only in Consul",
-    "/v1/acl/oidc/callback": "Enterprise only in Consul",
     "/v1/operator/utilization": "Enterprise only in Consul",
 }
 """Not served, and what to do instead."""
@@ -373,6 +372,7 @@ def unlisted() -> list[str]:
     ours |= {
         f"/v1/acl/{it}" for it in ("block/:accessor", "export/:peer", "holdings", "import/:peer", "peers")
     }
+    ours |= {"/v1/acl/oidc/device-auth", "/v1/acl/oidc/device-token"}
     listed = {
         route.path
         for group in GROUPS

@@ -1,6 +1,7 @@
 """`/v1/acl/login` and `/v1/acl/logout`: exchange a bearer token for an ACL token, and revoke it."""
 
 from dataclasses import replace
+from typing import Any
 
 from ca.sealing import NONCE_BYTES
 from weft.kernel.peers import split_qualified
@@ -9,15 +10,17 @@ from ...acl.access import Access
 from ...catalog.acl_rules import Mode
 from ...catalog.cross_table.acl import delete_acl, set_acl
 from ...catalog.feature_level import all_servers_support
-from ...catalog.tables.acl_auth_methods import AUTH_METHODS
-from ...catalog.tables.acl_binding_rules import BINDING_RULES
+from ...catalog.state import State
+from ...catalog.tables.acl_auth_methods import AUTH_METHODS, OIDC, AuthMethod
+from ...catalog.tables.acl_binding_rules import BINDING_RULES, BindingRule
 from ...catalog.tables.acl_tokens import Login, Token, get_token
+from ...catalog.tables.used_sign_ins import UsedSignIn
 from ...identity import login_rules
 from ...identity.errors import TokenUnknown
 from ...identity.login_rules import Bearer, JwtConfig, LoginRefused, NotSigned
 from ...levels import FeatureLevel
 from ...local_services.fields import Fields
-from ..http.errors import Forbidden
+from ..http.errors import BadRequest, Forbidden
 from ..http.handling import Call
 from ..http.respond import Reply
 from . import views
@@ -36,19 +39,48 @@ async def token_for_bearer(
     call: Call, name: str, bearer_token: str, description: str, ttl_ms_max: int = 0
 ) -> tuple[Token, str]:
     """Logs in with the auth method `name`, and returns the new token and its secret. Raises Forbidden."""
-    state = latest_state(call)
-    method = state[AUTH_METHODS].get((name,))
-    if method is None:
-        raise Forbidden(f"ACL not found: auth method {name[:128]!r} not found")
-    now_ms = call.parts.writer.now_ms()
+    method = find_method(call, name)
+    if method.type == OIDC:  # an ID token alone proves neither the nonce nor the client
+        raise BadRequest(
+            f"auth method {name!r} has the type oidc, and takes no bearer token; sign in at its provider "
+            f"with: weft login --method {name}"
+        )
     config = login_rules.parse_jwt_config(method)
-    own = (it for it in state[BINDING_RULES].values() if it.auth_method == name)
-    rules = [it for it in own if not login_rules.unmapped_names(it, config)]
     try:
-        bearer = await _verify_jwt(call, bearer_token, config, now_ms / 1000)
-        grants = login_rules.apply_binding_rules(rules, bearer, state, call.parts.datacenter)
+        bearer = login_rules.map_claims(await verify_claims(call, bearer_token, config), config)
+        return await create_token(call, method, bearer, description, ttl_ms_max)
     except LoginRefused as error:
         raise Forbidden(f"Permission denied: {error}") from None
+
+
+def find_method(call: Call, name: str) -> AuthMethod:
+    """Raises Forbidden."""
+    if (method := latest_state(call)[AUTH_METHODS].get((name,))) is None:
+        raise Forbidden(f"ACL not found: auth method {name[:128]!r} not found")
+    return method
+
+
+def method_rules(state: State, method: AuthMethod) -> list[BindingRule]:
+    return [it for it in state[BINDING_RULES].values() if it.auth_method == method.name]
+
+
+async def create_token(
+    call: Call,
+    method: AuthMethod,
+    bearer: Bearer,
+    description: str,
+    ttl_ms_max: int,
+    sign_in: UsedSignIn | None = None,
+) -> tuple[Token, str]:
+    """Applies the binding rules to claims that `method` has verified, and stores the token. Raises
+    LoginRefused, Forbidden, and Conflict if `sign_in` has given a token before."""
+    state, now_ms = latest_state(call), call.parts.writer.now_ms()
+    verified_by, method = method.config_json, find_method(call, method.name)
+    if method.config_json != verified_by:  # the provider may have taken seconds
+        raise Forbidden("Permission denied: the auth method has just changed; log in again")
+    config = login_rules.parse_jwt_config(method)
+    rules = [it for it in method_rules(state, method) if not login_rules.unmapped_names(it, config)]
+    grants = login_rules.apply_binding_rules(rules, bearer, state, call.parts.datacenter)
     accessor, secret = generate_id(call), generate_id(call)
     ttl_ms = min(filter(None, (method.max_token_ttl_ms, ttl_ms_max)), default=0)
     box = require_acls(call).secret_box(call.parts.log.view())
@@ -58,41 +90,50 @@ async def token_for_bearer(
         description,
         grants,
         local=not method.is_global,
-        auth_method=name,
+        auth_method=method.name,
         expires_ms=now_ms + ttl_ms if ttl_ms else 0,
     )
     if all_servers_support(state, FeatureLevel.MANAGED, call.parts.log.status().member_ids):
         matched = tuple(it.id for it in login_rules.matching_rules(rules, bearer))
         row = replace(row, login=Login(bearer.issuer, bearer.subject, matched))
-    await call.parts.writer.propose(lambda stamp: set_acl(stamp, [row], Mode.CREATE))
+    await call.parts.writer.propose(lambda stamp: set_acl(stamp, [row], Mode.CREATE, sign_in=sign_in))
     written = get_token(latest_state(call), accessor)
     if written is None:  # deleted concurrently
         raise not_found_error("token")
     return written, secret
 
 
-async def _verify_jwt(call: Call, token: str, config: JwtConfig, now_s: float) -> Bearer:
+async def verify_claims(call: Call, token: str, config: JwtConfig) -> dict[str, Any]:
     """Verifies the JWT, with newer remote keys if needed. Raises LoginRefused, KeysUnreachable."""
+    now_s = call.parts.writer.now_ms() / 1000
     if config.remote is None:
-        return login_rules.verify_jwt(token, config, now_s)
+        return login_rules.verify_claims(token, config, now_s)
     keys = await call.parts.server.key_sets.keys(config.remote)
     try:
-        return login_rules.verify_jwt(token, replace(config, keys=keys), now_s)
+        return login_rules.verify_claims(token, replace(config, keys=keys), now_s)
     except NotSigned:
         newer = await call.parts.server.key_sets.refresh(config.remote, keys)
-        return login_rules.verify_jwt(token, replace(config, keys=newer), now_s)
+        return login_rules.verify_claims(token, replace(config, keys=newer), now_s)
 
 
 def _parse_request(fields: Fields) -> tuple[str, str, str]:
-    """Returns the auth method, the bearer token and a description, which lists `Meta` as in Consul."""
+    """Returns the auth method, the bearer token and the new token's description."""
     name = fields.text("AuthMethod")
     bearer = fields.raw("BearerToken")  # the JWT parser limits its length
+    return (
+        name,
+        bearer if isinstance(bearer, str) else "",
+        parse_description(fields, "token created via login"),
+    )
+
+
+def parse_description(fields: Fields, origin: str) -> str:
+    """Returns a description of the new token, which lists `Meta` as in Consul."""
     meta = fields.text_mapping("Meta")
     if len(meta) > META_PAIRS_MAX:
         raise Forbidden("Permission denied: too much metadata")
     shown = ",".join(f"{key}={value}" for key, value in meta.items())
-    description = f"token created via login: {shown}"[:256] if shown else "token created via login"
-    return name, bearer if isinstance(bearer, str) else "", description
+    return f"{origin}: {shown}"[:256] if shown else origin
 
 
 async def logout(call: Call) -> Reply:

@@ -26,7 +26,7 @@ async def list_methods(call: Call) -> Reply:
 
 async def create_method(call: Call) -> Reply:
     require_acls(call)
-    return await _set_method(call, call.parse_body(bodies.parse_auth_method), Mode.CREATE)
+    return await _set_method(call, call.parse_body(bodies.parse_auth_method), None)
 
 
 async def read_method(call: Call) -> Reply:
@@ -45,7 +45,7 @@ async def update_method(call: Call) -> Reply:
         raise not_found_error("auth method")
     if row.type not in ("", old.type):
         raise BadRequest("Changing an auth method's type is not permitted")
-    return await _set_method(call, replace(row, name=name, type=old.type), Mode.UPDATE)
+    return await _set_method(call, replace(row, name=name, type=old.type), old)
 
 
 async def delete_method(call: Call) -> Reply:
@@ -65,9 +65,9 @@ def _method_reply(call: Call, name: str) -> Reply:
     return call.json(views.render_auth_method(row))
 
 
-async def _set_method(call: Call, row: AuthMethod, mode: Mode) -> Reply:
-    require_acls(call).check_method(row)
-    await store(call, row, mode)
+async def _set_method(call: Call, row: AuthMethod, old: AuthMethod | None) -> Reply:
+    row = require_acls(call).prepare_method(latest_state(call), row, old)
+    await store(call, row, Mode.UPDATE if old else Mode.CREATE)
     return add_warnings(_method_reply(call, row.name), login_warnings(latest_state(call), row))
 
 

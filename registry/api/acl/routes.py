@@ -1,8 +1,8 @@
 """The routes of `/v1/acl/*`."""
 
 from ..http.permission import ACL_READ, ACL_WRITE, IN_HANDLER, OPEN
-from ..http.route import Route, at_leader, diagnostic, get_route, with_meta, write
-from . import holdings, login, methods, policies, roles, sharing, templates, tokens
+from ..http.route import Route, at_leader, diagnostic, get_route, sign_in_step, with_meta, write
+from . import holdings, login, methods, oidc, policies, roles, sharing, templates, tokens
 from .blocking import blocking_route
 from .warnings import method_peers, policy_peers, role_peers, token_peers, with_warnings
 
@@ -30,6 +30,10 @@ ROUTES: tuple[Route, ...] = (
     at_leader(get_route("/v1/acl/peers", sharing.list_peers, ACL_READ)),
     write("POST", "/v1/acl/login", login.login, OPEN),
     write("POST", "/v1/acl/logout", with_warnings(login.logout, token_peers), IN_HANDLER),
+    sign_in_step(write("POST", "/v1/acl/oidc/auth-url", oidc.auth_url, OPEN)),
+    write("POST", "/v1/acl/oidc/callback", oidc.callback, OPEN),
+    sign_in_step(write("POST", "/v1/acl/oidc/device-auth", oidc.device_auth, OPEN)),
+    sign_in_step(write("POST", "/v1/acl/oidc/device-token", oidc.device_token, OPEN)),
     blocking_route("/v1/acl/policies", policies.list_policies, ACL_READ),
     write("PUT", "/v1/acl/policy", with_warnings(policies.create), ACL_WRITE),
     blocking_route("/v1/acl/policy/:id", policies.read, ACL_READ),
@@ -53,4 +57,5 @@ ROUTES: tuple[Route, ...] = (
     write("DELETE", "/v1/acl/token/:accessor", with_warnings(tokens.delete, token_peers), ACL_WRITE),
     blocking_route("/v1/acl/token/self", tokens.read_self, IN_HANDLER),
     diagnostic(write("POST", "/v1/internal/acl/authorize", templates.authorize, IN_HANDLER)),
+    get_route("/v1/internal/ui/oidc-auth-methods", oidc.list_methods, OPEN),
 )

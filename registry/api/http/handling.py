@@ -55,6 +55,7 @@ if TYPE_CHECKING:  # an agent does not load these
     from ...identity.certificate_keys import CertificateKeys
     from ...identity.enroller import Enroller
     from ...identity.key_sets import KeySets
+    from ...identity.oidc_providers import OidcProviders
     from ...observe.injections import Injections
     from ...observe.seen_calls import SeenCalls
     from ...push.pusher import Pusher
@@ -96,6 +97,7 @@ class ServerDependencies:
     rivals: "Rivals"
     dns: DnsResolver  # answers on behalf of agents
     key_sets: "KeySets"  # the signing keys of auth methods
+    oidc: "OidcProviders"
     members: Members | None  # None with etcd, which manages its own members
     authenticator: Authenticator | None  # None without ACLs
     to_leader: LeaderClient | None  # None in `weft dev`

@@ -28,8 +28,8 @@ from ...errors import (
 )
 from ...errors import NotFound as RowNotFound
 from ...filter.errors import InvalidFilter
-from ...identity.errors import CutOff, SignRateExceeded, TokenUnknown, Unauthenticated
-from ...limits.errors import RateExceeded, TooManyWatches, TooSlow
+from ...identity.errors import CutOff, ProviderFailed, SignRateExceeded, TokenUnknown, Unauthenticated
+from ...limits.errors import RateExceeded, TooManySignIns, TooManyWatches, TooSlow
 from ...local_services.errors import (
     InvalidDefinition,
     NoPortLeft,
@@ -127,6 +127,7 @@ _ERROR_RESPONSES: tuple[tuple[type[WeftError], int, str], ...] = (
     (SignRateExceeded, 429, "{}"),
     (RateExceeded, 429, ""),  # as Consul: no body
     (TooManyWatches, 429, "{}"),
+    (TooManySignIns, 429, "{}"),
     (TooSlow, 408, "{}"),
     (TooManyTaps, 429, "{}"),
     (InvalidSpiffeId, 400, "{}"),
@@ -138,6 +139,7 @@ _ERROR_RESPONSES: tuple[tuple[type[WeftError], int, str], ...] = (
     (OutcomeUnknown, 500, "{}"),
     (DiskFull, 500, "{}"),
     (PrometheusUnavailable, 502, "{}"),
+    (ProviderFailed, 502, "{}"),
     (UsageError, 400, "{}"),
     (WeftError, 500, "{}"),
 )
@@ -157,7 +159,7 @@ def _error_headers(error: Exception) -> dict[str, str]:
         return {"Allow": ",".join(("OPTIONS", *error.allowed))}
     if isinstance(error, SessionEnded):
         return {"WWW-Authenticate": "Weft-Session"}
-    return {"Retry-After": "1"} if isinstance(error, RateExceeded | TooManyWatches) else {}
+    return {"Retry-After": "1"} if isinstance(error, RateExceeded | TooManyWatches | TooManySignIns) else {}
 
 
 def response_headers(reply: Reply, default_policy: str) -> dict[str, str]:

@@ -109,6 +109,11 @@ def ttl_update(route: Route) -> Route:
     return replace(route, is_heartbeat=True, reports_check=True)
 
 
+def sign_in_step(route: Route) -> Route:
+    """Marks a step of a sign-in that anybody may repeat. It is audited only if it fails or makes a token."""
+    return replace(route, is_heartbeat=True)
+
+
 def session_renewal(route: Route) -> Route:
     """Marks a session renewal route, which only restarts a timer on the leader."""
     return replace(route, is_heartbeat=True, at_leader=True, renews_session=True)

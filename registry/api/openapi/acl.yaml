@@ -112,6 +112,11 @@ operations:
   DELETE /v1/acl/role/{id}: {summary: Delete a role, takes: cas, headers: X-Weft-Warnings X-Weft-Peers, 200: bool, 404: text, 409: text}
 
   POST /v1/acl/login: {summary: Exchange a JWT for a token, body: LoginRequest, 200: Token}
+  POST /v1/acl/oidc/auth-url: {summary: Begin an OIDC sign-in in a browser, body: OidcAuthUrlRequest, 200: OidcAuthUrl, 502: &provider text The provider has failed.}
+  POST /v1/acl/oidc/callback: {summary: Exchange the provider's redirect for a token, body: OidcCallbackRequest, 200: Token, 502: *provider}
+  POST /v1/acl/oidc/device-auth: {summary: Begin an OIDC sign-in on a device, body: OidcDeviceRequest, 200: OidcDeviceGrant, 502: *provider}
+  POST /v1/acl/oidc/device-token: {summary: Poll for the token of a device, body: OidcPollRequest, 200: Token, 202: OidcPending, 502: *provider}
+  GET /v1/internal/ui/oidc-auth-methods: {summary: List the names of the OIDC auth methods, internal: true}
   POST /v1/acl/logout:
     headers: X-Weft-Warnings X-Weft-Peers
     summary: Delete the request's own token
@@ -235,15 +240,35 @@ bodies:
     AuthMethod!: string
     BearerToken!: string The JWT.
     Meta: map<string> It goes into the token's description, unverified.
+  OidcAuthUrlRequest:
+    AuthMethod!: string
+    RedirectURI!: string One of the method's `AllowedRedirectURIs`. The port of a loopback address may differ.
+    ClientNonce: string A random secret. The callback needs the same.
+    Meta: map<string> It goes into the token's description, unverified.
+  OidcCallbackRequest:
+    AuthMethod!: string
+    State! Code!: string From the provider's redirect. A state lasts ten minutes, and gives one token.
+    ClientNonce: string
+    Iss: string The redirect's `iss` (RFC 9207), or empty if it has none. Without this field, it is not checked.
+  OidcDeviceRequest:
+    AuthMethod!: string
+    ClientNonce: string A random secret. Each poll needs the same.
+    Meta: map<string> It goes into the token's description, unverified.
+  OidcPollRequest:
+    AuthMethod! State!: string
+    ClientNonce: string
   AuthMethod:
     Name: string
-    Type: string Only `jwt`.
+    Type: string `jwt` or `oidc`.
     DisplayName Description: string
     MaxTokenTTL: duration The life of its tokens. `0s` means no end.
     TokenLocality: string `local`, the default, or `global`. Only global tokens work at peers.
-    Config: object Give `JWTValidationPubKeys`, `JWKSURL` or `OIDCDiscoveryURL`. The other keys are `JWKSCACert`,
+    Config: object For `jwt`, give `JWTValidationPubKeys`, `JWKSURL` or `OIDCDiscoveryURL`. The other keys are `JWKSCACert`,
       `OIDCDiscoveryCACert`, `JWTSupportedAlgs`, `BoundIssuer`, `BoundAudiences`, `ClaimMappings`, `ListClaimMappings`,
-      `ExpirationLeeway`, `NotBeforeLeeway` and `ClockSkewLeeway`. They read back as they were spelt.
+      `ExpirationLeeway`, `NotBeforeLeeway` and `ClockSkewLeeway`. For `oidc`, give `OIDCDiscoveryURL`, `OIDCClientID`,
+      `OIDCClientSecret` and `AllowedRedirectURIs`. Its other keys are `OIDCDiscoveryCACert`, `OIDCScopes`, `OIDCACRValues`,
+      `JWTSupportedAlgs`, `BoundAudiences`, `ClaimMappings`, `ListClaimMappings` and `VerboseOIDCLogging`.
+      Keys read back as they were spelt. The secret reads as `<hidden>`, which keeps it in an update.
     CreateIndex ModifyIndex: int Read-only.
   BindingRule:
     ID: string The server sets it.
@@ -259,6 +284,15 @@ bodies:
     MaxStale: duration How long they work while the peer is cut off. Without it, the setting stays.
 
 answers:
+  OidcAuthUrl:
+    AuthURL: string Where to send the browser. Its parameter `state` comes back in the redirect.
+  OidcDeviceGrant:
+    State: string For the polls.
+    UserCode VerificationURI: string The user enters the code at this address.
+    VerificationURIComplete: string The address with the code in it. It may be empty.
+    ExpiresIn Interval: int In seconds. Wait `Interval` before each poll.
+  OidcPending:
+    Status: string `authorization_pending`, or `slow_down`, which adds five seconds to the interval.
   BootstrapToken:
     extends: Token
     ID: string The same as `SecretID`.

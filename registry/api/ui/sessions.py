@@ -16,6 +16,7 @@ from ...local_services.fields import Fields
 from ...replica.audit_context import AUDIT_TRAIL
 from ..acl.context import latest_state, require_acls
 from ..acl.login import token_for_bearer
+from ..acl.oidc import Completion, parse_callback, token_for_sign_in
 from ..http.current_caller import caller_for_token
 from ..http.errors import BadRequest, Forbidden
 from ..http.handling import Call
@@ -47,6 +48,9 @@ async def sign_in(call: Call) -> Reply:
     method, secret = call.parse_body(_parse_credentials)
     if method:
         await call.parts.log.read_index()  # the auth method's binding rules may have changed
+    if isinstance(secret, Completion):
+        _, secret = await token_for_sign_in(call, secret, LIFETIME_S * 1000)
+    elif method:
         _, secret = await token_for_bearer(call, method, secret, "web UI sign-in", LIFETIME_S * 1000)
     # A session's token is refused here, so that a session cannot prolong itself by signing in again.
     if authenticator.session(secret) or not await _resolve_accessor_id(call, secret):
@@ -74,8 +78,11 @@ async def sign_out(call: Call) -> Reply:
     return call.json(True, _set_cookie(call, halves.key, "", 0) if halves else None)
 
 
-def _parse_credentials(fields: Fields) -> tuple[str, str]:
-    """Returns the auth method, if any, and the secret. Raises BadRequest."""
+def _parse_credentials(fields: Fields) -> tuple[str, str | Completion]:
+    """Returns the auth method, if any, and the secret or an OIDC provider's redirect. Raises BadRequest."""
+    if fields.has("State"):
+        asked = parse_callback(fields)
+        return asked.method, asked
     method = fields.text("AuthMethod")
     secret = fields.raw("BearerToken" if method else "Token")  # a JWT may be too long for `fields.text`
     if not secret or not isinstance(secret, str):

@@ -16,6 +16,7 @@ from ..state import State
 from ..table import Table
 from ..tables.acl_auth_methods import (
     AUTH_METHODS,
+    JWT,
     AuthMethod,
     auth_method_from_pb,
     auth_method_to_pb,
@@ -38,6 +39,7 @@ from ..tables.acl_policies import (
 )
 from ..tables.acl_roles import ROLES, Role, role_from_pb, role_to_pb, validate_role
 from ..tables.acl_tokens import ANONYMOUS_ACCESSOR, TOKENS, Token, put_token, token_from_pb, token_to_pb
+from ..tables.used_sign_ins import UsedSignIn, use_sign_in
 
 AclRow = Token | Policy | Role | AuthMethod | BindingRule
 _TABLES: dict[str, Table[Any]] = {
@@ -54,6 +56,7 @@ def set_acl(
     rows: Iterable[AclRow],
     mode: Mode = Mode.ANY,
     expected_index: int | None = None,
+    sign_in: UsedSignIn | None = None,
 ) -> Command:
     """Creates or replaces rows atomically. Fails with Conflict or NotFound if a row violates the mode."""
     command = new_command(stamp, FeatureLevel.ACL)
@@ -66,7 +69,7 @@ def set_acl(
                 if row.accessor_id != row.accessor_id.lower():
                     command.version = max(command.version, FeatureLevel.RELAXED)
                 if row.expires_zone_s:
-                    command.version = FeatureLevel.SHARING
+                    command.version = max(command.version, FeatureLevel.SHARING)
                 if row.login:
                     command.version = max(command.version, FeatureLevel.MANAGED)
             case Policy():
@@ -76,11 +79,16 @@ def set_acl(
             case AuthMethod():
                 body.auth_methods.append(auth_method_to_pb(row))
                 if row.token_locality not in ("", "local"):
-                    command.version = FeatureLevel.SHARING
+                    command.version = max(command.version, FeatureLevel.SHARING)
+                if row.type != JWT:
+                    command.version = max(command.version, FeatureLevel.OIDC)
             case BindingRule():
                 body.binding_rules.append(binding_rule_to_pb(row))
     if expected_index is not None:
         command.version, body.expected_index = max(command.version, FeatureLevel.MANAGED), expected_index
+    if sign_in:
+        command.version = max(command.version, FeatureLevel.OIDC)
+        body.sign_in.CopyFrom(acl_pb2.AclSignIn(id=sign_in.id, ends_ms=sign_in.ends_ms))
     return command
 
 
@@ -121,6 +129,8 @@ def _apply_set_acl(draft: Draft, command: acl_pb2.SetAcl) -> str:
     ):
         for key in keys:
             _check_cas_index(draft.state, table, key, command)
+    if command.HasField("sign_in"):
+        use_sign_in(draft, UsedSignIn(command.sign_in.ends_ms, command.sign_in.id))
     for policy in map(policy_from_pb, command.policies):
         validate_policy(policy, draft.state)
         put_by_mode(draft, POLICIES, policy, command.mode)
@@ -128,7 +138,11 @@ def _apply_set_acl(draft: Draft, command: acl_pb2.SetAcl) -> str:
         validate_role(role, draft.state)
         put_by_mode(draft, ROLES, role, command.mode)
     for method in map(auth_method_from_pb, command.auth_methods):
-        validate_auth_method(method, knows_global=draft.has_level(FeatureLevel.SHARING))
+        validate_auth_method(
+            method,
+            knows_global=draft.has_level(FeatureLevel.SHARING),
+            knows_oidc=draft.has_level(FeatureLevel.OIDC),
+        )
         put_by_mode(draft, AUTH_METHODS, method, command.mode)
     for rule in map(binding_rule_from_pb, command.binding_rules):
         validate_binding_rule(rule, draft.state)

@@ -1,10 +1,11 @@
-"""ACL auth methods: the issuers whose JSON Web Tokens a login accepts."""
+"""ACL auth methods: the identity providers that a login accepts."""
 
 from dataclasses import dataclass
 
 from weft.pb.catalog.v1 import acl_pb2
 
 from ...acl import limits
+from ...acl.secrets import SealedSecret
 from .. import rules
 from ..acl_rules import acl_watch_keys, validate_acl_name
 from ..columns import Layout
@@ -12,7 +13,8 @@ from ..rows import NO_INDEXES, Indexes
 from ..rules import refuse_unless
 from ..table import Table
 
-METHOD_TYPES = ("jwt",)
+JWT, OIDC = "jwt", "oidc"
+_NO_SECRET = SealedSecret()
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,6 +26,7 @@ class AuthMethod:
     max_token_ttl_ms: int = 0  # 0: tokens of this method do not expire
     token_locality: str = ""  # "", "local" or "global"
     config_json: bytes = b""
+    client_secret: SealedSecret = _NO_SECRET  # only of the type oidc
     indexes: Indexes = NO_INDEXES
 
     @property
@@ -35,12 +38,11 @@ class AuthMethod:
 AUTH_METHODS = Table(Layout("acl_auth_method", AuthMethod), place=30, key=("name",), watches=acl_watch_keys)
 
 
-def validate_auth_method(row: AuthMethod, *, knows_global: bool = True) -> None:
+def validate_auth_method(row: AuthMethod, *, knows_global: bool = True, knows_oidc: bool = True) -> None:
     """Validates an auth method. Checks only the size of `config_json`; its parser checks the content."""
     validate_acl_name("Auth method name", row.name)
-    refuse_unless(
-        row.type in METHOD_TYPES, f"Type: {row.type[:40]!r} is not supported; use {' or '.join(METHOD_TYPES)}"
-    )
+    types = (JWT, OIDC) if knows_oidc else (JWT,)
+    refuse_unless(row.type in types, f"Type: {row.type[:40]!r} is not supported; use {' or '.join(types)}")
     rules.check_length("DisplayName", row.display_name, limits.DESCRIPTION_CHARS_MAX)
     rules.check_length("Description", row.description, limits.DESCRIPTION_CHARS_MAX)
     refuse_unless(
@@ -63,6 +65,9 @@ def auth_method_to_pb(row: AuthMethod) -> acl_pb2.AclAuthMethod:
         max_token_ttl_ms=row.max_token_ttl_ms,
         token_locality=row.token_locality,
         config_json=row.config_json,
+        secret_sealed_by=row.client_secret.sealed_by,
+        secret_nonce=row.client_secret.nonce,
+        secret_ciphertext=row.client_secret.ciphertext,
         create_index=row.indexes.create,
         modify_index=row.indexes.modify,
     )
@@ -77,5 +82,6 @@ def auth_method_from_pb(row: acl_pb2.AclAuthMethod) -> AuthMethod:
         max_token_ttl_ms=row.max_token_ttl_ms,
         token_locality=row.token_locality,
         config_json=row.config_json,
+        client_secret=SealedSecret(b"", row.secret_sealed_by, row.secret_nonce, row.secret_ciphertext),
         indexes=Indexes(row.create_index, row.modify_index),
     )

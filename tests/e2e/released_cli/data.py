@@ -19,7 +19,7 @@ from registry.levels import FeatureLevel
 from registry.raft.messages import EntryKind
 from registry.replica.disk import DirectoryDisk
 from registry.replica.wal import Wal
-from tests.support import sample_cluster_data
+from tests.support import mock_oidc, sample_cluster_data
 from tests.support.agents import Agent
 from tests.support.pki import self_signed_pem
 from tests.support.processes import free_port
@@ -230,6 +230,7 @@ class Site(Cluster):
     def _admit(self):
         self.names["rule"], self.names["person"] = self._log_in(self.first, "ada")
         self._log_in(self.west, "eve")
+        self.ok("PUT", "/v1/acl/auth-method", {"Name": "sso", "Type": "oidc", "Config": mock_oidc.CONFIG})
         eventually(lambda: len(self.state()[IMPORTED_ACL]) == 2, "west has shared its role and its token")
         self.weft("acl token block --subject eve")
         self.names["spare_token"] = self.ok("PUT", "/v1/acl/token", {})["AccessorID"]

@@ -104,7 +104,7 @@ def test_create_rejects_existing_row_and_update_rejects_missing_row() -> None:
         (Policy("p2", "p2"), "ID"),
         (Role(R1, "r", grants=Grants(roles=(R1,))), "a role has no roles"),
         (Role(R1, "r", grants=Grants((B1,))), "cannot find policy"),
-        (AuthMethod("m", "oidc"), "Type: 'oidc' is not supported"),
+        (AuthMethod("m", "kubernetes"), "Type: 'kubernetes' is not supported"),
         (AuthMethod("m", "jwt", max_token_ttl_ms=1), "MaxTokenTTL"),
         (AuthMethod("m", "jwt", token_locality="far"), "TokenLocality"),
         (BindingRule(B1, "gone", "service", "x"), "AuthMethod"),

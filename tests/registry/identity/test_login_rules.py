@@ -19,11 +19,12 @@ from registry.identity.login_rules import (
     Bearer,
     LoginRefused,
     apply_binding_rules,
+    map_claims,
     matching_rules,
     normalize_config,
     parse_jwt_config,
     validate_binding_rule,
-    verify_jwt,
+    verify_claims,
 )
 from tests.support.acl import with_rows
 
@@ -48,7 +49,8 @@ def method(*keys: Any, **config: Any) -> AuthMethod:
 
 def proven(token: str, now_s: float = NOW, **config: Any) -> Bearer:
     keys = config.pop("keys", (RSA,))
-    return verify_jwt(token, parse_jwt_config(method(*keys, **config)), now_s)
+    parsed = parse_jwt_config(method(*keys, **config))
+    return map_claims(verify_claims(token, parsed, now_s), parsed)
 
 
 def signed(key: Any = RSA, algorithm: str = "RS256", **claims: Any) -> str:

@@ -338,6 +338,9 @@ class AclAuthMethod(_message.Message):
     MAX_TOKEN_TTL_MS_FIELD_NUMBER: _builtins.int
     TOKEN_LOCALITY_FIELD_NUMBER: _builtins.int
     CONFIG_JSON_FIELD_NUMBER: _builtins.int
+    SECRET_SEALED_BY_FIELD_NUMBER: _builtins.int
+    SECRET_NONCE_FIELD_NUMBER: _builtins.int
+    SECRET_CIPHERTEXT_FIELD_NUMBER: _builtins.int
     CREATE_INDEX_FIELD_NUMBER: _builtins.int
     MODIFY_INDEX_FIELD_NUMBER: _builtins.int
     name: _builtins.str
@@ -347,6 +350,10 @@ class AclAuthMethod(_message.Message):
     max_token_ttl_ms: _builtins.int
     token_locality: _builtins.str
     config_json: _builtins.bytes
+    secret_sealed_by: _builtins.str
+    """The sealed client secret of the type "oidc"; level 43."""
+    secret_nonce: _builtins.bytes
+    secret_ciphertext: _builtins.bytes
     create_index: _builtins.int
     modify_index: _builtins.int
     def __init__(
@@ -359,12 +366,15 @@ class AclAuthMethod(_message.Message):
         max_token_ttl_ms: _builtins.int = ...,
         token_locality: _builtins.str = ...,
         config_json: _builtins.bytes = ...,
+        secret_sealed_by: _builtins.str = ...,
+        secret_nonce: _builtins.bytes = ...,
+        secret_ciphertext: _builtins.bytes = ...,
         create_index: _builtins.int = ...,
         modify_index: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["config_json", b"config_json", "create_index", b"create_index", "description", b"description", "display_name", b"display_name", "max_token_ttl_ms", b"max_token_ttl_ms", "modify_index", b"modify_index", "name", b"name", "token_locality", b"token_locality", "type", b"type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config_json", b"config_json", "create_index", b"create_index", "description", b"description", "display_name", b"display_name", "max_token_ttl_ms", b"max_token_ttl_ms", "modify_index", b"modify_index", "name", b"name", "secret_ciphertext", b"secret_ciphertext", "secret_nonce", b"secret_nonce", "secret_sealed_by", b"secret_sealed_by", "token_locality", b"token_locality", "type", b"type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -436,6 +446,30 @@ class AclBindingRule(_message.Message):
 Global___AclBindingRule: _TypeAlias = AclBindingRule  # noqa: Y015
 
 @_typing.final
+class AclSignIn(_message.Message):
+    """The state of an OIDC sign-in."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    ENDS_MS_FIELD_NUMBER: _builtins.int
+    id: _builtins.bytes
+    ends_ms: _builtins.int
+    def __init__(
+        self,
+        *,
+        id: _builtins.bytes = ...,
+        ends_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ends_ms", b"ends_ms", "id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AclSignIn: _TypeAlias = AclSignIn  # noqa: Y015
+
+@_typing.final
 class SetAcl(_message.Message):
     """Creates or replaces rows, all or nothing."""
 
@@ -469,6 +503,7 @@ class SetAcl(_message.Message):
     BINDING_RULES_FIELD_NUMBER: _builtins.int
     MODE_FIELD_NUMBER: _builtins.int
     EXPECTED_INDEX_FIELD_NUMBER: _builtins.int
+    SIGN_IN_FIELD_NUMBER: _builtins.int
     mode: Global___SetAcl.Mode.ValueType
     expected_index: _builtins.int
     """Level 34. Refused unless each row has this modify index. An absent row has 0."""
@@ -482,6 +517,10 @@ class SetAcl(_message.Message):
     def auth_methods(self) -> _containers.RepeatedCompositeFieldContainer[Global___AclAuthMethod]: ...
     @_builtins.property
     def binding_rules(self) -> _containers.RepeatedCompositeFieldContainer[Global___AclBindingRule]: ...
+    @_builtins.property
+    def sign_in(self) -> Global___AclSignIn:
+        """Level 43. Refused if this sign-in has given a token before."""
+
     def __init__(
         self,
         *,
@@ -492,10 +531,11 @@ class SetAcl(_message.Message):
         binding_rules: _abc.Iterable[Global___AclBindingRule] | None = ...,
         mode: Global___SetAcl.Mode.ValueType = ...,
         expected_index: _builtins.int | None = ...,
+        sign_in: Global___AclSignIn | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_expected_index", b"_expected_index", "expected_index", b"expected_index"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_expected_index", b"_expected_index", "expected_index", b"expected_index", "sign_in", b"sign_in"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_index", b"_expected_index", "auth_methods", b"auth_methods", "binding_rules", b"binding_rules", "expected_index", b"expected_index", "mode", b"mode", "policies", b"policies", "roles", b"roles", "tokens", b"tokens"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected_index", b"_expected_index", "auth_methods", b"auth_methods", "binding_rules", b"binding_rules", "expected_index", b"expected_index", "mode", b"mode", "policies", b"policies", "roles", b"roles", "sign_in", b"sign_in", "tokens", b"tokens"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__expected_index: _TypeAlias = _typing.Literal["expected_index"]  # noqa: Y015
     _WhichOneofArgType__expected_index: _TypeAlias = _typing.Literal["_expected_index", b"_expected_index"]  # noqa: Y015

@@ -1,0 +1,235 @@
+"""`/v1/acl/oidc/*`: sign-in at an OpenID Connect provider, in a browser or by the device flow (RFC 8628)."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Any
+
+import structlog
+from msgspec.structs import replace
+from multidict import CIMultiDict
+
+from ...catalog.tables.acl_auth_methods import AUTH_METHODS, OIDC, AuthMethod
+from ...catalog.tables.acl_tokens import Token
+from ...catalog.tables.used_sign_ins import is_used
+from ...errors import Conflict, InvalidCommand
+from ...identity import login_rules, oidc_messages
+from ...identity.client_secrets import open_client_secret
+from ...identity.errors import ProviderFailed, SignInPending
+from ...identity.login_failures import explain_no_grants
+from ...identity.login_rules import LoginRefused
+from ...identity.oidc_config import OidcConfig, parse_oidc_config
+from ...identity.oidc_messages import SLOW_DOWN, quoted
+from ...identity.oidc_state import LIFETIME_S, SignIn, new_sign_in, open_state, seal_state
+from ...limits.errors import TooManySignIns
+from ...limits.sign_ins import request_route
+from ...local_services.fields import Fields
+from ..http.errors import BadRequest, Forbidden
+from ..http.handling import Call
+from ..http.origin import FORWARDED_FOR
+from ..http.respond import Reply
+from . import views
+from .context import latest_state, require_acls
+from .login import create_token, find_method, method_rules, parse_description, verify_claims
+
+log = structlog.get_logger(__name__)
+
+ACCEPTED = 202
+_NO_STORE = {"Cache-Control": "no-store"}
+_USED = "this sign-in has been completed already; sign in again"
+
+
+@dataclass(frozen=True, slots=True)
+class Completion:
+    """The request that completes a sign-in. Only the device flow has no `code`."""
+
+    method: str
+    state: str = field(repr=False)
+    client_nonce: str = field(repr=False)
+    code: str = field(default="", repr=False)
+    iss: str | None = None
+
+
+async def list_methods(call: Call) -> Reply:
+    """Shows a page that has no token yet which providers it can offer."""
+    rows = latest_state(call)[AUTH_METHODS].values() if call.parts.server.authenticator else ()
+    return call.json([{"Name": it.name, "DisplayName": it.display_name} for it in rows if it.type == OIDC])
+
+
+async def auth_url(call: Call) -> Reply:
+    require_acls(call)
+    name, client_nonce, description, redirect_uri = call.parse_body(
+        lambda fields: (*_parse_start(fields), fields.text("RedirectURI"))
+    )
+    method, config = _find_oidc_method(call, name)
+    if not config.allows_redirect(redirect_uri):
+        raise BadRequest(
+            f"RedirectURI: {quoted(redirect_uri)} is not allowed; add it to the auth method's "
+            "AllowedRedirectURIs, and to the client at the provider"
+        )
+    endpoints = await call.parts.server.oidc.endpoints(config.provider)
+    ends_ms = call.parts.writer.now_ms() + LIFETIME_S * 1000
+    sign_in = new_sign_in(call.parts.entropy, client_nonce, description)
+    sign_in = replace(sign_in, ends_ms=ends_ms, redirect_uri=redirect_uri)
+    url = oidc_messages.authorization_url(endpoints, config, sign_in, _seal(call, sign_in, method))
+    return call.json({"AuthURL": url}, _NO_STORE)
+
+
+async def callback(call: Call) -> Reply:
+    require_acls(call)
+    return _token_reply(call, *await token_for_sign_in(call, call.parse_body(parse_callback)))
+
+
+async def device_auth(call: Call) -> Reply:
+    require_acls(call)
+    name, client_nonce, description = call.parse_body(_parse_start)
+    method, config = _find_oidc_method(call, name)
+    providers = call.parts.server.oidc
+    if not (await providers.endpoints(config.provider)).device:
+        raise BadRequest(f"{config.provider.url} offers no device flow; sign in with a browser")
+    if not providers.polls.take(_route(call), call.parts.clock.monotonic()):
+        raise TooManySignIns
+    sign_in = new_sign_in(call.parts.entropy, client_nonce, description)
+    with _as_forbidden():
+        grant = await providers.begin_device_flow(config, _client_secret(call, method), sign_in)
+    ends_ms = call.parts.writer.now_ms() + grant.lifetime_s * 1000
+    sign_in = replace(sign_in, ends_ms=ends_ms, device_code=grant.device_code)
+    shown = {
+        "State": _seal(call, sign_in, method),
+        "UserCode": grant.user_code,
+        "VerificationURI": grant.uri,
+        "VerificationURIComplete": grant.complete_uri,
+        "ExpiresIn": grant.lifetime_s,
+        "Interval": grant.interval_s,
+    }
+    return call.json(shown, _NO_STORE)
+
+
+async def device_token(call: Call) -> Reply:
+    require_acls(call)
+    try:
+        return _token_reply(call, *await token_for_sign_in(call, call.parse_body(_parse_poll)))
+    except SignInPending as pending:
+        return replace(call.json({"Status": str(pending)}), status=ACCEPTED)
+
+
+async def token_for_sign_in(call: Call, asked: Completion, ttl_ms_max: int = 0) -> tuple[Token, str]:
+    """Returns the new token and its secret. Raises Forbidden, ProviderFailed, SignInPending."""
+    method, config = _find_oidc_method(call, asked.method)
+    with _as_forbidden():
+        sign_in = _open(call, asked, method)
+        tokens = await _redeem(call, asked, sign_in, method, config)
+        # The provider knows the caller, so strangers cannot cause the log lines from here on.
+        try:
+            claims = await _verified_claims(call, tokens, sign_in, config)
+            return await _grant(call, claims, sign_in, method, ttl_ms_max)
+        except LoginRefused as error:
+            cause = str(error).replace("bearer token", "ID token")
+            log.warning("OIDC sign-in failed", auth_method=method.name, error=cause, **error.details)
+            raise LoginRefused(cause) from None
+
+
+def _open(call: Call, asked: Completion, method: AuthMethod) -> SignIn:
+    keys, now_ms = require_acls(call).operator_keys, call.parts.writer.now_ms()
+    sign_in = open_state(asked.state, asked.client_nonce, method, keys, now_ms)
+    if bool(sign_in.device_code) == bool(asked.code):
+        raise LoginRefused("the state is from the other flow; sign in again")
+    if is_used(latest_state(call), sign_in.row):
+        raise LoginRefused(_USED)
+    return sign_in
+
+
+async def _redeem(
+    call: Call, asked: Completion, sign_in: SignIn, method: AuthMethod, config: OidcConfig
+) -> tuple[str, str]:
+    """Returns the provider's ID token and access token."""
+    providers, monotonic = call.parts.server.oidc, call.parts.clock.monotonic
+    oidc_messages.check_response_issuer(asked.iss, await providers.endpoints(config.provider), config)
+    budget = providers.polls if sign_in.device_code else providers.callbacks
+    if not budget.take(_route(call), monotonic()):
+        raise SignInPending(SLOW_DOWN) if sign_in.device_code else TooManySignIns
+    form = oidc_messages.token_request(sign_in, asked.code)
+    tokens = await providers.redeem(config, _client_secret(call, method), form)
+    budget.refund(_route(call), monotonic())
+    return tokens
+
+
+async def _verified_claims(
+    call: Call, tokens: tuple[str, str], sign_in: SignIn, config: OidcConfig
+) -> dict[str, Any]:
+    id_token, access_token = tokens
+    claims = await verify_claims(call, id_token, config.jwt)
+    oidc_messages.check_id_token(claims, config, sign_in)
+    try:
+        userinfo = await call.parts.server.oidc.userinfo(config.provider, access_token)
+    except ProviderFailed:
+        if login_rules.lacks_mapped_claim(claims, config.jwt):  # a negated selector would match without it
+            raise
+        return claims
+    return claims if userinfo is None else oidc_messages.merge_userinfo(claims, userinfo)
+
+
+async def _grant(
+    call: Call, claims: dict[str, Any], sign_in: SignIn, method: AuthMethod, ttl_ms_max: int
+) -> tuple[Token, str]:
+    config = parse_oidc_config(method)
+    if config.is_verbose:
+        shown = {name: it for name, it in claims.items() if name != "nonce"}
+        log.info("OIDC claims received", auth_method=method.name, claims=shown)
+    bearer = login_rules.map_claims(claims, config.jwt)
+    try:
+        return await create_token(call, method, bearer, sign_in.description, ttl_ms_max, sign_in.row)
+    except (LoginRefused, InvalidCommand) as error:  # the latter: a claim makes an invalid BindName
+        state = latest_state(call)
+        raise explain_no_grants(
+            error, claims, bearer, config.jwt, method_rules(state, method), state
+        ) from None
+    except Conflict:  # another request with the same state came first
+        raise LoginRefused(_USED) from None
+
+
+def _find_oidc_method(call: Call, name: str) -> tuple[AuthMethod, OidcConfig]:
+    method = find_method(call, name)
+    if method.type != OIDC:
+        raise BadRequest(f"auth method {name!r} has the type {method.type}; log in with a bearer token")
+    return method, parse_oidc_config(method)
+
+
+@contextmanager
+def _as_forbidden() -> Iterator[None]:
+    try:
+        yield
+    except LoginRefused as error:
+        raise Forbidden(f"Permission denied: {error}") from None
+
+
+def _seal(call: Call, sign_in: SignIn, method: AuthMethod) -> str:
+    return seal_state(sign_in, method, require_acls(call).operator_keys[0])
+
+
+def _client_secret(call: Call, method: AuthMethod) -> str:
+    return open_client_secret(method, require_acls(call).secret_box(latest_state(call)))
+
+
+def _route(call: Call) -> list[str]:
+    return request_route(call.source, ",".join(CIMultiDict(call.headers).getall(FORWARDED_FOR, ())))
+
+
+def _token_reply(call: Call, row: Token, secret: str) -> Reply:
+    return call.json(views.render_token(row, latest_state(call), secret), _NO_STORE)
+
+
+def _parse_start(fields: Fields) -> tuple[str, str, str]:
+    description = parse_description(fields, "token created via OIDC login")
+    return fields.text("AuthMethod"), fields.text("ClientNonce"), description
+
+
+def _parse_poll(fields: Fields) -> Completion:
+    return Completion(fields.text("AuthMethod"), fields.text("State"), fields.text("ClientNonce"))
+
+
+def parse_callback(fields: Fields) -> Completion:
+    iss = fields.text("Iss") if fields.has("Iss") else None
+    if not (code := fields.text("Code")):
+        raise BadRequest("Code: must be the parameter `code` of the provider's redirect")
+    return Completion(fields.text("AuthMethod"), fields.text("State"), fields.text("ClientNonce"), code, iss)

@@ -1,0 +1,32 @@
+"""The states of OIDC sign-ins that have given a token. A row stays until its state would have expired."""
+
+from dataclasses import dataclass
+
+from weft.kernel.limits import CLOCK_SKEW_S
+
+from ...errors import Conflict
+from ..columns import Layout
+from ..draft import Draft
+from ..state import State
+from ..table import Expiry, Table
+
+
+@dataclass(frozen=True, slots=True)
+class UsedSignIn:
+    ends_ms: int
+    id: bytes
+
+
+USED_SIGN_INS = Table(Layout("used_sign_in", UsedSignIn, unshared=("id",)), place=110, key=("id",))
+_EXPIRY = Expiry(USED_SIGN_INS, USED_SIGN_INS.index("ends_ms", "id"), CLOCK_SKEW_S * 1000)
+
+
+def is_used(state: State, sign_in: UsedSignIn) -> bool:
+    return (sign_in.id,) in state[USED_SIGN_INS]
+
+
+def use_sign_in(draft: Draft, sign_in: UsedSignIn) -> None:
+    """Raises Conflict if the sign-in has given a token before."""
+    if is_used(draft.state, sign_in):
+        raise Conflict("this sign-in has been completed already")
+    draft.put(USED_SIGN_INS, sign_in)
