@@ -21,6 +21,7 @@ _locality_option = click.option(
     type=click.Choice(["local", "global"]),
     help="With global, a new login also works at the peers to which its role is exported.",
 )
+_display_name_option = click.option("--display-name", metavar="TEXT", help="The name that the web UI shows.")
 Row = dict[str, Any]
 
 
@@ -110,12 +111,20 @@ def role_delete(api: ApiClient, form: str, name: str) -> None:
 
 METHOD_EPILOG = """
 \b
-Tokens of an OpenID Connect provider:
+People who sign in at an OpenID Connect provider:
   cat > corp.json <<END
+  {"OIDCDiscoveryURL": "https://idp.example", "OIDCClientID": "weft", "OIDCClientSecret": "SECRET",
+   "AllowedRedirectURIs": ["http://localhost:8550/oidc/callback"], "ClaimMappings": {"sub": "name"}}
+  END
+  weft acl auth-method create corp --type oidc --config corp.json --max-token-ttl 8h
+  weft acl binding-rule create --method corp --bind-type role --bind-name ops --selector 'value.name == "ada"'
+
+\b
+Programs that already have a JWT of such a provider:
+  cat > ci.json <<END
   {"OIDCDiscoveryURL": "https://idp.example", "BoundAudiences": ["weft"], "ClaimMappings": {"sub": "name"}}
   END
-  weft acl auth-method create corp --config corp.json --max-token-ttl 8h
-  weft acl binding-rule create --method corp --bind-type role --bind-name ops --selector 'value.name == "ada"'
+  weft acl auth-method create ci --config ci.json --max-token-ttl 1h
 """
 
 
@@ -126,7 +135,7 @@ def auth_method() -> None:
 
 @auth_method.command("create", epilog=METHOD_EPILOG)
 @click.argument("name")
-@click.option("--type", "kind", default="jwt", show_default=True, metavar="TYPE", help="The method's type.")
+@click.option("--type", "kind", default="jwt", show_default=True, metavar="TYPE", help="jwt or oidc.")
 @click.option(
     "--config",
     "config",
@@ -138,6 +147,7 @@ def auth_method() -> None:
     "--max-token-ttl", "ttl", default="", metavar="DURATION", help="Maximum lifetime of a login's token."
 )
 @_locality_option
+@_display_name_option
 @description_option
 @api_options
 @takes_format
@@ -149,6 +159,7 @@ def method_create(
     config: str,
     ttl: str,
     locality: str | None,
+    display_name: str | None,
     description: str,
 ) -> None:
     """Create the auth method NAME."""
@@ -157,6 +168,8 @@ def method_create(
         body["MaxTokenTTL"] = ttl
     if locality:
         body["TokenLocality"] = locality
+    if display_name:
+        body["DisplayName"] = display_name
     _show_created(form, "auth method", api.write("PUT", "/v1/acl/auth-method", None, body))
 
 
@@ -188,6 +201,7 @@ def method_read(api: ApiClient, form: str, name: str) -> None:
 @click.option("--config", metavar="FILE", help="Replace all settings by this JSON; - is standard input.")
 @click.option("--max-token-ttl", "ttl", metavar="DURATION", help="Maximum lifetime of a login's token.")
 @_locality_option
+@_display_name_option
 @new_description
 @api_options
 @takes_format
@@ -198,13 +212,18 @@ def method_update(
     config: str | None,
     ttl: str | None,
     locality: str | None,
+    display_name: str | None,
     description: str | None,
 ) -> None:
-    """Change the given fields of the auth method NAME, and keep the others."""
+    """Change the given fields of the auth method NAME, and keep the others.
+
+    Settings without OIDCClientSecret keep the stored secret, unless the provider or the client changes.
+    """
     fields = {
         "Config": _read_config(config) if config else None,
         "MaxTokenTTL": ttl,
         "TokenLocality": locality,
+        "DisplayName": display_name,
         "Description": description,
     }
     _show_fields(form, "Auth method", update(api, "auth-method", name, fields))

@@ -8,6 +8,7 @@ import uuid
 import jwt
 import pytest
 
+from tests.support import mock_oidc
 from tests.weft_cli.commands.auth_method import KEY, MANAGEMENT, METHOD, guarded
 from weft_cli.program import run
 
@@ -84,6 +85,19 @@ def test_policies_are_appended_or_replaced(acl, made, kind):
         ("--policy keys", ["keys"]),
     ):
         assert [it["Name"] for it in json.loads(acl(f"{update} {flags}"))["Policies"]] == names
+
+
+def test_oidc_method_is_created_and_updated_without_showing_its_secret(acl, tmp_path):
+    path = tmp_path / "sso.json"
+    path.write_text(json.dumps(mock_oidc.CONFIG))
+    shown = [
+        acl(f"auth-method create sso --type oidc --config {path} --display-name A --format json"),
+        acl("auth-method update sso --display-name B"),
+        acl("auth-method read sso --format json"),
+    ]
+    acl("auth-method delete sso")
+    assert [json.loads(it)["DisplayName"] for it in shown[::2]] == ["A", "B"]
+    assert all("<hidden>" in it and mock_oidc.SECRET not in it for it in shown)
 
 
 def test_an_update_prints_no_secret(acl, made):
