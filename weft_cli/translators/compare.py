@@ -15,6 +15,7 @@ WRITE_ORDER = (
 )
 """The kinds to write first, since others depend on them. Intentions precede routes, which expose services."""
 _WRITE_ONLY = {"inline-certificate": "PrivateKey", "query": "Token"}  # the API never returns these fields
+_CLIENT_SECRET = "oidcclientsecret"  # nor this key of an auth method's Config
 
 
 class Change(NamedTuple):
@@ -68,4 +69,7 @@ def _hash(keys: list[Key], items: Mapping[Key, Json]) -> str:
 
 
 def _without_write_only(key: Key, body: Json) -> Json:
+    if key.kind == "auth-method":
+        config = {name: it for name, it in body.get("Config", {}).items() if name.lower() != _CLIENT_SECRET}
+        return body | {"Config": config}
     return {name: value for name, value in body.items() if name != _WRITE_ONLY.get(key.kind)}

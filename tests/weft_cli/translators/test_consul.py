@@ -6,8 +6,9 @@ from itertools import count
 
 import pytest
 
+from tests.support.mock_oidc import CONFIG
 from weft.kernel.errors import UsageError
-from weft_cli.translators.compare import WRITE_ORDER
+from weft_cli.translators.compare import WRITE_ORDER, diff_items
 from weft_cli.translators.consul.bridge import Bridge, DesiredState, RegistryState
 from weft_cli.translators.consul.bridge_steps import sync_steps
 from weft_cli.translators.consul.definitions import Agent
@@ -43,6 +44,7 @@ def fields(plan, level):
         ("token", TOKEN | {"ExpirationTime": "2030-01-03T00:00:00.123456789Z"}),
         ("token", TOKEN | {"Rules": 'key "" { policy = "deny" }'}),
         ("auth-method", {"Name": "k", "Type": "kubernetes"}),
+        ("auth-method", {"Name": "k", "Type": "oidc", "Config": CONFIG | {"OIDCClientAssertion": {"a": 1}}}),
         ("key", {"Key": "lock", "Session": "s"}),
         ("key", {"Key": "a/../b"}),
         ("query", {"ID": "1", "Service": {"Service": "db"}}),
@@ -68,6 +70,15 @@ def test_unmigratable_item_is_counted_as_skipped(kind, row):
 def test_auth_method_that_takes_more_audiences_than_in_consul_is_wider(config, is_wider):
     plan = planned(("auth-method", {"Name": "corp", "Type": "jwt", "Config": config}))
     assert plan.items and bool(fields(plan, Level.WIDER)) == is_wider
+
+
+def test_oidc_method_migrates_with_its_secret_and_then_matches_without_it():
+    def items(**changes):
+        return planned(("auth-method", {"Name": "corp", "Type": "oidc", "Config": CONFIG | changes})).items
+
+    assert [it["Config"] for it in items().values()] == [CONFIG]
+    assert not diff_items(items(), items(OIDCClientSecret="<hidden>"))
+    assert diff_items(items(), items(OIDCClientID="another"))
 
 
 def test_token_with_unmigratable_policy_is_skipped():

@@ -13,10 +13,11 @@ from registry.acl.limits import TOKEN_TTL_MS_MAX, TOKEN_TTL_MS_MIN
 from registry.acl.rules import parse_rules
 from registry.acl.secrets import HIDDEN
 from registry.catalog.feature_level import SERVER_SERVICE
-from registry.catalog.tables.acl_auth_methods import AuthMethod, validate_auth_method
+from registry.catalog.tables.acl_auth_methods import OIDC, AuthMethod, validate_auth_method
 from registry.catalog.tables.kv import KV_VALUE_BYTES_MAX, validate_key
 from registry.config_entries.kinds import KINDS
 from registry.identity.login_rules import parse_jwt_config
+from registry.identity.oidc_config import parse_oidc_config
 from weft.kernel.durations import parse_duration_s
 from weft.kernel.errors import UsageError, WeftError
 
@@ -206,7 +207,7 @@ def _validate(key: Key, body: Json) -> None:
             config_json=orjson.dumps(body.get("Config", {})),
         )
         validate_auth_method(method)
-        parse_jwt_config(method)
+        (parse_oidc_config if method.type == OIDC else parse_jwt_config)(method)
     elif key.kind == "key":
         validate_key(key.name)
         if key.name.startswith("/"):
