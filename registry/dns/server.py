@@ -4,7 +4,7 @@ import asyncio
 import socket
 from collections import Counter
 from collections.abc import Callable
-from typing import Protocol, cast
+from typing import Protocol
 
 import structlog
 from dns.rcode import SERVFAIL
@@ -25,6 +25,7 @@ from ..limits.source import rate_limit_key
 from . import limits
 from .message import HEADER, Transport, error_header
 from .resolver import Denial, Forward
+from .udp import Client, UdpListener
 
 log = structlog.get_logger(__name__)
 
@@ -60,7 +61,7 @@ class DnsServer:
         self._rate = RateLimit(limits.QUERIES_PER_S, limits.QUERIES_BURST)
         self._tasks = Tasks()
         self._servers: list[asyncio.Server] = []
-        self._sockets: list[asyncio.DatagramTransport] = []
+        self._udp: list[UdpListener] = []
         self._connections: Counter[str] = Counter()  # by source
 
     async def start(self, host: str, port: int) -> int:
@@ -79,16 +80,15 @@ class DnsServer:
 
     async def _bind(self, address: str, port: int) -> int:
         """Binds the same port for TCP and UDP, and returns it. Raises OSError."""
-        loop = asyncio.get_running_loop()
         for left in reversed(range(PORT_TRIES)):
             server = await asyncio.start_server(self._accept, address, port)
             listening = server.sockets[0]
             # Limit each connection's send buffer, or a client that does not read ties up as much as 4 MiB.
             listening.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, limits.TCP_BYTES_MAX)
-            bound: int = listening.getsockname()[1]
+            bound = listening.getsockname()
             try:
-                transport, _ = await loop.create_datagram_endpoint(
-                    lambda: _Udp(self), local_addr=(address, bound)
+                udp = UdpListener(
+                    socket.socket(listening.family, socket.SOCK_DGRAM), bound, self._on_datagram
                 )
             except OSError:
                 server.close()
@@ -96,27 +96,27 @@ class DnsServer:
                     raise
                 continue
             self._servers.append(server)
-            self._sockets.append(transport)
-            return bound
+            self._udp.append(udp)
+            return int(bound[1])
         raise AssertionError("unreachable: the last try raises")
 
     async def close(self) -> None:
         for server in self._servers:
             server.close()
-        for transport in self._sockets:
-            transport.close()
+        while self._udp:
+            self._udp.pop().close()
         await self._tasks.close()
 
     # UDP
 
-    def on_datagram(self, udp: "_Udp", wire: bytes, source: tuple[str, int]) -> None:
-        if udp.is_paused or not self._is_within_rate(rate_limit_key(source[0])):
+    def _on_datagram(self, wire: bytes, client: Client) -> None:
+        if not self._is_within_rate(rate_limit_key(client.address[0])):
             return
-        answer = self._resolve(wire, Transport.UDP, source)
+        answer = self._resolve(wire, Transport.UDP, client.address)
         if isinstance(answer, Forward):
-            self._tasks.spawn(self._forward(udp, answer, source), "DNS recursion")
+            self._tasks.spawn(self._forward(answer, client), "DNS recursion")
         elif answer:
-            udp.send(answer, source)
+            client.send(answer)
 
     def _is_within_rate(self, source: str) -> bool:
         if not self._rate.take(source, self._monotonic()):
@@ -128,8 +128,8 @@ class DnsServer:
             return False
         return True
 
-    async def _forward(self, udp: "_Udp", forward: Forward, source: tuple[str, int]) -> None:
-        udp.send(await self._recursors.answer(forward), source)
+    async def _forward(self, forward: Forward, client: Client) -> None:
+        client.send(await self._recursors.answer(forward))
 
     # TCP
 
@@ -205,28 +205,3 @@ def _audit_event(denial: Denial, transport: Transport, source: tuple[str, int]) 
         source=join_host_port(host, port),
         reason=denial.reason,
     )
-
-
-class _Udp(asyncio.DatagramProtocol):
-    """The UDP listener. While its send buffer is full, `is_paused` is set and answers are dropped."""
-
-    def __init__(self, server: DnsServer) -> None:
-        self._server = server
-        self._transport: asyncio.DatagramTransport
-        self.is_paused = False
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.DatagramTransport, transport)
-
-    def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
-        self._server.on_datagram(self, data, addr)
-
-    def send(self, answer: bytes, to: tuple[str, int]) -> None:
-        if not self.is_paused and not self._transport.is_closing():
-            self._transport.sendto(answer, to)
-
-    def pause_writing(self) -> None:
-        self.is_paused = True
-
-    def resume_writing(self) -> None:
-        self.is_paused = False
