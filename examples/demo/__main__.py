@@ -2,6 +2,7 @@
 
 import argparse
 import asyncio
+import os
 import signal
 import sys
 import tempfile
@@ -71,6 +72,7 @@ def main() -> int:
     )
     parser.add_argument("--once", action="store_true", help="end after the last step")
     once = parser.parse_args().once
+    os.environ.update(no_proxy=HOST, no_grpc_proxy=HOST)  # or urllib and gRPC ask a company's proxy
     narrator, start = Narrator(), time.monotonic()
     narrator.title("Weft: a service mesh on this machine, told step by step")
     with tempfile.TemporaryDirectory(prefix="weft-demo-") as name:
