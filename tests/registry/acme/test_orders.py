@@ -21,7 +21,10 @@ from registry.catalog.tables.acme_orders import (
 from tests.support.acl_registry import guarded_registry
 from tests.support.catalog import World, stamp
 from tests.support.external_programs import require
+from tests.support.forward_proxy import ForwardProxy
 from tests.support.ingress import gateway, listener, pair_for, route, rule, running_edge
+from tests.support.key_server import OUTSIDE_NAME, answer
+from tests.support.multi_address_hosts import CLOSED, resolve
 from tests.support.processes import free_port
 from tests.support.proxy_world import put
 from tests.support.waiting import until
@@ -95,6 +98,21 @@ async def test_ca_rate_limit_is_respected_and_reported(edge):
     )
     metrics = (await edge.client.call("GET", "/v1/agent/metrics?format=prometheus"))[-1]
     assert b'weft_acme_failing{certificate="shop"} 1' in metrics
+
+
+async def test_refusal_of_proxy_is_reported_with_its_remedy(edge, monkeypatch):
+    proxy = await ForwardProxy().start()
+    edge.stack.push_async_callback(proxy.stop)
+    proxy.says = answer(b"", "407 Proxy Authentication Required")
+    monkeypatch.setenv("https_proxy", f"http://ann:hunter2@{proxy.address}")
+    monkeypatch.setenv("no_proxy", "localhost")
+    resolve(monkeypatch, CLOSED, name=OUTSIDE_NAME)
+    await edge.write(ordered(Directory=f"https://{OUTSIDE_NAME}/dir"))
+    await until(lambda: edge.row().error, "the order fails")
+    assert edge.row().error == (
+        f"the leader cannot reach https://{OUTSIDE_NAME}/dir: the proxy {proxy.address} "
+        "requires authentication (status 407): check the user and password in https_proxy"
+    )
 
 
 async def test_second_acme_entry_cannot_claim_same_hostname_or_its_challenges(edge):

@@ -16,7 +16,9 @@ from registry.identity.errors import KeysUnreachable
 from registry.identity.key_sets import FRESH_S, RETRY_DELAY_S, STALE_S, KeySets
 from registry.processes.settings import AclSettings
 from tests.support.acl_registry import bootstrap, make
-from tests.support.key_server import KeyServer, answer, chunked
+from tests.support.forward_proxy import ForwardProxy
+from tests.support.key_server import OUTSIDE_NAME, KeyServer, answer, chunked
+from tests.support.multi_address_hosts import CLOSED, resolve
 from tests.support.registry import Client, running_registry
 from tests.support.tokens import jwk, jwks, key
 from weft.kernel.outgoing.outside import BODY_BYTES_MAX
@@ -56,6 +58,17 @@ async def test_jwks_is_fetched_once_while_fresh(server: KeyServer) -> None:
     times.now += FRESH_S
     await sets.keys(source(server))
     assert len(server.asked) == 2
+
+
+async def test_jwks_is_fetched_through_proxy(server: KeyServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    proxy = await ForwardProxy().start()
+    monkeypatch.setenv("https_proxy", proxy.address)
+    monkeypatch.setenv("no_proxy", "localhost")
+    resolve(monkeypatch, CLOSED, name=OUTSIDE_NAME)
+    try:
+        assert await KeySets(Times()).keys(source(server, url=f"https://{OUTSIDE_NAME}:{server.port}/keys"))
+    finally:
+        await proxy.stop()
 
 
 async def test_unknown_signing_key_triggers_rate_limited_jwks_refetch(server: KeyServer) -> None:

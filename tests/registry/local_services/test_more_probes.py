@@ -19,6 +19,7 @@ from registry.local_services.probe_udp import probe_udp
 from registry.local_services.status import CheckResult
 from tests.registry.local_services.probing import SOON, becomes, http_server, prober
 from tests.support.external_programs import require
+from tests.support.key_server import KeyServer, answer
 from tests.support.pki import self_signed_pem
 from tests.support.processes import free_port
 from tests.support.registry import Client
@@ -85,6 +86,22 @@ async def grpc_server(*, tls: bool) -> AsyncIterator[str]:
         yield f"127.0.0.1:{port}"
     finally:
         await server.stop(None)
+
+
+async def test_https_check_trusts_bundle_of_distribution(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The OpenSSL of the standalone build does not know the bundle."""
+    server = await KeyServer(tmp_path).start()
+    server.says = answer(b"well")
+    monkeypatch.delenv("SSL_CERT_DIR", raising=False)
+    try:
+        async with prober() as probe:
+            assert "CERTIFICATE_VERIFY_FAILED" in (await probe("http", http=server.uri)).output
+            monkeypatch.setattr("weft.kernel.trust.BUNDLES", (server.trust,))
+            assert (await probe("http", http=server.uri)).status == PASSING
+    finally:
+        await server.stop()
 
 
 async def test_h2ping_check_works_with_and_without_tls() -> None:

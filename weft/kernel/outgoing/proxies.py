@@ -30,9 +30,9 @@ class Proxy:
 
     def refusal(self, target: str, status: int) -> str:
         """Explains a status. The proxy's own text is left out, because it may repeat the credentials."""
-        if status == 407:
+        if status in (401, 407):  # tinyproxy answers a wrong password with 401
             remedy = "check the user and password" if self.headers else "add user:password@ to its address"
-            return f"{self} requires authentication (status 407): {remedy} in {self.variable}"
+            return f"{self} requires authentication (status {status}): {remedy} in {self.variable}"
         verb, remedy = ("cannot reach", "check the host") if status >= 500 else ("refuses", "allow it there")
         return f"{self} {verb} {target} (status {status}): {remedy}, or add it to no_proxy"
 

@@ -9,7 +9,8 @@ from .. import trust
 
 
 def open_session(**options: Any) -> aiohttp.ClientSession:
-    """Takes the options of `ClientSession`. A request that passes no `ssl` trusts the machine's roots."""
+    """Takes the options of `ClientSession`. A request that passes no `ssl` trusts the machine's roots,
+    whatever context its connector has. So pass other roots with each request."""
     return aiohttp.ClientSession(
         trust_env=False, request_class=_Request, middlewares=(_add_roots,), **options
     )

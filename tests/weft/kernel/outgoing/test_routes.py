@@ -97,6 +97,7 @@ async def test_certificate_is_verified_through_proxy(get, url, server, proxy, mo
     ("status", "expected"),
     [
         (407, "requires authentication (status 407): check the user and password in https_proxy"),
+        (401, "requires authentication (status 401): check the user and password in https_proxy"),
         (403, "refuses {target} (status 403): allow it there, or add it to no_proxy"),
         (502, "cannot reach {target} (status 502): check the host, or add it to no_proxy"),
     ],
