@@ -54,7 +54,38 @@ def new_root(
     """
     SpiffeId(trust_domain, "dc", "service")  # raises if the trust domain is invalid in a SPIFFE id
     # path_length=1 allows one intermediate: the next root, which this root cross-signs in a rotation.
-    builder = root_builder(_root_name(trust_domain, key), key, serial, now, ttl, path_length=1)
+    name = root_name(trust_domain, key_identifier(key.public_key()))
+    builder = root_builder(name, key, serial, now, ttl, path_length=1)
+    return builder.add_extension(_trust_domain_san(trust_domain), critical=False).sign(key, hashes.SHA256())
+
+
+def signing_request(trust_domain: str, key: ec.EllipticCurvePrivateKey) -> x509.CertificateSigningRequest:
+    """Asks an external CA for a signing certificate that issues only leaves."""
+    return (
+        x509.CertificateSigningRequestBuilder()
+        .subject_name(root_name(trust_domain, key_identifier(key.public_key())))
+        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(_key_usage(signing=True), critical=True)
+        .add_extension(_trust_domain_san(trust_domain), critical=False)
+        .sign(key, hashes.SHA256())
+    )
+
+
+def twin_root(
+    trust_domain: str,
+    original: x509.Certificate,
+    key: ec.EllipticCurvePrivateKey,
+    serial: int,
+    now: datetime,
+    ends: datetime,
+) -> x509.Certificate:
+    """A self-signed root with the subject, key and key id of `original`, valid from `now` until `ends`.
+
+    A leaf names its issuer by these three, so it verifies under both certificates. Raises IssueRefused.
+    """
+    ttl = ends - _whole_seconds(now)
+    key_id = _key_id_of(original, key.public_key())
+    builder = root_builder(original.subject, key, serial, now, ttl, path_length=1, key_id=key_id)
     return builder.add_extension(_trust_domain_san(trust_domain), critical=False).sign(key, hashes.SHA256())
 
 
@@ -63,10 +94,7 @@ def redate_root_cert(
 ) -> x509.Certificate:
     """Reissues a root whose notBefore is in the future, so that it is valid from `now`. Name, key and expiry
     stay the same, so all leaves verify under both versions. Raises IssueRefused."""
-    ttl = root.not_valid_after_utc - _whole_seconds(now)
-    builder = root_builder(root.subject, key, serial, now, ttl, path_length=1)
-    san = _trust_domain_san(_trust_domain(root))
-    return builder.add_extension(san, critical=False).sign(key, hashes.SHA256())
+    return twin_root(_trust_domain(root), root, key, serial, now, root.not_valid_after_utc)
 
 
 def cross_sign(
@@ -93,7 +121,7 @@ def cross_sign(
         raise IssueRefused("cross-signing failed: the new root's key must be an EC key")
     identifier = root.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     return (
-        _ca_builder(key, serial, path_length=0)
+        _ca_builder(key, _key_id_of(successor, key), serial, path_length=0)
         .subject_name(successor.subject)
         .issuer_name(root.subject)
         .not_valid_before(max(successor.not_valid_before_utc, root.not_valid_before_utc))
@@ -154,30 +182,34 @@ def root_builder(
     ttl: timedelta,
     path_length: int,
     backdated_by: timedelta = timedelta(0),
+    key_id: bytes = b"",
 ) -> x509.CertificateBuilder:
     """Prepares an unsigned root: a CA that signs only certificates and CRLs (X.509-SVID 4.1-4.3)."""
     _check_serial(serial)
     if ttl <= timedelta(0):
         raise IssueRefused(f"root lifetime {ttl}: must be positive")
     public = key.public_key()
+    key_id = key_id or key_identifier(public)
     return (
-        _ca_builder(public, serial, path_length)
+        _ca_builder(public, key_id, serial, path_length)
         .subject_name(name)
         .issuer_name(name)
         .not_valid_before(_backdate(now, ttl) - backdated_by)
         .not_valid_after(_whole_seconds(now) + ttl)
-        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(public), critical=False)
+        .add_extension(x509.AuthorityKeyIdentifier(key_id, None, None), critical=False)
     )
 
 
-def _ca_builder(public: ec.EllipticCurvePublicKey, serial: int, path_length: int) -> x509.CertificateBuilder:
+def _ca_builder(
+    public: ec.EllipticCurvePublicKey, key_id: bytes, serial: int, path_length: int
+) -> x509.CertificateBuilder:
     return (
         x509.CertificateBuilder()
         .public_key(public)
         .serial_number(serial)
         .add_extension(x509.BasicConstraints(ca=True, path_length=path_length), critical=True)
         .add_extension(_key_usage(signing=True), critical=True)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
+        .add_extension(x509.SubjectKeyIdentifier(key_id), critical=False)
     )
 
 
@@ -233,9 +265,17 @@ def key_identifier(key: ec.EllipticCurvePublicKey) -> bytes:
     return x509.SubjectKeyIdentifier.from_public_key(key).digest
 
 
-def _root_name(trust_domain: str, key: ec.EllipticCurvePrivateKey) -> x509.Name:
+def _key_id_of(certificate: x509.Certificate, key: ec.EllipticCurvePublicKey) -> bytes:
+    """An external CA may compute the subject key identifier in another way, or omit it."""
+    try:
+        return certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value.digest
+    except x509.ExtensionNotFound:
+        return key_identifier(key)
+
+
+def root_name(trust_domain: str, key_id: bytes) -> x509.Name:
     """Returns a root's subject. It includes the key id, so that an issuer name identifies one root."""
-    return common_name(f"Weft CA {key_identifier(key.public_key()).hex()[:8]} {trust_domain}")
+    return common_name(f"Weft CA {key_id.hex()[:8]} {trust_domain}")
 
 
 def _trust_domain_san(trust_domain: str) -> x509.SubjectAlternativeName:

@@ -12,6 +12,8 @@ from cryptography.x509.oid import NameOID
 
 from .errors import IssueRefused
 
+NAME_CHARS_MAX = 64  # the limit of a common name (RFC 5280, A.1), which an external CA may exceed
+
 
 @dataclass(frozen=True, slots=True)
 class RootDescription:
@@ -34,9 +36,10 @@ def describe_root(root_der: bytes) -> RootDescription:
     key = root.public_key()
     key_id = root.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value.digest
     names = root.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+    name = str(names[0].value) if names else root.subject.rfc4514_string()
     return RootDescription(
         id=colon_hex(hashlib.sha1(root_der, usedforsecurity=False).digest()),
-        name=str(names[0].value) if names else "",
+        name="".join(it if it.isprintable() else "?" for it in name[:NAME_CHARS_MAX]) or "?",
         serial=root.serial_number,
         signing_key_id=colon_hex(key_id),
         not_before=root.not_valid_before_utc,
@@ -45,6 +48,11 @@ def describe_root(root_der: bytes) -> RootDescription:
         private_key_type="rsa" if isinstance(key, rsa.RSAPublicKey) else "ec",
         private_key_bits=key.key_size if isinstance(key, rsa.RSAPublicKey | ec.EllipticCurvePublicKey) else 0,
     )
+
+
+def comparable_subject(root: x509.Certificate) -> tuple[str, ...]:
+    """Returns the subject with case and repeated spaces normalised, as OpenSSL does to compare names."""
+    return tuple(" ".join(str(part.value).lower().split()) for part in root.subject)
 
 
 def read_der(der: bytes) -> x509.Certificate:

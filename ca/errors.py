@@ -2,6 +2,7 @@
 
 WeftError
 ├── UsageError
+│   ├── ChainRefused      expected: an external CA's chain cannot be installed
 │   ├── CsrRefused        expected: the signing request is unacceptable
 │   └── IssueRefused      expected: what was asked cannot be issued (lifetime, serial, name)
 ├── EnvironmentProblem
@@ -10,6 +11,14 @@ WeftError
 """
 
 from weft.kernel.errors import EnvironmentProblem, UsageError
+
+
+class ChainRefused(UsageError):
+    """Expected. The certificates are unreadable, or the mesh's leaves would not verify through them."""
+
+    def __init__(self, reason: str) -> None:
+        # The reason quotes names from certificates, which may hold any character.
+        super().__init__("".join(it if it.isprintable() else "?" for it in reason))
 
 
 class CsrRefused(UsageError):

@@ -7,6 +7,10 @@
     SWITCHED    RETIRE    when the last leaf of the old root has ended on every clock, and all peers hold
                           the new root; it waits PEER_WAIT_MS for them
 
+A root with an external chain cannot be renewed without the operator. Its step is FALL_BACK instead of
+REQUEST: a switch to a self-signed root. That step, like an operator's change of the chain, does not wait for
+RETIRE.
+
 The phase is replicated, and the leader reads the next step from this table. A leader that dies between two
 steps leaves the next one to its successor; a step taken twice loses its compare-and-set. All times are
 milliseconds since the Unix epoch.
@@ -28,6 +32,9 @@ ROOT_TTL_LEAVES_MIN = 4
 # How long the old root's retirement waits for peered clusters to get the new root. That is enough to repair a
 # peering, yet a lost peer cannot block the retirement for ever.
 PEER_WAIT_MS = 24 * 60 * 60 * 1000
+# The CA gives up an external chain at most this long before its end, even if leaves live longer. Warnings
+# begin 30 days before the end, and must leave time to renew.
+FALL_BACK_LEAD_MS_MAX = 7 * 24 * 60 * 60 * 1000
 
 
 class Phase(Enum):
@@ -44,6 +51,7 @@ class Step(Enum):
     REQUEST = "request"
     SWITCH = "switch"
     RETIRE = "retire"
+    FALL_BACK = "fall-back"
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +64,7 @@ class RotationState:
     root_ends_ms: int = 0
     retire_at_ms: int = 0
     awaits_peers: bool = False  # a peered cluster lacks the new root, and still depends on the old one
+    has_external_chain: bool = False
 
 
 class Transition(NamedTuple):
@@ -71,7 +80,8 @@ def _due_immediately(_state: RotationState) -> int:
 def _rotation_due_ms(state: RotationState) -> int:
     """Returns when the next rotation must begin: about two leaf TTLs before the root expires. So every leaf
     certificate gets its full lifetime, and expires before its root."""
-    return state.root_ends_ms - 2 * (state.leaf_ttl_ms + SKEW_MS)
+    lead_ms = 2 * (state.leaf_ttl_ms + SKEW_MS)
+    return state.root_ends_ms - (min(lead_ms, FALL_BACK_LEAD_MS_MAX) if state.has_external_chain else lead_ms)
 
 
 def _retirement_due_ms(state: RotationState) -> int:
@@ -87,6 +97,14 @@ TRANSITIONS: dict[Phase, Transition] = {
     Phase.REQUESTED: Transition(Step.SWITCH, _due_immediately, Phase.SWITCHED),
     Phase.SWITCHED: Transition(Step.RETIRE, _retirement_due_ms, Phase.STEADY),
 }
+FALL_BACK = Transition(Step.FALL_BACK, _rotation_due_ms, Phase.SWITCHED)
+
+
+def _next_transition(state: RotationState) -> Transition:
+    row = TRANSITIONS[state.phase]
+    if state.has_external_chain and (row.step is Step.REQUEST or FALL_BACK.due_ms(state) < row.due_ms(state)):
+        return FALL_BACK
+    return row
 
 
 def next_step(state: RotationState, now_ms: int, settled_ms: int | None = None) -> Step | None:
@@ -95,14 +113,18 @@ def next_step(state: RotationState, now_ms: int, settled_ms: int | None = None) 
     RETIRE cannot be undone, so it is timed by `settled_ms`, which ignores recent clock jumps. But once the
     next rotation is due, RETIRE is timed by `now_ms` like the other steps.
     """
-    row = TRANSITIONS[state.phase]
+    row = _next_transition(state)
     if row.step is Step.RETIRE and settled_ms is not None and now_ms < _rotation_due_ms(state):
         now_ms = settled_ms
     return row.step if now_ms >= row.due_ms(state) else None
 
 
 def due_ms(state: RotationState) -> int:
-    return TRANSITIONS[state.phase].due_ms(state)
+    return _next_transition(state).due_ms(state)
+
+
+def root_ttl_ms_min(leaf_ttl_ms: int) -> int:
+    return max(ROOT_TTL_MS_MIN, ROOT_TTL_LEAVES_MIN * leaf_ttl_ms)
 
 
 def is_step_allowed(phase: Phase, step: Step) -> bool:

@@ -76,17 +76,17 @@ def keyring_after_restore(state: State, keyring: Keyring, shared: ClusterSecrets
 
 
 def check_key(state: State, keyring: Keyring) -> None:
-    """Raises OperatorKeyMissing if no key in `keyring` opens the snapshot's CA key."""
-    key, cluster = read_authority(state).rows.key, state.cluster
-    if key is None or cluster is None:
+    """Raises OperatorKeyMissing if no key in `keyring` opens one of the snapshot's CA keys."""
+    if state.cluster is None:
         return
     available = [it.fingerprint for it in keyring.keys]
-    if key.sealed_by not in available:
-        raise OperatorKeyMissing(key.sealed_by, available)
-    try:
-        keyring.open(key, cluster.id)
-    except KeyUnusable as error:
-        raise ArchiveInvalid(str(error)) from None
+    for key in read_authority(state).rows.sealed_keys:
+        if key.sealed_by not in available:
+            raise OperatorKeyMissing(key.sealed_by, available)
+        try:
+            keyring.open(key, state.cluster.id)
+        except KeyUnusable as error:
+            raise ArchiveInvalid(str(error)) from None
 
 
 def undecryptable_tokens(state: State, keyring: Keyring) -> dict[str, int]:

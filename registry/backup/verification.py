@@ -64,12 +64,12 @@ def load(file: IO[bytes]) -> LoadedSnapshot:
 
 def verify_ca_key(saved: LoadedSnapshot, keyring: Keyring) -> None:
     """Raises KeyUnusable unless the keys open the CA's key, and that key belongs to the active root."""
-    sealed = read_authority(saved.state).rows.key
     available = [it.fingerprint for it in keyring.keys]
-    if sealed and sealed.sealed_by not in available:
-        raise KeyUnusable(
-            f"the snapshot needs operator key {sealed.sealed_by}, but found only {', '.join(available)}"
-        )
+    for sealed in read_authority(saved.state).rows.sealed_keys:
+        if sealed.sealed_by not in available:
+            raise KeyUnusable(
+                f"the snapshot needs operator key {sealed.sealed_by}, but found only {', '.join(available)}"
+            )
     if any(it.partition(".")[0] in (WHOLE_STATE, "authority") for it in saved.unverified):
         return  # a newer Weft may seal the key in another way
     try:

@@ -26,6 +26,9 @@ from .subsets import Subset, subset_of
 
 DISPENSABLE = frozenset(
     (
+        "authority.chain_ends_ms",
+        "authority.oldest_key",
+        "authority.pending_key",
         "intention.position",
         "maker",
         "seen_call.by_method",

@@ -83,10 +83,9 @@ class SecretsManager:
         return self._base(current)
 
     def count_to_reseal(self, state: State) -> int:
-        ca_key = read_authority(state).rows.key
         entries = (row.entry for row in read_config_entries(state, InlineCertificate.KIND).rows)
         sealers = (
-            ca_key.sealed_by if ca_key else "",
+            *(it.sealed_by for it in read_authority(state).rows.sealed_keys),
             *(row.secret.sealed_by for row in state[TOKENS].values()),
             *(row.client_secret.sealed_by for row in state[AUTH_METHODS].values()),
             *(row.secret.sealed_by for row in state[PEER_LINKS].values() if row.dials),

@@ -46,6 +46,7 @@ class Leaf:
     chain_der: tuple[bytes, ...]
     identity: SpiffeId | AgentId
     signing_key_id: str  # the key id of the signing root
+    external_chain_der: tuple[bytes, ...] = ()  # that of the signing root
 
 
 class Issuer:
@@ -127,7 +128,8 @@ class Issuer:
             datetime.fromtimestamp(self._clock.wall(), UTC),
             timedelta(milliseconds=read_authority(state).rows.settings.leaf_ttl_ms),
         )
-        return Leaf(issued, (issued.leaf_der, *root.intermediates_der), identity, root.signing_key_id)
+        chain_der = (issued.leaf_der, *root.intermediates_der)
+        return Leaf(issued, chain_der, identity, root.signing_key_id, root.external_chain_der)
 
     async def _record_leaf(self, leaf: Leaf, epoch: int, record: CredentialRecord) -> None:
         serial, end = leaf.issued.serial, leaf_expiry_ms(leaf)

@@ -6,6 +6,7 @@ outside `apply`. A deposed leader loses the compare-and-set, so its keys are nev
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import structlog
@@ -13,11 +14,11 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from ca.authority import cross_sign, key_identifier, new_root, redate_root_cert
+from ca.authority import cross_sign, new_root, redate_root_cert
 from ca.bundle import describe_root, read_der
 from ca.provider import KeyProvider
 from ca.rotation import Phase, Step, due_ms, next_step
-from ca.sealing import NONCE_BYTES
+from ca.sealing import NONCE_BYTES, SealedKey
 from weft.kernel.errors import WeftError, invariant
 from weft.pb.catalog.v1.command_pb2 import Command
 
@@ -25,7 +26,7 @@ from ..audit.event import Event, Outcome
 from ..audit.log import Audit, NullAudit
 from ..catalog.command import Stamp
 from ..catalog.feature_level import all_servers_support
-from ..catalog.state import State
+from ..catalog.state import Cluster, State
 from ..catalog.tables.authority import (
     WATCH_AUTHORITY,
     Authority,
@@ -37,8 +38,9 @@ from ..catalog.tables.authority import (
     reseal_key,
     retire_roots,
     rotation_state,
+    switch_root,
 )
-from ..catalog.tables.roots import CaRoot, active_root
+from ..catalog.tables.roots import ROOTS, CaRoot, active_root
 from ..errors import Conflict
 from ..levels import FeatureLevel
 from ..replica.port import Log
@@ -133,7 +135,12 @@ class Rotation:
         root = _active_id(self._log.view())
         log.info("CA rotation step completed", step=step.value, root=root)
         detail = {"step": step.value}
-        if cut_off := ", ".join(peers_blocking_rotation(state)):
+        if step is Step.FALL_BACK:
+            log.error(
+                "the CA's external chain was not renewed; a self-signed root now signs",
+                remedy="weft ca csr, then weft ca install-chain",
+            )
+        elif cut_off := ", ".join(peers_blocking_rotation(state)):
             detail["peers_cut_off"] = cut_off
             log.error("peered clusters lack the new CA root; calls fail until they reconnect", peers=cut_off)
         self._audit.record(Event("CA step", Outcome.DONE, root, index=done.index, detail=detail))
@@ -146,7 +153,7 @@ class Rotation:
                 return self._install_root(state, row, now)
             case Step.REQUEST:
                 return lambda stamp: configure_ca(stamp, row.settings, rotate=True, expected_index=expected)
-            case Step.SWITCH:
+            case Step.SWITCH | Step.FALL_BACK:
                 return self._switch_root(state, row, now)
             case Step.RETIRE:
                 return lambda stamp: retire_roots(stamp, expected)
@@ -156,7 +163,7 @@ class Rotation:
         if root is not None:
             return self._import_legacy_key(state, row, root)
         key = ec.generate_private_key(ec.SECP256R1())
-        return self._activate_root(state, row, key, self._new_root(state, row, key, now), ())
+        return self._activate_root(state, row, key, self._new_root(state, row, key, now))
 
     def _import_legacy_key(self, state: State, row: Authority, root: CaRoot) -> _Build:
         if self._adopted is None:
@@ -166,21 +173,47 @@ class Rotation:
             raise KeyMismatch(
                 "the CA key does not match the CA root in the catalog: restore both from one backup"
             )
-        return self._activate_root(state, row, key, certificate, ())
+        return self._activate_root(state, row, key, certificate)
 
     def _switch_root(self, state: State, row: Authority, now: datetime) -> _Build:
-        old = active_root(state)
-        invariant(old is not None, "cannot rotate a CA that has no root")
-        assert old is not None  # for the type checker
+        root, key = self.self_signed_successor(state, now)
+        # Older servers know only `activate_root`, so it serves until the operator turns to an external CA.
+        command = switch_root if row.pending_key or row.chain_ends_ms else activate_root
+        return lambda stamp: command(stamp, root, key, row.indexes.modify)
+
+    def self_signed_successor(self, state: State, now: datetime) -> tuple[CaRoot, SealedKey]:
+        """Creates a key and a root, and returns them as `successor` does."""
         key = ec.generate_private_key(ec.SECP256R1())
-        root, before = self._new_root(state, row, key, now), read_der(old.certificate_der)
+        return self.successor(state, key, self._new_root(state, read_authority(state).rows, key, now), now)
+
+    def successor(
+        self, state: State, key: ec.EllipticCurvePrivateKey, root: x509.Certificate, now: datetime
+    ) -> tuple[CaRoot, SealedKey]:
+        """Cross-signs the next root, and seals its key. Raises KeyUnusable, KeyMismatch, IssueRefused."""
         crossed: tuple[x509.Certificate, ...] = ()
-        # Skip cross-signing if the old root is not valid now. None of its leaves can be in use then.
-        if before.not_valid_before_utc <= now < before.not_valid_after_utc:
-            crossed = (
-                cross_sign(root, before, self._signing.decrypt(state), new_serial(self._entropy), now),
-            )
-        return self._activate_root(state, row, key, root, crossed)
+        if signer := self._cross_signer(state, now):
+            old, old_key = signer
+            # An external CA may certify the same key and name again. That needs no cross-signature.
+            if _as_issuer(old) != _as_issuer(root):
+                crossed = (cross_sign(root, old, old_key, new_serial(self._entropy), now),)
+        return self._describe(state, key, root, crossed)
+
+    def _cross_signer(
+        self, state: State, now: datetime
+    ) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey] | None:
+        """Returns the oldest valid root whose key we have. Every bundle since that root's start holds it.
+
+        Returns None if no such root is valid now. None of their leaves can be in use then.
+        """
+        keys = [self._signing.decrypt(state)]
+        if oldest := read_authority(state).rows.oldest_key:
+            keys.append(self._signing.keyring.open(oldest, cluster_of(state).id))
+        for row in sorted(state[ROOTS].values(), key=lambda it: it.indexes.create):
+            root = read_der(row.certificate_der)
+            key = next((it for it in keys if it.public_key() == root.public_key()), None)
+            if key and root.not_valid_before_utc <= now < root.not_valid_after_utc:
+                return root, key
+        return None
 
     def _new_root(
         self, state: State, row: Authority, key: ec.EllipticCurvePrivateKey, now: datetime
@@ -190,20 +223,22 @@ class Rotation:
         return new_root(domain, key, new_serial(self._entropy), now, ttl)
 
     def _activate_root(
+        self, state: State, row: Authority, key: ec.EllipticCurvePrivateKey, root: x509.Certificate
+    ) -> _Build:
+        described, sealed = self._describe(state, key, root, ())
+        return lambda stamp: activate_root(stamp, described, sealed, row.indexes.modify)
+
+    def _describe(
         self,
         state: State,
-        row: Authority,
         key: ec.EllipticCurvePrivateKey,
         root: x509.Certificate,
         crossed: tuple[x509.Certificate, ...],
-    ) -> _Build:
-        cluster = state.cluster
-        invariant(cluster is not None, "the cluster must be initialised before its CA")
-        assert cluster is not None  # for the type checker
+    ) -> tuple[CaRoot, SealedKey]:
+        cluster = cluster_of(state)
         described = root_row(cluster.trust_domain, root, crossed)
-        key_id = key_identifier(key.public_key()).hex()
-        sealed = self._signing.keyring.seal(key, cluster.id, key_id, self._entropy(NONCE_BYTES))
-        return lambda stamp: activate_root(stamp, described, sealed, row.indexes.modify)
+        key_id = described.signing_key_id.replace(":", "")
+        return described, self._signing.keyring.seal(key, cluster.id, key_id, self._entropy(NONCE_BYTES))
 
     async def _reissue_future_root(self, state: State, row: Authority, now_ms: int) -> bool:
         """Reissues a root that a fast clock has dated in the future. Returns whether the state changed."""
@@ -215,6 +250,7 @@ class Rotation:
         now, key = datetime.fromtimestamp(now_ms / 1000, UTC), self._signing.decrypt(state)
         redated = redate_root_cert(read_der(root.certificate_der), key, new_serial(self._entropy), now)
         described = root_row(root.trust_domain, redated, tuple(map(read_der, root.intermediates_der)))
+        described = replace(described, external_chain_der=root.external_chain_der)
         try:
             done = await self._writer.propose(lambda stamp: redate_root(stamp, described, row.indexes.modify))
         except Conflict:
@@ -225,12 +261,13 @@ class Rotation:
         return True
 
     async def _reseal(self, state: State, row: Authority) -> bool:
-        """Re-encrypts the CA key if the operator key was rotated. Returns whether the state changed."""
+        """Re-encrypts one CA key if the operator key was rotated. Returns whether the state changed."""
         keyring, cluster = self._signing.keyring, state.cluster
-        if row.key is None or cluster is None or keyring.is_current(row.key):
+        stale = next((it for it in row.sealed_keys if not keyring.is_current(it)), None)
+        if stale is None or cluster is None:
             return False
-        key = keyring.open(row.key, cluster.id)
-        sealed = keyring.seal(key, cluster.id, row.key.key_id, self._entropy(NONCE_BYTES))
+        key = keyring.open(stale, cluster.id)
+        sealed = keyring.seal(key, cluster.id, stale.key_id, self._entropy(NONCE_BYTES))
         try:
             await self._writer.propose(lambda stamp: reseal_key(stamp, sealed, row.indexes.modify))
         except Conflict:
@@ -254,6 +291,18 @@ def root_row(trust_domain: str, root: x509.Certificate, crossed: tuple[x509.Cert
         not_after_ms=int(info.not_after.timestamp() * 1000),
         intermediates_der=tuple(certificate.public_bytes(Encoding.DER) for certificate in crossed),
     )
+
+
+def cluster_of(state: State) -> Cluster:
+    invariant(state.cluster is not None, "the cluster must be initialised before its CA")
+    assert state.cluster is not None  # for the type checker
+    return state.cluster
+
+
+def _as_issuer(root: x509.Certificate) -> tuple[object, ...]:
+    """Returns what ties a leaf to its issuer."""
+    key_id = root.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
+    return root.subject, key_id, root.public_key()
 
 
 def _active_id(state: State) -> str:

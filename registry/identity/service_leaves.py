@@ -72,7 +72,8 @@ class ServiceLeaves:
     def _is_valid(self, cached: CachedLeaf, state: State) -> bool:
         root = active_root(state)
         recorded = (service_leaf_key(cached.service), cached.leaf.issued.serial) in state[LEAVES]
-        same_root = root is not None and root.signing_key_id == cached.leaf.signing_key_id
+        signer = cached.leaf.signing_key_id, cached.leaf.external_chain_der
+        same_root = root is not None and (root.signing_key_id, root.external_chain_der) == signer
         return recorded and same_root and self.renews_in_s(cached) > 0
 
     def renews_in_s(self, cached: CachedLeaf) -> float:

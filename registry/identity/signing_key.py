@@ -2,7 +2,7 @@
 
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from ca.authority import key_identifier
+from ca.bundle import read_der
 from ca.sealing import Keyring, SealedKey
 
 from ..catalog.state import State
@@ -25,7 +25,7 @@ class SigningKey:
         if self._cached and self._cached[0] == sealed:
             return self._cached[1]
         key = self.keyring.open(sealed, cluster.id)
-        if key_identifier(key.public_key()).hex(":") != root.signing_key_id:
+        if key.public_key() != read_der(root.certificate_der).public_key():
             raise KeyMismatch("the CA's key does not match its active root: restore from a backup")
         self._cached = (sealed, key)
         return key

@@ -7,6 +7,7 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from google.protobuf.message import DecodeError, Message
 
+from ca.bundle import comparable_subject
 from weft.kernel.limits import BUNDLE_ROOTS_MAX, CERTIFICATE_BYTES_MAX
 from weft.pb.catalog.v1.peering_pb2 import ImportFromPeer
 from weft.pb.peering.v1 import peering_pb2 as pb
@@ -163,11 +164,11 @@ def validate_trust(state: State, peering: Peering, trust: ExportedTrust) -> None
     for row in state[PEER_TRUST].values():
         other_roots += row.decode().roots_der if row.peer != peering.name else ()
     # TLS finds an issuer by its subject, so a root with the same subject could hide another domain's root.
-    taken = {_normal_subject(x509.load_der_x509_certificate(der)) for der in other_roots}
+    taken = {comparable_subject(x509.load_der_x509_certificate(der)) for der in other_roots}
     for der in roots:
         refuse_unless(der not in other_roots, "a root is known under another trust domain")
         root = _parse_root(peering.trust_domain, der)
-        subject = _normal_subject(root)
+        subject = comparable_subject(root)
         refuse_unless(subject not in taken, "a root has the subject of another trust domain's root")
     refuse_unless(len(leaves) <= limits.REVOCATIONS_MAX, f"more than {limits.REVOCATIONS_MAX} revocations")
     for leaf in leaves:
@@ -175,17 +176,12 @@ def validate_trust(state: State, peering: Peering, trust: ExportedTrust) -> None
         refuse_unless(0 < len(leaf.serial) <= _SERIAL_BYTES_MAX, "a revocation has no valid serial number")
 
 
-def _normal_subject(root: x509.Certificate) -> tuple[str, ...]:
-    """Returns the subject with case and repeated spaces normalised, as OpenSSL does to compare names."""
-    return tuple(" ".join(str(part.value).lower().split()) for part in root.subject)
-
-
 def _parse_root(trust_domain: str, der: bytes) -> x509.Certificate:
     refuse_unless(len(der) <= CERTIFICATE_BYTES_MAX, f"a root is larger than {CERTIFICATE_BYTES_MAX} bytes")
     try:
         root = x509.load_der_x509_certificate(der)
         root.verify_directly_issued_by(root)
-        _normal_subject(root)
+        comparable_subject(root)
         is_ca = root.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
         names = root.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except _UNREADABLE:

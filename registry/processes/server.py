@@ -49,6 +49,7 @@ from ..identity.admission import Admission
 from ..identity.authenticator import Authenticator, resolve_caller
 from ..identity.certificate_keys import CertificateKeys
 from ..identity.credentials import Credentials
+from ..identity.external_ca import ExternalCa
 from ..identity.issuer import Issuer
 from ..identity.key_sets import KeySets
 from ..identity.oidc_providers import OidcProviders
@@ -450,6 +451,7 @@ class Registry:
             tls=self.identity,
             admission=admission,
             leaves=self.leaves,
+            external_ca=ExternalCa(self.log, self._writer, self.rotation, keys.operator, os.urandom),
             certificate_keys=certificate_keys,
             session_timers=self.session_timers,
             aggregator=self.aggregator,

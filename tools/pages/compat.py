@@ -368,6 +368,7 @@ def unlisted() -> list[str]:
     ours |= {route.path for route in ROUTES if route.path.startswith(("/v1/mesh/", "/v1/impact/"))}
     ours |= {"/v1/agent/metrics/sidecar", "/v1/agent/condition", "/v1/operator/backup"}
     ours |= {route.path for route in ROUTES if route.path.startswith(("/v1/internal/ui/", "/v1/ui-session"))}
+    ours |= {"/v1/connect/ca/chain", "/v1/connect/ca/csr"}
     ours |= {it.path for it in (*enrolment.ROUTES, *rejoining.ROUTES)}
     ours |= {
         f"/v1/acl/{it}" for it in ("block/:accessor", "export/:peer", "holdings", "import/:peer", "peers")

@@ -1,9 +1,11 @@
-"""`weft ca`: lists the CA's roots, changes its settings and rotates its root."""
+"""`weft ca`: lists the CA's roots, changes its settings, rotates its root and installs a chain."""
 
 import time
-from typing import Any
+from typing import IO, Any
 
 import click
+
+from weft.kernel.escape import printable
 
 from ..client.api import ApiClient, api_options
 from ..client.impact import write_after_warning, yes_option
@@ -11,6 +13,8 @@ from ..options.aliases import command_alias
 from ..views.output import show, show_result, takes_format
 
 CONFIGURATION = "/v1/connect/ca/configuration"
+CHAIN = "/v1/connect/ca/chain"
+CSR = "/v1/connect/ca/csr"
 ROOTS = "/v1/connect/ca/roots"
 SWITCH_TIMEOUT_S = 30.0  # a rotation takes under a second, but an election may delay it
 POLL_S = 0.1
@@ -27,11 +31,17 @@ def command() -> None:
 def roots(api: ApiClient, form: str) -> None:
     """List the roots that the mesh trusts. The active root signs new certificates."""
     response: dict[str, Any] = api.get(ROOTS)
+    columns = ["Active", "ID", "Name", "NotAfter"]
     rows = [
-        ("yes" if row["Active"] else "", row["ID"][:11], row["Name"], row["NotAfter"])
+        ["yes" if row["Active"] else "", row["ID"][:11], row["Name"], row["NotAfter"]]
         for row in response["Roots"]
     ]
-    show(form, response, ("Active", "ID", "Name", "NotAfter"), rows)
+    chains = [row.get("ExternalChain") for row in response["Roots"]]
+    if any(chains):
+        columns += ["Issuer", "ChainEnds"]
+        for row, chain in zip(rows, chains, strict=True):
+            row += [chain["Issuer"], chain["NotAfter"]] if chain else ["self-signed", ""]
+    show(form, response, columns, rows)
 
 
 @command.command("get-config")
@@ -80,9 +90,60 @@ def _show_config(api: ApiClient, form: str) -> None:
 
 
 @command.command()
+@click.option("--new-key", is_flag=True, help="Discard the pending key, so that earlier requests are void.")
 @api_options
 @takes_format
-def rotate(api: ApiClient, form: str) -> None:
+def csr(api: ApiClient, form: str, new_key: bool) -> None:
+    """Print a signing request for your company's CA.
+
+    The key stays on the servers. Every request is for the same key, until `weft ca install-chain` installs a
+    certificate for it.
+    """
+    response = api.call("POST", CSR, {"new-key": "true"} if new_key else None)
+    show_result(form, response, *response["CSR"].splitlines())
+
+
+@command.command("install-chain")
+@click.argument("files", metavar="FILE...", nargs=-1, required=True, type=click.File("rb"))
+@api_options
+@takes_format
+def install_chain(api: ApiClient, form: str, files: tuple[IO[bytes], ...]) -> None:
+    """Put the CA under your company's root, or renew its certificate.
+
+    Give the signed certificate and all above it: as PEM, DER or PKCS#7, in any order. The root may be missing
+    if an intermediate CA has signed. The certified key starts signing at once, without interrupting traffic.
+    """
+    response = api.write("PUT", CHAIN, body={"Certificates": "".join(map(_read_as_pem, files))})
+    chain = response["ExternalChain"]
+    show_result(
+        form,
+        response,
+        "Installed the chain." if response["Changed"] else "This chain is installed already.",
+        f"Active root: {response['ActiveRootID']}",
+        *(f"{name}: {printable(chain[name])}" for name in ("Subject", "Issuer", "Root")),
+        f"The chain ends at {chain['NotAfter']}",
+    )
+
+
+def _read_as_pem(file: IO[bytes]) -> str:
+    """Parses the file here, so that a private key in it is never sent."""
+    from cryptography.hazmat.primitives.serialization import Encoding
+
+    from ca.certificate_files import FILE_BYTES_MAX, read_certificates
+    from ca.errors import ChainRefused
+
+    try:
+        certificates = read_certificates(file.read(FILE_BYTES_MAX + 1))
+    except ChainRefused as error:
+        raise ChainRefused(f"{getattr(file, 'name', '<stdin>')}: {error}") from error
+    return "".join(it.public_bytes(Encoding.PEM).decode() for it in certificates)
+
+
+@command.command()
+@click.option("--self-signed", is_flag=True, help="Drop the chain to your company's root.")
+@api_options
+@takes_format
+def rotate(api: ApiClient, form: str, self_signed: bool) -> None:
     """Replace the root without interrupting traffic.
 
     The old root cross-signs the new root. The new root starts signing at once. The mesh trusts both until the
@@ -90,7 +151,8 @@ def rotate(api: ApiClient, form: str) -> None:
     peers that lack the new root; `weft ca get-config` names them.
     """
     before = api.get(ROOTS)["ActiveRootID"]
-    api.call("PUT", CONFIGURATION, {"rotate": "true"}, {})
+    if not (self_signed and api.call("DELETE", CHAIN)["Changed"]):
+        api.call("PUT", CONFIGURATION, {"rotate": "true"}, {})
     deadline = time.monotonic() + SWITCH_TIMEOUT_S
     while (active := api.get(ROOTS)["ActiveRootID"]) == before:
         if time.monotonic() > deadline:

@@ -14,6 +14,7 @@ from weft.kernel.process_metrics import process_families
 from ...acl.access import Access
 from ...catalog.state import State
 from ...catalog.tables.acme_orders import acme_entries, get_order
+from ...catalog.tables.authority import read_authority
 from ...catalog.tables.checks import CHECKS, CRITICAL, STATUSES
 from ...catalog.tables.config_entries import CONFIG_ENTRIES
 from ...catalog.tables.intentions import INTENTIONS
@@ -167,6 +168,8 @@ def _mesh_metrics(call: Call, state: State) -> Iterator[Family]:
     if root := active_root(state):
         expiry_s = root.not_after_ms / 1000
         yield _gauge("weft.ca.root_expiry_timestamp_seconds", "Active root's expiry time.", expiry_s)
+    if chain_ends_s := read_authority(state).rows.chain_ends_ms / 1000:
+        yield _gauge("weft.ca.chain_expiry_timestamp_seconds", "External chain's expiry time.", chain_ends_s)
     if call.caller.may.allows("mesh", "", Access.READ) or call.caller.may.allows_all("service", Access.READ):
         yield from _acme_gauges(state)
         yield from _site_cert_gauges(state, call.parts.clock.wall())

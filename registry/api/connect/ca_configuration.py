@@ -5,12 +5,14 @@ A Consul setting that this CA does not support is never ignored: the error names
 
 import re
 
-from ca.rotation import Phase, due_ms
+from ca.authority import root_name
+from ca.rotation import FALL_BACK, Phase, due_ms
 from weft.kernel.durations import format_duration
 from weft.kernel.timestamps import rfc3339, rfc3339_ms
 from weft.kernel.warning_header import warning_header
 
 from ...acl.access import Access
+from ...catalog.state import State
 from ...catalog.tables.authority import (
     Authority,
     CaSettings,
@@ -19,6 +21,7 @@ from ...catalog.tables.authority import (
     read_authority,
     rotation_state,
 )
+from ...errors import Conflict
 from ...local_services.fields import Fields
 from .. import impact
 from ..http.errors import BadRequest
@@ -30,7 +33,7 @@ PROVIDER = "consul"  # clients know the built-in CA by this name
 KEY_TYPE, KEY_BITS = "ec", 256
 _UNSUPPORTED = {
     "PrivateKey": "a custom key is not supported: the CA generates and encrypts its own",
-    "RootCert": "a custom root is not supported: the CA generates its own",
+    "RootCert": "a custom root is not supported: the CA generates its own; see `weft ca csr`",
     "IntermediateCertTTL": "the CA signs with its root and has no intermediate",
     "CSRMaxConcurrent": "the CA signs one request at a time; use CSRMaxPerSecond",
 }
@@ -38,7 +41,7 @@ _UNSUPPORTED = {
 
 def get_config(reading: ReadRequest) -> ReadResult:
     read = read_authority(reading.state)
-    view = _render_config(read.rows)
+    view = _render_config(reading.state, read.rows)
     if peers := peers_blocking_rotation(reading.state):
         view["State"]["WaitsForPeersUntil"] = rfc3339_ms(due_ms(rotation_state(reading.state)) // 1000 * 1000)
         if reading.caller.may.allows("peering", "", Access.READ):
@@ -46,7 +49,7 @@ def get_config(reading: ReadRequest) -> ReadResult:
     return read_result(read, view)
 
 
-def _render_config(row: Authority) -> Json:
+def _render_config(state: State, row: Authority) -> Json:
     settings = row.settings
     return {
         "Provider": PROVIDER,
@@ -57,7 +60,7 @@ def _render_config(row: Authority) -> Json:
             "PrivateKeyType": KEY_TYPE,
             "PrivateKeyBits": KEY_BITS,
         },
-        "State": _rotation_status(row),
+        "State": _rotation_status(row) | _external_status(state, row),
         "ForceWithoutCrossSigning": False,
         "CreateIndex": row.indexes.create,
         "ModifyIndex": row.indexes.modify,
@@ -72,27 +75,47 @@ def _rotation_status(row: Authority) -> dict[str, str]:
     return state
 
 
+def _external_status(state: State, row: Authority) -> dict[str, str]:
+    """Returns the state of the external chain, and of a signing request."""
+    status, position = {}, rotation_state(state)
+    if row.chain_ends_ms:
+        status["ExternalChain"] = "active" if position.has_external_chain else "lapsed"
+        status["ExternalChainEndsAt"] = rfc3339(row.chain_ends_ms // 1000)
+    if position.has_external_chain:
+        status["SelfSignedFallbackAt"] = rfc3339(FALL_BACK.due_ms(position) // 1000)
+    if row.pending_key and state.cluster:
+        subject = root_name(state.cluster.trust_domain, bytes.fromhex(row.pending_key.key_id))
+        status["PendingRequest"] = subject.rfc4514_string()
+    return status
+
+
 async def update_config(call: Call) -> Reply:
     """Updates the CA's settings. An omitted field keeps its value.
 
     `?cas=<ModifyIndex>` makes the write conditional. The response is 200 with an empty body.
     """
-    row = read_authority(call.parts.log.view()).rows
-    settings = call.parse_body(lambda fields: _parse_request(fields, row))
+    state = call.parts.log.view()
+    settings = call.parse_body(lambda fields: _parse_request(fields, state))
     expected, rotate = _parse_cas(call), call.query.boolean("rotate")
-    texts = list(impact.of_ca_settings(call.parts.log.view(), settings))
+    if rotate and rotation_state(state).has_external_chain:
+        raise Conflict(
+            "a rotation would drop the CA's external chain; renew it with `weft ca csr` and "
+            "`weft ca install-chain`, or drop it with `weft ca rotate --self-signed`"
+        )
+    texts = list(impact.of_ca_settings(state, settings))
     await call.parts.writer.propose(
         lambda stamp: configure_ca(stamp, settings, rotate=rotate, expected_index=expected)
     )
     return Reply(headers=warning_header(texts))
 
 
-def _parse_request(fields: Fields, row: Authority) -> CaSettings:
+def _parse_request(fields: Fields, state: State) -> CaSettings:
+    row = read_authority(state).rows
     provider = fields.text("Provider", PROVIDER)
     if provider != PROVIDER:
         raise BadRequest(f'Provider {provider[:40]!r} is not supported: use "{PROVIDER}", the built-in CA')
-    state = fields.text_mapping("State")
-    if state and state != _rotation_status(row):
+    status = fields.text_mapping("State")
+    if status and status != _rotation_status(row) | _external_status(state, row):
         raise BadRequest("Provider State is read-only: omit it, or send it back unchanged")
     if fields.boolean("ForceWithoutCrossSigning"):
         raise BadRequest("ForceWithoutCrossSigning: this CA always cross-signs its next root; omit it")

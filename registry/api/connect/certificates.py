@@ -1,6 +1,7 @@
 """`connect/ca/*`: the CA's roots, and leaf certificates for clients that handle TLS themselves."""
 
-from ca.bundle import chain_to_pem, colon_hex, der_to_pem, serial_bytes
+from ca.bundle import chain_to_pem, colon_hex, der_to_pem, read_der, serial_bytes
+from ca.external_chain import without_root
 from weft.kernel.timestamps import rfc3339_ms
 
 from ...acl.access import Access
@@ -47,7 +48,23 @@ def _render_root(row: CaRoot) -> Json:
         "PrivateKeyBits": row.key_bits,
         "CreateIndex": row.indexes.create,
         "ModifyIndex": row.indexes.modify,
+        **render_external_chain(row),
     }
+
+
+def render_external_chain(row: CaRoot) -> Json:
+    """Returns the field `ExternalChain`, or no field if the root has no chain."""
+    if not row.external_chain_der:
+        return {}
+    ours, top = read_der(row.external_chain_der[0]), read_der(row.external_chain_der[-1])
+    chain = {
+        "Subject": ours.subject.rfc4514_string(),
+        "Issuer": ours.issuer.rfc4514_string(),
+        "Root": top.issuer.rfc4514_string(),
+        "NotAfter": rfc3339_ms(row.not_after_ms),
+        "Certs": [der_to_pem(der) for der in row.external_chain_der],
+    }
+    return {"ExternalChain": chain}
 
 
 async def get_leaf(call: Call) -> Reply:
@@ -72,7 +89,7 @@ async def get_leaf(call: Call) -> Reply:
 
 def _render_leaf(cached: CachedLeaf) -> Json:
     issued = cached.leaf.issued
-    return {
+    view: Json = {
         "SerialNumber": colon_hex(serial_bytes(issued.serial)),
         "CertPEM": chain_to_pem(cached.leaf.chain_der).decode(),
         "PrivateKeyPEM": cached.key_pem.decode(),
@@ -83,3 +100,9 @@ def _render_leaf(cached: CachedLeaf) -> Json:
         "CreateIndex": cached.index,
         "ModifyIndex": cached.index,
     }
+    # One list cannot serve both the mesh and outsiders. The cross-signature and the external certificate have
+    # the same name, and OpenSSL tries only the first.
+    if chain := cached.leaf.external_chain_der:
+        count = len(without_root([read_der(it) for it in chain]))
+        view["ExternalCertPEM"] = chain_to_pem((issued.leaf_der, *chain[:count])).decode()
+    return view

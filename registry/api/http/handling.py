@@ -54,6 +54,7 @@ if TYPE_CHECKING:  # an agent does not load these
     from ...cluster.session_timers import SessionTimers
     from ...identity.certificate_keys import CertificateKeys
     from ...identity.enroller import Enroller
+    from ...identity.external_ca import ExternalCa
     from ...identity.key_sets import KeySets
     from ...identity.oidc_providers import OidcProviders
     from ...observe.injections import Injections
@@ -78,6 +79,7 @@ class ServerDependencies:
     tls: ServerTls
     admission: Admission
     leaves: ServiceLeaves
+    external_ca: "ExternalCa"
     certificate_keys: "CertificateKeys"
     session_timers: "SessionTimers"
     aggregator: Aggregator

@@ -13,6 +13,7 @@ parameters:
   pem: bool Answer with the certificates as PEM.
   replace-cluster: bool Let the archive of another cluster replace a cluster that is in use.
   report: bool List the revoked secrets that work again.
+  new-key: bool Discard the pending key, so that earlier requests are void.
   rotate: bool Also begin a rotation to a new root.
 
 operations:
@@ -78,6 +79,22 @@ operations:
     body: CaConfiguration
     200: empty
     409: text
+  POST /v1/connect/ca/csr:
+    summary: Get a signing request for an external CA
+    about: Every request is for the same pending key, until a certificate for that key is installed.
+    takes: new-key
+    200: CaRequest
+  PUT /v1/connect/ca/chain:
+    summary: Install an external CA's chain
+    about: The certified key signs from now on. The same chain again changes nothing.
+    headers: X-Weft-Warnings
+    body: CaChain
+    200: CaChange
+    409: text
+  DELETE /v1/connect/ca/chain:
+    summary: Go back to a self-signed root
+    about: Without an external chain, this changes nothing.
+    200: CaChange
   GET /v1/impact/leaf-ttl/{duration}: {summary: Say what a leaf lifetime would put at risk, 200: "string[] The warnings that the update would have."}
 
   GET /v1/snapshot: {summary: Save a snapshot, takes: stale, 200: bytes(application/x-gzip) The archive.}
@@ -136,9 +153,11 @@ bodies:
       CSRMaxPerSecond: int 0 means no limit.
       PrivateKeyType: string Only `ec`.
       PrivateKeyBits: int Only 256.
-    State: map<string> Read-only. The phase in `Rotation`, and what it waits for.
+    State: map<string> Read-only. The phase in `Rotation`, and what it waits for. With an external CA also `ExternalChain` (`active` or `lapsed`), `ExternalChainEndsAt`, `SelfSignedFallbackAt` and `PendingRequest`.
     ForceWithoutCrossSigning: bool Only false.
     CreateIndex ModifyIndex: int
+  CaChain:
+    Certificates!: string PEM, in any order. The signed certificate, and all above it. The root may be missing if an intermediate CA has signed.
   VerifiedBackup: {ClusterID!: string, Index!: int}
 
 answers:
@@ -217,7 +236,21 @@ answers:
         SerialNumber: uint64
         NotBefore NotAfter: time
         PrivateKeyBits CreateIndex ModifyIndex: int
+        ExternalChain?: ExternalChain
+  ExternalChain:
+    about: An external CA's chain for the key of a root. The mesh does not trust these certificates.
+    Subject Issuer Root: string Names as in RFC 4514.
+    NotAfter: time The earliest expiry in the chain.
+    Certs: string[] PEM, from the mesh's CA upwards.
+  CaRequest:
+    CSR: string PEM.
+    Subject TrustDomain: string
+  CaChange:
+    Changed: bool
+    ActiveRootID: string
+    ExternalChain?: ExternalChain
   Leaf:
+    ExternalCertPEM?: string The leaf with the external chain, without its root. For verifiers outside the mesh.
     Service SerialNumber CertPEM PrivateKeyPEM: string
     ServiceURI: string The SPIFFE id.
     ValidAfter ValidBefore: time

@@ -12,6 +12,7 @@ from ..draft import Draft
 from ..feature_level import is_server_node
 from ..state import State
 from ..tables.acl_tokens import TOKENS, get_token
+from ..tables.authority import keep_pending_key
 from ..tables.checks import CHECKS, CHECKS_BY_SERVICE
 from ..tables.credentials import CREDENTIALS, CredentialRecord, delete_credential
 from ..tables.imported_acl import TOKEN, get_imported
@@ -32,6 +33,7 @@ def keep_running(draft: Draft, before: State) -> Iterator[None]:
     for row in draft.state[SUSPENDED].values():  # they may have been revoked since
         draft.delete(SUSPENDED, row)
         yield
+    keep_pending_key(draft, before)
     root = active_root(before)
     if before.cluster != draft.state.cluster or root is None or (root.id,) not in draft.state[ROOTS]:
         return  # the restored cluster does not trust today's certificates

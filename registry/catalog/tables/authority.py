@@ -7,7 +7,7 @@ from ca.authority import LEAF_TTL_DEFAULT, LEAF_TTL_MAX, LEAF_TTL_MIN, ROOT_TTL_
 from ca.rotation import (
     ROOT_TTL_LEAVES_MIN,
     ROOT_TTL_MS_MAX,
-    ROOT_TTL_MS_MIN,
+    SKEW_MS,
     TRANSITIONS,
     Phase,
     RotationState,
@@ -15,6 +15,7 @@ from ca.rotation import (
     due_ms,
     is_step_allowed,
     retire_at_ms,
+    root_ttl_ms_min,
 )
 from ca.sealing import NONCE_BYTES, SealedKey
 from weft.kernel.durations import format_duration
@@ -72,11 +73,19 @@ class Authority:
     phase: Phase = Phase.EMPTY
     retire_at_ms: int = 0
     key: SealedKey | None = None
+    pending_key: SealedKey | None = None  # an external CA has been asked to sign it
+    oldest_key: SealedKey | None = None  # of the oldest trusted root, kept by `switch_root` until it retires
+    chain_ends_ms: int = 0  # of the operator's external chain; it stays if the CA falls back by itself
     indexes: Indexes = NO_INDEXES
+
+    @property
+    def sealed_keys(self) -> tuple[SealedKey, ...]:
+        return tuple(it for it in (self.key, self.pending_key, self.oldest_key) if it)
 
     def to_rotation_state(self, root: CaRoot | None) -> RotationState:
         ends_ms = root.not_after_ms if root else 0
-        return RotationState(self.phase, self.settings.leaf_ttl_ms, ends_ms, self.retire_at_ms)
+        state = RotationState(self.phase, self.settings.leaf_ttl_ms, ends_ms, self.retire_at_ms)
+        return replace(state, has_external_chain=bool(root and root.external_chain_der))
 
 
 AUTHORITY: Single[Authority | None] = Single(Layout("authority", Authority), place=23, default=None)
@@ -127,9 +136,42 @@ def activate_root(stamp: Stamp, root: CaRoot, key: SealedKey, expected_index: in
     return command
 
 
+def set_pending_key(stamp: Stamp, key: SealedKey, expected_index: int) -> Command:
+    """Stores the key of a signing request, in place of any earlier one."""
+    command = new_command(stamp, FeatureLevel.EXTERNAL_CA)
+    command.set_pending_key.CopyFrom(
+        command_pb2.SetPendingKey(key=sealed_to_pb(key), expected_index=expected_index)
+    )
+    return command
+
+
+def switch_root(
+    stamp: Stamp,
+    root: CaRoot,
+    key: SealedKey,
+    expected_index: int,
+    *,
+    uses_pending_key: bool = False,
+    by_operator: bool = False,
+) -> Command:
+    """Makes the root the signing root at once. Fails with Conflict during a rotation that `activate_root`
+    began, because the key that could cross-sign for every holder of a bundle is gone."""
+    command = new_command(stamp, FeatureLevel.EXTERNAL_CA)
+    command.switch_root.CopyFrom(
+        command_pb2.SwitchRoot(
+            root=root_to_pb(root),
+            key=sealed_to_pb(key),
+            expected_index=expected_index,
+            uses_pending_key=uses_pending_key,
+            by_operator=by_operator,
+        )
+    )
+    return command
+
+
 def redate_root(stamp: Stamp, root: CaRoot, expected_index: int) -> Command:
     """Replaces the active root's certificate. Fails with Conflict if the key differs."""
-    command = new_command(stamp, FeatureLevel.TIME)
+    command = new_command(stamp, FeatureLevel.EXTERNAL_CA if root.external_chain_der else FeatureLevel.TIME)
     command.redate_root.CopyFrom(command_pb2.RedateRoot(root=root_to_pb(root), expected_index=expected_index))
     return command
 
@@ -143,7 +185,7 @@ def retire_roots(stamp: Stamp, expected_index: int) -> Command:
 
 
 def reseal_key(stamp: Stamp, key: SealedKey, expected_index: int) -> Command:
-    """Stores the CA's re-encrypted key. Fails with Conflict if `key` is not the active key."""
+    """Stores one of the CA's keys, re-encrypted. Fails with Conflict if the CA does not have that key."""
     command = new_command(stamp, FeatureLevel.CA)
     command.reseal_key.CopyFrom(command_pb2.ResealKey(key=sealed_to_pb(key), expected_index=expected_index))
     return command
@@ -175,18 +217,63 @@ def _apply_activate_root(draft: Draft, command: command_pb2.ActivateRoot) -> str
     row = draft.state[AUTHORITY] or Authority()
     _check_cas_index(row, command.expected_index)
     root, key = root_from_pb(command.root), sealed_from_pb(command.key)
-    validate_root(root)
-    _validate_key(key)
-    refuse_unless(root.signing_key_id.replace(":", "") == key.key_id, "Key: is not the key of the root")
-    domain = draft.state.cluster.trust_domain if draft.state.cluster else ""
-    refuse_unless(root.active, "Root: must be active")
-    refuse_unless(root.trust_domain == domain, "TrustDomain: is not this cluster's")
+    _validate_new_root(draft, root, key)
     if row.phase is Phase.EMPTY:
         _install_first_root(draft, row, root)
     else:
+        _next_phase(row, Step.SWITCH)
         row = _switch_root(draft, row, root)
     _put_authority(draft, replace(row, phase=TRANSITIONS[row.phase].leads_to, key=key))
     return ""
+
+
+@handles("set_pending_key")
+def _apply_set_pending_key(draft: Draft, command: command_pb2.SetPendingKey) -> str:
+    row = draft.state[AUTHORITY] or Authority()
+    _check_cas_index(row, command.expected_index)
+    key = sealed_from_pb(command.key)
+    _validate_key(key)
+    if row.phase is Phase.EMPTY:
+        raise Conflict(_WAIT[row.phase])
+    _put_authority(draft, replace(row, pending_key=key))
+    return ""
+
+
+@handles("switch_root")
+def _apply_switch_root(draft: Draft, command: command_pb2.SwitchRoot) -> str:
+    row = draft.state[AUTHORITY] or Authority()
+    _check_cas_index(row, command.expected_index)
+    root, key = root_from_pb(command.root), sealed_from_pb(command.key)
+    _validate_new_root(draft, root, key)
+    oldest_key = row.oldest_key if row.phase is Phase.SWITCHED else row.key
+    if oldest_key is None:
+        raise Conflict(_WAIT[row.phase].format(_format_time(row.retire_at_ms)))
+    falls_back = rotation_state(draft.state).has_external_chain and not command.by_operator
+    # No leaf outlives its root, so an expired root need not stay.
+    last_end_ms = max(it.not_after_ms for it in _own_roots(draft, root.trust_domain))
+    retire_ms = min(_switch_root(draft, row, root).retire_at_ms, last_end_ms + SKEW_MS)
+    if falls_back and row.pending_key is None:
+        # A late renewal may certify the key that signed so far. And a wrong clock must not void a chain.
+        row = replace(row, pending_key=row.key)
+    row = replace(row, phase=Phase.SWITCHED, retire_at_ms=retire_ms, key=key, oldest_key=oldest_key)
+    if command.uses_pending_key:
+        row = replace(row, pending_key=None)
+    if command.by_operator:
+        row = replace(row, chain_ends_ms=root.not_after_ms if root.external_chain_der else 0)
+    _put_authority(draft, row)
+    return ""
+
+
+def keep_pending_key(draft: Draft, before: State) -> None:
+    """Keeps the key of an open signing request when a cluster restores its own, older snapshot.
+
+    If the snapshot has another root too, its own pending key may be the one that was signed. That stays.
+    """
+    live, saved = before[AUTHORITY], draft.state[AUTHORITY]
+    if not (live and live.pending_key and saved and before.cluster == draft.state.cluster):
+        return
+    if saved.pending_key is None or (saved.key and live.key and saved.key.key_id == live.key.key_id):
+        _put_authority(draft, replace(saved, pending_key=live.pending_key))
 
 
 def _install_first_root(draft: Draft, row: Authority, root: CaRoot) -> None:
@@ -199,7 +286,6 @@ def _install_first_root(draft: Draft, row: Authority, root: CaRoot) -> None:
 
 
 def _switch_root(draft: Draft, row: Authority, root: CaRoot) -> Authority:
-    _next_phase(row, Step.SWITCH)
     old = [replace(other, active=False) for other in _own_roots(draft, root.trust_domain)]
     refuse_unless(all(other.id != root.id for other in old), "Root: signs already")
     last = draft.state[LEAVES_BY_EXPIRY].last()
@@ -247,7 +333,7 @@ def _apply_retire_roots(draft: Draft, command: command_pb2.RetireRoots) -> str:
     domain = draft.state.cluster.trust_domain if draft.state.cluster else ""
     active = [replace(root, intermediates_der=()) for root in _own_roots(draft, domain) if root.active]
     put_own_roots(draft, domain, active)
-    _put_authority(draft, replace(row, phase=phase, retire_at_ms=0))
+    _put_authority(draft, replace(row, phase=phase, retire_at_ms=0, oldest_key=None))
     return ""
 
 
@@ -257,9 +343,12 @@ def _apply_reseal_key(draft: Draft, command: command_pb2.ResealKey) -> str:
     _check_cas_index(row, command.expected_index)
     key = sealed_from_pb(command.key)
     _validate_key(key)
-    if not row.key or row.key.key_id != key.key_id:
+    if all(it.key_id != key.key_id for it in row.sealed_keys):
         raise Conflict("this is not the key in force")
-    _put_authority(draft, replace(row, key=key))
+    active, pending, oldest = (
+        key if it and it.key_id == key.key_id else it for it in (row.key, row.pending_key, row.oldest_key)
+    )
+    _put_authority(draft, replace(row, key=active, pending_key=pending, oldest_key=oldest))
     return ""
 
 
@@ -321,7 +410,7 @@ def validate_ca_settings(row: CaSettings) -> None:
         low * 1000 <= row.leaf_ttl_ms <= high * 1000,
         f"LeafCertTTL {_format_ms(row.leaf_ttl_ms)}: use {format_duration(low)} to {format_duration(high)}",
     )
-    shortest = max(ROOT_TTL_MS_MIN, ROOT_TTL_LEAVES_MIN * row.leaf_ttl_ms)
+    shortest = root_ttl_ms_min(row.leaf_ttl_ms)
     refuse_unless(
         shortest <= row.root_ttl_ms <= ROOT_TTL_MS_MAX,
         f"RootCertTTL {_format_ms(row.root_ttl_ms)}: use {_format_ms(shortest)} to "
@@ -335,6 +424,15 @@ def validate_ca_settings(row: CaSettings) -> None:
 
 def _format_ms(value: int) -> str:
     return format_duration(value / 1000)
+
+
+def _validate_new_root(draft: Draft, root: CaRoot, key: SealedKey) -> None:
+    validate_root(root)
+    _validate_key(key)
+    refuse_unless(root.signing_key_id.replace(":", "") == key.key_id, "Key: is not the key of the root")
+    domain = draft.state.cluster.trust_domain if draft.state.cluster else ""
+    refuse_unless(root.active, "Root: must be active")
+    refuse_unless(root.trust_domain == domain, "TrustDomain: is not this cluster's")
 
 
 def _validate_key(row: SealedKey) -> None:

@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from ca.external_chain import CHAIN_CERTIFICATES_MAX
 from weft.kernel.limits import CERTIFICATE_BYTES_MAX, CHAIN_LENGTH_MAX
 from weft.pb.catalog.v1 import state_pb2
 
@@ -23,7 +24,11 @@ _COLON_HEX = re.compile(r"([0-9a-f]{2}(:[0-9a-f]{2}){0,63})?")
 
 @dataclass(frozen=True, slots=True)
 class CaRoot:
-    """A root of a trust bundle. Exactly one of a cluster's roots is active."""
+    """A root of a trust bundle. Exactly one of a cluster's roots is active.
+
+    `external_chain_der` leads from an external CA's certificate for the same key and name up to that CA's
+    root. No trust bundle holds these certificates.
+    """
 
     id: str
     name: str
@@ -37,6 +42,7 @@ class CaRoot:
     active: bool = True
     key_type: str = "ec"
     key_bits: int = 256
+    external_chain_der: tuple[bytes, ...] = ()
     indexes: Indexes = NO_INDEXES
 
 
@@ -82,6 +88,11 @@ def validate_root(row: CaRoot) -> None:
         and all(len(der) <= CERTIFICATE_BYTES_MAX for der in row.intermediates_der),
         f"IntermediateCerts: at most {CHAIN_LENGTH_MAX - 2} of {CERTIFICATE_BYTES_MAX} bytes",
     )
+    refuse_unless(
+        len(row.external_chain_der) <= CHAIN_CERTIFICATES_MAX
+        and all(len(der) <= CERTIFICATE_BYTES_MAX for der in row.external_chain_der),
+        f"ExternalChain: at most {CHAIN_CERTIFICATES_MAX} of {CERTIFICATE_BYTES_MAX} bytes",
+    )
 
 
 def root_to_pb(row: CaRoot) -> state_pb2.Root:
@@ -99,6 +110,7 @@ def root_to_pb(row: CaRoot) -> state_pb2.Root:
         key_type=row.key_type,
         key_bits=row.key_bits,
         indexes=indexes_to_pb(row.indexes),
+        external_chain_der=row.external_chain_der,
     )
 
 
@@ -117,4 +129,5 @@ def root_from_pb(row: state_pb2.Root) -> CaRoot:
         key_type=row.key_type,
         key_bits=row.key_bits,
         indexes=indexes_from_pb(row.indexes),
+        external_chain_der=tuple(row.external_chain_der),
     )

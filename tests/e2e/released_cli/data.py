@@ -21,6 +21,7 @@ from registry.replica.disk import DirectoryDisk
 from registry.replica.wal import Wal
 from tests.support import mock_oidc, sample_cluster_data
 from tests.support.agents import Agent
+from tests.support.external_ca import ExternalAuthority, pem
 from tests.support.pki import self_signed_pem
 from tests.support.processes import free_port
 from tests.support.servers import Cluster, Server
@@ -135,6 +136,7 @@ class Site(Cluster):
         """The folder is the working directory."""
         self.ok("PUT", "/v1/operator/autopilot/configuration?cas=0", {"MinQuorum": 1})
         sample_cluster_data.store(self)
+        self._certify()
         self._peer()
         self._register()
         self._admit()
@@ -155,6 +157,13 @@ class Site(Cluster):
         }.items():
             Path(name).parent.mkdir(exist_ok=True)
             write_private(Path(name), content)
+
+    def _certify(self):
+        """Only west gets a chain, because a released `ca rotate` cannot drop one."""
+        self.ok("POST", "/v1/connect/ca/csr")
+        west, company = self.api(self.west), ExternalAuthority.root()
+        signed = company.sign(west.call("POST", "/v1/connect/ca/csr")["CSR"])
+        west.call("PUT", "/v1/connect/ca/chain", None, {"Certificates": pem(signed, company.certificate)})
 
     def _peer(self):
         west = self.api(self.west)

@@ -18,6 +18,7 @@ NAMELESS = {
     "activate_root",
     "retire_roots",
     "reseal_key",
+    "set_pending_key",
     "configure_autopilot",
     "give_addresses",
     "restore",

@@ -11,6 +11,7 @@ import pytest
 from ca.operator_key import generate_file
 from tests.support.dev import running_dev
 from tests.support.forking import WEFT
+from weft_cli.client.api import ApiClient
 from weft_cli.program import run
 
 pytestmark = pytest.mark.system
@@ -57,3 +58,37 @@ def make_key(tmp_path: Path) -> Callable[[str], Path]:
         return tmp_path / name
 
     return make
+
+
+@pytest.mark.peer("openssl")
+def test_ca_moves_under_a_root_of_plain_openssl_and_back(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+
+    def openssl(line):
+        done = subprocess.run(["openssl", *line.split()], capture_output=True, text=True, check=False)
+        assert done.returncode == 0, done.stderr
+
+    openssl("req -x509 -newkey rsa:2048 -nodes -keyout root.key -out root.pem -subj /CN=Root -days 400")
+    with running_dev() as dev:
+
+        def weft(line, code=0):
+            assert run(["ca", *line.split(), "--http-addr", dev.http]) == code
+            return "".join(capsys.readouterr())
+
+        Path("ca.csr").write_text(weft("csr"))
+        openssl(
+            "x509 -req -in ca.csr -CA root.pem -CAkey root.key -copy_extensions copy -days 90 -out ca.pem"
+        )
+        openssl("crl2pkcs7 -nocrl -certfile root.pem -certfile ca.pem -outform DER -out chain.p7b")
+        assert "the chain is incomplete" in weft("install-chain ca.pem", code=1)
+        assert "root.key: it holds a private key" in weft("install-chain ca.pem root.key", code=2)
+        assert "Installed the chain." in weft("install-chain root.pem ca.pem")
+        assert json.loads(weft("install-chain chain.p7b --format json"))["Changed"] is False
+        assert "CN=Root" in weft("roots")
+        leaf = ApiClient(dev.http, "").get("/v1/agent/connect/ca/leaf/web")
+        Path("leaf.pem").write_text(leaf["CertPEM"])
+        assert leaf["CertPEM"].count("BEGIN") == 2  # with the cross-signature
+        openssl("verify -purpose sslclient -CAfile root.pem -untrusted ca.pem leaf.pem")
+        assert "rotate --self-signed" in weft("rotate", code=1)
+        assert "Active root" in weft("rotate --self-signed")
+        assert "ExternalChain" not in weft("get-config")

@@ -108,6 +108,8 @@ class Command(_message.Message):
     SHARE_ROLES_FIELD_NUMBER: _builtins.int
     SET_SPARE_KEY_FIELD_NUMBER: _builtins.int
     RENEW_LEAKED_FIELD_NUMBER: _builtins.int
+    SET_PENDING_KEY_FIELD_NUMBER: _builtins.int
+    SWITCH_ROOT_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """Level of this schema that a server must know to apply the command."""
     time_ms: _builtins.int
@@ -298,6 +300,12 @@ class Command(_message.Message):
 
     @_builtins.property
     def renew_leaked(self) -> _acme_pb2.RenewLeaked: ...
+    @_builtins.property
+    def set_pending_key(self) -> Global___SetPendingKey:
+        """Level 44."""
+
+    @_builtins.property
+    def switch_root(self) -> Global___SwitchRoot: ...
     def __init__(
         self,
         *,
@@ -372,12 +380,14 @@ class Command(_message.Message):
         share_roles: _acl_pb2.ShareRoles | None = ...,
         set_spare_key: _acme_pb2.SetSpareKey | None = ...,
         renew_leaked: _acme_pb2.RenewLeaked | None = ...,
+        set_pending_key: Global___SetPendingKey | None = ...,
+        switch_root: Global___SwitchRoot | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["accept_peer", b"accept_peer", "activate_root", b"activate_root", "apply_entries", b"apply_entries", "author", b"author", "body", b"body", "bootstrap_acl", b"bootstrap_acl", "change_kv", b"change_kv", "change_secrets", b"change_secrets", "configure_autopilot", b"configure_autopilot", "configure_ca", b"configure_ca", "create_join_token", b"create_join_token", "create_session", b"create_session", "delete_acl", b"delete_acl", "delete_config_entry", b"delete_config_entry", "delete_intention", b"delete_intention", "delete_join_token", b"delete_join_token", "delete_peering", b"delete_peering", "delete_query", b"delete_query", "deregister", b"deregister", "end_experiments", b"end_experiments", "end_session", b"end_session", "end_ui_session", b"end_ui_session", "end_watch", b"end_watch", "expire", b"expire", "fire_event", b"fire_event", "forget_peering", b"forget_peering", "give_addresses", b"give_addresses", "import_from_peer", b"import_from_peer", "init_cluster", b"init_cluster", "invite_peer", b"invite_peer", "maker", b"maker", "mint_credential", b"mint_credential", "move_canary", b"move_canary", "note_backup", b"note_backup", "note_calls", b"note_calls", "note_token_addresses", b"note_token_addresses", "record_agent_leaf", b"record_agent_leaf", "record_leaf", b"record_leaf", "record_leaf_holder", b"record_leaf_holder", "record_service_leaf", b"record_service_leaf", "redate_root", b"redate_root", "redeem_join_token", b"redeem_join_token", "redeem_peering_token", b"redeem_peering_token", "register", b"register", "remove_agent", b"remove_agent", "renew_leaked", b"renew_leaked", "report_agents", b"report_agents", "reseal_key", b"reseal_key", "reseal_retired_key", b"reseal_retired_key", "reseal_tokens", b"reseal_tokens", "restore", b"restore", "retire_roots", b"retire_roots", "revoke_by_token", b"revoke_by_token", "revoke_credential", b"revoke_credential", "seat_agent", b"seat_agent", "set_acl", b"set_acl", "set_acme_order", b"set_acme_order", "set_config_entry", b"set_config_entry", "set_coordinate", b"set_coordinate", "set_intention", b"set_intention", "set_query", b"set_query", "set_roots", b"set_roots", "set_spare_key", b"set_spare_key", "settle_time", b"settle_time", "share_roles", b"share_roles", "start_experiment", b"start_experiment", "txn", b"txn", "update_check", b"update_check", "update_peer_link", b"update_peer_link"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["accept_peer", b"accept_peer", "activate_root", b"activate_root", "apply_entries", b"apply_entries", "author", b"author", "body", b"body", "bootstrap_acl", b"bootstrap_acl", "change_kv", b"change_kv", "change_secrets", b"change_secrets", "configure_autopilot", b"configure_autopilot", "configure_ca", b"configure_ca", "create_join_token", b"create_join_token", "create_session", b"create_session", "delete_acl", b"delete_acl", "delete_config_entry", b"delete_config_entry", "delete_intention", b"delete_intention", "delete_join_token", b"delete_join_token", "delete_peering", b"delete_peering", "delete_query", b"delete_query", "deregister", b"deregister", "end_experiments", b"end_experiments", "end_session", b"end_session", "end_ui_session", b"end_ui_session", "end_watch", b"end_watch", "expire", b"expire", "fire_event", b"fire_event", "forget_peering", b"forget_peering", "give_addresses", b"give_addresses", "import_from_peer", b"import_from_peer", "init_cluster", b"init_cluster", "invite_peer", b"invite_peer", "maker", b"maker", "mint_credential", b"mint_credential", "move_canary", b"move_canary", "note_backup", b"note_backup", "note_calls", b"note_calls", "note_token_addresses", b"note_token_addresses", "record_agent_leaf", b"record_agent_leaf", "record_leaf", b"record_leaf", "record_leaf_holder", b"record_leaf_holder", "record_service_leaf", b"record_service_leaf", "redate_root", b"redate_root", "redeem_join_token", b"redeem_join_token", "redeem_peering_token", b"redeem_peering_token", "register", b"register", "remove_agent", b"remove_agent", "renew_leaked", b"renew_leaked", "report_agents", b"report_agents", "reseal_key", b"reseal_key", "reseal_retired_key", b"reseal_retired_key", "reseal_tokens", b"reseal_tokens", "restore", b"restore", "retire_roots", b"retire_roots", "revoke_by_token", b"revoke_by_token", "revoke_credential", b"revoke_credential", "seat_agent", b"seat_agent", "set_acl", b"set_acl", "set_acme_order", b"set_acme_order", "set_config_entry", b"set_config_entry", "set_coordinate", b"set_coordinate", "set_intention", b"set_intention", "set_pending_key", b"set_pending_key", "set_query", b"set_query", "set_roots", b"set_roots", "set_spare_key", b"set_spare_key", "settle_time", b"settle_time", "share_roles", b"share_roles", "start_experiment", b"start_experiment", "switch_root", b"switch_root", "txn", b"txn", "update_check", b"update_check", "update_peer_link", b"update_peer_link"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_peer", b"accept_peer", "activate_root", b"activate_root", "apply_entries", b"apply_entries", "author", b"author", "body", b"body", "bootstrap_acl", b"bootstrap_acl", "change_kv", b"change_kv", "change_secrets", b"change_secrets", "configure_autopilot", b"configure_autopilot", "configure_ca", b"configure_ca", "create_join_token", b"create_join_token", "create_session", b"create_session", "delete_acl", b"delete_acl", "delete_config_entry", b"delete_config_entry", "delete_intention", b"delete_intention", "delete_join_token", b"delete_join_token", "delete_peering", b"delete_peering", "delete_query", b"delete_query", "deregister", b"deregister", "end_experiments", b"end_experiments", "end_session", b"end_session", "end_ui_session", b"end_ui_session", "end_watch", b"end_watch", "expire", b"expire", "fire_event", b"fire_event", "forget_peering", b"forget_peering", "give_addresses", b"give_addresses", "import_from_peer", b"import_from_peer", "init_cluster", b"init_cluster", "invite_peer", b"invite_peer", "maker", b"maker", "mint_credential", b"mint_credential", "move_canary", b"move_canary", "note_backup", b"note_backup", "note_calls", b"note_calls", "note_token_addresses", b"note_token_addresses", "record_agent_leaf", b"record_agent_leaf", "record_leaf", b"record_leaf", "record_leaf_holder", b"record_leaf_holder", "record_service_leaf", b"record_service_leaf", "redate_root", b"redate_root", "redeem_join_token", b"redeem_join_token", "redeem_peering_token", b"redeem_peering_token", "register", b"register", "remove_agent", b"remove_agent", "renew_leaked", b"renew_leaked", "report_agents", b"report_agents", "request_id", b"request_id", "reseal_key", b"reseal_key", "reseal_retired_key", b"reseal_retired_key", "reseal_tokens", b"reseal_tokens", "restore", b"restore", "retire_roots", b"retire_roots", "revoke_by_token", b"revoke_by_token", "revoke_credential", b"revoke_credential", "seat_agent", b"seat_agent", "set_acl", b"set_acl", "set_acme_order", b"set_acme_order", "set_config_entry", b"set_config_entry", "set_coordinate", b"set_coordinate", "set_intention", b"set_intention", "set_query", b"set_query", "set_roots", b"set_roots", "set_spare_key", b"set_spare_key", "settle_time", b"settle_time", "share_roles", b"share_roles", "start_experiment", b"start_experiment", "time_ms", b"time_ms", "txn", b"txn", "update_check", b"update_check", "update_peer_link", b"update_peer_link", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_peer", b"accept_peer", "activate_root", b"activate_root", "apply_entries", b"apply_entries", "author", b"author", "body", b"body", "bootstrap_acl", b"bootstrap_acl", "change_kv", b"change_kv", "change_secrets", b"change_secrets", "configure_autopilot", b"configure_autopilot", "configure_ca", b"configure_ca", "create_join_token", b"create_join_token", "create_session", b"create_session", "delete_acl", b"delete_acl", "delete_config_entry", b"delete_config_entry", "delete_intention", b"delete_intention", "delete_join_token", b"delete_join_token", "delete_peering", b"delete_peering", "delete_query", b"delete_query", "deregister", b"deregister", "end_experiments", b"end_experiments", "end_session", b"end_session", "end_ui_session", b"end_ui_session", "end_watch", b"end_watch", "expire", b"expire", "fire_event", b"fire_event", "forget_peering", b"forget_peering", "give_addresses", b"give_addresses", "import_from_peer", b"import_from_peer", "init_cluster", b"init_cluster", "invite_peer", b"invite_peer", "maker", b"maker", "mint_credential", b"mint_credential", "move_canary", b"move_canary", "note_backup", b"note_backup", "note_calls", b"note_calls", "note_token_addresses", b"note_token_addresses", "record_agent_leaf", b"record_agent_leaf", "record_leaf", b"record_leaf", "record_leaf_holder", b"record_leaf_holder", "record_service_leaf", b"record_service_leaf", "redate_root", b"redate_root", "redeem_join_token", b"redeem_join_token", "redeem_peering_token", b"redeem_peering_token", "register", b"register", "remove_agent", b"remove_agent", "renew_leaked", b"renew_leaked", "report_agents", b"report_agents", "request_id", b"request_id", "reseal_key", b"reseal_key", "reseal_retired_key", b"reseal_retired_key", "reseal_tokens", b"reseal_tokens", "restore", b"restore", "retire_roots", b"retire_roots", "revoke_by_token", b"revoke_by_token", "revoke_credential", b"revoke_credential", "seat_agent", b"seat_agent", "set_acl", b"set_acl", "set_acme_order", b"set_acme_order", "set_config_entry", b"set_config_entry", "set_coordinate", b"set_coordinate", "set_intention", b"set_intention", "set_pending_key", b"set_pending_key", "set_query", b"set_query", "set_roots", b"set_roots", "set_spare_key", b"set_spare_key", "settle_time", b"settle_time", "share_roles", b"share_roles", "start_experiment", b"start_experiment", "switch_root", b"switch_root", "time_ms", b"time_ms", "txn", b"txn", "update_check", b"update_check", "update_peer_link", b"update_peer_link", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_body: _TypeAlias = _typing.Literal["init_cluster", "register", "deregister", "update_check", "set_intention", "delete_intention", "mint_credential", "revoke_credential", "record_leaf", "set_roots", "expire", "configure_ca", "activate_root", "retire_roots", "reseal_key", "record_service_leaf", "configure_autopilot", "restore", "set_config_entry", "delete_config_entry", "set_acl", "delete_acl", "bootstrap_acl", "change_kv", "create_session", "end_session", "txn", "fire_event", "set_coordinate", "set_query", "delete_query", "create_join_token", "delete_join_token", "redeem_join_token", "record_agent_leaf", "report_agents", "remove_agent", "move_canary", "start_experiment", "end_experiments", "give_addresses", "invite_peer", "redeem_peering_token", "accept_peer", "delete_peering", "forget_peering", "update_peer_link", "import_from_peer", "reseal_tokens", "record_leaf_holder", "revoke_by_token", "end_ui_session", "note_backup", "settle_time", "redate_root", "change_secrets", "seat_agent", "set_acme_order", "note_token_addresses", "apply_entries", "end_watch", "note_calls", "reseal_retired_key", "share_roles", "set_spare_key", "renew_leaked"]  # noqa: Y015
+    _WhichOneofReturnType_body: _TypeAlias = _typing.Literal["init_cluster", "register", "deregister", "update_check", "set_intention", "delete_intention", "mint_credential", "revoke_credential", "record_leaf", "set_roots", "expire", "configure_ca", "activate_root", "retire_roots", "reseal_key", "record_service_leaf", "configure_autopilot", "restore", "set_config_entry", "delete_config_entry", "set_acl", "delete_acl", "bootstrap_acl", "change_kv", "create_session", "end_session", "txn", "fire_event", "set_coordinate", "set_query", "delete_query", "create_join_token", "delete_join_token", "redeem_join_token", "record_agent_leaf", "report_agents", "remove_agent", "move_canary", "start_experiment", "end_experiments", "give_addresses", "invite_peer", "redeem_peering_token", "accept_peer", "delete_peering", "forget_peering", "update_peer_link", "import_from_peer", "reseal_tokens", "record_leaf_holder", "revoke_by_token", "end_ui_session", "note_backup", "settle_time", "redate_root", "change_secrets", "seat_agent", "set_acme_order", "note_token_addresses", "apply_entries", "end_watch", "note_calls", "reseal_retired_key", "share_roles", "set_spare_key", "renew_leaked", "set_pending_key", "switch_root"]  # noqa: Y015
     _WhichOneofArgType_body: _TypeAlias = _typing.Literal["body", b"body"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_body) -> _WhichOneofReturnType_body | None: ...
 
@@ -867,6 +877,69 @@ class ActivateRoot(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ActivateRoot: _TypeAlias = ActivateRoot  # noqa: Y015
+
+@_typing.final
+class SetPendingKey(_message.Message):
+    """Stores the key for which an external CA is asked to sign a certificate."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_FIELD_NUMBER: _builtins.int
+    EXPECTED_INDEX_FIELD_NUMBER: _builtins.int
+    expected_index: _builtins.int
+    @_builtins.property
+    def key(self) -> _state_pb2.SealedKey: ...
+    def __init__(
+        self,
+        *,
+        key: _state_pb2.SealedKey | None = ...,
+        expected_index: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["key", b"key"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expected_index", b"expected_index", "key", b"key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetPendingKey: _TypeAlias = SetPendingKey  # noqa: Y015
+
+@_typing.final
+class SwitchRoot(_message.Message):
+    """Like ActivateRoot, but needs no request, and keeps the oldest trusted root's key until that root retires.
+    So it can be repeated during the rotation.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ROOT_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    EXPECTED_INDEX_FIELD_NUMBER: _builtins.int
+    USES_PENDING_KEY_FIELD_NUMBER: _builtins.int
+    BY_OPERATOR_FIELD_NUMBER: _builtins.int
+    expected_index: _builtins.int
+    uses_pending_key: _builtins.bool
+    by_operator: _builtins.bool
+    """false: the leader's own step, which leaves a chain that it drops "lapsed" """
+    @_builtins.property
+    def root(self) -> _state_pb2.Root: ...
+    @_builtins.property
+    def key(self) -> _state_pb2.SealedKey: ...
+    def __init__(
+        self,
+        *,
+        root: _state_pb2.Root | None = ...,
+        key: _state_pb2.SealedKey | None = ...,
+        expected_index: _builtins.int = ...,
+        uses_pending_key: _builtins.bool = ...,
+        by_operator: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "root", b"root"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by_operator", b"by_operator", "expected_index", b"expected_index", "key", b"key", "root", b"root", "uses_pending_key", b"uses_pending_key"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SwitchRoot: _TypeAlias = SwitchRoot  # noqa: Y015
 
 @_typing.final
 class RetireRoots(_message.Message):

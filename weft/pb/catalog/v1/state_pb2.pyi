@@ -682,6 +682,7 @@ class Root(_message.Message):
     ACTIVE_FIELD_NUMBER: _builtins.int
     KEY_TYPE_FIELD_NUMBER: _builtins.int
     KEY_BITS_FIELD_NUMBER: _builtins.int
+    EXTERNAL_CHAIN_DER_FIELD_NUMBER: _builtins.int
     INDEXES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     name: _builtins.str
@@ -697,6 +698,10 @@ class Root(_message.Message):
     key_bits: _builtins.int
     @_builtins.property
     def intermediates_der(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+    @_builtins.property
+    def external_chain_der(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """level 44: from this key's certificate to the external root"""
+
     @_builtins.property
     def indexes(self) -> Global___Indexes: ...
     def __init__(
@@ -714,11 +719,12 @@ class Root(_message.Message):
         active: _builtins.bool = ...,
         key_type: _builtins.str = ...,
         key_bits: _builtins.int = ...,
+        external_chain_der: _abc.Iterable[_builtins.bytes] | None = ...,
         indexes: Global___Indexes | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["indexes", b"indexes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["active", b"active", "certificate_der", b"certificate_der", "id", b"id", "indexes", b"indexes", "intermediates_der", b"intermediates_der", "key_bits", b"key_bits", "key_type", b"key_type", "name", b"name", "not_after_ms", b"not_after_ms", "not_before_ms", b"not_before_ms", "serial_number", b"serial_number", "signing_key_id", b"signing_key_id", "trust_domain", b"trust_domain"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["active", b"active", "certificate_der", b"certificate_der", "external_chain_der", b"external_chain_der", "id", b"id", "indexes", b"indexes", "intermediates_der", b"intermediates_der", "key_bits", b"key_bits", "key_type", b"key_type", "name", b"name", "not_after_ms", b"not_after_ms", "not_before_ms", b"not_before_ms", "serial_number", b"serial_number", "signing_key_id", b"signing_key_id", "trust_domain", b"trust_domain"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
