@@ -35,6 +35,15 @@ def test_rotation_steps_must_run_in_order(phase: Phase) -> None:
     assert [step for step in Step if is_step_allowed(phase, step)] == [TRANSITIONS[phase].step]
 
 
+@pytest.mark.parametrize("phase", [Phase.STEADY, Phase.SWITCHED])
+@pytest.mark.parametrize(("leaf_days", "lead_ms"), [(1, 2 * (86_400_000 + SKEW_MS)), (30, 7 * 86_400_000)])
+def test_external_chain_falls_back_shortly_before_its_end(phase, leaf_days, lead_ms):
+    ends_ms = 10**12
+    state = RotationState(phase, leaf_days * 86_400_000, ends_ms, ends_ms, has_external_chain=True)
+    assert next_step(state, ends_ms - lead_ms - 1) is None
+    assert next_step(state, ends_ms - lead_ms) is Step.FALL_BACK
+
+
 def test_root_rotation_starts_two_leaf_ttls_before_root_expiry() -> None:
     ends = 1000 * HOUR_MS
     steady = RotationState(Phase.STEADY, leaf_ttl_ms=72 * HOUR_MS, root_ends_ms=ends)

@@ -16,9 +16,11 @@ from registry.catalog.apply import apply
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.cross_table.registrations import register
 from registry.catalog.state import State
+from registry.catalog.tables.authority import AUTHORITY
 from registry.catalog.tables.cluster import init_cluster
 from registry.catalog.tables.intentions import Intention, set_intention
 from registry.catalog.tables.makers import MAKERS, add_maker
+from registry.catalog.tables.roots import ROOTS
 from registry.catalog.tables.seen_calls import record_calls
 from registry.catalog.tables.sessions import Session, create_session
 from registry.config_entries.kinds import encode_entry, entry_from_json
@@ -122,6 +124,16 @@ def test_older_server_may_restore_without_the_makers_of_sessions():
     add_maker(State(), session, "a token")
     state = state_after(register(stamp(), node(), []), session)
     assert state[MAKERS] and not is_refused(state)
+
+
+def test_older_server_may_restore_without_a_pending_key_but_not_without_a_chain():
+    states = map(snapshot.decode, read_sample(SAMPLES / "catalog-level-44.msgpack.xz")["snapshots"].values())
+    seen = {
+        (any(root.external_chain_der for root in it[ROOTS].values()), is_refused(it))
+        for it in states
+        if it[AUTHORITY] and (it[AUTHORITY].pending_key or it[AUTHORITY].oldest_key)
+    }
+    assert seen == {(False, False), (True, True)}
 
 
 def test_trap_37_older_server_must_refuse_a_newer_entry_or_intention():

@@ -12,7 +12,9 @@ from ca.authority import issue_leaf_for_key, twin_root
 from ca.bundle import der_to_pem
 from ca.provider import private_pem
 from ca.rotation import Phase
+from registry.audit.settings import AuditSettings
 from registry.catalog.tables.authority import read_authority
+from registry.identity.external_ca import TRUSTED_ROOTS_MAX
 from registry.processes.server import Registry
 from registry.processes.settings import ServerSettings
 from tests.support.external_ca import ExternalAuthority, named, new_key, openssl_refusal, pem
@@ -135,6 +137,15 @@ async def test_same_chain_again_changes_nothing():
         assert authority(client.registry) == before
 
 
+async def test_audit_log_names_each_step_and_the_new_root(tmp_path):
+    async with running_registry(audit=AuditSettings(tmp_path / "audit.log")) as client:
+        await certify(client)
+        root = (await client.get(f"{CA}/roots"))["ActiveRootID"]
+    lines = (tmp_path / "audit.log").read_text().splitlines()
+    assert any(f"POST {CA}/csr" in it for it in lines)
+    assert any(f"PUT {CA}/chain" in it and root in it for it in lines)
+
+
 async def test_chain_without_root_is_installed_with_a_warning():
     async with running_registry() as client:
         root = ExternalAuthority.root()
@@ -163,6 +174,14 @@ async def test_chain_waits_for_a_rotation_whose_old_key_is_gone():
         await client.put(f"{CA}/configuration?rotate", {})
         await until(lambda: authority(client.registry).phase is Phase.SWITCHED)
         assert "409 a rotation is under way" in await refusal(client, COMPANY.sign(await request(client)))
+
+
+async def test_number_of_trusted_roots_is_bounded_but_the_way_back_stays_open():
+    async with running_registry() as client:
+        for _ in range(TRUSTED_ROOTS_MAX - 1):
+            await certify(client)
+        assert "409 the mesh already trusts 8" in await refusal(client, COMPANY.sign(await request(client)))
+        assert json.loads((await client.call("DELETE", f"{CA}/chain"))[2])["Changed"]
 
 
 async def test_no_leaf_outlives_the_chain():

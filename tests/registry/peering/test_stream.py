@@ -1,6 +1,7 @@
 """The stream between two registries: differences, broken links, roots, and a peer that breaks the rules."""
 
 import asyncio
+import json
 
 import pytest
 
@@ -14,6 +15,7 @@ from registry.catalog.tables.peer_trust import PEER_TRUST
 from registry.catalog.tables.roots import active_root
 from registry.peering import limits
 from registry.peering.errors import LinkBroken, PeeringDeleted, UnknownToPeer
+from tests.support.external_ca import ExternalAuthority, named, pem
 from tests.support.peering import (
     Cable,
     accept,
@@ -41,6 +43,23 @@ def state(client):
 
 def trust(client, peer):
     return state(client)[PEER_TRUST].get((peer,)).decode()
+
+
+async def test_peers_under_one_external_root_trust_only_each_others_own_ca(east, west):
+    company = ExternalAuthority.root()
+
+    async def install(client, name):
+        request = json.loads((await client.call("POST", "/v1/connect/ca/csr"))[2])["CSR"]
+        chain = pem(company.sign(request, subject=named(name)), company.certificate)
+        return await client.call("PUT", "/v1/connect/ca/chain", {"Certificates": chain})
+
+    await join(east, west)
+    assert (await install(west, "Mesh"))[0] == 200
+    await until(lambda: active_root(state(west)).certificate_der in trust(east, "west").roots_der)
+    assert len(trust(east, "west").roots_der) == 2
+    assert b"the CA of the peer west also has the subject" in (await install(east, "mesh"))[2]
+    assert (await install(east, "East"))[0] == 200
+    await until(lambda: not peers_blocking_rotation(state(east)))
 
 
 async def test_only_exported_services_are_imported_and_track_catalog(east, west):
