@@ -24,6 +24,9 @@ colons separate paths."""
 OTHER_VARIABLES = {
     "WEFT_CA_KEY": "The operator's key itself, if no key file is named.",
     "WEFT_LOGIN_FILE": "The file in which `weft login` saves tokens.",
+    "BROWSER": "The command with which `weft login` opens a browser. The default is the desktop's.",
+    "DISPLAY WAYLAND_DISPLAY": "Without either, `weft login` on Linux uses the device flow.",
+    "SSH_CONNECTION SSH_TTY": "With either, `weft login` uses the device flow.",
     "WEFT_PLAIN": "With `1`, the sidecar runs as plain Python even if it is compiled.",
     "WEFT_API WEFT_CONNECT": "Old names of `WEFT_HTTP_ADDR`. `weft run` and gateways read the first, and "
     "`weft sidecar` reads the second.",

@@ -44,6 +44,8 @@ TIMEOUT_S = 30.0
 START_S, START_PAUSE_S = 15.0, 0.1
 TRANSFER_TIMEOUT_S = 600.0  # the server responds only after it has restored the whole snapshot
 RESPONSE_BYTES_MAX = 64 * 1024 * 1024  # enough for a catalog of 100,000 instances
+ERROR_CHARS_MAX = 500  # a proxy may send a whole page
+DENIAL_CHARS_MAX = 4096  # a refused login lists the claims, and then the binding rules
 LINE_BYTES_MAX = 128 * 1024
 BLOCK_BYTES = 256 * 1024
 ROWS_HIDDEN = "some rows are hidden: the token may not read them"
@@ -110,6 +112,12 @@ class ApiClient:
 
     def with_token(self, token: str) -> "ApiClient":
         return ApiClient(self._address, token, self._ca_file, timeout_s=self._timeout_s, cluster=self.cluster)
+
+    def without_token(self) -> "ApiClient":
+        """Returns a copy for logging in. It sends no token, not even the saved one, and asks for none."""
+        api = copy.copy(self)
+        api.token, api.no_token, api._headers = "", "", {"User-Agent": USER_AGENT}
+        return api
 
     def login_client(self) -> "ApiClient":
         """Returns the client of the cluster that issues this cluster's logins. Raises ConfigError."""
@@ -236,9 +244,13 @@ class ApiClient:
         self.date = response.headers.get("Date", "")
         self.response_headers = {name.title(): value for name, value in response.headers.items()}
         if response.status != 200:
-            text = response.read(RESPONSE_BYTES_MAX).decode(errors="replace").strip()[:500]
+            text = response.read(RESPONSE_BYTES_MAX).decode(errors="replace").strip()
+            is_denial = text.startswith("Permission denied")
+            text = text[: DENIAL_CHARS_MAX if is_denial else ERROR_CHARS_MAX]
             lacks_token = response.status == 403 and self.is_default_deny and not self.token
-            raise ApiError(response.status, f"{text} ({self.no_token})" if lacks_token else text)
+            raise ApiError(
+                response.status, f"{text} ({self.no_token})" if lacks_token and self.no_token else text
+            )
         return response
 
     def _await_start(self, connection: http.client.HTTPConnection) -> None:

@@ -1,46 +1,76 @@
-"""`weft login`: exchanges an identity provider's token for an ACL token."""
+"""`weft login`: gets an ACL token by a sign-in at an identity provider, or for one of its JWTs."""
 
 import contextlib
 from pathlib import Path
-from typing import Any
 
 import click
 
+from weft.kernel.addresses import is_loopback, split_host_port
 from weft.kernel.errors import ConfigError
 from weft.kernel.text import parse_token_text
 
-from ..client import login_store
+from ..client import login_store, oidc_flows
 from ..client.api import ApiClient, ApiError, api_options
+from ..client.browser import find_browser
 from ..options.basic import parse_pair, read_text_or_stdin
 from ..views.output import say, show_result, takes_format
 
 BEARER_BYTES_MAX = 64 * 1024  # ample: a JSON Web Token takes a few KiB
+LISTEN_DEFAULT = ("localhost", 8550)  # as in Consul, so a provider's list of redirect addresses still fits
 EPILOG = """
 \b
-With a token of your identity provider, by the auth method `corp`:
-  weft login --method corp --bearer-token-file id.jwt
+At your company's provider, with a browser:
+  weft login
   weft catalog services
   weft logout
+
+\b
+With a JWT of your identity provider, by the auth method `corp`:
+  weft login --method corp --bearer-token-file id.jwt
+
+Over SSH or without a display, the command prints a code to confirm on another device. If the provider
+lacks this device flow, connect with `ssh -L 8550:localhost:8550`, and pass --oidc-callback-listen-addr
+localhost:8550.
 
 The command saves one token per registry in ~/.local/state/weft/login.json (mode 0600). WEFT_LOGIN_FILE names
 another file. --token, --token-file and their environment variables override the saved token.
 """
 
 
+def _parse_listen(
+    _context: click.Context, _option: click.Parameter, text: str | None
+) -> tuple[str, int] | None:
+    if text is None:
+        return None
+    with contextlib.suppress(ValueError):
+        host, port = split_host_port(text)
+        if is_loopback(host):
+            return host, port
+    raise click.BadParameter("must be a loopback address with a port, such as localhost:8550")
+
+
 @click.command(epilog=EPILOG)
 @click.option(
     "--method",
-    required=True,
     metavar="NAME",
-    help="The auth method; see `weft acl auth-method list`, or ask your operator.",
+    help="The auth method; see `weft acl auth-method list`, or ask your operator.  "
+    "[default: the only one of the type oidc]",
 )
 @click.option(
     "--bearer-token-file",
     "bearer",
-    required=True,
     metavar="FILE",
-    help="File with the identity provider's token; - is standard input.",
+    help="File with the identity provider's token, for a method of the type jwt; - is standard input.",
 )
+@click.option("--device", is_flag=True, help="Sign in on another device, even if this machine has a browser.")
+@click.option(
+    "--oidc-callback-listen-addr",
+    "listen",
+    callback=_parse_listen,
+    metavar="HOST:PORT",
+    help="Wait for the browser at this loopback address, even over SSH.  [default: localhost:8550]",
+)
+@click.option("--type", "kind", type=click.Choice(("jwt", "oidc")), hidden=True)  # for `consul login`
 @click.option(
     "--meta",
     multiple=True,
@@ -57,20 +87,26 @@ another file. --token, --token-file and their environment variables override the
 @api_options
 @takes_format
 def command(
-    api: ApiClient, form: str, method: str, bearer: str, meta: tuple[str, ...], sink: Path | None
+    api: ApiClient,
+    form: str,
+    method: str | None,
+    bearer: str | None,
+    device: bool,
+    listen: tuple[str, int] | None,
+    kind: str | None,
+    meta: tuple[str, ...],
+    sink: Path | None,
 ) -> None:
     """Log in with an auth method. Later commands to this registry use the new token."""
     asked, api = api, api.login_client()
-    body = {
-        "AuthMethod": method,
-        "BearerToken": _read_bearer_token(bearer),
-        "Meta": dict(parse_pair(it, "--meta", "KEY=VALUE") for it in meta),
-    }
+    pairs = dict(parse_pair(it, "--meta", "KEY=VALUE") for it in meta)
     before = "" if sink else login_store.token_for(api.registry)
-    try:
-        token: dict[str, Any] = api.call("POST", "/v1/acl/login", None, body)
-    except ApiError as refusal:  # a login needs no ACL token
-        raise ApiError(refusal.status, refusal.text.removesuffix(f" ({api.no_token})")) from None
+    if bearer is None and kind != "jwt":
+        token = _oidc_login(api.without_token(), method, pairs, listen, is_device=device)
+    elif device or listen or kind == "oidc":
+        raise click.UsageError("an OIDC sign-in takes no bearer token; omit the options of one of them")
+    else:
+        token = _jwt_login(api.without_token(), method, pairs, bearer)
     if sink:
         _write_token(sink, token["SecretID"])
     else:
@@ -88,6 +124,47 @@ def command(
             f"warning: this login does not work in {asked.cluster}: {cause}; see: weft acl peer --help",
             err=True,
         )
+
+
+def _jwt_login(
+    api: ApiClient, method: str | None, meta: dict[str, str], bearer: str | None
+) -> oidc_flows.Token:
+    if method is None or bearer is None:
+        raise click.UsageError(f"Missing option '{'--method' if method is None else '--bearer-token-file'}'.")
+    body = {"AuthMethod": method, "BearerToken": _read_bearer_token(bearer), "Meta": meta}
+    token: oidc_flows.Token = api.call("POST", "/v1/acl/login", None, body)
+    return token
+
+
+def _oidc_login(
+    api: ApiClient,
+    method: str | None,
+    meta: dict[str, str],
+    listen: tuple[str, int] | None,
+    *,
+    is_device: bool,
+) -> oidc_flows.Token:
+    if is_device and listen:
+        raise click.UsageError("specify --device or --oidc-callback-listen-addr, not both")
+    method, browser = _choose_method(oidc_flows.list_methods(api), method), find_browser()
+    if is_device or not (browser or listen):
+        return oidc_flows.device_flow(api, method, meta)
+    return oidc_flows.code_flow(api, method, meta, listen or LISTEN_DEFAULT, browser)
+
+
+def _choose_method(names: list[str], wanted: str | None) -> str:
+    if not names:
+        raise click.UsageError("no auth method has the type oidc; specify --method and --bearer-token-file")
+    if wanted is None and len(names) == 1:
+        return names[0]
+    if wanted is None:
+        raise click.UsageError(f"specify --method, one of: {', '.join(names)}")
+    if wanted not in names:
+        raise click.UsageError(
+            f"{wanted!r} is no auth method of the type oidc; add --bearer-token-file, "
+            f"or choose one of: {', '.join(names)}"
+        )
+    return wanted
 
 
 def _read_bearer_token(name: str) -> str:
