@@ -21,6 +21,7 @@ _HEADERS = {
     "X-Content-Type-Options": "nosniff",
 }
 _METHODS = ("GET", "HEAD")
+OIDC_CALLBACK_PATH = "/ui/oidc/callback"  # as in Consul
 
 
 async def serve(request: web.BaseRequest) -> web.Response:
@@ -28,6 +29,10 @@ async def serve(request: web.BaseRequest) -> web.Response:
         raise MethodNotAllowed(request.method, _METHODS)
     if not request.path.startswith("/ui/"):
         return redirect(request, "ui/")
+    if request.path == OIDC_CALLBACK_PATH:
+        # The page gets code and state as a fragment, which a browser sends in no request and no Referer.
+        target = f"../#oidc?{request.rel_url.raw_query_string}"
+        return web.Response(status=302, headers={"Location": target, "Cache-Control": "no-store"})
     file = await on_disk(files.FOLDER, files.find, request.path.removeprefix("/ui/"))
     if file is None:
         raise NotFound("The web UI has no such page: start at /ui/\n")

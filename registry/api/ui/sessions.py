@@ -38,7 +38,7 @@ async def get_identity(call: Call) -> Reply:
     row = authenticator.token(latest_state(call), call.caller.accessor_id) if authenticator else None
     shown = {
         "AccessorID": call.caller.accessor_id,
-        "Description": row.description if row else call.caller.holder,
+        "Description": row.display_name if row else call.caller.holder,
     }
     return call.json({"ACLs": authenticator is not None, **shown})
 

@@ -3,9 +3,10 @@
 import { ApiError } from "./lib/api.js";
 import { byId, h, redraw } from "./lib/dom.js";
 import { messageOf } from "./lib/format.js";
+import { isCallback } from "./lib/oidc.js";
 import { forgetRights } from "./lib/rights.js";
 import { startRouter } from "./lib/router.js";
-import { accountPanel, signInForm } from "./lib/session.js";
+import { accountPanel, finishProviderSignIn, signInForm } from "./lib/session.js";
 import { themeSwitch } from "./lib/theme.js";
 import { button, heading, icon, notice } from "./lib/widgets.js";
 import { HOME, MENU, routeOf } from "./routes.js";
@@ -24,7 +25,19 @@ function menu(current) {
 }
 
 /** @param {Page} page */
+async function finishSignIn(page) {
+  redraw(byId("menu"), menu(undefined));
+  page.show(heading("Signing in…"));
+  try {
+    await finishProviderSignIn();
+  } catch (error) {
+    page.show(heading("Sign-in failed"), notice("bad", messageOf(error)), signInForm());
+  }
+}
+
+/** @param {Page} page */
 async function open(page) {
+  if (isCallback()) return finishSignIn(page);
   const name = page.name || HOME;
   const route = routeOf(name);
   redraw(byId("menu"), menu(route));

@@ -4,9 +4,11 @@
  */
 
 import { dialog } from "./dialog.js";
-import { h } from "./dom.js";
+import { h, redraw } from "./dom.js";
 import { field, form } from "./form.js";
-import { button, card } from "./widgets.js";
+import { messageOf } from "./format.js";
+import { leaveForProvider, listMethods, takeCallback } from "./oidc.js";
+import { button, card, notice } from "./widgets.js";
 
 const ENDPOINT = new URL("../../v1/ui-session", import.meta.url);
 // One origin may serve several clusters, each under its own path.
@@ -42,8 +44,32 @@ export function signInForm() {
   return card(null, form("Sign in", signIn, fields()));
 }
 
+/** Finishes the sign-in with which the browser returns from an identity provider. */
+export async function finishProviderSignIn() {
+  await startSession(takeCallback());
+}
+
+/** A button for each auth method of the type `oidc`. It stays empty if there is none. */
+function providerButtons() {
+  const [element, problem] = [h("div", { class: "stack" }), h("div", { role: "alert" })];
+  listMethods().then((methods) => {
+    if (!methods.length) return;
+    const buttons = methods.map(({ Name, DisplayName }) => {
+      const leave = () => leaveForProvider(Name).catch((it) => redraw(problem, notice("bad", messageOf(it))));
+      return button(`Sign in with ${DisplayName || Name}`, leave, "primary");
+    });
+    element.append(
+      h("div", { class: "row" }, buttons),
+      problem,
+      h("p", { class: "muted" }, "Or use a token:"),
+    );
+  });
+  return element;
+}
+
 function fields() {
   return [
+    providerButtons(),
     field("Token", "token", { type: "password", required: true, hint: "An ACL token's secret, or a JWT." }),
     field("Auth method", "method", { hint: "For a JWT only: the name of the method that verifies it." }),
   ];
@@ -60,6 +86,11 @@ async function signIn({ token, method }) {
   const proof = method.trim()
     ? { AuthMethod: method.trim(), BearerToken: token.trim() }
     : { Token: token.trim() };
+  await startSession(proof);
+}
+
+/** @param {Record<string, string | undefined>} proof */
+async function startSession(proof) {
   const response = await fetch(ENDPOINT, { method: "POST", body: JSON.stringify(proof) });
   if (!response.ok) throw new Error((await response.text()) || `Sign-in failed: HTTP ${response.status}.`);
   localStorage.setItem(STORAGE_NAME, (await response.json()).Key);

@@ -41,6 +41,13 @@ async def test_cross_site_navigation_is_allowed_only_to_ui_pages(client):
     assert (await client.call("GET", "/ui/", Host="rebound.example", **LINK))[0] == 403
 
 
+async def test_provider_redirect_moves_its_parameters_to_the_fragment(client):
+    url = URL(client.url("/ui/oidc/callback?code=a%2Fb&state=%0D%0A"), encoded=True)
+    headers = {name.replace("_", "-"): it for name, it in LINK.items()}
+    async with client.http.get(url, headers=headers, allow_redirects=False) as answer:
+        assert (answer.status, answer.headers["Location"]) == (302, "../#oidc?code=a%2Fb&state=%0D%0A")
+
+
 async def test_the_ui_can_be_turned_off():
     async with running_registry(ui=UiSettings(enabled=False)) as client:
         status, _, body = await client.call("GET", "/ui/")
