@@ -73,7 +73,11 @@ FILES = {
     },
     **guides.policies(),
     "storefront.json": guides.file("traefik", "storefront.json"),
-    "corp.json": json.dumps({"JWTValidationPubKeys": [_KEY.decode()], "ClaimMappings": {"name": "name"}}),
+    "company.json": guides.file("sign-in", "company.json"),
+    **dict.fromkeys(
+        ("corp.json", "ci.json"),
+        json.dumps({"JWTValidationPubKeys": [_KEY.decode()], "ClaimMappings": {"name": "name"}}),
+    ),
 }
 EXAMPLES = [
     line

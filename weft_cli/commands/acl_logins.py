@@ -112,11 +112,11 @@ def role_delete(api: ApiClient, form: str, name: str) -> None:
 METHOD_EPILOG = """
 \b
 People who sign in at an OpenID Connect provider:
-  cat > corp.json <<END
+  cat > company.json <<END
   {"OIDCDiscoveryURL": "https://idp.example", "OIDCClientID": "weft", "OIDCClientSecret": "SECRET",
    "AllowedRedirectURIs": ["http://localhost:8550/oidc/callback"], "ClaimMappings": {"sub": "name"}}
   END
-  weft acl auth-method create corp --type oidc --config corp.json --max-token-ttl 8h
+  weft acl auth-method create corp --type oidc --config company.json --max-token-ttl 8h
   weft acl binding-rule create --method corp --bind-type role --bind-name ops --selector 'value.name == "ada"'
 
 \b
