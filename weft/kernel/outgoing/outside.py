@@ -150,7 +150,6 @@ async def _tunnel(proxy: Proxy, host: str, port: int, tls: ssl.SSLContext) -> As
         reader, writer = await dialling.open_connection(proxy.host, proxy.port, ssl=proxy_tls)
     except (OSError, ValueError) as error:
         raise FetchFailed(proxy.failure(_cause(error))) from None
-    connection = writer.transport
     try:
         target = join_host_port(host, port)
         writer.write(_encode_head(f"CONNECT {target}", {"Host": target, **proxy.headers}))
@@ -159,7 +158,7 @@ async def _tunnel(proxy: Proxy, host: str, port: int, tls: ssl.SSLContext) -> As
         await writer.start_tls(tls, server_hostname=host)
         yield reader, writer
     finally:
-        connection.abort()
+        writer.transport.abort()
 
 
 async def _known_addresses(host: str, port: int) -> dialling.Addresses:
