@@ -8,7 +8,7 @@ import pytest
 from registry.acl.secrets import SealedSecret
 from registry.acl.templates import GLOBAL_MANAGEMENT_ID
 from registry.catalog.acl_rules import WATCH_ACL, Mode
-from registry.catalog.cross_table.acl import delete_acl
+from registry.catalog.cross_table.acl import delete_acl, set_acl
 from registry.catalog.expiry import expire
 from registry.catalog.tables.acl_auth_methods import AuthMethod
 from registry.catalog.tables.acl_binding_rules import BINDING_RULES, BindingRule
@@ -24,6 +24,7 @@ from registry.catalog.tables.acl_tokens import (
     bootstrap_acl,
     get_token,
 )
+from registry.catalog.tables.used_sign_ins import USED_SIGN_INS, UsedSignIn
 from registry.errors import Conflict, InvalidCommand, NotFound
 from tests.support.catalog import World, stamp
 from tests.support.token_rows import accessor, put, token
@@ -167,6 +168,16 @@ def test_acl_bootstrap_works_only_once_unless_reset() -> None:
             world.do(bootstrap_acl(stamp(), token(2, grants=grants), reset))
     world.do(bootstrap_acl(stamp(), token(2, grants=grants), done_at))
     assert world.state[ACL_HEAD].bootstrap_index > done_at
+
+
+def test_sign_in_gives_one_token_and_is_forgotten_once_every_clock_has_passed_its_end() -> None:
+    world, sign_in = World.set_up(), UsedSignIn(100_000, b"id")
+    world.do(set_acl(stamp(), [token(1)], sign_in=sign_in))
+    world.do(expire(stamp(150_000)))
+    with pytest.raises(Conflict, match="completed already"):
+        world.do(set_acl(stamp(150_000), [token(2)], sign_in=sign_in))
+    world.do(expire(stamp(170_000)))
+    assert (len(world.state[TOKENS]), len(world.state[USED_SIGN_INS])) == (1, 0)
 
 
 def test_expiry_deletes_only_expired_tokens() -> None:
