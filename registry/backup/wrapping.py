@@ -10,13 +10,18 @@ wrapped too, and its stand-in names another datacenter. Every release refuses to
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from itertools import count
+
+from cryptography import x509
 
 from weft.pb.catalog.v1.state_pb2 import SnapshotHead
 
 from ..catalog.columns import Interner, decode_batch
 from ..catalog.state import State
 from ..catalog.tables.restore_parts import RESTORE_PARTS, RestorePart
+from ..catalog.tables.roots import ROOTS, CaRoot
 from ..config_entries.entry import Entry
 from ..config_entries.levels import required_level
 from ..errors import LogCorrupt
@@ -50,7 +55,7 @@ _WRAPPER = b"wrapped record, version 1: "
 def wrap(state: State, records: Sequence[bytes]) -> Iterator[bytes]:
     """`records` are those of `state`. This blocks: run it on a thread."""
     head, *batches = records
-    subsets = [subset_of(it, RELEASED_COLUMNS, _is_released) for it in batches]
+    subsets = [_released_subset(it) for it in batches]
     loses_data = any(not DISPENSABLE.issuperset(it.omitted) for it in subsets)
     # The rules of intentions are JSON inside a column, so only their level shows that they are new.
     if loses_data or not all(_is_released(it.entry) for it in list_entries(state).rows):
@@ -65,6 +70,22 @@ def wrap(state: State, records: Sequence[bytes]) -> Iterator[bytes]:
         if omitted:
             wrapper = RestorePart(b"%s%d" % (_WRAPPER, len(stand_ins)), next(numbers), (record,))
             yield from RESTORE_PARTS.layout.encode_rows([wrapper])
+
+
+def _released_subset(record: bytes) -> Subset:
+    subset = subset_of(record, RELEASED_COLUMNS, _is_released)
+    if "root.external_chain_der" not in subset.omitted:
+        return subset
+    rows = map(CaRoot, *ROOTS.layout.decode_columns(decode_batch(record), Interner()))
+    return Subset(list(ROOTS.layout.encode_rows(map(_released_root, rows))), subset.omitted)
+
+
+def _released_root(row: CaRoot) -> CaRoot:
+    """A release checks the key against the id that it computes itself. An external CA may choose another."""
+    with suppress(ValueError):  # the catalog does not parse certificates
+        key = x509.load_der_x509_certificate(row.certificate_der).public_key()
+        row = replace(row, signing_key_id=x509.SubjectKeyIdentifier.from_public_key(key).digest.hex(":"))
+    return replace(row, external_chain_der=())
 
 
 def _is_released(entry: Entry) -> bool:

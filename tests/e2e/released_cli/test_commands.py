@@ -19,6 +19,7 @@ from google.protobuf.descriptor_pool import Default
 from registry.api.mesh.released_fields import LAST_FIELDS
 from registry.levels import FeatureLevel
 from tests.e2e.released_cli.data import Site, entry
+from tests.support.external_ca import ExternalAuthority, pem
 from tests.support.processes import free_port
 from tests.support.released import (
     FOURTH_RELEASE,
@@ -190,6 +191,19 @@ def test_trap_66_release_backs_up_describes_and_explains_without_a_peering(tmp_p
             ):
                 case = Case.parse(row)
                 assert case.command not in weft.commands or not weft.failure_of(case, {})
+
+
+@pytest.mark.parametrize(
+    "release", [THIRD_RELEASE, pytest.param(FOURTH_RELEASE, marks=pytest.mark.long)], ids=lambda it: it[:7]
+)
+def test_trap_66_release_backs_up_a_ca_whose_key_id_an_external_ca_chose(tmp_path, release):
+    with running_servers(tmp_path, 1) as cluster:
+        server, company = cluster.leader(), ExternalAuthority.root()
+        signed = company.sign(server.ok("POST", "/v1/connect/ca/csr")["CSR"], key_id=b"\x01" * 20)
+        server.ok("PUT", "/v1/connect/ca/chain", {"Certificates": pem(signed, company.certificate)})
+        with closing(CommandLine(tmp_path, release, server.told["http"])) as weft:
+            for row in "backup nightly => verified", "ca roots":
+                assert not weft.failure_of(Case.parse(row), {})
 
 
 @pytest.mark.long
