@@ -57,3 +57,4 @@ class FeatureLevel(IntEnum):
     MAKERS = LASTING_BLOCKS = 42  # who made a session, secret or peering; blocks outlive their peering
     OIDC = 43  # auth methods of the type oidc, their client secrets, and used sign-ins
     EXTERNAL_CA = 44  # a signing request for the CA's key, and a root's chain to an external root
+    EPHEMERAL = 45  # ephemeral nodes, and the reuse of a dead one's name

@@ -49,6 +49,7 @@ class XdsListener:
 
     def __init__(self, data_dir: Path | None, servers: Callable[[], Sequence[str]]) -> None:
         self.port = OFF
+        self.clients = 0  # the open discovery streams
         self._data_dir = data_dir
         self._servers = servers
         self._parts: Dependencies
@@ -104,7 +105,11 @@ class XdsListener:
         return self._service
 
     async def _discover(self, _requests: object, context: "Context", *, is_delta: bool) -> None:
-        await self._load_service().discover(context, is_delta=is_delta)
+        self.clients += 1
+        try:
+            await self._load_service().discover(context, is_delta=is_delta)
+        finally:
+            self.clients -= 1
 
     async def _load_stats(self, _requests: object, context: "Context") -> None:
         await self._load_service().load_stats(context)

@@ -54,6 +54,8 @@ class Joiner:
         datacenter: str,
         files: MembershipFiles,
         random: Callable[[], float],
+        *,
+        is_ephemeral: bool = False,
     ) -> None:
         self._servers = tuple(servers)
         self._token = text
@@ -61,6 +63,7 @@ class Joiner:
         self._datacenter = datacenter
         self._files = files
         self._random = random
+        self._is_ephemeral = is_ephemeral
 
     async def join(self) -> Membership:
         """Tries the servers in turn until one answers, and saves the membership.
@@ -93,7 +96,9 @@ class Joiner:
         """Raises JoinRefused, UntrustedServer, ServersUnreachable."""
         endpoint = await pinned_endpoint(server, self._token.pins, self._datacenter)
         async with open_session() as session:
-            return await request_join(session, endpoint, self._token, self._node, key)
+            return await request_join(
+                session, endpoint, self._token, self._node, key, is_ephemeral=self._is_ephemeral
+            )
 
 
 async def request_join(
@@ -102,9 +107,12 @@ async def request_join(
     text: JoinText,
     node: str,
     key: ec.EllipticCurvePrivateKey,
+    *,
+    is_ephemeral: bool = False,
 ) -> pb.JoinResponse:
     """Sends the join request. Raises JoinRefused, UntrustedServer, ServersUnreachable."""
-    answer = await _put(session, endpoint, "/v1/join", _build_join_request(text, node, key))
+    path = "/v1/join?ephemeral" if is_ephemeral else "/v1/join"
+    answer = await _put(session, endpoint, path, _build_join_request(text, node, key))
     if not set(text.pins) & set(root_pins(answer.cluster.registry_ca_pem)):
         raise UntrustedServer(f"{endpoint.address} has a root certificate that the join token does not pin")
     return answer

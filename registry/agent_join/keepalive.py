@@ -71,6 +71,7 @@ class KeepAlive:
         self.is_lease_pending = False  # the servers have yet to decide which machine holds the lease
         self.is_leaderless = False  # the lease's server has no leader
         self.failure = ""
+        self.is_leaving = False  # see `Ending`; set it before `close`
         self.is_refused = False  # a server has refused the certificate
         self.clock_ahead_s = 0.0  # this machine's time minus the servers' time
         self._server_clock: float | None = None  # the servers' time minus the monotonic clock
@@ -296,7 +297,9 @@ class KeepAlive:
         """Asks the server to end the lease, and waits. Servers too old for `Ending` also end the lease."""
         self._must_announce_exit = False
         with suppress(grpc.aio.AioRpcError):
-            await self._send(call, pb.LeaseRequest(ending=pb.Ending()), REPLY_TIMEOUT_S)
+            await self._send(
+                call, pb.LeaseRequest(ending=pb.Ending(is_leaving=self.is_leaving)), REPLY_TIMEOUT_S
+            )
             await self._read(call, REPLY_TIMEOUT_S)
 
     async def _send(self, call: _LeaseCall, request: pb.LeaseRequest, within_s: float) -> None:

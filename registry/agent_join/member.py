@@ -23,6 +23,7 @@ from .keepalive import KeepAlive
 from .known_lineage import KnownLineage
 from .machine_identity import MachineIdentity
 from .membership_state import (
+    NOT_EPHEMERAL_YET,
     RESTORED_SERVERS,
     SET_CLOCK,
     MembershipStatus,
@@ -85,6 +86,7 @@ class Member:
         self._reply = pb.LeaseReply()
         self._reported: MembershipStatus | None = None
         self._is_clock_wrong = False
+        self._has_warned_of_old_servers = False
         self._tasks = Tasks()
 
     def start(self) -> None:
@@ -109,6 +111,11 @@ class Member:
             return LEADERLESS
         is_lost = self.keepalive.failure or not self._machine.is_confirmed
         return CONNECTING if is_lost and self._last_status in (JOINED, UNLISTED) else self._last_status
+
+    @property
+    def is_ephemeral(self) -> bool:
+        """Whether the servers treat the node as ephemeral."""
+        return self._reply.is_ephemeral
 
     @property
     def remedy(self) -> str:
@@ -150,11 +157,17 @@ class Member:
         else:
             self._machine.confirm(is_logged=reply.is_seated)
             self._reply, self._last_status = reply, UNLISTED if reply.is_failed else JOINED
+            self._warn_of_old_servers()
         was_restored = self._reply.restored_index != before.restored_index
         is_news = was_restored or self._reply.is_failed > before.is_failed
         if is_news or reply.held_by or was_confirmed != self._machine.is_confirmed:
             self._parts.on_change()
         self._report_state_change()
+
+    def _warn_of_old_servers(self) -> None:
+        if not (self.is_ephemeral or self._has_warned_of_old_servers) and self._parts.hello().is_ephemeral:
+            self._has_warned_of_old_servers = True
+            log.warning(NOT_EPHEMERAL_YET)
 
     async def _recovery_loop(self) -> None:
         monotonic, tried = self._parts.clock.monotonic, self._parts.tokens.at_start

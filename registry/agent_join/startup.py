@@ -33,7 +33,9 @@ async def join_cluster(
     node: str,
     datacenter: str,
     random: Callable[[], float],
+    *,
+    is_ephemeral: bool,
 ) -> Membership:
     """Joins once a server answers. Raises JoinRefused, MembershipDamaged, ConfigError, EnvironmentProblem."""
-    files = MembershipFiles(directory)
-    return await Joiner(servers, JoinText.parse(join_token), node, datacenter, files, random).join()
+    files, text = MembershipFiles(directory), JoinText.parse(join_token)
+    return await Joiner(servers, text, node, datacenter, files, random, is_ephemeral=is_ephemeral).join()

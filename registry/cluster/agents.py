@@ -1,7 +1,7 @@
 """Reports the agents' leases to the leader, and writes the leader's verdicts to the log.
 
-Each server reports its changes every TICK_S. The log records only that an agent is alive, silent or gone.
-`registry/liveness` has the rules.
+Each server reports its changes every TICK_S. The log records only that an agent is alive, silent, dead or
+gone. `registry/liveness` has the rules.
 """
 
 import asyncio
@@ -23,13 +23,16 @@ from ..catalog.cross_table import liveness
 from ..catalog.cross_table.liveness import REPORTS_PER_COMMAND_MAX
 from ..catalog.state import State
 from ..catalog.tables.checks import CHECKS, CRITICAL, NODE_ALIVE_ID, PASSING
-from ..catalog.tables.members import MEMBERS, Member
+from ..catalog.tables.last_restore import lineage_of
+from ..catalog.tables.members import MEMBERS, Member, has_left
 from ..catalog.tables.nodes import NODES, Node
 from ..errors import NotReady
 from ..identity.server_proof import ServerProof
+from ..levels import FeatureLevel
 from ..liveness.detector import FailureDetector
 from ..liveness.leases import LeaseTable
-from ..liveness.limits import AgentTimeouts
+from ..liveness.limits import MISSING_MAX, RESTORED_S, AgentTimeouts
+from ..liveness.machines import Machines
 from ..liveness.verdicts import AgentStatus, CatalogStatus, Verdict, evaluate_agent
 from ..replica.port import Log
 from ..replica.writer import Writer
@@ -65,7 +68,8 @@ class LeaderReporter:
 
 class AgentLiveness:
     """On a follower, reports the agents' leases to the leader. On the leader, decides which agents are alive.
-    `leader` is None without a cluster. `present` returns the ids of the servers that take part in the log."""
+    `leader` is None without a cluster. `present` returns the ids of the servers that take part in the log.
+    `nodes_with_sidecars` returns the nodes that have a live sidecar at this server."""
 
     def __init__(
         self,
@@ -76,6 +80,7 @@ class AgentLiveness:
         agent_timeouts: AgentTimeouts,
         lag: LoopLag,
         present: Callable[[], Collection[str]],
+        nodes_with_sidecars: Callable[[], set[str]],
     ) -> None:
         self._log = replica
         self._writer = writer
@@ -84,6 +89,8 @@ class AgentLiveness:
         self._agent_timeouts = agent_timeouts
         self._lag, self._monotonic = lag, lag.responsive_time_s
         self._present = present
+        self._nodes_with_sidecars = nodes_with_sidecars
+        self._missing: Collection[str] = ()  # the nodes that the leader has asked this follower about
         self._was_in_doubt = False
         self._detector: FailureDetector | None = None
         self._term = -1
@@ -116,20 +123,28 @@ class AgentLiveness:
         more = True
         while more:
             try:
-                answer = await leader.report(self._lease_table.build_report(self._monotonic()))
+                answer = await leader.report(self._build_report(self._missing, self._monotonic()))
             except WeftError:
                 self._lease_table.request_full_report()
                 raise
+            self._missing = answer.missing_nodes
             more = self._lease_table.has_more and not answer.whole
             if answer.whole:
                 self._lease_table.request_full_report()
+
+    def _build_report(self, missing: Collection[str], now: float) -> ReportAgentsRequest:
+        report = self._lease_table.build_report(now)
+        if missing:
+            report.nodes_with_sidecars.extend(self._nodes_with_sidecars().intersection(missing))
+        return report
 
     def receive_report(self, request: ReportAgentsRequest) -> ReportAgentsResponse:
         """Accepts another server's report. Raises NotReady if this server does not lead."""
         if not self._log.status().is_leader:
             raise NotReady("the leader has changed; retry later")
-        is_applied = self._current_detector().apply_report(request, self._monotonic())
-        return ReportAgentsResponse(whole=not is_applied)
+        detector = self._current_detector()
+        is_applied = detector.apply_report(request, self._monotonic())
+        return ReportAgentsResponse(whole=not is_applied, missing_nodes=detector.machines.missing)
 
     def _current_detector(self) -> FailureDetector:
         term = self._log.status().term
@@ -141,9 +156,10 @@ class AgentLiveness:
 
     async def _evaluate_agents(self) -> None:
         detector, now = self._current_detector(), self._monotonic()
-        detector.apply_report(self._lease_table.build_report(now), now)
+        detector.apply_report(self._build_report(detector.machines.missing, now), now)
         while self._lease_table.has_more:
             detector.apply_report(self._lease_table.build_report(now), now)
+        lacks_reports = detector.lacks_reports(now, self._present())
         for server_id in detector.drop_stale_servers(now, self._present()):
             log.warning("server stopped sending agent liveness reports", server=server_id)
         fresh, sweep = detector.pop_reported_nodes(), self._ticks % SWEEP_TICKS == 0
@@ -156,6 +172,10 @@ class AgentLiveness:
             detector.extend_grace_period(unheard, now)
         leased = detector.leased_nodes()
         timeouts = self._timeouts(detector, state, leased, now)
+        is_supported = self._writer.supports(FeatureLevel.EPHEMERAL)
+        self._update_machines(
+            detector.machines, state, leased, now, is_blind=lacks_reports or not is_supported
+        )
         for members in _member_batches(state):
             now_ms, settled_ms = self._writer.now_ms(), self._writer.settled_time_ms()
             for member in members:
@@ -163,9 +183,38 @@ class AgentLiveness:
                     unheard_s = detector.silence_s(member.node, now)
                     status = _agent_status(state, member, unheard_s, now_ms, settled_ms)
                     hello = detector.get_hello(member.node)
-                    reports += self._status_changes(state, member, status, hello, timeouts)
+                    if is_supported and (member.is_ephemeral or (hello and hello.is_ephemeral)):
+                        status = self._with_machine(status, member, hello, detector.machines, now)
+                    known = member if is_supported else replace(member, is_ephemeral=False)
+                    reports += self._status_changes(state, known, status, hello, timeouts)
             await asyncio.sleep(0)
         await self._propose_reports(reports)
+        for report in reports:
+            if report.verdict == AgentReport.GONE:
+                detector.machines.forget_shutdown(report.node)
+
+    def _update_machines(
+        self, machines: Machines, state: State, leased: set[str], now: float, *, is_blind: bool
+    ) -> None:
+        missing = (
+            it.node
+            for it in state[MEMBERS].values()
+            if it.is_ephemeral and it.node not in leased and not has_left(state, it)
+        )
+        restored_ms = lineage_of(state).restored_ms
+        is_restored = bool(restored_ms) and 0 <= self._writer.now_ms() - restored_ms < RESTORED_S * 1000
+        some = list(islice(missing, MISSING_MAX))
+        machines.update(some, now, is_blind=is_blind, hears_agents=bool(leased), is_restored=is_restored)
+
+    def _with_machine(
+        self, status: AgentStatus, member: Member, hello: Hello | None, machines: Machines, now: float
+    ) -> AgentStatus:
+        """Adds the facts that only an ephemeral node has."""
+        if hello is not None:
+            return replace(status, is_ephemeral=hello.is_ephemeral, is_marked_ephemeral=member.is_ephemeral)
+        silence = status.unheard_s, status.silent_s or 0.0
+        machine = machines.get_state(member.node, *silence, now, self._agent_timeouts)
+        return replace(status, machine=machine, is_marked_dead=member.is_dead)
 
     def _timeouts(
         self, detector: FailureDetector, state: State, leased: set[str], now: float
@@ -193,10 +242,16 @@ class AgentLiveness:
                 log.info("agent is alive", node=member.node)
                 absent = standing.listed is CatalogStatus.ABSENT
                 node = _node_from_hello(state, member.node, hello) if absent and hello else None
-                yield liveness.alive_report(member.node, node)
+                yield liveness.alive_report(member.node, node, is_ephemeral=standing.is_ephemeral)
             case Verdict.SILENT:
                 log.warning("agent missed its heartbeats; marking its node as failed", node=member.node)
                 yield liveness.silent_report(member)
+            case Verdict.DEAD:
+                log.info("ephemeral node is dead; its join token may admit the name again", node=member.node)
+                yield liveness.dead_report(member)
+            case Verdict.GONE if member.is_ephemeral:
+                log.info("removing an ephemeral node", node=member.node)
+                yield liveness.reap_report(member)
             case Verdict.GONE:
                 log.warning("deregistering the node of a failed agent", node=member.node)
                 yield liveness.reap_report(member)

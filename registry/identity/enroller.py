@@ -31,6 +31,7 @@ from ..catalog.tables.members import (
     REFUSED,
     REMOVED,
     Member,
+    is_successor,
     is_unused_node_token,
     record_agent_leaf,
     redeem_join_token,
@@ -92,17 +93,21 @@ class Enroller:
         await self._writer.propose(lambda stamp: create_join_token(stamp, row))
         return self._log.view()[JOIN_TOKENS].get((text.id,)) or row, text
 
-    async def join(self, token_id: str, secret: str, node: str, csr_der: bytes) -> Enrolled:
+    async def join(
+        self, token_id: str, secret: str, node: str, csr_der: bytes, *, is_ephemeral: bool = False
+    ) -> Enrolled:
         """Redeems a join token. An agent may repeat this with the same key, in case the response was lost.
 
         Raises CredentialRefused, Conflict, InvalidSpiffeId, CsrRefused, SignRateExceeded, and as `renew`
-        does.
+        does. Raises NotReady while the name belongs to an ephemeral node that this token may yet replace.
         """
         await self._log.read_index()
         state = self._log.view()
         code = self._verify_token(state, token_id, secret)
         _check_name(state, token_id, node)
-        return await self._redeem(state, token_id, code, node, csr_der)
+        _refuse_until_dead(state, token_id, node, csr_der)
+        is_ephemeral &= self._writer.supports(FeatureLevel.EPHEMERAL)
+        return await self._redeem(state, token_id, code, node, csr_der, is_ephemeral=is_ephemeral)
 
     async def rejoin(self, request: RejoinRequest) -> Enrolled:
         """Readmits an agent that still has its previous key. Raises InvalidCommand, and as `join` does."""
@@ -156,8 +161,10 @@ class Enroller:
         node: str,
         csr_der: bytes,
         returning: Returning | None = None,
+        *,
+        is_ephemeral: bool = False,
     ) -> Enrolled:
-        identity = _identity(state, node)
+        identity, member = _identity(state, node), state[MEMBERS].get((node,))
         self._issuer.check_rate_limit(f"agent/{node}")
         key = csr_public_key(csr_der)
         acl_token = self._create_acl_token(state, node)
@@ -173,6 +180,8 @@ class Enroller:
                     leaf=leaf,
                     acl_token=acl_token,
                     returning=returning,
+                    is_ephemeral=is_ephemeral,
+                    replaces_dead=member is not None and member.is_dead,
                 )
             )
 
@@ -258,6 +267,17 @@ def _check_name(state: State, token_id: str, node: str) -> None:
         raise Conflict(
             f"the catalog already has a node named {node}: use another name, "
             f"or a token from weft join-token create --node {node}"
+        )
+
+
+def _refuse_until_dead(state: State, token_id: str, node: str, csr_der: bytes) -> None:
+    """Raises NotReady, so that a replacement that boots before its predecessor counts as dead tries again."""
+    member, row = state[MEMBERS].get((node,)), state[JOIN_TOKENS].get((token_id,))
+    if member is None or row is None or member.is_dead or not is_successor(member, row):
+        return
+    if (row.redeemed_by, row.key_digest) != (node, _digest(csr_public_key(csr_der))):
+        raise NotReady(
+            f"the ephemeral node {node} may still be alive: wait until it has stopped, or use another name"
         )
 
 

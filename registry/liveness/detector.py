@@ -20,6 +20,7 @@ from .limits import (
     RESTART_S,
     STALE_S,
 )
+from .machines import Machines
 
 
 @dataclass(slots=True)
@@ -42,9 +43,11 @@ class FailureDetector:
         self._silent_since: dict[str, float] = {}  # node -> when its silence began
         self._fresh: set[str] = set()
         self._doubt_ends = began
+        self.machines = Machines(began)
 
     def apply_report(self, report: ReportAgentsRequest, now: float) -> bool:
         """Applies a report. Returns False if an earlier report is missing, so a full report must follow."""
+        self.machines.apply_report(report, now)
         source = self._sources.get(report.server_id)
         if report.whole:
             before = source.nodes if source else {}
@@ -97,6 +100,11 @@ class FailureDetector:
             nodes = self._sources.pop(server_id).nodes
             self._mark_silent(nodes, now + len(nodes) / AGENTS_PER_S)
         return gone
+
+    def lacks_reports(self, now: float, present: Iterable[str]) -> bool:
+        """Whether a server is late with its report, or is `present` in the log and has sent none."""
+        is_late = any(now - it.at > STALE_S for it in self._sources.values())
+        return is_late or any(it not in self._sources for it in present)
 
     def get_hello(self, node: str) -> Hello | None:
         for source in self._sources.values():

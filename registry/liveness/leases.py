@@ -7,7 +7,7 @@ report. It implicitly confirms all other leases.
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from weft.pb.agent.v1.agent_pb2 import Hello
+from weft.pb.agent.v1.agent_pb2 import Ending, Hello
 from weft.pb.server.v1.server_pb2 import EndedAgent, HeardAgent, ReportAgentsRequest
 
 from .limits import (
@@ -43,7 +43,9 @@ class LeaseTable:
     run_id: bytes
     _leases: dict[str, Lease] = field(default_factory=dict)
     _unreported: dict[str, Lease] = field(default_factory=dict)  # leases that are not reported yet
-    _ended: dict[str, tuple[float, bool]] = field(default_factory=dict)  # node -> (silent since, in_order)
+    _ended: dict[str, tuple[float, Ending | None]] = field(
+        default_factory=dict
+    )  # node -> (silent since, how)
     _sequence: int = 0
     _needs_full_report: bool = True
 
@@ -71,13 +73,13 @@ class LeaseTable:
         lease.renewed_at = now
         return True
 
-    def end(self, lease: Lease, *, in_order: bool = False) -> None:
-        """Ends a lease whose stream has closed. `in_order` is True if the agent announced its shutdown."""
+    def end(self, lease: Lease, ending: Ending | None = None) -> None:
+        """Ends a lease whose stream has closed. `ending` is set if the agent announced its stop."""
         if self._leases.get(lease.node) is lease:
             del self._leases[lease.node]
             self._unreported.pop(lease.node, None)
             # The server chose the longer interval, so the extra wait does not count as silence.
-            self._ended[lease.node] = lease.renewed_at + lease.keepalive_s - KEEPALIVE_S_MIN, in_order
+            self._ended[lease.node] = lease.renewed_at + lease.keepalive_s - KEEPALIVE_S_MIN, ending
 
     def request_full_report(self) -> None:
         """Makes the next report a full report, after a lost report or a change of leader."""
@@ -96,8 +98,13 @@ class LeaseTable:
             whole=self._needs_full_report,
             heard=[HeardAgent(node=lease.node, told=lease.hello) for lease in some],
             ended=[
-                EndedAgent(node=node, silent_ms=_to_ms(now - at), in_order=in_order)
-                for node, (at, in_order) in self._ended.items()
+                EndedAgent(
+                    node=node,
+                    silent_ms=_to_ms(now - at),
+                    in_order=ending is not None,
+                    is_leaving=ending is not None and ending.is_leaving,
+                )
+                for node, (at, ending) in self._ended.items()
             ],
         )
         self._ended, self._needs_full_report = {}, False

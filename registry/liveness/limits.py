@@ -44,18 +44,33 @@ DOUBT_S = 5.0
 DOUBT_MAX_S = 30.0
 """The most that doubt delays a verdict, so that a dead rack is still found."""
 
+DEAD_AFTER_S = 30.0
+"""An ephemeral node is dead once its agent and sidecars are silent this long. Sidecars dial every 10 s."""
+
+SHUTDOWN_S = 60.0
+"""At a shutdown, a sidecar outlives its agent by at most this long. Its unit allows it 45 s to drain."""
+
+RESTORED_S = 3600.0
+"""Silent ephemeral nodes stay this long after a restore. They may need the servers' new addresses."""
+
+MISSING_MAX = 8192
+"""The most nodes whose sidecars the leader asks about at once. Their names fit into REPORT_BYTES_MAX."""
+
 LOST_AFTER_S = 4.0
 GONE_AFTER_S = 72 * 3600.0
+EPHEMERAL_GONE_AFTER_S = 180.0  # longer than a reboot, and shorter than the 5 minutes that alerts wait
 
 
 @dataclass(frozen=True, slots=True)
 class AgentTimeouts:
-    """A silent agent turns critical after `lost_after_s`, and is removed after `gone_after_s`. An operator
-    may set both. A new leader adds `leader_grace_s`."""
+    """A silent agent turns critical after `lost_after_s`, and is removed after `gone_after_s`. A dead
+    ephemeral node is removed after `ephemeral_gone_after_s`. An operator may set all three. A new
+    leader adds `leader_grace_s`."""
 
     lost_after_s: float = LOST_AFTER_S
     gone_after_s: float = GONE_AFTER_S
     leader_grace_s: float = LEADER_GRACE_S
+    ephemeral_gone_after_s: float = EPHEMERAL_GONE_AFTER_S
 
 
 DEFAULT_TIMEOUTS = AgentTimeouts()

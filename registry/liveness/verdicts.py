@@ -7,12 +7,20 @@ no       not for long                      none
 no       not critical yet                  SILENT
 no       critical, for very long           GONE
 no       not there, and no certificate     GONE
+
+An ephemeral node whose agent is not heard also gets a verdict on its machine (`machines.py`):
+
+machine  in the catalog                    verdict
+gone     there                             GONE
+dead     not marked dead yet               DEAD
+running  marked dead                       SILENT
 """
 
 from dataclasses import dataclass
 from enum import Enum, auto
 
 from .limits import AgentTimeouts
+from .machines import MachineState
 
 
 class Verdict(Enum):
@@ -20,6 +28,7 @@ class Verdict(Enum):
 
     ALIVE = auto()
     SILENT = auto()
+    DEAD = auto()
     GONE = auto()
 
 
@@ -39,6 +48,10 @@ class AgentStatus:
     silent_s: float | None
     listed: CatalogStatus
     certified: bool  # the agent has a valid certificate
+    machine: MachineState = MachineState.UNKNOWN  # known only for an ephemeral node
+    is_marked_dead: bool = False
+    is_ephemeral: bool = False  # as the agent says with its lease
+    is_marked_ephemeral: bool = False
 
     @property
     def has_lease(self) -> bool:
@@ -48,17 +61,22 @@ class AgentStatus:
 def evaluate_agent(status: AgentStatus, timeouts: AgentTimeouts) -> Verdict | None:
     if status.has_lease:
         settled = status.silent_s is None and status.listed is CatalogStatus.PASSING
-        return None if settled else Verdict.ALIVE
+        return None if settled and status.is_ephemeral == status.is_marked_ephemeral else Verdict.ALIVE
     if status.unheard_s < timeouts.lost_after_s:
         return None
     if status.silent_s is None:
-        return Verdict.SILENT
+        return Verdict.GONE if status.machine is MachineState.GONE else Verdict.SILENT
     return _evaluate_silent_agent(status, status.silent_s, timeouts)
 
 
 def _evaluate_silent_agent(status: AgentStatus, silent_s: float, timeouts: AgentTimeouts) -> Verdict | None:
+    is_newly_dead = status.machine in (MachineState.DEAD, MachineState.GONE) and not status.is_marked_dead
     if status.listed is CatalogStatus.ABSENT:
-        return None if status.certified else Verdict.GONE
+        return None if status.certified and not is_newly_dead else Verdict.GONE
     if status.listed is not CatalogStatus.CRITICAL:
         return Verdict.SILENT  # something else has registered the node meanwhile
-    return Verdict.GONE if silent_s >= timeouts.gone_after_s else None
+    if silent_s >= timeouts.gone_after_s or status.machine is MachineState.GONE:
+        return Verdict.GONE
+    if status.machine is MachineState.RUNNING and status.is_marked_dead:
+        return Verdict.SILENT
+    return Verdict.DEAD if is_newly_dead else None

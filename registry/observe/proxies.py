@@ -19,6 +19,7 @@ from weft.pb.mesh.v1.mesh_pb2 import DataPlane
 from weft.pb.server.v1.server_pb2 import ProxiesRequest, ProxiesResponse
 from weft.pb.server.v1.server_pb2 import ProxyStatus as ProxyMessage
 
+from ..catalog.tables.services import split_instance_key
 from ..cluster.forward import LeaderClient
 from ..cluster.servers import GRPC_META, ServerEntry, other_servers
 from ..identity.server_proof import ServerProof
@@ -123,6 +124,10 @@ class Proxies:
     @property
     def local(self) -> tuple[ProxyStatus, ...]:
         return tuple(self._local.values())
+
+    def live_nodes(self) -> set[str]:
+        """Returns the nodes with a sidecar that is connected to this server, and answers its heartbeats."""
+        return {split_instance_key(it.instance_key)[1] for it in self._local.values() if not it.is_silent}
 
     async def list_local(self, *, checks_state: bool) -> Sequence[ProxyStatus]:
         return await self._check_local(self.local) if checks_state and self._local else self.local

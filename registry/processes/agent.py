@@ -129,6 +129,7 @@ class AgentSettings:
     join_token: str = field(default="", repr=False)
     # An alternative to `join_token`. The agent rereads the file whenever it needs a token.
     join_token_file: Path | None = None
+    is_ephemeral: bool = False
     down_policy: DownPolicy = DownPolicy.EXTEND_CACHE  # the ACL policy while no server is reachable
     tokens: Mapping[str, str] = field(default_factory=dict, repr=False)  # by kind (`agent`, `default`)
     xds_port: int | None = -1  # -1 disables xDS; None picks the default port, or a free one if that is taken
@@ -270,7 +271,13 @@ class AgentProcess:
         read_paths(settings.definitions, DefinedAt(name, datacenter))
         if joined is None and (text := settings.read_join_token()):
             joined = await join_cluster(
-                home.path, text, settings.servers, name, settings.datacenter, self._random
+                home.path,
+                text,
+                settings.servers,
+                name,
+                settings.datacenter,
+                self._random,
+                is_ephemeral=settings.is_ephemeral,
             )
             if stored:
                 home.reset_node_id(os.urandom)
@@ -282,6 +289,8 @@ class AgentProcess:
             dependencies = MemberDependencies(home.path, settings.servers, tokens, place, *parts)
             self.member = Member(joined, dependencies)
             self._closers.append(self.member.close)
+        elif settings.is_ephemeral:
+            raise ConfigError("--ephemeral: requires a join token; add --join-token-file")
         elif settings.trust.ca_file is None and any("://" not in it for it in settings.servers):
             raise ConfigError(
                 "--server: requires --tls-ca (the servers' root certificate) or --join-token-file"
@@ -340,6 +349,8 @@ class AgentProcess:
             self.member.keepalive.reconnect()
 
     def _node_ownership(self) -> NodeOwnership:
+        if self.member and self.settings.is_ephemeral and self.member.status.state is State.REMOVED:
+            return NodeOwnership.NONE  # its name may belong to its successor
         if self.member is None or self._machine.is_confirmed:
             return NodeOwnership.OWN
         state = self.member.status.state
@@ -367,6 +378,7 @@ class AgentProcess:
             tagged_addresses=node.tagged_addresses,
             meta=node.meta,
             version=__version__,
+            is_ephemeral=self.settings.is_ephemeral,
         )
 
     def _server_trust(self) -> Trust:
@@ -489,7 +501,10 @@ class AgentProcess:
         }
 
     async def close(self) -> None:
-        """Stops syncing and listening. The node stays registered unless the agent was asked to leave."""
+        """Stops syncing and listening. The node stays registered unless the agent was asked to leave, or
+        is ephemeral and does not return."""
+        if self.member:  # the servers see an xDS client only through this agent
+            self.member.keepalive.is_leaving = self.settings.is_ephemeral and not self.xds.clients
         await self.tasks.close()
         if self.leaving.is_set():
             await self._deregister_node()

@@ -50,6 +50,7 @@ def report(
         "CertificateEnds": rfc3339_ms(membership.not_after_s * 1000) if membership else "",
         "LeaseAt": member.keepalive.lease_server if member else "",
         "ClockAheadSeconds": round(member.keepalive.clock_ahead_s) if member else 0,
+        "Ephemeral": bool(member and member.is_ephemeral),
         "Troubles": render_troubles(TROUBLES.current(), node.name, "agent"),
         "Servers": {
             "Configured": list(seeds),

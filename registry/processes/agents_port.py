@@ -45,6 +45,7 @@ class AgentsPortDependencies:
     agent_timeouts: AgentTimeouts
     lag: LoopLag
     present: Callable[[], Collection[str]]
+    nodes_with_sidecars: Callable[[], set[str]]
     gate: Interceptor
     own: Callable[[], tuple[str, str, str]]
 
@@ -69,7 +70,14 @@ class AgentsPort:
         self.cluster_info = ClusterInfo(log.view, lambda: tls.root_pem, needs.own)
         self.leases = LeaseTable(log.server_id, os.urandom(RUN_ID_BYTES))
         self.liveness = AgentLiveness(
-            log, needs.writer, self.leases, needs.leader, needs.agent_timeouts, needs.lag, needs.present
+            log,
+            needs.writer,
+            self.leases,
+            needs.leader,
+            needs.agent_timeouts,
+            needs.lag,
+            needs.present,
+            needs.nodes_with_sidecars,
         )
         holders = LeaseHolders(log, needs.writer)
         agents = Agents(

@@ -535,6 +535,7 @@ class Registry:
             agent_timeouts=self.settings.agent_timeouts,
             lag=self.lag,
             present=self._live_server_ids,
+            nodes_with_sidecars=self.proxies.live_nodes,
             gate=gate,
             own=lambda: (self.agents, self.grpc, self.https),
         )

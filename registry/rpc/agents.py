@@ -13,6 +13,7 @@ from weft.pb.agent.v1 import agent_pb2 as pb
 from weft.pb.agent.v1 import agent_pb2_grpc
 
 from ..catalog import limits, rules
+from ..catalog.feature_level import all_servers_support
 from ..catalog.tables.checks import CHECKS, NODE_ALIVE_ID, PASSING
 from ..catalog.tables.members import LEASE_HOLDER_CHARS_MAX
 from ..catalog.tables.nodes import Node, validate_node
@@ -22,6 +23,7 @@ from ..identity.agent_auth import CERTIFICATE_INVALID, AgentAuthenticator
 from ..identity.enroller import Enroller
 from ..identity.errors import Unauthenticated
 from ..identity.lease_holders import Candidate, LeaseHolders
+from ..levels import FeatureLevel
 from ..liveness.leases import Lease as Held
 from ..liveness.leases import LeaseTable
 from ..observe.troubles import read_troubles
@@ -150,6 +152,8 @@ class Agents(agent_pb2_grpc.AgentsServicer):
             is_failed=alive is None or alive.status != PASSING,
             is_leaderless=not self._log.status().leader,
             now_unix_ms=int(self._clock.wall() * 1000),
+            is_ephemeral=lease.hello.is_ephemeral
+            and all_servers_support(self._log.view(), FeatureLevel.EPHEMERAL),
             restored_index=self._cluster_info.restored_index(),
             lineage=self._cluster_info.lineage(),
         )
@@ -166,7 +170,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
             return False
         kind = request.WhichOneof("kind")
         if kind == "ending":
-            self._lease_table.end(lease, in_order=True)
+            self._lease_table.end(lease, request.ending)
             return False
         if kind != "keepalive":
             raise ProtocolViolation("after Hello, an agent may send only KeepAlive or Ending")

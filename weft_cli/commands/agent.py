@@ -123,6 +123,12 @@ def _parse_servers(
     help="The join token. Every user of this machine can see it, so prefer --join-token-file.",
 )
 @click.option(
+    "--ephemeral",
+    is_flag=True,
+    help="For a machine that comes and goes. Its node leaves at a shutdown, and is removed minutes after "
+    "it died. A reusable join token may then admit its name again.",
+)
+@click.option(
     "--tls-cert", type=_FILE, metavar="FILE", help="Certificate for this agent's HTTPS listener (PEM)."
 )
 @click.option("--tls-key", type=_FILE, metavar="FILE", help="Private key for --tls-cert, mode 0600.")
@@ -179,6 +185,7 @@ def command(**params: Any) -> None:
     servers.
 
     SIGINT and SIGTERM stop the agent. Its services stay registered, so a restart does not remove them.
+    With --ephemeral, the node leaves unless the agent returns within about 14 s, or a sidecar still runs.
     """
     # Silence gRPC's C core, which writes to stderr directly, and would block if nobody reads it.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
@@ -219,6 +226,7 @@ def build_settings(params: dict[str, Any]) -> "AgentSettings":
         definitions=definition_paths(params),
         join_token=_join_token(params),
         join_token_file=params["join_token_file"],
+        is_ephemeral=params["ephemeral"],
         down_policy=DownPolicy(params["acl_down_policy"]),
         tokens=_read_tokens(params),
     )

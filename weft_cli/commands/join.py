@@ -68,12 +68,23 @@ _NEEDS_OPERATOR = ("expired", "removed", "clone")
     metavar="NAME",
     help="The servers' datacenter.  [default: that of SERVER]",
 )
+@click.option(
+    "--ephemeral/--no-ephemeral",
+    default=None,
+    help="For a machine that comes and goes. Its node leaves at a shutdown, and is removed minutes after "
+    "it died. A reusable join token may then admit its name again.  [default: as in the last `weft join`]",
+)
 @click.option("--as-server", is_flag=True, help="Run another server here instead of an agent.")
 @click.option(
     "--init", is_flag=True, help="Run a new cluster's first server here. SERVER is this machine's address."
 )
 def command(
-    servers: tuple[str, ...], token_file: Path | None, as_server: bool, init: bool, **named: str
+    servers: tuple[str, ...],
+    token_file: Path | None,
+    as_server: bool,
+    init: bool,
+    ephemeral: bool | None,
+    **named: str,
 ) -> None:
     """Join this machine to the cluster of SERVER, with the agent as a systemd unit.
 
@@ -89,17 +100,22 @@ def command(
     named = {key: it for key, it in named.items() if it}
     if init and (token_file or len(servers) > 1):
         raise click.UsageError("--init takes this machine's address, and no other server or token.")
+    if ephemeral and (init or as_server):
+        raise click.UsageError("--ephemeral is for agents; a server cannot be ephemeral.")
     if init:
         join_server.init_cluster(servers[0], named)
     elif not as_server:
-        _join_as_agent(servers, token_file, named)
+        _join_as_agent(servers, token_file, named, ephemeral)
     elif token_file or join_server.SETTINGS_FILE.exists():
         join_server.join_cluster(servers[0], token_file, named)
     else:
         raise click.UsageError("Missing option '--token-file'.")
 
 
-def _join_as_agent(servers: tuple[str, ...], token_file: Path | None, named: dict[str, str]) -> None:
+def _join_as_agent(
+    servers: tuple[str, ...], token_file: Path | None, named: dict[str, str], ephemeral: bool | None
+) -> None:
+    from registry.agent_join.membership_state import NOT_EPHEMERAL_YET
     from registry.identity.join_text import SERVER_PREFIX, JoinText
     from weft.kernel.files import read_secret
     from weft.kernel.text import parse_token_text
@@ -132,7 +148,9 @@ def _join_as_agent(servers: tuple[str, ...], token_file: Path | None, named: dic
         )
     # An agent that fails may have a wrong name in its file. It remembers the right one by itself.
     dropped = ("servers",) if is_member else ("servers", "node_name", "datacenter")
-    settings = {"server": list(servers), **dict.fromkeys(dropped), **named}
+    settings: dict[str, object] = {"server": list(servers), **dict.fromkeys(dropped), **named}
+    if ephemeral is not None:
+        settings["ephemeral"] = ephemeral or None  # older versions refuse the key
     old_text = before.get(SETTINGS_FILE, "").removeprefix("\ufeff")
     wanted = before | {SETTINGS_FILE: with_keys(old_text, settings)}
     if before.get(TOKEN_FILE, "").strip() != text:
@@ -153,6 +171,8 @@ def _join_as_agent(servers: tuple[str, ...], token_file: Path | None, named: dic
             systemd.start(AGENT, restart=True)
         raise EnvironmentProblem(f"{error}; the agent keeps its earlier settings and token") from None
     await_joined(agent)
+    if ephemeral and not _fetch_membership(agent).get("Ephemeral"):
+        say(f"warning: {NOT_EPHEMERAL_YET}", err=True)
     if before or len(servers) > 1:  # a first join proves its only address
         _warn_of_wrong_servers(servers, pins)
     report(

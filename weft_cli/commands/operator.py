@@ -132,11 +132,24 @@ def agents(api: ApiClient, form: str) -> None:
     """List the joined agents, with each certificate's expiry and the time when contact was lost."""
     response = api.get("/v1/operator/agents")
     rows = [
-        (row["Node"], row["Joined"], row["CertificateEnds"], row["SilentSince"] or "-", row["JoinToken"])
+        (
+            row["Node"],
+            row["Joined"],
+            row["CertificateEnds"],
+            row["SilentSince"] or "-",
+            row["JoinToken"],
+            _ephemeral_cell(row),
+        )
         for row in response
     ]
-    columns = ("Node", "Joined", "Certified until", "Silent since", "Join token")
+    columns = ("Node", "Joined", "Certified until", "Silent since", "Join token", "Ephemeral")
     show(form, response, columns, rows, "no agent has joined")
+
+
+def _ephemeral_cell(row: dict[str, object]) -> str:
+    if row.get("Left"):
+        return "left"
+    return "yes" if row.get("Ephemeral") else "no"
 
 
 @command.command("remove-agent")

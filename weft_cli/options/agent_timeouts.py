@@ -35,6 +35,15 @@ def agent_timeout_options(function: F) -> F:
             help="Deregister a node that has been critical for this long. Use the same value on every "
             "server.",
         ),
+        click.option(
+            "--ephemeral-timeout",
+            default="3m",
+            show_default=True,
+            callback=seconds_between(GONE_AFTER_S_MIN, GONE_AFTER_S_MAX),
+            metavar="DURATION",
+            help="Deregister an ephemeral node whose agent and sidecars have been silent for this long. Use "
+            "the same value on every server.",
+        ),
     )
     for option in reversed(options):
         function = option(function)
@@ -44,4 +53,8 @@ def agent_timeout_options(function: F) -> F:
 def agent_timeouts(params: Mapping[str, Any]) -> "AgentTimeouts":
     from registry.liveness.limits import AgentTimeouts
 
-    return AgentTimeouts(params["agent_lost_after"], params["reconnect_timeout"])
+    return AgentTimeouts(
+        params["agent_lost_after"],
+        params["reconnect_timeout"],
+        ephemeral_gone_after_s=params["ephemeral_timeout"],
+    )

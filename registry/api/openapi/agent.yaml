@@ -203,6 +203,7 @@ answers:
     Node Datacenter TrustDomain Address CertificateEnds: string
     LeaseAt: string The server that holds its lease.
     ClockAheadSeconds: int
+    Ephemeral: bool The agent runs with `--ephemeral`, and all servers support that.
     Troubles: Trouble[] Those of this agent.
     Servers:
       Configured HTTPS GRPC Agent Foreign: string[]

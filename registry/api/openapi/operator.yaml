@@ -8,6 +8,7 @@ about: |
 parameters:
   duration: duration The new `LeafCertTTL`.
   address: string The server's Raft address, in place of `id`.
+  ephemeral: flag The node is ephemeral.
   id: string The server's id.
   id.token: string The join token's `ID`.
   pem: bool Answer with the certificates as PEM.
@@ -121,7 +122,7 @@ operations:
   POST /v1/operator/keyring: *keyring
   PUT /v1/operator/keyring: *keyring
   DELETE /v1/operator/keyring: *keyring
-  PUT /v1/join: {summary: Join as an agent, body: object, internal: true}
+  PUT /v1/join: {summary: Join as an agent, query: ephemeral, body: object, internal: true}
   PUT /v1/join/again: {summary: Join again as an agent, body: object, internal: true}
   PUT /v1/join/server: {summary: Join as a server, body: object, internal: true}
   GET /v1/join/cluster: {summary: Read the cluster's roots and addresses, internal: true}
@@ -224,6 +225,8 @@ answers:
     Node JoinToken AccessorID: string
     Joined CertificateEnds: time
     SilentSince: string Empty while it holds its lease.
+    Ephemeral: bool
+    Left: bool This ephemeral node was removed. Its certificate still lets it return.
     CertificateSerials: string[]
     CreateIndex ModifyIndex: int
   Roots:

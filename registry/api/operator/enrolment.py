@@ -11,7 +11,7 @@ from weft.pb.agent.v1.agent_pb2 import JoinRequest
 from ...catalog.state import State
 from ...catalog.tables.join_tokens import WATCH_JOIN_TOKENS, JoinToken, delete_join_token
 from ...catalog.tables.leaves import leaves_of
-from ...catalog.tables.members import MEMBERS, WATCH_MEMBERS, Member, agent_leaf_key, remove_agent
+from ...catalog.tables.members import MEMBERS, WATCH_MEMBERS, Member, agent_leaf_key, has_left, remove_agent
 from ...identity.join_secrets import live_tokens
 from ...local_services.errors import Undecodable
 from ...local_services.fields import Fields, decode_object, read_strict
@@ -113,6 +113,8 @@ def _render_member(state: State, row: Member) -> Json:
         "AccessorID": row.accessor_id,
         "Joined": rfc3339_ms(row.joined_ms),
         "SilentSince": rfc3339_ms(row.silent_ms) if row.silent_ms else "",
+        "Ephemeral": row.is_ephemeral,
+        "Left": has_left(state, row),
         "CertificateSerials": [f"{leaf.serial:x}" for leaf in leaves],
         "CertificateEnds": rfc3339_ms(max((leaf.not_after_ms for leaf in leaves), default=0)),
         "CreateIndex": row.indexes.create,
@@ -143,7 +145,13 @@ async def join(call: Call) -> Reply:
     except (json_format.ParseError, UnicodeDecodeError) as error:
         raise Undecodable(" ".join(str(error).split())[:200]) from None
     server = call.parts.server
-    joined = await server.enroller.join(request.token_id, request.secret, request.node, request.csr_der)
+    joined = await server.enroller.join(
+        request.token_id,
+        request.secret,
+        request.node,
+        request.csr_der,
+        is_ephemeral=call.query.flag("ephemeral"),
+    )
     log.info("agent joined", node=request.node, serial=f"{joined.leaf.issued.serial:x}")
     body = json_format.MessageToJson(server.cluster_info.join_response(joined), indent=None)
     return Reply(200, body.encode(), JSON_TYPE)

@@ -6,7 +6,7 @@ from weft import __version__
 from weft.kernel.addresses import host_of, port_of
 
 from ...catalog.state import State
-from ...catalog.tables.members import MEMBERS, Member
+from ...catalog.tables.members import MEMBERS, Member, has_left
 from ...catalog.tables.nodes import NODES, Node
 from ...cluster.errors import EngineHasNoMembers
 from ...cluster.servers import NODE_VERSION_META, Members, Server, member_servers, servers_in_catalog
@@ -100,7 +100,7 @@ async def list_members(call: Call) -> Reply:
         joined = call.read_filter.filter(
             state[MEMBERS].values(), lambda may, it: can_read.node_name(may, it.node)
         )
-        shown += [_render_agent(call, state, row) for row in joined]
+        shown += [_render_agent(call, state, row) for row in joined if not has_left(state, row)]
         # The asking agent always appears in the list, even if it has no lease and so is not a member.
         asking = state[NODES].get((call.node,))
         is_missing = asking and all(it["Name"] != asking.name for it in shown)

@@ -25,6 +25,8 @@ from ..tables.leaves import leaves_of
 from ..tables.log_time import settled_ms
 from ..tables.members import MEMBERS, Member, agent_leaf_key, delete_member, is_server
 from ..tables.nodes import NODES, Node, node_from_pb, node_to_pb, put_node
+from ..tables.services import SERVICES
+from ..tables.suspended_credentials import suspend_credentials
 
 REPORTS_PER_COMMAND_MAX = 256
 """The most agent reports in one command. Applying this many takes about 20 ms."""
@@ -32,21 +34,34 @@ REPORTS_PER_COMMAND_MAX = 256
 SILENT_OUTPUT = "Agent not live or unreachable"
 
 
-def alive_report(node: str, row: Node | None) -> enrolment_pb2.AgentReport:
+def alive_report(node: str, row: Node | None, *, is_ephemeral: bool = False) -> enrolment_pb2.AgentReport:
     """Reports a live agent. The command registers `row` if the catalog lacks the node."""
     message = node_to_pb(row) if row else None
-    return enrolment_pb2.AgentReport(node=node, verdict=enrolment_pb2.AgentReport.ALIVE, row=message)
-
-
-def silent_report(member: Member) -> enrolment_pb2.AgentReport:
     return enrolment_pb2.AgentReport(
-        node=member.node, verdict=enrolment_pb2.AgentReport.SILENT, expected_index=member.indexes.modify
+        node=node, verdict=enrolment_pb2.AgentReport.ALIVE, row=message, is_ephemeral=is_ephemeral
     )
 
 
+def silent_report(member: Member) -> enrolment_pb2.AgentReport:
+    return _report(member, enrolment_pb2.AgentReport.SILENT)
+
+
+def dead_report(member: Member) -> enrolment_pb2.AgentReport:
+    return _report(member, enrolment_pb2.AgentReport.DEAD)
+
+
 def reap_report(member: Member) -> enrolment_pb2.AgentReport:
+    return _report(member, enrolment_pb2.AgentReport.GONE)
+
+
+def _report(
+    member: Member, verdict: enrolment_pb2.AgentReport.Verdict.ValueType
+) -> enrolment_pb2.AgentReport:
     return enrolment_pb2.AgentReport(
-        node=member.node, verdict=enrolment_pb2.AgentReport.GONE, expected_index=member.indexes.modify
+        node=member.node,
+        verdict=verdict,
+        expected_index=member.indexes.modify,
+        is_ephemeral=member.is_ephemeral,
     )
 
 
@@ -54,6 +69,8 @@ def report_agents(stamp: Stamp, reports: Iterable[enrolment_pb2.AgentReport]) ->
     """Builds the command for up to REPORTS_PER_COMMAND_MAX reports. Its result is how many were applied."""
     command = new_command(stamp, FeatureLevel.ENROLMENT)
     command.report_agents.reports.extend(reports)
+    if any(it.is_ephemeral for it in command.report_agents.reports):
+        command.version = FeatureLevel.EPHEMERAL
     return command
 
 
@@ -74,7 +91,12 @@ def _apply_report(draft: Draft, report: enrolment_pb2.AgentReport) -> bool:
         return False  # the agent has reconnected or joined again since the report
     if report.verdict == enrolment_pb2.AgentReport.SILENT:
         return _mark_unreachable(draft, member)
+    if report.verdict == enrolment_pb2.AgentReport.DEAD and report.is_ephemeral:
+        draft.put(MEMBERS, replace(member, is_dead=True))
+        return True
     refuse_unless(report.verdict == enrolment_pb2.AgentReport.GONE, "Verdict: is missing")
+    if report.is_ephemeral:
+        member = _prepare_return(draft, member)
     return _reap_node(draft, member)
 
 
@@ -87,16 +109,22 @@ def _mark_alive(draft: Draft, member: Member, report: enrolment_pb2.AgentReport)
             put_node(draft, row)
         except InvalidCommand:
             return False  # one agent's invalid node must not undo the reports about other agents
-    draft.put(MEMBERS, replace(member, silent_ms=0))
+    draft.put(MEMBERS, replace(member, silent_ms=0, is_ephemeral=report.is_ephemeral, is_dead=False))
     draft.put(CHECKS, _serf_health_check(member.node, PASSING, NODE_ALIVE_OUTPUT))
     return True
 
 
 def _mark_unreachable(draft: Draft, member: Member) -> bool:
-    draft.put(MEMBERS, replace(member, silent_ms=draft.now_ms))
+    draft.put(MEMBERS, replace(member, silent_ms=draft.now_ms, is_dead=False))
     if (member.node,) in draft.state[NODES]:
         draft.put(CHECKS, _serf_health_check(member.node, CRITICAL, SILENT_OUTPUT))
     return True
+
+
+def _prepare_return(draft: Draft, member: Member) -> Member:
+    """Frees an ephemeral node's name. Its credentials are only suspended, because it may be rebooting."""
+    suspend_credentials(draft, draft.state[SERVICES].prefix((member.node,)))
+    return draft.put(MEMBERS, replace(member, silent_ms=member.silent_ms or draft.now_ms, is_dead=True))
 
 
 def _reap_node(draft: Draft, member: Member) -> bool:

@@ -39,6 +39,7 @@ class Member:
 
     `silent_ms` is when the leader declared the agent silent, or 0. `seat` identifies the agent that holds the
     node's lease. See `registry/identity/` for leases, `is_challenged` and `defences`.
+    `is_dead` means that an ephemeral node has shut down, or that its sidecars are silent too.
     """
 
     node: str
@@ -50,6 +51,8 @@ class Member:
     seat: str = ""
     is_challenged: bool = False
     defences: int = 0
+    is_ephemeral: bool = False
+    is_dead: bool = False
     indexes: Indexes = NO_INDEXES
 
 
@@ -72,6 +75,16 @@ def agent_leaf(state: State, node: str, serial: int, now_ms: int) -> LeafRecord 
     return leaf if leaf and leaf.not_after_ms > now_ms else None
 
 
+def has_left(state: State, member: Member) -> bool:
+    """Whether an ephemeral node was removed. Its row stays while its certificate would let it return."""
+    return member.is_dead and (member.node,) not in state[NODES]
+
+
+def is_successor(member: Member, row: JoinToken) -> bool:
+    """Whether this token may admit another machine under the member's name, once the member is dead."""
+    return member.is_ephemeral and row.prefix and row.reusable and member.join_token == row.id
+
+
 # Commands
 
 
@@ -85,14 +98,18 @@ def redeem_join_token(
     leaf: enrolment_pb2.AgentLeaf,
     acl_token: Token | None,
     returning: enrolment_pb2.Returning | None = None,
+    is_ephemeral: bool = False,
+    replaces_dead: bool = False,
 ) -> Command:
     """Builds the command that admits an agent. Its result is JOINED, or AGAIN for a retry with the same key.
 
     Fails with CredentialRefused unless the token is valid, unused and for this node. Fails with Conflict if a
     prefix token claims another member's name, or if the CA roots have changed since `leaf` was signed. A
     `returning` agent keeps its membership, or gets a new one unless an operator has removed the agent.
+    With `replaces_dead`, a prefix token may claim the name of a dead ephemeral node.
     """
-    command = new_command(stamp, FeatureLevel.ENROLMENT if returning is None else FeatureLevel.REJOIN)
+    level = FeatureLevel.ENROLMENT if returning is None else FeatureLevel.REJOIN
+    command = new_command(stamp, FeatureLevel.EPHEMERAL if is_ephemeral or replaces_dead else level)
     sent = token_to_pb(acl_token) if acl_token else None
     command.redeem_join_token.CopyFrom(
         enrolment_pb2.RedeemJoinToken(
@@ -103,6 +120,7 @@ def redeem_join_token(
             leaf=leaf,
             acl_token=sent,
             returning=returning,
+            is_ephemeral=is_ephemeral,
         )
     )
     return command
@@ -158,15 +176,25 @@ def _apply_redeem_join_token(draft: Draft, command: enrolment_pb2.RedeemJoinToke
         refuse_removed(draft.state, command.node, row)
     if not (member is None and command.returning.is_certified and row.redeemed_by == command.node):
         _refuse_used_token(row)
+    if member is not None and not is_returning and _is_replaceable(draft, member, row):
+        _delete_agent(draft, member)
+        member = None
     _check_name_available(draft, row, command.node)
     accessor_id = _replace_acl_token(draft, member, command)
     _delete_agent_leaves(draft, command.node)
     _mark_token_used(draft, row, command)
     digest = command.key_digest if is_returning else b""
-    draft.put(MEMBERS, Member(command.node, row.id, accessor_id, draft.now_ms, key_digest=digest))
+    joined = Member(command.node, row.id, accessor_id, draft.now_ms, key_digest=digest)
+    draft.put(MEMBERS, replace(joined, is_ephemeral=command.is_ephemeral))
     draft.delete_key(REMOVED_AGENTS, command.node)
     put_leaf(draft, agent_leaf_key(command.node), command.leaf)
     return JOINED
+
+
+def _is_replaceable(draft: Draft, member: Member, row: JoinToken) -> bool:
+    if not (draft.has_level(FeatureLevel.EPHEMERAL) and member.is_dead):
+        return False
+    return is_successor(member, row) or has_left(draft.state, member)
 
 
 def _proves_membership(member: Member, command: enrolment_pb2.RedeemJoinToken) -> bool:
@@ -273,10 +301,14 @@ def _apply_remove_agent(draft: Draft, command: enrolment_pb2.RemoveAgent) -> str
         record_removal(draft, command.node)
     if row is None:
         return ""
-    if (command.node,) in draft.state[NODES] and not is_server(draft, command.node):
-        draft.delete_key(NODES, command.node)
-    delete_member(draft, row)
+    _delete_agent(draft, row)
     return "removed"
+
+
+def _delete_agent(draft: Draft, row: Member) -> None:
+    if (row.node,) in draft.state[NODES] and not is_server(draft, row.node):
+        draft.delete_key(NODES, row.node)
+    delete_member(draft, row)
 
 
 @handles("seat_agent")

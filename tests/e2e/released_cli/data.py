@@ -90,7 +90,9 @@ class Site(Cluster):
         xds = free_port()
         flags = f"--server={self.first.told['https']}", f"--join-token-file={self.folder / 'agents.join'}"
         ports = f"--http-port={free_port()}", "--dns-port=-1", f"--xds-port={xds}"
-        self.agent = self._start(Agent("vm1", self.folder, (*flags, *ports, "--advertise=127.0.0.1")))
+        self.agent = self._start(
+            Agent("vm1", self.folder, (*flags, *ports, "--advertise=127.0.0.1", "--ephemeral"))
+        )
         self.names = {
             "agent": self.agent.name,
             "xds": xds,

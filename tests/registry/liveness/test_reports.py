@@ -23,7 +23,7 @@ from registry.liveness.limits import (
     RESTART_S,
     STALE_S,
 )
-from weft.pb.agent.v1.agent_pb2 import Hello
+from weft.pb.agent.v1.agent_pb2 import Ending, Hello
 from weft.pb.server.v1.server_pb2 import ReportAgentsRequest
 
 SEEDS = range(40)
@@ -159,7 +159,7 @@ def test_graceful_shutdown_gets_restart_grace_period() -> None:
     mine = lease_table()
     lease = mine.grant("a", TOLD, 0)
     judge = judged(mine.build_report(0))
-    mine.end(lease, in_order=True)
+    mine.end(lease, Ending())
     mine.end(lease)  # as its stream is over, too
     assert judge.apply_report(mine.build_report(3), 3)
     assert judge.silence_s("a", RESTART_S) < 1e-6
@@ -172,7 +172,7 @@ def test_restart_grace_period_applies_right_after_server_switch(order: int) -> N
     lease = old.grant("a", TOLD, 0)
     judge = judged(old.build_report(0))
     old.end(lease)
-    new.end(new.grant("a", TOLD, 0), in_order=True)
+    new.end(new.grant("a", TOLD, 0), Ending())
     for it in (old, new)[::order]:
         assert judge.apply_report(it.build_report(1), 1)
     assert judge.silence_s("a", RESTART_S + 2) == 2

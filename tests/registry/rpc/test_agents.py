@@ -18,10 +18,12 @@ from ca.bundle import chain_to_pem, der_to_pem
 from ca.provider import private_pem
 from registry.agent_join.files import Membership
 from registry.catalog.tables.checks import CHECKS
-from registry.catalog.tables.members import remove_agent
+from registry.catalog.tables.members import MEMBERS, remove_agent
 from registry.catalog.tables.nodes import NODES
+from registry.errors import NotReady
+from registry.liveness import detector, machines
 from registry.liveness.limits import AgentTimeouts
-from tests.support.enrolment import KEEPALIVE, agents, channel, hello, joined
+from tests.support.enrolment import KEEPALIVE, agents, channel, hello, join_text, joined
 from tests.support.grpc_eof import EOF
 from tests.support.registry import Client, running_registry
 from tests.support.waiting import until
@@ -244,6 +246,35 @@ async def test_long_unresponsive_agent_is_reaped_and_can_rejoin(tmp_path: Path) 
             again = agents(line).Lease()  # its certificate is still good
             await again.write(hello())
             await until(lambda: ("vm-1",) in client.registry.log.view()[NODES])
+
+
+async def test_ephemeral_node_leaves_and_its_waiting_replacement_joins(tmp_path: Path, monkeypatch) -> None:
+    for module in detector, machines:
+        monkeypatch.setattr(module, "RESTART_S", 0)
+    timeouts = AgentTimeouts(lost_after_s=0.01, leader_grace_s=0, ephemeral_gone_after_s=3600)
+    monkeypatch.setattr(machines, "DEAD_AFTER_S", 0)
+    async with running_registry(agent_timeouts=timeouts) as client:
+        text, view = (
+            await join_text(client, {"NodePrefix": "vm-", "Reusable": True}),
+            client.registry.log.view,
+        )
+        (tmp_path / "next").mkdir()
+        member = await joined(client, tmp_path, text=text)
+        async with of(client, member) as line:
+            stream = agents(line).Lease()
+            await stream.write(hello(is_ephemeral=True))
+            assert (await stream.read()).is_ephemeral
+            await until(lambda: view()[MEMBERS].get(("vm-1",)).is_ephemeral)
+            with pytest.raises(NotReady, match="vm-1 may still be alive"):
+                await client.registry._agents_port.enroller.join(text.id, text.secret, "vm-1", csr())
+            await stream.write(pb.LeaseRequest(ending=pb.Ending(is_leaving=True)))
+            await until(lambda: ("vm-1",) not in view()[NODES])
+            assert "vm-1" not in [it["Name"] for it in await client.get("/v1/agent/members")]
+            assert [(it["Ephemeral"], it["Left"]) for it in await client.get("/v1/operator/agents")] == [
+                (True, True)
+            ]
+            await joined(client, tmp_path / "next", text=text)
+            assert await refused(line) == [Code.UNAUTHENTICATED] * 2
 
 
 async def test_trap_7_lease_ends_when_certificate_expires(tmp_path: Path) -> None:

@@ -21,7 +21,9 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class JoinRequest(_message.Message):
-    """PUT /v1/join, as JSON: redeems a join token. The agent may retry with the same key if the answer is lost."""
+    """PUT /v1/join, as JSON: redeems a join token. The agent may retry with the same key if the answer is lost.
+    An ephemeral agent adds `?ephemeral`, because released servers refuse unknown fields.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -433,6 +435,7 @@ class Hello(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     SEAT_FIELD_NUMBER: _builtins.int
     HAS_STAYED_FIELD_NUMBER: _builtins.int
+    IS_EPHEMERAL_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     """UUID"""
     address: _builtins.str
@@ -442,6 +445,7 @@ class Hello(_message.Message):
     """Identifies the machine that holds the lease. A copy of the data directory elsewhere has another value."""
     has_stayed: _builtins.bool
     """servers have accepted this data directory with this `seat` before"""
+    is_ephemeral: _builtins.bool
     @_builtins.property
     def tagged_addresses(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -456,10 +460,11 @@ class Hello(_message.Message):
         version: _builtins.str = ...,
         seat: _builtins.str = ...,
         has_stayed: _builtins.bool = ...,
+        is_ephemeral: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "has_stayed", b"has_stayed", "meta", b"meta", "node_id", b"node_id", "seat", b"seat", "tagged_addresses", b"tagged_addresses", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "has_stayed", b"has_stayed", "is_ephemeral", b"is_ephemeral", "meta", b"meta", "node_id", b"node_id", "seat", b"seat", "tagged_addresses", b"tagged_addresses", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -491,12 +496,17 @@ class Ending(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    IS_LEAVING_FIELD_NUMBER: _builtins.int
+    is_leaving: _builtins.bool
+    """The agent is ephemeral, and serves no xDS client. Its node leaves unless it restarts or a sidecar stays."""
     def __init__(
         self,
+        *,
+        is_leaving: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_leaving", b"is_leaving"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -518,6 +528,7 @@ class LeaseReply(_message.Message):
     NOW_UNIX_MS_FIELD_NUMBER: _builtins.int
     RESTORED_INDEX_FIELD_NUMBER: _builtins.int
     IS_LEADERLESS_FIELD_NUMBER: _builtins.int
+    IS_EPHEMERAL_FIELD_NUMBER: _builtins.int
     LINEAGE_FIELD_NUMBER: _builtins.int
     keepalive_ms: _builtins.int
     signing_key_id: _builtins.bytes
@@ -535,6 +546,8 @@ class LeaseReply(_message.Message):
     """the index of the last restore; when it changes, the agent syncs"""
     is_leaderless: _builtins.bool
     """the agent then looks for a server that knows a leader"""
+    is_ephemeral: _builtins.bool
+    """the agent has asked for that, and all servers support it"""
     @_builtins.property
     def agent_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """host:port of the servers' ports for agents. Set in the first reply, and after each change."""
@@ -562,11 +575,12 @@ class LeaseReply(_message.Message):
         now_unix_ms: _builtins.int = ...,
         restored_index: _builtins.int = ...,
         is_leaderless: _builtins.bool = ...,
+        is_ephemeral: _builtins.bool = ...,
         lineage: Global___Lineage | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["lineage", b"lineage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["agent_addresses", b"agent_addresses", "grpc_addresses", b"grpc_addresses", "held_by", b"held_by", "https_addresses", b"https_addresses", "is_failed", b"is_failed", "is_leaderless", b"is_leaderless", "is_seated", b"is_seated", "keepalive_ms", b"keepalive_ms", "lineage", b"lineage", "now_unix_ms", b"now_unix_ms", "restored_index", b"restored_index", "signing_key_id", b"signing_key_id", "waits", b"waits"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["agent_addresses", b"agent_addresses", "grpc_addresses", b"grpc_addresses", "held_by", b"held_by", "https_addresses", b"https_addresses", "is_ephemeral", b"is_ephemeral", "is_failed", b"is_failed", "is_leaderless", b"is_leaderless", "is_seated", b"is_seated", "keepalive_ms", b"keepalive_ms", "lineage", b"lineage", "now_unix_ms", b"now_unix_ms", "restored_index", b"restored_index", "signing_key_id", b"signing_key_id", "waits", b"waits"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

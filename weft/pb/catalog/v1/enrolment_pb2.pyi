@@ -133,10 +133,13 @@ class RedeemJoinToken(_message.Message):
     LEAF_FIELD_NUMBER: _builtins.int
     ACL_TOKEN_FIELD_NUMBER: _builtins.int
     RETURNING_FIELD_NUMBER: _builtins.int
+    IS_EPHEMERAL_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     secret_code: _builtins.bytes
     node: _builtins.str
     key_digest: _builtins.bytes
+    is_ephemeral: _builtins.bool
+    """level 45"""
     @_builtins.property
     def leaf(self) -> Global___AgentLeaf: ...
     @_builtins.property
@@ -157,10 +160,11 @@ class RedeemJoinToken(_message.Message):
         leaf: Global___AgentLeaf | None = ...,
         acl_token: _acl_pb2.AclToken | None = ...,
         returning: Global___Returning | None = ...,
+        is_ephemeral: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["acl_token", b"acl_token", "leaf", b"leaf", "returning", b"returning"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acl_token", b"acl_token", "id", b"id", "key_digest", b"key_digest", "leaf", b"leaf", "node", b"node", "returning", b"returning", "secret_code", b"secret_code"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acl_token", b"acl_token", "id", b"id", "is_ephemeral", b"is_ephemeral", "key_digest", b"key_digest", "leaf", b"leaf", "node", b"node", "returning", b"returning", "secret_code", b"secret_code"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -319,6 +323,8 @@ class AgentReport(_message.Message):
         """its node is critical from now on"""
         GONE: AgentReport._Verdict.ValueType  # 3
         """its node is deregistered"""
+        DEAD: AgentReport._Verdict.ValueType  # 4
+        """level 45: another machine may take this ephemeral node's name"""
 
     class Verdict(_Verdict, metaclass=_VerdictEnumTypeWrapper): ...
     VERDICT_UNSPECIFIED: AgentReport.Verdict.ValueType  # 0
@@ -327,15 +333,20 @@ class AgentReport(_message.Message):
     """its node is critical from now on"""
     GONE: AgentReport.Verdict.ValueType  # 3
     """its node is deregistered"""
+    DEAD: AgentReport.Verdict.ValueType  # 4
+    """level 45: another machine may take this ephemeral node's name"""
 
     NODE_FIELD_NUMBER: _builtins.int
     VERDICT_FIELD_NUMBER: _builtins.int
     ROW_FIELD_NUMBER: _builtins.int
     EXPECTED_INDEX_FIELD_NUMBER: _builtins.int
+    IS_EPHEMERAL_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     verdict: Global___AgentReport.Verdict.ValueType
     expected_index: _builtins.int
     """For other verdicts: the modify index that the member must have."""
+    is_ephemeral: _builtins.bool
+    """level 45; ALIVE stores it in the member"""
     @_builtins.property
     def row(self) -> _state_pb2.Node:
         """For ALIVE: the row to register if the catalog lacks the node."""
@@ -347,10 +358,11 @@ class AgentReport(_message.Message):
         verdict: Global___AgentReport.Verdict.ValueType = ...,
         row: _state_pb2.Node | None = ...,
         expected_index: _builtins.int = ...,
+        is_ephemeral: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["row", b"row"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["expected_index", b"expected_index", "node", b"node", "row", b"row", "verdict", b"verdict"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expected_index", b"expected_index", "is_ephemeral", b"is_ephemeral", "node", b"node", "row", b"row", "verdict", b"verdict"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

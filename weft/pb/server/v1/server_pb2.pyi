@@ -484,6 +484,7 @@ class ReportAgentsRequest(_message.Message):
     WHOLE_FIELD_NUMBER: _builtins.int
     HEARD_FIELD_NUMBER: _builtins.int
     ENDED_FIELD_NUMBER: _builtins.int
+    NODES_WITH_SIDECARS_FIELD_NUMBER: _builtins.int
     server_id: _builtins.str
     run_id: _builtins.bytes
     """These identify the sender's process and number its reports. After a gap, the leader asks for all agents."""
@@ -495,6 +496,10 @@ class ReportAgentsRequest(_message.Message):
 
     @_builtins.property
     def ended(self) -> _containers.RepeatedCompositeFieldContainer[Global___EndedAgent]: ...
+    @_builtins.property
+    def nodes_with_sidecars(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Those of the last answer's `missing_nodes` that have a sidecar at this server."""
+
     def __init__(
         self,
         *,
@@ -504,10 +509,11 @@ class ReportAgentsRequest(_message.Message):
         whole: _builtins.bool = ...,
         heard: _abc.Iterable[Global___HeardAgent] | None = ...,
         ended: _abc.Iterable[Global___EndedAgent] | None = ...,
+        nodes_with_sidecars: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ended", b"ended", "heard", b"heard", "run_id", b"run_id", "sequence", b"sequence", "server_id", b"server_id", "whole", b"whole"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ended", b"ended", "heard", b"heard", "nodes_with_sidecars", b"nodes_with_sidecars", "run_id", b"run_id", "sequence", b"sequence", "server_id", b"server_id", "whole", b"whole"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -543,21 +549,25 @@ class EndedAgent(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     SILENT_MS_FIELD_NUMBER: _builtins.int
     IN_ORDER_FIELD_NUMBER: _builtins.int
+    IS_LEAVING_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     silent_ms: _builtins.int
     """the time since the agent's last message"""
     in_order: _builtins.bool
     """the agent announced its stop, so a restart may follow"""
+    is_leaving: _builtins.bool
+    """see weft.agent.v1.Ending"""
     def __init__(
         self,
         *,
         node: _builtins.str = ...,
         silent_ms: _builtins.int = ...,
         in_order: _builtins.bool = ...,
+        is_leaving: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_order", b"in_order", "node", b"node", "silent_ms", b"silent_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_order", b"in_order", "is_leaving", b"is_leaving", "node", b"node", "silent_ms", b"silent_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -568,16 +578,22 @@ class ReportAgentsResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     WHOLE_FIELD_NUMBER: _builtins.int
+    MISSING_NODES_FIELD_NUMBER: _builtins.int
     whole: _builtins.bool
     """the next report must list all agents"""
+    @_builtins.property
+    def missing_nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """ephemeral nodes without a lease"""
+
     def __init__(
         self,
         *,
         whole: _builtins.bool = ...,
+        missing_nodes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["whole", b"whole"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["missing_nodes", b"missing_nodes", "whole", b"whole"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,0 +1,74 @@
+"""Sans-IO. The leader's view of the machines whose ephemeral agents hold no lease.
+
+A silent agent does not prove that its machine is dead, so the leader also asks every server for the node's
+sidecars. It counts only the silence that it has seen itself, while every server reported. An election or a
+late server therefore starts the count again.
+"""
+
+from collections.abc import Collection
+from enum import Enum, auto
+
+from weft.pb.server.v1.server_pb2 import ReportAgentsRequest
+
+from .limits import DEAD_AFTER_S, RESTART_S, SHUTDOWN_S, STALE_S, AgentTimeouts
+
+
+class MachineState(Enum):
+    RUNNING = auto()  # one of its sidecars is connected
+    UNKNOWN = auto()
+    DEAD = auto()  # another machine may take its name
+    GONE = auto()  # it has shut down, or has been dead for long
+
+
+class Machines:
+    """`began` is when this server became leader. `missing` are the nodes that the leader asks about."""
+
+    def __init__(self, began: float) -> None:
+        self.missing: dict[str, float] = {}  # node -> since when
+        self._blind_at = self._held_at = began
+        self._sidecar_at: dict[str, float] = {}  # node -> when a server last reported one of its sidecars
+        self._stopped_at: dict[str, float] = {}  # node -> when its agent said that it may be leaving
+
+    def apply_report(self, report: ReportAgentsRequest, now: float) -> None:
+        self._stopped_at |= {it.node: now for it in report.ended if it.is_leaving}
+        for node in report.nodes_with_sidecars:
+            self._sidecar_at[node] = now
+            if now - self._stopped_at.get(node, now) > SHUTDOWN_S:  # only the agent has stopped
+                del self._stopped_at[node]
+
+    def update(
+        self, missing: Collection[str], now: float, *, is_blind: bool, hears_agents: bool, is_restored: bool
+    ) -> None:
+        """`is_blind` means that a server's sidecars are unknown, and `is_restored` that a restore is recent.
+
+        If several machines are silent and none is heard, the servers may be cut off. Nobody is gone then.
+        """
+        self.missing = {node: self.missing.get(node, now) for node in missing}
+        self._sidecar_at = {node: at for node, at in self._sidecar_at.items() if node in self.missing}
+        self._stopped_at = {node: at for node, at in self._stopped_at.items() if node in self.missing}
+        hears_somebody = hears_agents or any(now - at <= STALE_S for at in self._sidecar_at.values())
+        if is_blind:
+            self._blind_at = now
+        if is_restored or (len(self.missing) > 1 and not hears_somebody):
+            self._held_at = now
+
+    def forget_shutdown(self, node: str) -> None:
+        """A shutdown counts once. Otherwise it would remove the node again while that returns."""
+        self._stopped_at.pop(node, None)
+
+    def get_state(
+        self, node: str, unheard_s: float, marked_s: float, now: float, timeouts: AgentTimeouts
+    ) -> MachineState:
+        """`unheard_s` is how long the agent has had no lease, and `marked_s` how long the log has said so."""
+        if node not in self.missing:  # nobody was asked for its sidecars
+            return MachineState.UNKNOWN
+        no_sidecar_s, seeing_s = now - self._sidecar_at.get(node, float("-inf")), now - self._blind_at
+        dead_after_s = min(DEAD_AFTER_S, timeouts.ephemeral_gone_after_s)
+        if no_sidecar_s <= STALE_S:
+            return MachineState.RUNNING
+        if node in self._stopped_at and no_sidecar_s >= RESTART_S and seeing_s >= dead_after_s:
+            return MachineState.GONE
+        quiet_s = min(unheard_s, marked_s, now - self.missing[node], no_sidecar_s, seeing_s)
+        if min(quiet_s, now - self._held_at) >= timeouts.ephemeral_gone_after_s:
+            return MachineState.GONE
+        return MachineState.DEAD if quiet_s >= dead_after_s else MachineState.UNKNOWN
