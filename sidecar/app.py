@@ -146,12 +146,15 @@ class Sidecar:
         self._drain_reports = DrainReports(self._telemetry, self._session.report_open)
         self._reporter = LoadReporter(self._session, self._telemetry, self._open_tap, rng, self._pages.scrape)
         self._stop_requests = 0
+        self._grace_s = config.drain_timeout_s
+        self._is_supervised = False
 
     async def run(self, supervisor_pid: int = 0, *, is_resuming: bool = False) -> None:
         """Runs until a signal arrives. Raises any error that makes serving impossible. `is_resuming` says
         that the last sidecar of this process has ended with a suspended credential."""
         self._ended = asyncio.get_running_loop().create_future()
         self._force_stop = asyncio.Event()
+        self._is_supervised = bool(supervisor_pid)
         address = "" if self._takeover else await self._open_admin()
         self._listen_for_signals()
         try:
@@ -250,8 +253,22 @@ class Sidecar:
         if self._successor.pid:
             systemd.notify(f"MAINPID={self._successor.pid}")
         self._abandon_state()
-        self._tasks.spawn(self._admin.close(), "close the admin port")
+        self._drain_reports.silence()
+        assert self._handover is not None
+        self._grace_s = max(self._grace_s, self._handover.linger_s)
+        self._tasks.spawn(self._linger(self._handover), "linger")
         self.stop()
+
+    async def _linger(self, handover: Handover) -> None:
+        drained_at = self._clock.monotonic() + self._config.drain_timeout_s
+        await self._admin.close()
+        self._sockets.close()  # or callers would hang at a port that the successor gives up
+        if self._is_supervised and (ready := self._config.ready_file):
+            await on_disk_or(None, ready.parent, ready.unlink, True)  # tells the supervisor
+        await handover.wait_until_outdated()
+        await asyncio.sleep(max(0.0, drained_at - self._clock.monotonic()))
+        log.warning("too many old processes linger; the oldest ends its connections")
+        self._force_stop.set()
 
     def _abandon_state(self) -> None:
         """A retried write must not overwrite the files of the next sidecar."""
@@ -267,7 +284,7 @@ class Sidecar:
             )
             self._handover.start()
         if self._takeover is not None:
-            self._takeover.notify_serving()
+            self._takeover.notify_serving(self._config.linger_s)
             self._spawn(self._release_unclaimed(), "listeners of the predecessor")
 
     async def _release_unclaimed(self) -> None:
@@ -394,13 +411,13 @@ class Sidecar:
         self._force_stop.set()
 
     async def _drain(self) -> None:
-        log.info("draining", grace_s=self._config.drain_timeout_s)
+        log.info("draining", grace_s=self._grace_s)
         self._pages.draining = True
         if self._handover is not None:
             await self._handover.close()  # a draining sidecar accepts no successor
         if not self._successor.pid:
             systemd.notify("STOPPING=1")
-        drain = self._tasks.spawn(self._serving.drain(self._config.drain_timeout_s), "drain")
+        drain = self._tasks.spawn(self._serving.drain(self._grace_s), "drain")
         hurried = self._tasks.spawn(self._force_stop.wait(), "hurried")
         await asyncio.wait((drain, hurried), return_when=asyncio.FIRST_COMPLETED)
         if not drain.done():

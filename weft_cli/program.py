@@ -36,6 +36,7 @@ TASKS = {
         "connect": "Use Envoy or proxyless gRPC as the data plane of a service.",
         "redirect": "Send an application's connections to mesh names through its sidecar.",
         "gateway": "Run a mesh, ingress or egress gateway.",
+        "unit": "Run a step of Weft's systemd units.",
     },
     "Manage services and keys": {
         "services": "Register and deregister services of this node.",

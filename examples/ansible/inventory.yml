@@ -15,8 +15,8 @@ weft_agents:
     vm1:
       ansible_host: 10.0.0.4
       weft_services:
-        orders: --port 9001
+        orders: --port 9001 --unit orders.service
     vm2:
       ansible_host: 10.0.0.5
       weft_services:
-        web: --upstream orders=9002
+        web: --upstream orders=9002 --unit web.service

@@ -25,6 +25,7 @@ class SidecarConfig:
     ready_file: Path | None = None
     drain_timeout_s: float = 30.0
     takeover: bool = False
+    linger_s: float = 0.0  # for the process that this one replaces
     workers: int = 1
     log_level: str = "info"  # passed to the workers; this process has already set its own
     log_format: str = "auto"

@@ -16,13 +16,19 @@ class DrainReports:
         self._send = send
         self._wanted = asyncio.Event()
         self._before = 0  # requests begun before the drain
+        self._is_silent = False
 
     def set_draining(self, draining: bool) -> None:
-        if not draining:
+        if self._is_silent or not draining:
             self._wanted.clear()
         elif not self._wanted.is_set():
             self._before = self._started_requests()
             self._wanted.set()
+
+    def silence(self) -> None:
+        """Leaves the reports to a successor, because the registry keeps only the instance's last one."""
+        self._is_silent = True
+        self._wanted.clear()
 
     async def run(self) -> None:
         while True:

@@ -3,9 +3,10 @@
 The new process fetches the old one's listening sockets over a Unix socket in the state directory. Both accept
 until the new process serves. Then the old one drains. If the new process fails before that, nothing changes.
 
-The old process sends packets `{"names": [...], "more": true|false, "reloads": true}` with one descriptor per
-name. The new process replies `serving`. The reload command uses the same socket, but replies `{"environment":
-{...}}`. The old process then starts a successor, and sends back `serving` or an error.
+The old process sends packets `{"names": [...], "more": true|false, "reloads": true, "lingers": true}` with
+one descriptor per name. The new process replies `serving`. If the old one lingers, a space and the seconds
+for that may follow. The reload command uses the same socket, but replies `{"environment": {...}}`. The old
+process then starts a successor, and sends back `serving` or an error.
 """
 
 import asyncio
@@ -20,7 +21,7 @@ from pathlib import Path
 
 import structlog
 
-from weft.kernel.aio import Tasks
+from weft.kernel.aio import Tasks, next_tick
 from weft.kernel.blocking import on_disk_or
 from weft.kernel.errors import DataDirProblem, EnvironmentProblem
 
@@ -33,6 +34,9 @@ PACKETS_MAX = 1024
 REPLY_TIMEOUT_S = 5.0  # timeout for the old process's answer, which normally comes at once
 SERVING = b"serving"
 MODE = 0o600
+# A server takes four streams from an instance: one that serves, one that starts, and so many that linger.
+LINGERING_MAX = 2
+POLL_S = 0.5
 _PEER = struct.Struct("3i")  # SO_PEERCRED: pid, uid, gid
 
 NamedSocket = tuple[str, socket.socket]
@@ -56,6 +60,7 @@ class Handover:
         self._tasks = Tasks()
         self._listener: socket.socket | None = None
         self._handed_over = False
+        self.linger_s = 0.0  # as the successor asks
 
     def start(self) -> None:
         """Listens for a successor on the handover socket. Raises DataDirProblem."""
@@ -92,6 +97,15 @@ class Handover:
                 await on_disk_or(None, self._path.parent, self._path.unlink, True)
         await self._tasks.close()
 
+    async def wait_until_outdated(self) -> None:
+        """Returns once LINGERING_MAX younger processes linger too. Each successor replaces the socket."""
+        seen: set[tuple[int, int]] = set()
+        while len(seen) <= LINGERING_MAX:
+            with contextlib.suppress(OSError):
+                if found := await on_disk_or(None, self._path.parent, self._path.stat):
+                    seen.add((found.st_ino, found.st_mtime_ns))
+            await next_tick(POLL_S)
+
     def _accept(self) -> None:
         assert self._listener is not None
         try:
@@ -110,7 +124,9 @@ class Handover:
             for packet, passed in _build_packets(list(self._sockets)):
                 socket.send_fds(successor, [packet], [it.fileno() for it in passed])
             reply = await _receive_packet(successor)
-            if reply == SERVING and not self._handed_over:
+            word, _, seconds = reply.partition(b" ")
+            if word == SERVING and not self._handed_over:
+                self.linger_s = float(seconds or 0)
                 self._handed_over = True
                 self._sockets.hand_over()
                 self._on_taken_over()
@@ -144,6 +160,7 @@ def _build_packets(sockets: Sequence[NamedSocket]) -> list[tuple[bytes, list[soc
             "names": [name for name, _ in some],
             "more": at + PER_PACKET < len(sockets),
             "reloads": True,
+            "lingers": True,
         }
         packets.append((json.dumps(content).encode(), [it for _, it in some]))
     return packets
@@ -169,13 +186,14 @@ def _uid_of(peer: socket.socket) -> int:
 class Takeover:
     """The new process's side of a hot restart. Calling `notify_serving` makes the old process drain."""
 
-    def __init__(self, sockets: list[NamedSocket], predecessor: socket.socket) -> None:
+    def __init__(self, sockets: list[NamedSocket], predecessor: socket.socket, can_linger: bool) -> None:
         self.sockets = sockets
         self._predecessor = predecessor
+        self._can_linger = can_linger
 
-    def notify_serving(self) -> None:
+    def notify_serving(self, linger_s: float = 0.0) -> None:
         with contextlib.suppress(OSError):  # the old process has exited already
-            self._predecessor.send(SERVING)
+            self._predecessor.send(b"%s %f" % (SERVING, linger_s) if self._can_linger else SERVING)
         self._predecessor.close()
 
     def close(self) -> None:
@@ -205,7 +223,7 @@ def inherit_sockets(state_dir: Path) -> Takeover | None:
     if predecessor is None:
         return None
     try:
-        return Takeover(_receive_sockets(predecessor), predecessor)
+        return _receive_sockets(predecessor)
     except (OSError, ValueError, KeyError) as error:
         predecessor.close()
         raise EnvironmentProblem(
@@ -213,7 +231,7 @@ def inherit_sockets(state_dir: Path) -> Takeover | None:
         ) from error
 
 
-def _receive_sockets(predecessor: socket.socket) -> list[NamedSocket]:
+def _receive_sockets(predecessor: socket.socket) -> Takeover:
     inherited: list[NamedSocket] = []
     for _ in range(PACKETS_MAX):
         packet, passed, flags, _ = socket.recv_fds(predecessor, PACKET_BYTES_MAX, PER_PACKET)
@@ -228,5 +246,5 @@ def _receive_sockets(predecessor: socket.socket) -> list[NamedSocket]:
             one.setblocking(False)
         inherited += zip(map(str, names), sockets, strict=True)
         if not content["more"]:
-            return inherited
+            return Takeover(inherited, predecessor, bool(content.get("lingers")))
     raise ValueError("too many handover packets")

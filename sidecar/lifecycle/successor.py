@@ -6,7 +6,7 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import structlog
 
@@ -47,9 +47,10 @@ def command() -> list[str]:
 
 
 class Successor:
-    """Starts one successor at a time. `pid` is 0 unless one is starting."""
+    """Starts one successor at a time. `pid` is 0 unless one is starting. `words` replace `command()`."""
 
-    def __init__(self) -> None:
+    def __init__(self, words: Sequence[str] = ()) -> None:
+        self._words = words
         self.pid = 0
 
     async def run(self, environment: Mapping[str, str] | None = None) -> str:
@@ -58,7 +59,9 @@ class Successor:
             log.warning("hot restart already in progress", pid=self.pid)
             return f"a hot restart is already in progress, in process {self.pid}"
         try:
-            self.pid = await asyncio.to_thread(_start, merge_environment(environment, os.environ))
+            self.pid = await asyncio.to_thread(
+                _start, self._words or command(), merge_environment(environment, os.environ)
+            )
         except (OSError, ValueError) as error:
             log.error("failed to start the new process; still serving", error=str(error))
             return f"failed to start the new process: {error}"
@@ -83,12 +86,12 @@ def merge_environment(requested: Mapping[str, str] | None, ours: Mapping[str, st
     return {name: value for name, value in requested.items() if name not in _OF_MAIN_PROCESS} | own
 
 
-def _start(environment: Mapping[str, str]) -> int:
+def _start(successor: Sequence[str], environment: Mapping[str, str]) -> int:
     """Starts the successor and returns its pid. Blocks, so use a thread. Raises OSError or ValueError."""
     environment = without_working_directory(environment)
     read, write = os.pipe()
     try:
-        words = [sys.executable, "-ISc", _DETACH, str(write), *command()]
+        words = [sys.executable, "-ISc", _DETACH, str(write), *successor]
         subprocess.run(words, pass_fds=[write], stdin=subprocess.DEVNULL, env=environment, check=False)
         os.set_blocking(read, False)
         return int(os.read(read, PID_BYTES_MAX))

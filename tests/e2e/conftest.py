@@ -26,7 +26,7 @@ def weft_tree(request: pytest.FixtureRequest) -> Iterator[Path]:
     nspawn_container.require()
     with image.folder() as folder:
         link_tree(with_weft(base_tree(request.param), request.param), tree := folder / "tree")
-        run_in(tree, "rm -rf /usr/lib/weft && mv /usr/lib/systemd/system/weft-*.service /etc/systemd/system")
+        run_in(tree, "rm -rf /usr/lib/weft && mv /usr/lib/systemd/system/weft-* /etc/systemd/system")
         yield tree
 
 

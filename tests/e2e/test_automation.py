@@ -9,13 +9,14 @@ import pytest
 
 from tests.e2e.package_load import APPLICATION, no_failed_call
 from tests.proving.scene import KEYS
-from tests.support.debian import package, released_package
+from tests.support.debian import archive, next_version, package, released_package
 from tests.support.sources import PROJECT
 from tests.support.ssh_hosts import ssh_hosts
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("ansible-playbook")]
 RELEASES = {"s1": 13, "s2": 12, "s3": 13, "vm1": 12, "vm2": 13}
+HOME = "cut -d '' -f 1 /proc/$(systemctl show --value -p MainPID 'weft-service@*')/cmdline"
 
 
 @pytest.fixture
@@ -62,7 +63,7 @@ def test_ansible_role_idempotently_builds_updates_and_repairs_cluster(playbook):
             assert processes(site) == before
 
             edit(playbook, "orders=9002", "orders=9002 --upstream stock=9004")
-            edit(playbook, "--port 9001", "--port 9001 --tag v2\n        stock: --port 9003")
+            edit(playbook, "orders.service", "orders.service --tag v2\n        stock: --port 9003")
             edit(playbook, "orders}", "orders}\n      - {source: web, destination: stock}")
             assert play(site, playbook) == {"s3": 1, "vm1": 3, "vm2": 1}
             site["vm2"].run("curl --fail 127.0.0.1:9004")
@@ -99,12 +100,38 @@ def test_ansible_role_upgrades_from_last_release_under_load(playbook):
             "cd /etc/weft/sidecars && weft services register --credential web.credential web.json "
             f"--token-file {KEYS}/services.token && systemctl enable --now weft-sidecar@web"
         )
-        edit(playbook, "web: --upstream orders=9002", "orders: --port 9001")
+        edit(playbook, "web: --upstream orders=9002 --unit web", "orders: --port 9001 --unit orders")
         eventually(lambda: has_three_voters(site), "three servers vote")
         with no_failed_call(caller):
             play(site, playbook)
         version = caller.run("weft --version").split()[1]
         assert [operator(site, it).count(version) for it in ("members", "proxies")] == [5, 3]
+
+
+def test_ansible_role_moves_between_versions_with_and_without_apt(playbook):
+    def versions():
+        return [it.run(HOME).split("/")[4] for it in (site["vm1"], site["vm2"])]
+
+    edit(playbook, "    s2: {ansible_host: 10.0.0.2}\n    s3: {ansible_host: 10.0.0.3}\n", "")
+    edit(playbook, "10.0.0.4", "10.0.0.2")
+    edit(playbook, "10.0.0.5", "10.0.0.3")
+    today = f"-e weft_archive={archive()}"
+    newer = f"-e weft_archive={next_version()}/weft.tgz -e weft_package={next_version()}/weft.deb"
+    with ssh_hosts(dict.fromkeys(("s1", "vm1", "vm2"), 12)) as site:
+        site["vm1"].run(f"systemd-run --unit orders {APPLICATION}")
+        site["vm2"].run("rm /usr/bin/apt-get")
+        play(site, playbook, today)
+        with no_failed_call(site["vm2"]):  # each service has one instance, so only a hot restart passes
+            assert play(site, playbook, today) == {}
+            before = versions()
+            play(site, playbook, newer)
+            assert all(".next" in it for it in versions())
+            play(site, playbook, today)
+            assert versions() == before
+        edit(playbook, " --unit orders.service", "")
+        play(site, playbook, f"--limit vm1 -e weft_package={released_package()}")
+        assert versions()[0].startswith("0.3.0")
+        eventually(lambda: site["vm2"].run("curl --fail 127.0.0.1:9002"), "a call", despite=AssertionError)
 
 
 def test_cloud_init_joins_machine_and_is_idempotent():

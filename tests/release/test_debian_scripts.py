@@ -1,8 +1,11 @@
 """Which versions the package's scripts keep. They run on a folder that stands for the root."""
 
+import os
 import re
 import shutil
 import subprocess
+
+import pytest
 
 from release.deb import TEMPLATES
 
@@ -46,6 +49,24 @@ def test_printed_rollback_command_works_and_next_upgrade_keeps_restored_version(
     subprocess.run(install(tmp_path, "1", "2").partition("run: ")[2].split(), check=True)
     install(tmp_path, "3")
     assert kept(tmp_path) == ["1", "3"]
+
+
+SYSTEMCTL = """#!/bin/sh
+[ "$1" != list-units ] || printf '%s loaded\\n' weft-service@old.service weft-service@web.service
+[ "$1" != reload ] || [ "$2" = weft-service@web.service ]
+"""
+
+
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_upgrade_reloads_proxies_and_survives_one_that_fails(tmp_path, monkeypatch, is_refused):
+    write(tmp_path / "bin/systemctl", SYSTEMCTL)
+    (tmp_path / "bin/systemctl").chmod(0o755)
+    (tmp_path / "run/systemd/system").mkdir(parents=True)
+    monkeypatch.setenv("PATH", f"{tmp_path}/bin:{os.environ['PATH']}")
+    monkeypatch.setenv("WEFT_NO_RELOAD", "1" if is_refused else "")
+    assert install(tmp_path, "1", "1") == ""
+    said = re.findall(r"^weft-service@(\w+).service (\w+)", install(tmp_path, "2"), re.M)
+    assert said == ([] if is_refused else [("old", "keeps"), ("web", "runs")])
 
 
 def test_only_purge_deletes_manual_install_and_state(tmp_path):

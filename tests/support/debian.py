@@ -15,7 +15,7 @@ from tests.support.released import RELEASES as RELEASED_COMMITS
 from tests.support.released import released_source
 
 PACKAGES = "systemd,systemd-sysv,systemd-resolved,dbus,python3,python3-venv,ca-certificates,iproute2,nftables"
-RELEASES = {12: "bookworm", 13: "trixie"}
+RELEASES = {11: "bullseye", 12: "bookworm", 13: "trixie"}
 _ADD = """
 export DEBIAN_FRONTEND=noninteractive LANG=C.UTF-8 LC_ALL=C.UTF-8
 printf '#!/bin/sh\\nexit 101\\n' > /usr/sbin/policy-rc.d && chmod +x /usr/sbin/policy-rc.d
@@ -25,11 +25,20 @@ apt-get clean
 rm -f /etc/systemd/system/multi-user.target.wants/* /etc/systemd/system/timers.target.wants/* /etc/init.d/*
 echo '127.0.0.1 localhost' > /etc/hosts && : > /etc/resolv.conf
 """
+_RENAME = """
+dpkg-deb --raw-extract "$1" root && cd root
+rm DEBIAN/md5sums usr/lib/weft/lib/*/site-packages/weft/__pycache__/__init__.*
+sed -i '/^__version__ = /s/"$/.next"/' usr/lib/weft/lib/*/site-packages/weft/__init__.py
+sed -i 's/+standalone/.next&/' DEBIAN/control DEBIAN/postinst
+dpkg-deb -Znone --build . ../weft.deb >/dev/null
+"""
+_PACK = 'tar -C "$1" --transform "s,^[.],weft-$2,S" -cf - . | gzip -1 > weft.tgz'
 
 
 def base_tree(release: int = 12) -> Path:
     """It takes 400 MB, and two minutes to build."""
-    command = ["debootstrap", "--variant=minbase", f"--include={PACKAGES}", RELEASES[release]]
+    packages = PACKAGES.replace("systemd-resolved,", "") if release == 11 else PACKAGES  # part of its systemd
+    command = ["debootstrap", "--variant=minbase", f"--include={packages}", RELEASES[release]]
 
     def build(tree: Path) -> None:
         done = subprocess.run([*command, tree], capture_output=True, text=True)
@@ -104,6 +113,30 @@ def package(*, is_standalone: bool = True) -> Path:
         deb.build(Path(shutil.copy(_wheel(), folder)), standalone_home() if is_standalone else None)
 
     return next(_of_today("package", is_standalone or deb.PYTHON, build).glob("*.deb"))
+
+
+def archive() -> Path:
+    def build(folder: Path) -> None:
+        folder.mkdir()
+        _pack(standalone_home(), build_version(), folder)
+
+    return _of_today("archive", _PACK, build) / "weft.tgz"
+
+
+def next_version() -> Path:
+    """A folder with `weft.deb` and `weft.tgz`: today's standalone build, whose version ends in `.next`."""
+
+    def build(folder: Path) -> None:
+        folder.mkdir()
+        subprocess.run(["sh", "-ec", _RENAME, "rename", package()], cwd=folder, check=True)
+        _pack(folder / "root/usr/lib/weft", f"{build_version()}.next", folder)
+        shutil.rmtree(folder / "root")
+
+    return _of_today("next", (_RENAME, _PACK), build)
+
+
+def _pack(home: Path, version: str, folder: Path) -> None:
+    subprocess.run(["sh", "-ec", _PACK, "pack", home, version], cwd=folder, check=True)
 
 
 def released_package() -> Path:

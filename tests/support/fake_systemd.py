@@ -13,7 +13,7 @@ class FakeSystemd:
             monkeypatch.setattr(module, "state_of", self._state_of)
         monkeypatch.setattr(systemd, "require", lambda: None)
         monkeypatch.setattr(systemd, "show", lambda unit, _: self._state_of(unit).active)
-        monkeypatch.setattr(systemd, "stop", self.running.discard)
+        monkeypatch.setattr(systemd, "stop", lambda *units: self.running.difference_update(units))
         monkeypatch.setattr(systemd, "_systemctl", lambda *words: self.enabled.update(words[2:]))
         monkeypatch.setattr(systemd, "_run_job", self._run_job)
 

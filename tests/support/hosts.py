@@ -233,6 +233,14 @@ class BootedHost(Host):
                 self._journal = self.journal()
         super().power_off()
 
+    def reboot(self) -> None:
+        """An orderly shutdown, and a boot. The journal of the last boot is lost."""
+        with Path(f"/proc/{self._pid}/ns/net").open():  # keeps its cable, which `power_off` pulls
+            self.run("systemctl --no-block poweroff", check=False)
+            self._booted.wait_for_shutdown()
+            super().power_off()
+        self.power_on()
+
     def journal(self) -> str:
         """Of all its boots."""
         typed = "journalctl --no-pager --all --output=short-monotonic"

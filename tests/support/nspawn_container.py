@@ -105,6 +105,9 @@ class Booted:
             for folder, _, _ in os.walk(group, topdown=False):
                 _remove_group(Path(folder))
 
+    def wait_for_shutdown(self) -> None:
+        self._nspawn.wait(300)
+
     def power_off(self) -> None:
         """All its processes end at once."""
         if self._nspawn.poll() is None:

@@ -14,6 +14,8 @@ from weft_cli.program import root
 
 UNITS = sorted((PROJECT / "systemd").glob("*.service"))
 REDIRECT = PROJECT / "systemd/weft-redirect@.service"
+STEPS = [PROJECT / f"systemd/weft-{it}@.service" for it in ("traffic", "upstreams")]
+DAEMONS = [it for it in UNITS if it not in STEPS]
 EXPOSURE_MAX = "30"  # of 100; 0 is nothing exposed
 PROGRAM = "/opt/weft/bin/weft"
 
@@ -26,13 +28,13 @@ def settings(unit: Path) -> dict[str, str]:
 
 def test_each_process_has_systemd_unit() -> None:
     names = ["agent", "gateway@", "redirect@", "server", "service@", "sidecar@"]
-    assert [unit.name for unit in UNITS] == [f"weft-{name}.service" for name in names]
+    assert [unit.name for unit in DAEMONS] == [f"weft-{name}.service" for name in names]
 
 
 @pytest.mark.peer("systemd-analyze")
 def test_units_pass_systemd_analyze_verify(tmp_path: Path) -> None:
     copies = []
-    for unit in UNITS:
+    for unit in (*UNITS, *(PROJECT / "systemd").glob("*.target")):
         copy = tmp_path / unit.name.replace("@", "@web-1")
         copy.write_text(unit.read_text().replace(PROGRAM, "/bin/true"))
         copies.append(str(copy))
@@ -63,19 +65,21 @@ def test_redirect_unit_has_only_cap_net_admin_and_no_ip_sockets() -> None:
     assert said["RestrictAddressFamilies"] == "AF_UNIX AF_NETLINK"
 
 
-@pytest.mark.parametrize("unit", [it for it in UNITS if it != REDIRECT], ids=lambda unit: str(unit.name))
+@pytest.mark.parametrize("unit", [it for it in DAEMONS if it != REDIRECT], ids=lambda unit: str(unit.name))
 def test_unit_has_required_service_settings(unit: Path) -> None:
     said = settings(unit)
     wanted = {"Type": "notify", "DynamicUser": "yes", "NoNewPrivileges": "yes", "CapabilityBoundingSet": ""}
     assert wanted.items() <= said.items()
-    assert {"WatchdogSec", "LoadCredential", "StateDirectory", "TimeoutStopSec"} <= said.keys()
-    assert "ExecReload" in said or unit.stem in (
-        "weft-service@",
-        "weft-gateway@",
-    )  # each start registers anew
+    assert {"WatchdogSec", "LoadCredential", "StateDirectory", "TimeoutStopSec", "ExecReload"} <= said.keys()
 
 
-RUN = [(unit, "ExecStart") for unit in UNITS] + [(PROJECT / "systemd/weft-sidecar@.service", "ExecReload")]
+def test_application_waits_for_no_unit_that_waits_for_the_registry() -> None:
+    assert "weft-" not in settings(PROJECT / "systemd/weft-upstreams@.service")["After"]
+    wants = [line for unit in UNITS for line in unit.read_text().splitlines() if line.startswith("Wants=")]
+    assert "weft-upstreams@" not in "".join(wants)
+
+
+RUN = [(unit, when) for unit in UNITS for when, it in settings(unit).items() if it.startswith(PROGRAM)]
 
 
 @pytest.mark.parametrize(("unit", "when"), RUN, ids=lambda it: getattr(it, "name", it))
@@ -83,14 +87,14 @@ def test_unit_uses_only_existing_cli_flags(unit: Path, when: str) -> None:
     program, name, *flags = shlex.split(settings(unit)[when])
     assert program == PROGRAM
     command = root.get_command(click.Context(root), name)
-    if isinstance(command, click.Group) and flags[0] in command.commands:
+    if isinstance(command, click.Group) and flags[0] != "%i":
         command = command.commands[flags[0]]
     assert command is not None
     known = {option for parameter in command.params for option in parameter.opts}
     assert {flag for flag in flags if flag.startswith("--")} <= known
 
 
-@pytest.mark.parametrize("unit", UNITS, ids=lambda unit: str(unit.name))
+@pytest.mark.parametrize("unit", DAEMONS, ids=lambda unit: str(unit.name))
 def test_unit_restarts_without_limit_and_pauses_after_error(unit: Path, tmp_path: Path) -> None:
     said = settings(unit)
     assert (said["StartLimitIntervalSec"], said["Restart"]) == ("0", "on-failure")

@@ -45,7 +45,8 @@ OTHER_VARIABLES = {
     "PYTHONPATH": "Python's search path. Weft leaves the working directory out of it.",
     "CREDENTIALS_DIRECTORY": "systemd sets it. A server looks there for the credential `weft-ca-key`.",
     "NOTIFY_SOCKET WATCHDOG_USEC MAINPID": "systemd sets these for readiness, its watchdog and reloads.",
-    "WEFT_SUPERVISOR_PID _WEFT_COMPLETE": "Weft sets these itself, for its sidecar and for completion.",
+    "WEFT_SUPERVISOR_PID WEFT_IS_SUCCESSOR _WEFT_COMPLETE": "Weft sets these itself, for its sidecar, for a "
+    "hot restart and for completion.",
     "CC CFLAGS": "The compiler of the sidecar's hot path, and its flags.",
     "WEFT_BUILD_CACHE": "A directory that keeps compiled modules between builds.",
 }

@@ -2,7 +2,7 @@
 
 import click
 
-from ..units import redirects, systemd
+from ..units import application, redirects, systemd
 from ..views.output import report, say
 
 FOLDER = systemd.SETTINGS / "services"
@@ -11,7 +11,7 @@ FOLDER = systemd.SETTINGS / "services"
 @click.command()
 @click.argument("service", metavar="NAME")
 def command(service: str) -> None:
-    """Remove the local service NAME from the mesh, without failing a request."""
+    """Remove the local service NAME from the mesh, without failing a request. Its program keeps running."""
     systemd.require()
     if service not in enabled_services():
         others = ", ".join(enabled_services()) or "none"
@@ -26,6 +26,7 @@ def enabled_services() -> list[str]:
 
 
 def disable_service(service: str) -> None:
+    application.detach(service)
     systemd.stop(systemd.sidecar_unit(service))
     if service in redirects.configured_ports():
         redirects.turn_off(service, keeps_sidecar=False)

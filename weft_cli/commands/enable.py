@@ -13,11 +13,11 @@ from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
 
 from ..client.api import ApiClient, ApiError, is_local, lazy_api_options, reject_cluster_flag
 from ..client.permissions import may_write
-from ..options.basic import require_single_word
+from ..options.basic import parse_unit_name, require_single_word
 from ..options.checks import check_options, meta_option, ports_option
 from ..options.redirect import validate_service_name
 from ..supervisor.options import build_checks, build_instance
-from ..units import service_token, systemd
+from ..units import application, service_token, systemd
 from ..units.settings_files import parse_env_file, with_variables
 from ..units.state import state_of
 from ..views.output import report, say
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 EPILOG = """
 \b
 orders listens on port 9001 and calls billing at 127.0.0.1:9002:
-  weft enable orders --port 9001 --upstream billing=9002 --token-file orders.token
+  weft enable orders --port 9001 --upstream billing=9002 --unit orders.service --token-file orders.token
 """
 
 
@@ -51,11 +51,21 @@ orders listens on port 9001 and calls billing at 127.0.0.1:9002:
 @click.option(
     "--id", default="", metavar="ID", help="The instance's id. Later runs keep it.  [default: NAME-PORT]"
 )
+@click.option(
+    "--unit",
+    metavar="UNIT",
+    help="The program's systemd service. It then starts after its upstreams are ready, is drained before it "
+    "stops, and stops before the sidecar at a shutdown.",
+)
 @meta_option
 @check_options
 @lazy_api_options
 def command(
-    service: str, upstream: tuple[str, ...], connect: "Callable[[], ApiClient]", **params: Any
+    service: str,
+    upstream: tuple[str, ...],
+    unit: str | None,
+    connect: "Callable[[], ApiClient]",
+    **params: Any,
 ) -> None:
     """Run the sidecar of the service NAME as a systemd unit. You start the program yourself.
 
@@ -63,10 +73,13 @@ def command(
     Run it again with all flags to change them: only a new default port, --id or --http-addr restarts the
     sidecar. Your own lines in the file stay. If nothing differs, the command prints the line `unchanged`.
 
+    --unit adds a drop-in to the program's unit. The command never starts or restarts that unit.
+
     Without a token, a service keeps the one that it has. A token that can create tokens is never stored. The
     service then keeps its own, or gets a new one with only its identity.
     """
     validate_service_name(service, "NAME")
+    unit = None if unit is None else parse_unit_name(unit)
     upstream = tuple(require_single_word(it, "--upstream") for it in upstream)  # spaces split WEFT_UPSTREAM
     environment, token = systemd.sidecar_files(service)
     connected = reject_cluster_flag(connect())
@@ -83,6 +96,8 @@ def command(
         validate_service_name(name, "--upstream")
     systemd.require()
     systemd.require_runnable(systemd.SIDECAR)
+    if unit:
+        application.check(unit)
     _require_registry(api)
     require_member(api)
     systemd.install(systemd.SIDECAR)
@@ -95,6 +110,7 @@ def command(
         raise
     if choice.message:
         say(choice.message, err=True)
+    has_changed |= _set_application(service, unit)
     report(f"Enabled: {service}, as {instance.id}", has_changed=has_changed)
 
 
@@ -134,6 +150,19 @@ def _apply(api: ApiClient, instance: "Instance", variables: dict[str, str]) -> b
         return has_started or wanted != before or outcome is UpdateOutcome.APPLIED
     except EnvironmentProblem as error:
         raise EnvironmentProblem(f"{error}; {_roll_back(service, before)}") from None
+
+
+def _set_application(service: str, unit: str | None) -> bool:
+    """Returns whether anything changed."""
+    from ..supervisor.updates import Request, Step, ask
+
+    if unit:
+        if not state_of(unit).is_installed:
+            say(f"warning: there is no unit {unit} yet; the drop-in applies once it is installed", err=True)
+        return application.attach(service, unit)
+    if has_changed := application.detach(service):
+        ask(systemd.SIDECAR_STATE / service, Request(Step.ADMIT))  # nothing else would end a drain now
+    return has_changed
 
 
 def _require_registry(api: ApiClient) -> None:

@@ -12,7 +12,7 @@ from ..client.api import ApiClient, api_options
 from ..options.basic import host_option, seconds_between
 from ..options.checks import port_option
 from ..options.redirect import validate_service_name
-from ..options.sidecar import sidecar_options
+from ..options.sidecar import linger_option, sidecar_options
 from ..supervisor.options import supervise
 from ..views.output import show_result, takes_format
 
@@ -99,6 +99,7 @@ def mesh(api: ApiClient, wan_address: str, wan_bind: str, **params: Any) -> int:
 
 
 @_gateway_command
+@linger_option
 @click.option("--api", "is_api", is_flag=True, envvar="WEFT_API", help="Use an api-gateway entry instead.")
 def ingress(api: ApiClient, is_api: bool, **params: Any) -> int:
     """Route calls from outside into the mesh.
@@ -113,6 +114,7 @@ def ingress(api: ApiClient, is_api: bool, **params: Any) -> int:
 
 
 @_gateway_command
+@linger_option
 @port_option("The port for sidecars.", default=[EGRESS_PORT], show_default=True)
 def egress(api: ApiClient, **params: Any) -> int:
     """Carry calls to services outside the mesh.

@@ -11,10 +11,11 @@ from weft.kernel.errors import WeftError
 
 from ..client.api import ApiClient, lazy_api_options, reject_cluster_flag
 from ..redirect import nft
-from ..units import redirects, systemd
+from ..units import application, redirects, systemd
 from ..units.state import weft_units
 from ..views.output import report, say
 from . import redirect_names
+from .disable import enabled_services
 from .join import AGENT
 from .join_server import has_server
 from .leave_servers import NodeRemoval
@@ -36,6 +37,8 @@ def command(connect: Callable[[], ApiClient]) -> None:
     """
     systemd.require()
     departure, before = NodeRemoval(reject_cluster_flag(connect())), _installed_state()
+    for service in enabled_services():
+        application.detach(service)
     systemd.stop(*_proxy_units())
     _remove_redirects()
     departure.leave_via_agent()
@@ -73,7 +76,10 @@ def _remove_redirects() -> None:
 
 
 def _remove_files() -> None:
-    settings, names = systemd.SETTINGS, ("weft-agent", "weft-redirect", *PROXIES)
+    settings, names = (
+        systemd.SETTINGS,
+        ("weft-agent", "weft-redirect", "weft-traffic", "weft-upstreams", *PROXIES),
+    )
     units = [it for name in names for it in systemd.UNITS.glob(f"{name}[.@]*")]
     for name in names:
         shutil.rmtree(Path("/var/lib/private") / name, ignore_errors=True)

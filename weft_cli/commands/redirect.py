@@ -18,6 +18,7 @@ from weft.kernel.transparent import LISTENER_PORT
 
 from ..doctor.redirects import name_problems, redirect_states
 from ..options.aliases import command_alias, flag_alias
+from ..options.basic import parse_unit_name
 from ..options.redirect import (
     build_redirect,
     dry_run_option,
@@ -92,7 +93,7 @@ def on(service: str, unit: tuple[str, ...], dry_run: bool, **params: Any) -> Non
     """
     if unit and params["user"]:
         raise click.UsageError("specify either --unit or --user")
-    units = [] if params["user"] else [_unit_name(it) for it in unit or (service,)]
+    units = [] if params["user"] else [parse_unit_name(it) for it in unit or (service,)]
     ports = redirects.configured_ports()
     port = params["redirect_port"] or ports.get(service) or machine.free_port(ports.values())
     redirect = build_redirect(service, port, params, redirects.slice_of(service) if units else "")
@@ -212,9 +213,3 @@ def _uid_lookup(user_or_path: str) -> Callable[[], int | None]:
         return partial(machine.owner_of, Path(user_or_path))
     uid = machine.lookup_user(user_or_path).pw_uid
     return lambda: uid
-
-
-def _unit_name(text: str) -> str:
-    if not re.fullmatch(r"\w[\w:.@\\-]{0,240}", text, re.ASCII):
-        raise click.BadParameter(f"{text[:80]!r} is not a valid unit name", param_hint="--unit")
-    return text.removesuffix(".service") + ".service"

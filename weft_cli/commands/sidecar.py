@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ..client.api import lazy_api_options
-from ..options.sidecar import SUPERVISOR_VARIABLE, sidecar_options
+from ..options.sidecar import SUPERVISOR_VARIABLE, linger_option, sidecar_options
 from ..supervisor.options import INSTANCE_OPTIONS, instance_options, run_instance
 
 if TYPE_CHECKING:
@@ -46,6 +46,7 @@ option is also read from the environment: WEFT_CREDENTIAL, WEFT_REGISTRY, and so
 )
 @instance_options
 @sidecar_options
+@linger_option
 @click.option(
     "--takeover",
     is_flag=True,
@@ -116,6 +117,7 @@ def _build_config(credential: Path, takeover: bool, params: Mapping[str, Any]) -
         log_format=params["log_format"],
         ready_file=params["ready_file"],
         drain_timeout_s=params["drain_timeout"],
+        linger_s=params["linger"],
     )
 
 

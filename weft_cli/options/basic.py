@@ -77,6 +77,16 @@ def parse_timeout(_context: click.Context, _option: click.Parameter, text: str) 
         return parse_seconds(text)
 
 
+def parse_unit_name(text: str) -> str:
+    """Parses the name of a systemd service, with or without its suffix. Raises BadParameter."""
+    if not re.fullmatch(r"\w[\w:.@\\-]{0,240}", text, re.ASCII):
+        raise click.BadParameter(f"{text[:80]!r} is not a valid unit name", param_hint="--unit")
+    name = text.removesuffix(".service")
+    if name.endswith(("@", ".socket", ".target", ".timer")):
+        raise click.BadParameter(f"{text}: name a service that runs the program itself", param_hint="--unit")
+    return f"{name}.service"
+
+
 def percent(text: str) -> float:
     """Parses a percentage, with or without "%". Raises BadParameter."""
     with suppress(ValueError):

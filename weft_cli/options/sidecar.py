@@ -7,11 +7,22 @@ from typing import Any
 import click
 from click.decorators import FC
 
-from .basic import log_level_option, parse_timeout
+from .basic import log_level_option, parse_timeout, seconds_between
 
 SUPERVISOR_VARIABLE = "WEFT_SUPERVISOR_PID"
 """Passes the supervisor's pid to its sidecar. It is a variable, because after a rollback the supervisor
 starts an older sidecar, which would reject an unknown flag."""
+
+LINGER_S_MAX = 7 * 24 * 3600.0  # an old version should not run for ever
+
+linger_option = click.option(
+    "--linger",
+    callback=seconds_between(0, LINGER_S_MAX),
+    default="0s",
+    metavar="DURATION",
+    help="In a hot restart, how long the process that this one replaces keeps its open connections and "
+    "streams. Weft's systemd units set 1h.  [default: --drain-timeout]",
+)
 
 _OPTIONS = (
     click.option(

@@ -57,6 +57,12 @@ class Claim:
             )
         return not rival
 
+    async def inherit(self) -> None:
+        """Takes the id from a supervisor that this one replaces. That one frees this lock last."""
+        while not self._lock(self._registration.name):  # noqa: ASYNC110 - another process holds it
+            await asyncio.sleep(POLL_S / 5)
+        self._lock(f"{self._registration.name} application")
+
     def lock_directory(self, path: Path) -> None:
         """Creates and locks the state directory. Raises DataDirProblem."""
         try:

@@ -53,6 +53,16 @@ class CredentialFile:
             on_retry(f"cannot register yet: {failure}")
             await asyncio.sleep(START_PAUSE_S if may_be_starting else RETRY_DELAY_S)
 
+    def adopt(self, text: str, *, is_old: bool) -> None:
+        """Uses the `text` of a supervisor that this one replaces. A registration would revoke it."""
+        self._current = Credential.from_json(text.encode())
+        self.is_old, self.instance_key = is_old, self._current.instance_key
+
+    @property
+    def text(self) -> str:
+        assert self._current is not None
+        return self._current.to_json().decode()
+
     async def replace(self) -> None:
         """Gets a credential for the next sidecar, or keeps the old one in an outage. Raises ApiError."""
         while (failure := await self._try_register()) and not await self._is_usable():

@@ -1,6 +1,8 @@
 """The service instance that a command registers, and the API calls that keep it registered."""
 
+import contextlib
 import socket
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Any
 from urllib.parse import urlsplit
@@ -150,6 +152,11 @@ class Registration:
         api.call("PUT", "/v1/agent/service/register", {}, instance.definition())
         self.instance, self.api = instance, api
 
+    def adopt(self, instance: Instance, token: str) -> None:
+        """Continues the registration of a supervisor that this one replaces. Its maintenance stays."""
+        self.instance, self.api = instance, self.api.with_token(token).without_waiting()
+        self._is_new = False
+
     def register(self) -> Credential:
         """Registers the instance, even if it exists. This revokes its earlier credential."""
         body = self.instance.definition()
@@ -166,9 +173,20 @@ class Registration:
 
     def _leave_maintenance(self) -> None:
         """Ends a maintenance that the last run has left on. One that began during this run stays."""
-        for each in instance_and_sidecar_ids(self.api, self.instance.id) if self._is_new else ():
-            self.api.call("PUT", f"/v1/agent/service/maintenance/{each}", {"enable": "false"})
+        if self._is_new:
+            self.end_maintenance(instance_and_sidecar_ids(self.api, self.instance.id))
         self._is_new = False
+
+    def end_maintenance(self, ids: Iterable[str]) -> None:
+        for each in ids:
+            self.api.call("PUT", f"/v1/agent/service/maintenance/{each}", {"enable": "false"})
+
+    def ids_in_use(self) -> list[str]:
+        """Returns the ids of the instance and of its sidecar, except those known to be in maintenance."""
+        ids, checks = (self.instance.id, f"{self.instance.id}-sidecar-proxy"), {}
+        with contextlib.suppress(WeftError):
+            checks = self.api.fresh_copy(SHORT_TIMEOUT_S).get("/v1/agent/checks")
+        return [it for it in ids if f"_service_maintenance:{it}" not in checks]
 
     def enter_maintenance(self) -> None:
         path = f"/v1/agent/service/maintenance/{self.instance.id}"

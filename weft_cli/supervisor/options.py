@@ -109,13 +109,17 @@ def supervise(
     from ..options.sidecar import sidecar_flags
     from .application import Program
     from .child_process import exit_with_signal
+    from .hot_restart import SUCCESSOR_VARIABLE
     from .instance import Registration
     from .supervisor import InstanceSupervisor, SupervisorSettings
 
     linux.check_kernel()
     logs.configure(params["log_level"], style=params["log_format"])
     ours = {f"WEFT_{name.upper()}" for name in ("service", "ready_file", "state_dir", *INSTANCE_OPTIONS)}
+    is_successor = bool(os.environ.pop(SUCCESSOR_VARIABLE, ""))
     inherited = without_working_directory(child_environment(os.environ))
+    if linger_s := params.get("linger"):
+        inherited["WEFT_LINGER"] = f"{linger_s:f}s"  # an older sidecar would reject the flag
     environment = child_environment(os.environ)
     for_application = _without_secrets(environment, params["pass_token"]) if user else environment
     program = None
@@ -132,6 +136,7 @@ def supervise(
         state_dir=params["state_dir"],
         checks=build_checks(params),
         reread=partial(_reparse_options, api, params),
+        is_successor=is_successor,
     )
     code = asyncio.run(InstanceSupervisor(Registration(api, instance), plan, holder).run())
     if code >= 0:

@@ -4,6 +4,9 @@ The supervisor registers the instance, starts the sidecar, waits for the upstrea
 It then reports to the registry whether the application is ready. On a signal, it drains the
 instance, stops both processes and deregisters. It restarts a sidecar that dies. When the application exits,
 it stops everything.
+
+Without an application, it serves the socket of `updates`. There, the application's systemd unit asks for a
+drain, and a reload for a `hot_restart`.
 """
 
 import asyncio
@@ -21,7 +24,7 @@ from typing import TYPE_CHECKING, Any
 import structlog
 
 from weft.kernel import shared_network, systemd
-from weft.kernel.aio import Tasks, next_tick
+from weft.kernel.aio import Tasks, next_tick, run_until_first
 from weft.kernel.blocking import on_disk
 from weft.kernel.credential import SUPERVISED_FILE
 from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
@@ -33,7 +36,7 @@ from weft.kernel.troubles import TROUBLES
 
 from ..client.api import ApiError
 from ..options.sidecar import SUPERVISOR_VARIABLE
-from . import status, updates
+from . import hot_restart, status, updates
 from .application import FORWARDED, Application, Program
 from .application_check import LOOPBACK, Checks, HealthResult, check, check_listening, foreign_listeners
 from .child_process import SIGNALLED, Child, reap
@@ -43,8 +46,9 @@ from .instance import TTL_S, Instance, Registration
 from .process_tree import catches_signal, is_stopped
 from .scratch import Scratch
 from .status import Status
-from .updates import Update, UpdateOutcome
+from .updates import Inheritance, Reply, Request, Step, Update, UpdateOutcome
 from .upstream_readiness import (
+    UPSTREAMS_S,
     fetch_unready_upstreams,
     get_admin_json,
     is_dialed_directly,
@@ -55,6 +59,7 @@ from .upstream_readiness import (
 if TYPE_CHECKING:
     from ..redirect.controller import RedirectController
 
+MESH_GATEWAY = "mesh-gateway"
 POLL_S = 0.25  # the poll interval during the start
 WATCH_S = 1.0  # the check interval once the application listens
 REPORT_S = TTL_S / 3
@@ -65,7 +70,6 @@ CONNECTED_S = 2.0  # how often to ask a sidecar that is not well for its state
 RECONNECT_TIMEOUT_S = 30.0  # the time a sidecar gets to reach live servers; it dials at least every 10 s
 # The longest wait for the registry's health probe of a new sidecar to pass. The probe runs once a second.
 PROBED_S = 3.0
-UPSTREAMS_S = 15.0  # the longest wait for upstreams, since two services may be waiting for each other
 SILENT_S = 10.0  # log a warning if the application does not listen by then
 UPDATE_S = 15.0  # the longest wait for the sidecar to listen on new upstreams
 NOTICE_S = 1.0  # the time for callers, including peers, to learn that an instance is leaving
@@ -88,6 +92,7 @@ class SupervisorSettings:
     state_dir: Path | None
     checks: Checks
     reread: Callable[[Instance, Mapping[str, str]], tuple[Instance, Checks] | None]
+    is_successor: bool = False  # it replaces the supervisor that runs in `state_dir`
 
 
 class InstanceSupervisor:
@@ -121,6 +126,11 @@ class InstanceSupervisor:
         self._verdict = HealthResult(is_healthy=False)
         self._sidecar_state: Mapping[str, Any] | None = None  # its `/ready`, or None while it is well
         self._report_error = ""  # why the last health report failed
+        self._changing = asyncio.Lock()  # held for an update, a drain or a hot restart
+        self._is_drained = False  # the application's unit is stopping, or has stopped
+        self._own_maintenance: list[str] = []  # the ids that such a drain has put into maintenance
+        self._replacement = hot_restart.Replacement()
+        self._is_owner = not plan.is_successor  # only the owner changes the registration
 
     async def run(self) -> int:
         """Runs the instance until it ends. Returns the application's exit code. Raises WeftError. After stop
@@ -139,6 +149,8 @@ class InstanceSupervisor:
             self._spawn(shared_network.watch(), "shared network")
             try:
                 code = await self._exit
+                if self._replacement.successor_pid:
+                    return await self._retire()
                 return await self._shut_down() if code is None else code
             except shared_network.NetworkLost:
                 self._skip_wait.set()  # no open request can finish
@@ -186,24 +198,9 @@ class InstanceSupervisor:
     # --- start ---
 
     async def _start(self) -> None:
-        if not await self._claim.acquire():
-            self._plan = replace(self._plan, state_dir=None)
-        instance = self._registration.instance
-        address = status.socket_address(self._registration.api.registry, instance.service, instance.id)
-        self._spawn(status.serve(address, self._full_status), "status")
-        state_dir = self._plan.state_dir
-        if state_dir:
-            self._claim.lock_directory(state_dir)
-        path = state_dir / SUPERVISED_FILE if state_dir else None
-        self._credential = credential = CredentialFile(self._registration, path)
-        await credential.obtain(lambda reason: self._set_status(status.STARTING, reason))
-        if credential.is_old:
-            self._set_status(status.STARTING, "no server answers; serving if the saved certificate is valid")
-        self._spawn(self._supervise_sidecar(credential), "sidecar")
-        self._spawn(self._watch_connection(credential), "servers")
-        while not await asyncio.to_thread(self._ready_file.exists):  # noqa: ASYNC110 - another process makes it
-            await asyncio.sleep(POLL_S / 5)
-        self._has_served, self._must_resume = True, credential.is_old
+        credential = await (self._start_anew() if self._is_owner else self._start_as_successor())
+        # A successor registers again, because its version or its settings may describe the instance anew.
+        self._has_served, self._must_resume = True, credential.is_old or self._plan.is_successor
         if self._holder is not None:
             self._holder.update()
             self._spawn(self._holder.watch_sidecar(), "redirect")
@@ -219,12 +216,57 @@ class InstanceSupervisor:
         else:
             if self._registration.instance.kind and not credential.is_old:
                 await self._send_health(HealthResult(is_healthy=True))
-            if state_dir and not self._registration.instance.kind:
-                self._spawn(updates.serve(state_dir, self._update), "updates")
+            if self._plan.state_dir:
+                self._spawn(updates.serve(self._plan.state_dir, self._answer), "updates")
             self._announce_ready()  # report readiness now: the application's systemd unit may wait for ours
         self._spawn(self._report_health_loop(), "health")
         if self._registration.instance.port:
             self._spawn(self._warn_callers_loop(), "callers")
+
+    async def _start_anew(self) -> CredentialFile:
+        """Registers the instance, and returns once its sidecar serves."""
+        if not await self._claim.acquire():
+            self._plan = replace(self._plan, state_dir=None)
+        self._occupy()
+        path = self._plan.state_dir / SUPERVISED_FILE if self._plan.state_dir else None
+        self._credential = credential = CredentialFile(self._registration, path)
+        await credential.obtain(lambda reason: self._set_status(status.STARTING, reason))
+        if credential.is_old:
+            self._set_status(status.STARTING, "no server answers; serving if the saved certificate is valid")
+        self._spawn(self._supervise_sidecar(credential), "sidecar")
+        self._spawn(self._watch_connection(credential), "servers")
+        await self._await_sidecar()
+        return credential
+
+    async def _start_as_successor(self) -> CredentialFile:
+        """Returns once our sidecar serves, and the old supervisor has let go of the instance."""
+        if (state_dir := self._plan.state_dir) is None:
+            raise EnvironmentProblem("a hot restart needs --state-dir")
+        old = await hot_restart.inherit(state_dir, self._registration)
+        self._is_drained, self._own_maintenance = old.is_drained, old.own_maintenance
+        self._is_outage = old.is_outage
+        self._credential = credential = CredentialFile(self._registration, state_dir / SUPERVISED_FILE)
+        credential.adopt(old.credential, is_old=old.is_credential_old)
+        self._spawn(self._supervise_sidecar(credential), "sidecar")
+        await self._await_sidecar()
+        await hot_restart.take_over(state_dir)
+        await self._claim.inherit()
+        self._is_owner = True
+        self._occupy()
+        self._tasks.spawn(systemd.feed_watchdog(), "watchdog")  # it is armed already
+        self._spawn(self._watch_connection(credential), "servers")
+        return credential
+
+    def _occupy(self) -> None:
+        instance = self._registration.instance
+        address = status.socket_address(self._registration.api.registry, instance.service, instance.id)
+        self._spawn(status.serve(address, self._full_status), "status")
+        if self._plan.state_dir:
+            self._claim.lock_directory(self._plan.state_dir)
+
+    async def _await_sidecar(self) -> None:
+        while not await asyncio.to_thread(self._ready_file.exists):  # noqa: ASYNC110 - another process makes it
+            await asyncio.sleep(POLL_S / 5)
 
     @property
     def _ready_file(self) -> Path:
@@ -241,6 +283,8 @@ class InstanceSupervisor:
             flags = ["--credential", str(copy), "--ready-file", str(self._ready_file)]
             if self._plan.state_dir is not None:
                 flags.append(f"--state-dir={self._plan.state_dir}")
+            if not self._is_owner:
+                flags.append("--takeover")
             self._sidecar = Child(
                 (*own_command(), "sidecar", *self._plan.sidecar, *flags),
                 {**self._plan.environment, SUPERVISOR_VARIABLE: str(os.getpid())},
@@ -248,6 +292,9 @@ class InstanceSupervisor:
             begun = time.monotonic()
             if await self._sidecar.wait() == 2:
                 raise EnvironmentProblem("the sidecar rejected its settings; see the line above")
+            await self._replacement.is_idle.wait()  # a sidecar that was replaced must not start again
+            if not self._is_owner:
+                raise EnvironmentProblem("the new sidecar failed to start; see the line above")
             if not credential.is_old and not self._announced:
                 if self._registration.instance.kind:
                     raise EnvironmentProblem("the gateway failed to start; see the line above")
@@ -345,6 +392,7 @@ class InstanceSupervisor:
             if self._must_resume and verdict.is_healthy and not self._announced:
                 self._announce_ready()  # report readiness despite the outage; callers still know the instance
             is_due = now - reported_at >= REPORT_S - WATCH_S / 2  # a beat may come a little early
+            is_due |= self._must_end_maintenance
             if (verdict != reported or is_due) and await self._send_health(verdict):
                 if verdict.is_healthy and not self._announced:
                     self._announce_ready()
@@ -378,6 +426,8 @@ class InstanceSupervisor:
                     moved = replace(registration.instance, local_address=verdict.host)
                     await asyncio.to_thread(registration.update, moved, registration.api.token)
             await asyncio.to_thread(registration.report_health, verdict.is_healthy, verdict.note)
+            if self._must_end_maintenance:  # only now: the last report may be of the stopped application
+                await self._end_maintenance()
         except ApiError as error:
             if str(error) != self._refusal:
                 log.warning("failed to report the instance's health", error=str(error))
@@ -460,9 +510,106 @@ class InstanceSupervisor:
         self._is_ready = True
         self._update_status()
         systemd.notify("READY=1")
-        self._tasks.spawn(systemd.feed_watchdog(), "watchdog")
+        if not self._plan.is_successor:
+            self._tasks.spawn(systemd.feed_watchdog(), "watchdog")
         if self._plan.ready_file is not None:
             await save_ready_file(self._plan.ready_file, ready)
+
+    # --- requests on the socket ---
+
+    async def _answer(self, message: Update | Request) -> Reply:
+        """Raises WeftError. An empty reply says that only a restart helps."""
+        instance, done = self._registration.instance, Reply(UpdateOutcome.APPLIED)
+        if isinstance(message, Update):
+            async with self._changing:
+                return Reply() if instance.kind else Reply(await self._update(message))
+        match message.step:
+            case _ if not self._is_owner:
+                done.waits_for = "the new supervisor does not answer"
+            case Step.AWAIT_UPSTREAMS:
+                done.waits_for = await self._upstream_problem()
+            case Step.DRAIN:
+                await self._drain_for_unit()
+            case Step.ADMIT:
+                done.waits_for = await self._admit()
+            case Step.RELOAD if instance.kind == MESH_GATEWAY:
+                return Reply()  # it cannot tell callers to leave the old process; only a drain moves them
+            case Step.RELOAD:
+                await self._reload(message.environment)
+            case Step.INHERIT if not self._replacement.is_idle.is_set():
+                done.inheritance = self._inheritance()
+            case Step.TAKE_OVER:
+                self._replacement.on_take_over()
+        return done
+
+    async def _upstream_problem(self) -> str:
+        if not await asyncio.to_thread(self._ready_file.exists):
+            return "the sidecar is not ready"
+        missing = await asyncio.to_thread(fetch_unready_upstreams, self._ready_file)
+        return f"no healthy instance of {', '.join(missing)}" if missing else ""
+
+    async def _drain_for_unit(self) -> None:
+        """Drains until `_admit`. An application that has died has no requests, and restarts without delay."""
+        port = self._registration.instance.port
+        async with self._changing:
+            if self._is_drained or not (
+                port and self._plan.drain_s and (await check_listening(port)).is_healthy
+            ):
+                return
+            self._is_drained = True
+            # A maintenance of the operator must outlast the application's restart.
+            self._own_maintenance += await asyncio.to_thread(self._registration.ids_in_use)
+            await self._drain(stops_application=True)
+
+    async def _admit(self) -> str:
+        """Ends the drain. Returns why the instance gets no calls yet, or ""."""
+        async with self._changing:
+            self._is_drained = self._is_outage = False
+        if self._must_end_maintenance and not self._report_error:
+            return "it is in maintenance"
+        return "" if self._status.state in (status.IN_SERVICE, status.CUT_OFF) else str(self._status)
+
+    @property
+    def _must_end_maintenance(self) -> bool:
+        return bool(self._own_maintenance) and not self._is_drained
+
+    async def _end_maintenance(self) -> None:
+        if not self._changing.locked():  # or else at the next report
+            async with self._changing:
+                await asyncio.to_thread(self._registration.end_maintenance, self._own_maintenance)
+                self._own_maintenance = []
+
+    async def _reload(self, environment: Mapping[str, str]) -> None:
+        async with self._changing:
+            if self._exit.done():
+                raise EnvironmentProblem("the sidecar is stopping")
+            try:
+                await self._replacement.run(environment)
+            except EnvironmentProblem:
+                if self._sidecar is not None and not await asyncio.to_thread(self._ready_file.exists):
+                    self._sidecar.kill()  # it has given its sockets to a sidecar that is gone
+                raise
+            self._is_owner = False
+            if not self._exit.done():
+                self._exit.set_result(0)
+
+    def _inheritance(self) -> Inheritance:
+        instance, api, credential = self._registration.instance, self._registration.api, self._credential
+        assert credential is not None
+        return Inheritance(
+            registry=api.registry,
+            token=api.token,
+            credential=credential.text,
+            is_credential_old=credential.is_old,
+            instance_id=instance.id,
+            port=instance.port,
+            address=instance.address,
+            sidecar_port=instance.sidecar_port,
+            local_address=instance.local_address,
+            is_drained=self._is_drained,
+            is_outage=self._is_outage,
+            own_maintenance=self._own_maintenance,
+        )
 
     # --- status ---
 
@@ -497,13 +644,24 @@ class InstanceSupervisor:
 
     # --- end ---
 
+    async def _retire(self) -> int:
+        """Leaves the instance to the successor, and waits while the old sidecar lingers, or for a signal."""
+        await self._tasks.close()
+        systemd.notify(f"MAINPID={self._replacement.successor_pid}")
+        self._claim.close()
+        log.info("hot restart complete; the new supervisor has taken over")
+        assert self._sidecar is not None
+        await run_until_first(self._sidecar.wait(), self._skip_wait.wait())
+        return 0
+
     async def _shut_down(self) -> int:
         systemd.notify("STOPPING=1")
         self._set_status(status.STOPPING)
         instance = self._registration.instance
-        if self._sidecar is not None and self._plan.drain_s and (instance.port or instance.kind):
+        takes_calls = self._is_owner and not self._is_drained and (instance.port or instance.kind)
+        if self._sidecar is not None and self._plan.drain_s and takes_calls:
             began = time.monotonic()
-            await self._drain()
+            await self._drain(stops_application=self._application is not None)
             self._drained_s = time.monotonic() - began
         application = self._application
         if application is None or not self._is_job:
@@ -520,19 +678,19 @@ class InstanceSupervisor:
         application = self._application
         return await application.stop() if application is not None and application.is_started else 0
 
-    async def _drain(self) -> None:
+    async def _drain(self, *, stops_application: bool) -> None:
         """Takes the instance out of use and waits for open requests. A second signal ends the wait."""
         # During an outage, callers can learn of the drain only from the sidecar.
         if await asyncio.to_thread(self._registration.detect_outage):
             self._is_outage = True
-            if self._application is not None:
+            if stops_application:
                 self._turn_callers_away()
                 with contextlib.suppress(TimeoutError):
                     await asyncio.wait_for(self._skip_wait.wait(), NOTICE_S)
             return
         # A gateway drains its connections itself. Callers of a single instance stay until it dismisses them.
         is_member = await asyncio.to_thread(is_dialed_directly, self._ready_file)
-        if self._registration.instance.kind or (self._application and is_member):
+        if self._registration.instance.kind or (stops_application and is_member):
             with contextlib.suppress(WeftError, TimeoutError):
                 await asyncio.to_thread(self._registration.enter_maintenance)
                 await asyncio.wait_for(self._skip_wait.wait(), NOTICE_S)
@@ -549,6 +707,7 @@ class InstanceSupervisor:
         hurried = self._tasks.spawn(self._skip_wait.wait(), "hurried")
         done = self._tasks.spawn(drain.wait(), "drain")
         await asyncio.wait((done, hurried), return_when=asyncio.FIRST_COMPLETED)
+        hurried.cancel()
         drain.kill()
 
     async def _stop_sidecar(self, sidecar: Child) -> None:
@@ -570,7 +729,7 @@ class InstanceSupervisor:
         await self._stop_application()
         if self._sidecar is not None:
             await self._stop_sidecar(self._sidecar)
-        if self._credential is not None:
+        if self._credential is not None and self._is_owner:
             await self._credential.deregister(is_outage=self._is_outage)
         await self._tasks.close()
 

@@ -1,6 +1,7 @@
-"""The socket on which `weft enable` gives a running supervisor new settings: one line of JSON each way.
+"""The socket of a running supervisor: one line of JSON each way.
 
-The two ends may be of different versions. Whatever a supervisor does not understand needs a restart.
+`weft enable` sends new settings. `weft unit` and a successor ask for steps. The two ends may be of different
+versions. Whatever a supervisor does not understand needs a restart.
 """
 
 import asyncio
@@ -14,11 +15,13 @@ from pathlib import Path
 import msgspec
 import structlog
 
+from weft.kernel.aio import Tasks
 from weft.kernel.errors import EnvironmentProblem, WeftError
 
 NAME = "supervisor.sock"
 LINE_BYTES_MAX = 1024 * 1024
 TIMEOUT_S = 120.0
+DRAIN_TIMEOUT_S = 3600.0 + TIMEOUT_S  # beyond the longest --drain-timeout
 
 log = structlog.get_logger(__name__)
 
@@ -28,39 +31,84 @@ class Update(msgspec.Struct, forbid_unknown_fields=True):
     token: str
 
 
+class Step(StrEnum):
+    GREET = "greet"  # is done once the instance's owner answers
+    AWAIT_UPSTREAMS = "await-upstreams"
+    DRAIN = "drain"  # the application is about to stop
+    ADMIT = "admit"  # it has started again
+    RELOAD = "reload"  # start a successor, which asks for the next two
+    INHERIT = "inherit"
+    TAKE_OVER = "take-over"
+
+
+class Request(msgspec.Struct):
+    step: Step
+    environment: dict[str, str] = {}  # of the successor
+
+
 class UpdateOutcome(StrEnum):
     UNCHANGED = "unchanged"
     APPLIED = "applied"
     NEEDS_RESTART = "restart"
 
 
-class _Reply(msgspec.Struct):
+class Inheritance(msgspec.Struct, kw_only=True):
+    """What a successor cannot read from its own settings. A later field needs a default."""
+
+    registry: str
+    token: str
+    credential: str
+    is_credential_old: bool
+    instance_id: str
+    port: int
+    address: str
+    sidecar_port: int
+    local_address: str
+    is_drained: bool
+    is_outage: bool
+    own_maintenance: list[str]
+
+
+class Reply(msgspec.Struct, omit_defaults=True):
     outcome: UpdateOutcome = UpdateOutcome.NEEDS_RESTART
     error: str = ""
+    waits_for: str = ""  # the step is not done yet, so ask again
+    inheritance: Inheritance | None = None
+
+
+Handler = Callable[[Update | Request], Awaitable[Reply]]
 
 
 def send(state_dir: Path, update: Update) -> UpdateOutcome | None:
     """Returns once the update is in effect, or None if no supervisor listens. Raises EnvironmentProblem."""
+    reply = ask(state_dir, update)
+    return reply.outcome if reply else None
+
+
+def ask(state_dir: Path, message: Update | Request) -> Reply | None:
+    """Returns None if no supervisor listens. Raises EnvironmentProblem."""
+    is_drain = isinstance(message, Request) and message.step is Step.DRAIN
     with socket.socket(socket.AF_UNIX) as supervisor, supervisor.makefile("rb") as replies:
-        supervisor.settimeout(TIMEOUT_S)
+        supervisor.settimeout(DRAIN_TIMEOUT_S if is_drain else TIMEOUT_S)
         try:
             with _short_socket_path(state_dir) as address:
                 supervisor.connect(address)
         except OSError:
             return None
         try:
-            supervisor.sendall(msgspec.json.encode(update) + b"\n")
-            reply = msgspec.json.decode(replies.readline(LINE_BYTES_MAX), type=_Reply)
+            supervisor.sendall(msgspec.json.encode(message) + b"\n")
+            reply = msgspec.json.decode(replies.readline(LINE_BYTES_MAX), type=Reply)
         except (OSError, msgspec.DecodeError):
             raise EnvironmentProblem("the running sidecar did not answer; run the command again") from None
     if reply.error:
         raise EnvironmentProblem(f"{reply.error}; nothing has changed")
-    return reply.outcome
+    return reply
 
 
-async def serve(state_dir: Path, apply: Callable[[Update], Awaitable[UpdateOutcome]]) -> None:
-    """Applies one update at a time, until it is cancelled. `apply` may raise WeftError."""
-    path = state_dir / NAME
+async def serve(state_dir: Path, handle: Handler) -> None:
+    """Answers clients side by side, until it is cancelled. `handle` may raise WeftError."""
+    path, tasks, loop = state_dir / NAME, Tasks(), asyncio.get_running_loop()
+    clients: set[socket.socket] = set()
     with socket.socket(socket.AF_UNIX) as listener:
         try:
             path.unlink(missing_ok=True)
@@ -72,25 +120,42 @@ async def serve(state_dir: Path, apply: Callable[[Update], Awaitable[UpdateOutco
             return
         listener.listen()
         listener.setblocking(False)
+        # Not `sock_accept`, which can lose a client when it is cancelled. That client would wait for as long
+        # as a replaced supervisor lingers.
+        loop.add_reader(listener, (is_readable := asyncio.Event()).set)
         try:
-            while True:
+            while await is_readable.wait():
+                is_readable.clear()
                 with contextlib.suppress(OSError):
-                    await _handle_client((await asyncio.get_running_loop().sock_accept(listener))[0], apply)
+                    client, _ = listener.accept()
+                    clients = {client, *(it for it in clients if it.fileno() >= 0)}
+                    tasks.spawn(_handle_client(client, handle), "client")
         finally:
+            loop.remove_reader(listener)
             path.unlink(missing_ok=True)
+            await tasks.close()
+            await asyncio.sleep(0)  # transports close in the next turn
+            for client in clients:
+                client.close()
 
 
-async def _handle_client(client: socket.socket, apply: Callable[[Update], Awaitable[UpdateOutcome]]) -> None:
+async def _handle_client(client: socket.socket, handle: Handler) -> None:
     reader, writer = await asyncio.open_unix_connection(sock=client, limit=LINE_BYTES_MAX)
-    with contextlib.closing(writer):
+    with contextlib.closing(writer), contextlib.suppress(OSError):
         try:
-            line = await asyncio.wait_for(reader.readline(), TIMEOUT_S)
-            reply = _Reply(await apply(msgspec.json.decode(line, type=Update)))
+            reply = await handle(_decode(await asyncio.wait_for(reader.readline(), TIMEOUT_S)))
         except WeftError as error:
-            reply = _Reply(error=str(error))
+            reply = Reply(error=str(error))
         except (ValueError, msgspec.DecodeError):
-            reply = _Reply()
+            reply = Reply()
         writer.write(msgspec.json.encode(reply) + b"\n")
+
+
+def _decode(line: bytes) -> Update | Request:
+    try:
+        return msgspec.json.decode(line, type=Update)
+    except msgspec.ValidationError:
+        return msgspec.json.decode(line, type=Request)
 
 
 @contextlib.contextmanager

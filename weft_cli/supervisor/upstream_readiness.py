@@ -14,6 +14,7 @@ from weft.kernel.outgoing.connecting import HttpConnection
 from .instance import Upstream
 
 TIMEOUT_S = 1.0
+UPSTREAMS_S = 15.0  # the longest wait for upstreams, since two services may be waiting for each other
 NO_LISTENER = ":0"
 
 

@@ -51,7 +51,7 @@ def render_files(redirect: Redirect, catch: Sequence[str], applications: Sequenc
 
 
 def check_application(unit: str, service: str) -> None:
-    if unit.startswith(("weft-agent.", "weft-server.", "weft-service@", "weft-sidecar@", "weft-redirect@")):
+    if unit.startswith(systemd.OWN_UNITS):
         raise EnvironmentProblem(f"{unit} is part of Weft; pass the application's unit")
     if systemd.show(unit, "LoadState") != "loaded":
         raise EnvironmentProblem(f"there is no unit {unit}; set the application's --unit or --user")

@@ -19,6 +19,10 @@ PACKAGED = Path("/usr/lib/systemd/system")
 BOOTED = Path("/run/systemd/system")
 SIDECAR = "weft-service@.service"
 SIDECAR_STATE = Path("/var/lib/weft-service")
+OWN_UNITS = (
+    *("weft-agent.", "weft-server.", "weft-service@", "weft-sidecar@", "weft-gateway@", "weft-redirect@"),
+    *("weft-traffic@", "weft-upstreams@"),
+)
 POLL_S = 3.0
 
 
@@ -100,6 +104,11 @@ def start(unit: str, *, restart: bool = False) -> bool:
     if must_start := restart or not state.is_running:
         _run_job("restart" if restart or state.is_crashing else "start", unit)
     return must_start or not state.is_enabled
+
+
+def start_once(unit: str) -> None:
+    """Starts the unit without enabling it, and waits for that. Raises EnvironmentProblem."""
+    _run_job("start", unit)
 
 
 def stop(*units: str) -> None:

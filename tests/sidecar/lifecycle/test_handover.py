@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from sidecar.config.traffic import Address
-from sidecar.lifecycle.handover import NAME, PER_PACKET, Handover, inherit_sockets
+from sidecar.lifecycle.handover import NAME, PER_PACKET, Handover, Takeover, connect, inherit_sockets
 from sidecar.lifecycle.sockets import Sockets
 from sidecar.lifecycle.successor import Successor
 from tests.sidecar.lifecycle.predecessor import Old, asked
@@ -73,6 +73,20 @@ async def test_old_process_keeps_serving_if_new_process_exits_before_ready(tmp_p
     assert old.taken == 0
     again.notify_serving()
     await until(lambda: old.taken, "the next one takes over")
+    await old.close()
+
+
+@pytest.mark.parametrize(("can_linger", "linger_s"), [(True, 3600), (False, 0)])
+async def test_successor_tells_old_process_how_long_to_linger(
+    tmp_path: Path, can_linger: bool, linger_s: float
+) -> None:
+    old = Old(tmp_path)
+    predecessor = connect(tmp_path)
+    assert predecessor is not None
+    await asyncio.to_thread(predecessor.recv, 1024)
+    Takeover([], predecessor, can_linger).notify_serving(3600)  # an older version knows only `serving`
+    await until(lambda: old.taken, "the old one is told")
+    assert old.handover.linger_s == linger_s
     await old.close()
 
 

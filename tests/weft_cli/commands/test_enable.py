@@ -16,7 +16,7 @@ from tests.weft_cli.commands.auth_method import MANAGEMENT, guarded
 from weft.kernel.errors import EnvironmentProblem
 from weft_cli.client.api import ApiClient
 from weft_cli.client.permissions import is_management_token, may_write
-from weft_cli.commands import join
+from weft_cli.commands import disable, join
 from weft_cli.program import run
 from weft_cli.units import program, systemd
 
@@ -65,6 +65,7 @@ def machine(tmp_path, monkeypatch, units):
                 "a@'b=9002",
             )
         ),
+        *(("enable", "web", "--unit", it) for it in ("../a", "a b", "a\nb", "a%n", "a@", "a.socket", "")),
         *(("join", it, "--token-file", "f") for it in ("s1\nb = 1", "s1 s2", "s1\x7f")),
     ],
     ids=ascii,
@@ -233,6 +234,62 @@ def test_invalid_env_file_line_fails_without_restarting_sidecar(machine, units, 
     (machine / "weft/services/web.env").write_text("WEFT_WORKERS=many")
     assert (run(["enable", "web", "--port=9005"]), len(units.jobs)) == (1, 1)
     assert "WEFT_WORKERS: 'many'" in capsys.readouterr().err
+
+
+def drop_ins(machine):
+    return {it.parent.name: it.read_text().splitlines()[1:] for it in machine.glob("units/*.d/*")}
+
+
+@pytest.mark.parametrize("unit", ["shop", "shop.service"])
+def test_application_only_wants_its_sidecar_and_is_drained_before_it_stops(machine, unit):
+    assert run(["enable", "web", "--unit", unit]) == 0
+    assert drop_ins(machine) == {
+        "shop.service.d": [
+            "[Unit]",
+            "Wants=weft-service@web.service weft-upstreams@web.service weft-traffic@web.service",
+            "After=weft-upstreams@web.service weft-upstreams@web.target",
+        ],
+        "weft-traffic@web.service.d": [
+            *("[Unit]", "PartOf=shop.service", "After=shop.service"),
+            *("[Service]", "Environment=WEFT_APPLICATION=shop.service"),
+        ],
+    }
+    assert len(list(machine.glob("units/weft-*@.*"))) == 4
+
+
+def test_unit_flag_restarts_nothing_and_second_run_is_unchanged(machine, units, capsys, operator):
+    units.running.add("shop.service")
+    assert run(["enable", "web"]) == 0
+    for is_repeated in (False, True):
+        units.jobs = []
+        assert run(["enable", "web", "--unit", "shop"]) == 0
+        assert capsys.readouterr().out.endswith("\nunchanged\n") == is_repeated
+        assert units.jobs == ([] if is_repeated else ["start"])
+    assert "weft-traffic@web.service" in units.running - units.enabled
+
+
+def test_stopped_application_is_not_admitted(machine, units):
+    assert run(["enable", "web", "--unit", "shop"]) == 0
+    assert units.running == {"weft-service@web.service"}
+
+
+@pytest.mark.parametrize("words", [["enable", "web"], ["disable", "web"]], ids=" ".join)
+def test_drop_ins_follow_the_flag_and_spare_other_files(machine, units, monkeypatch, operator, words):
+    monkeypatch.setattr(disable, "FOLDER", machine / "weft/services")
+    systemd.write(machine / "units/till.service.d/own.conf", "# mine\n")
+    units.running |= {"shop.service", "till.service"}
+    assert run(["enable", "web", "--unit", "shop"]) == run(["enable", "web", "--unit", "till"]) == 0
+    assert not (machine / "units/shop.service.d").exists()
+    assert "PartOf=till.service" in drop_ins(machine)["weft-traffic@web.service.d"]
+    assert run(words) == 0
+    assert drop_ins(machine) == {"till.service.d": []}
+    assert "till.service" in units.running and "weft-traffic@web.service" not in units.running
+
+
+def test_own_unit_is_no_application(machine, capsys):
+    assert run(["enable", "web", "--unit", "weft-agent"]) == 1
+    assert "part of Weft" in capsys.readouterr().err
+    assert not machine.exists()
 
 
 def test_enable_fails_on_removed_node(machine, units, monkeypatch, capsys):

@@ -19,7 +19,7 @@ from weft_cli.supervisor.supervisor import InstanceSupervisor
 async def running(virtual_clock):
     registration = Registration(ApiClient("127.0.0.1:1"), Instance("web", "web-1", port=1))
     registration.detect_outage = lambda: Unavailable("no answer")
-    made = InstanceSupervisor(registration, SimpleNamespace(application=None))
+    made = InstanceSupervisor(registration, SimpleNamespace(application=None, is_successor=False))
     made._is_ready, made.signals = True, []
     made._sidecar = SimpleNamespace(pid=os.getpid(), signal=made.signals.append)
     before = signal.signal(signal.SIGUSR1, lambda *_: None)
@@ -44,6 +44,5 @@ async def test_sidecar_without_a_handler_gets_no_signal(running):
 
 
 async def test_callers_are_warned_before_the_application_stops(running):
-    running._application = object()
-    await running._drain()
+    await running._drain(stops_application=True)
     assert running.signals == [signal.SIGUSR1]

@@ -23,7 +23,9 @@ async def test_sidecar_is_polled_only_while_health_marker_is_missing(tmp_path, m
     frozen = {"reason": APP_FROZEN, "registry_connected": True}
     monkeypatch.setattr(supervisor, "get_admin_json", lambda *_: asked.append(1) or frozen)
     registration = Registration(ApiClient("127.0.0.1:1"), Instance("web", "web-1", port=1))
-    running = supervisor.InstanceSupervisor(registration, SimpleNamespace(application=None))
+    running = supervisor.InstanceSupervisor(
+        registration, SimpleNamespace(application=None, is_successor=False)
+    )
     running._folder = tmp_path
     well.touch()
     tasks.spawn(running._watch_connection(None), "servers")
@@ -67,7 +69,9 @@ async def test_status_line_follows_the_application_and_the_sidecar(monkeypatch):
     registration = Registration(ApiClient("127.0.0.1:1"), Instance("web", "web-1", port=1))
     monkeypatch.setattr(supervisor.systemd, "notify", lines.append)
     monkeypatch.setattr(registration, "report_health", lambda *_: None)
-    running = supervisor.InstanceSupervisor(registration, SimpleNamespace(application=None))
+    running = supervisor.InstanceSupervisor(
+        registration, SimpleNamespace(application=None, is_successor=False)
+    )
     running._exit, running._announced, running._is_ready = asyncio.Future(), True, True
     monkeypatch.setattr(running, "_check_health", lambda: asyncio.sleep(0, verdict[0]))
     tasks.spawn(running._report_health_loop(), "health")

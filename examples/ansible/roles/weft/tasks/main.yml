@@ -1,11 +1,5 @@
-- name: Copy the package
-  ansible.builtin.copy: {src: "{{ weft_package }}", dest: /var/cache/weft.deb, mode: "0644"}
-
-- name: Install the package
-  ansible.builtin.command: apt-get install --yes -o DPkg::Lock::Timeout=300 /var/cache/weft.deb
-  environment: {LC_ALL: C}
-  register: weft_result
-  changed_when: "'Setting up weft' in weft_result.stdout"
+- name: Install Weft
+  ansible.builtin.import_tasks: install.yml
 
 - name: Ask each server for its state
   ansible.builtin.shell: |

@@ -8,10 +8,18 @@
   delay: 2
   changed_when: false
 
-- name: Restart {{ item }}
-  ansible.builtin.systemd:
-    name: "{{ item }}.service"
-    state: "{{ 'reloaded' if item.startswith('weft-sidecar@') else 'restarted' }}"
+# A proxy gets a hot restart. If that fails, the old process serves on, and the play stops. Only a proxy
+# that has no hot restart is restarted: its unit has no reload, or that exits with 2.
+- name: Replace {{ item }}
+  ansible.builtin.shell: |
+    unit={{ (item ~ '.service') | quote }}
+    case "$unit $(systemctl show --value -p CanReload "$unit")" in
+      weft-*@*' yes')
+        systemctl reload "$unit" && exit
+        systemctl show --value -p ExecReload "$unit" | grep -q 'status=2\b' || exit 1
+    esac
+    systemctl restart "$unit"
+  changed_when: true
 
 - *healthy
 

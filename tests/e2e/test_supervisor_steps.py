@@ -1,0 +1,134 @@
+"""`weft unit` against real supervisors, without systemd: a drain for the application, and a hot restart."""
+
+import os
+import signal
+import socket
+import sys
+from contextlib import ExitStack, contextmanager, suppress
+
+import pytest
+
+from tests.support.dev import running_dev
+from tests.support.forking import STARTED
+from tests.support.processes import free_port, sidecar_port_flag
+from tests.support.supervised import started
+from tests.support.waiting import eventually
+from weft_cli.program import run
+from weft_cli.supervisor.local_lock import holder_pid
+
+ECHO = """
+import socketserver, sys
+class Echo(socketserver.StreamRequestHandler):
+    def handle(self): self.wfile.writelines(self.rfile)
+socketserver.ThreadingTCPServer(("127.0.0.1", int(sys.argv[1])), Echo).serve_forever()
+"""
+
+
+class Service:
+    def __init__(self, dev, folder, name):
+        self.state, self._lock = folder / name, f"http://{dev.http} {name}"
+
+    @property
+    def pid(self):
+        return holder_pid(self._lock)
+
+    def step(self, name, *more):
+        return run(["unit", name, str(self.state), *more])
+
+
+@contextmanager
+def supervised(dev, folder, name, *flags):
+    service = Service(dev, folder, name)
+    ours = ("--service", name, "--id", name, "--http-addr", dev.http, f"--state-dir={service.state}")
+    command = [*STARTED, "sidecar", *ours, "--drain-timeout=3s", sidecar_port_flag(), *flags]
+    with started(command) as (service.first, service.output):
+        service.output.expect("in service")
+        try:
+            yield service
+        finally:
+            if (pid := service.pid) not in (0, service.first.pid):
+                os.kill(pid, signal.SIGTERM)
+                eventually(lambda: not service.pid, "the successor exits")
+
+
+@pytest.fixture
+def mesh(tmp_path):
+    """`web` calls `db`, which echoes lines."""
+    own, port = free_port(), free_port()
+    with ExitStack() as stack:
+        dev = stack.enter_context(running_dev())
+        dev.intention("web", "db", "allow")
+        dev.ok("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "db", "Protocol": "tcp"})
+        stack.enter_context(started([sys.executable, "-ISc", ECHO, str(own)]))
+        db = stack.enter_context(supervised(dev, tmp_path, "db", f"--port={own}"))
+        web = stack.enter_context(supervised(dev, tmp_path, "web", f"--upstream=db={port}"))
+        assert web.step("await-upstreams") == 0
+        yield dev, web, db, lambda: stack.enter_context(socket.create_connection(("127.0.0.1", port), 30))
+
+
+def echoes(connection):
+    with suppress(ConnectionError):
+        connection.sendall(b"\0ping\n")
+        return connection.recv(99) == b"\0ping\n"
+    return False
+
+
+def in_maintenance(dev):
+    return {
+        it["ServiceID"] for it in dev.ok("GET", "/v1/agent/checks").values() if it["Type"] == "maintenance"
+    }
+
+
+def test_connection_outlives_hot_restart_of_both_ends(mesh, monkeypatch):
+    dev, web, db, connect = mesh
+    monkeypatch.setenv("WEFT_LINGER", "1h")
+    kept = connect()
+    assert echoes(kept)
+    assert web.step("reload") == db.step("reload") == 0
+    assert web.pid not in (0, web.first.pid) and db.pid not in (0, db.first.pid)
+    db.output.expect('"grace_s":3600')
+    assert echoes(connect()) and echoes(kept)
+    kept.close()
+    assert web.first.wait(60) == db.first.wait(60) == 0
+    assert echoes(connect()) and dev.passing("db")
+
+
+@pytest.mark.long
+def test_only_two_old_processes_linger(mesh, monkeypatch):
+    _, web, _, connect = mesh
+    monkeypatch.setenv("WEFT_LINGER", "1h")
+    kept = []
+    for _ in range(3):
+        kept.append(connect())
+        assert all(map(echoes, kept))
+        assert web.step("reload") == 0
+    assert web.first.wait(60) == 0
+    assert [echoes(it) for it in kept] == [False, True, True]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", ["WEFT_LINGER", "WEFT_REGISTRY"], ids=["supervisor", "sidecar"])
+def test_old_processes_serve_on_if_successor_fails(mesh, monkeypatch, capsys, name):
+    dev, _, db, connect = mesh
+    kept = connect()
+    assert echoes(kept)
+    with monkeypatch.context() as patch:
+        patch.setenv(name, "nonsense")
+        assert db.step("reload") == 1
+    assert "the hot restart failed" in capsys.readouterr().err
+    assert db.pid == db.first.pid
+    assert echoes(kept) and echoes(connect()) and dev.passing("db")
+    assert db.step("reload") == 0
+
+
+@pytest.mark.long
+def test_drain_lasts_through_hot_restart_and_spares_operators_maintenance(mesh):
+    dev, _, db, connect = mesh
+    assert db.step("drain") == 0 and not in_maintenance(dev)
+    assert db.step("drain", "db.service") == db.step("reload") == 0
+    assert in_maintenance(dev) == {"db", "db-sidecar-proxy"}
+    assert db.step("admit") == 0 and not in_maintenance(dev)
+    eventually(lambda: echoes(connect()), "calls return")
+    dev.ok("PUT", "/v1/agent/service/maintenance/db?enable=true")
+    assert db.step("drain", "db.service") == db.step("admit") == 0
+    assert in_maintenance(dev) == {"db"}

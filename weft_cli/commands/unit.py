@@ -1,0 +1,90 @@
+"""`weft unit`: the steps that Weft's systemd units ask of a running supervisor."""
+
+import os
+import time
+from contextlib import suppress
+from pathlib import Path
+
+import click
+
+from weft.kernel.errors import EnvironmentProblem, UsageError
+
+from ..supervisor.updates import Request, Step, UpdateOutcome, ask
+from ..supervisor.upstream_readiness import UPSTREAMS_S
+from ..views.output import say
+
+POLL_S = 0.1
+START_S = 30.0  # the time for an agent and a sidecar to start at a boot
+ADMIT_S = 60.0  # the time for an application to pass its checks
+HAND_OVER_S = 3.0  # no supervisor listens for a moment in a hot restart
+NO_SIDECAR = "the sidecar does not answer"
+
+_state_dir = click.argument("state_dir", type=click.Path(path_type=Path))
+
+
+@click.group()
+def command() -> None:
+    """Run a step of Weft's systemd units. You need not call these yourself.
+
+    STATE_DIR is the --state-dir of a running `weft sidecar --service` or `weft gateway`.
+    """
+
+
+@command.command("await-upstreams")
+@_state_dir
+def await_upstreams(state_dir: Path) -> None:
+    """Wait 30 seconds at most for the sidecar, and 15 more for an instance of each upstream."""
+    if problem := _repeat(state_dir, Step.AWAIT_UPSTREAMS, START_S, UPSTREAMS_S):
+        say(f"warning: {problem}; the application starts anyway", err=True)
+
+
+@command.command()
+@_state_dir
+def admit(state_dir: Path) -> None:
+    """End a drain, and wait 60 seconds at most until the instance is in service."""
+    if problem := _repeat(state_dir, Step.ADMIT, HAND_OVER_S, ADMIT_S):
+        say(f"warning: the instance gets no calls yet: {problem}", err=True)
+
+
+@command.command()
+@_state_dir
+@click.argument("unit", required=False)
+def drain(state_dir: Path, unit: str | None) -> None:
+    """Drain the instance, because its application UNIT is about to stop. Without UNIT, do nothing."""
+    if unit and (problem := _repeat(state_dir, Step.DRAIN, HAND_OVER_S, HAND_OVER_S)):
+        say(f"warning: {problem}; {unit} stops without a drain", err=True)
+
+
+@command.command()
+@_state_dir
+def reload(state_dir: Path) -> None:
+    """Replace the supervisor and its proxy by a hot restart, with this command's environment.
+
+    If the new processes fail, the old ones keep serving. The exit code is 2 if only a restart can replace
+    them.
+    """
+    reply = ask(state_dir, Request(Step.RELOAD, dict(os.environ)))
+    if reply is None or reply.outcome is UpdateOutcome.NEEDS_RESTART:
+        raise UsageError("an older version or a mesh gateway has no hot restart; restart the unit instead")
+    if problem := _repeat(state_dir, Step.GREET, START_S, START_S):
+        raise EnvironmentProblem(f"{problem} after its hot restart; restart the unit")
+
+
+def _repeat(state_dir: Path, step: Step, absent_s: float, unfinished_s: float) -> str:
+    """Asks until the step is done, and returns "". Otherwise returns what it waited for. A supervisor gets
+    `absent_s` to answer, and then `unfinished_s` to finish."""
+    ends, has_answered = time.monotonic() + absent_s, False
+    while True:
+        reply = None
+        with suppress(EnvironmentProblem):
+            reply = ask(state_dir, Request(step))
+        if reply is not None:
+            if reply.outcome is UpdateOutcome.NEEDS_RESTART:
+                return "the sidecar runs an older version"
+            if not reply.waits_for:
+                return ""
+            if not has_answered:
+                ends, has_answered = time.monotonic() + unfinished_s, True
+        if time.monotonic() >= ends:
+            return reply.waits_for if reply else NO_SIDECAR
+        time.sleep(POLL_S)

@@ -1,0 +1,75 @@
+"""Replaces a supervisor and its sidecar while the instance stays registered and serves.
+
+1. The old supervisor starts a successor from the program now on disk.
+2. The successor asks for its `Inheritance`, and starts a sidecar that takes over the listening sockets.
+3. Once that serves, the successor takes over. The old supervisor makes it the unit's main process, and frees
+   the instance's locks. It exits when its own sidecar has closed its last connection.
+
+Until step 3, the successor leaves the registration alone, so its failure changes nothing.
+"""
+
+import asyncio
+import sys
+from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
+
+from weft.kernel.aio import run_until_first
+from weft.kernel.errors import EnvironmentProblem
+from weft.kernel.programs import installed_command
+
+from .instance import Registration
+from .updates import Inheritance, Request, Step, ask
+
+SUCCESSOR_VARIABLE = "WEFT_IS_SUCCESSOR"
+
+
+class Replacement:
+    """The old supervisor's side. `successor_pid` is set once a successor has taken over."""
+
+    def __init__(self) -> None:
+        self.successor_pid = 0
+        self.is_idle = asyncio.Event()  # no successor is starting, or has taken over
+        self.is_idle.set()
+        self._taken_over = asyncio.Event()
+
+    async def run(self, environment: Mapping[str, str]) -> None:
+        """Returns once a successor has taken over. Raises EnvironmentProblem."""
+        from sidecar.lifecycle.successor import Successor
+
+        successor = Successor([*installed_command(), *sys.argv[1:]])
+
+        async def start() -> None:
+            raise EnvironmentProblem(await successor.run({**environment, SUCCESSOR_VARIABLE: "1"}))
+
+        self.is_idle.clear()
+        self._taken_over.clear()
+        try:
+            await run_until_first(start(), self._taken_over.wait())
+        except EnvironmentProblem as error:
+            self.is_idle.set()
+            raise EnvironmentProblem(f"the hot restart failed: {error}") from None
+        self.successor_pid = successor.pid
+
+    def on_take_over(self) -> None:
+        self._taken_over.set()
+
+
+async def inherit(state_dir: Path, registration: Registration) -> Inheritance:
+    """Continues the running supervisor's registration in `registration`. Raises EnvironmentProblem."""
+    reply = await asyncio.to_thread(ask, state_dir, Request(Step.INHERIT))
+    if reply is None or (old := reply.inheritance) is None:
+        raise EnvironmentProblem(f"no supervisor in {state_dir} waits for a successor")
+    instance = registration.instance
+    if (instance.id, instance.port, registration.api.registry) != (old.instance_id, old.port, old.registry):
+        raise EnvironmentProblem("a hot restart keeps the id, the port and the registry; restart instead")
+    kept = replace(
+        instance, address=old.address, sidecar_port=old.sidecar_port, local_address=old.local_address
+    )
+    registration.adopt(kept, old.token)
+    return old
+
+
+async def take_over(state_dir: Path) -> None:
+    """Tells the running supervisor that our sidecar serves. Raises EnvironmentProblem."""
+    await asyncio.to_thread(ask, state_dir, Request(Step.TAKE_OVER))

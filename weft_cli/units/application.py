@@ -1,0 +1,75 @@
+"""Orders an application's own unit against its sidecar, by two drop-ins. Failures raise EnvironmentProblem.
+
+The units in `systemd/` that the drop-ins name say why each is needed. The application only wants them, so
+no failure, stop or restart of Weft's units stops it (systemd.unit(5)).
+"""
+
+from pathlib import Path
+
+from weft.kernel.errors import EnvironmentProblem
+
+from . import systemd
+
+WAIT, TRAFFIC, ORDER = "weft-upstreams@.service", "weft-traffic@.service", "weft-upstreams@.target"
+TEMPLATES = (WAIT, TRAFFIC, ORDER)
+_HEAD = "# Written by `weft enable {service} --unit {unit}`, and removed by `weft disable {service}`."
+
+
+def render_drop_ins(service: str, unit: str) -> dict[Path, str]:
+    wait, traffic, order = (_instance(it, service) for it in TEMPLATES)
+    contents = {
+        unit: ["[Unit]", f"Wants={systemd.sidecar_unit(service)} {wait} {traffic}", f"After={wait} {order}"],
+        traffic: [
+            *("[Unit]", f"PartOf={unit}", f"After={unit}"),
+            *("[Service]", "Environment=WEFT_APPLICATION=" + unit.replace("\\", "\\\\")),
+        ],
+    }
+    head = _HEAD.format(service=service, unit=unit)
+    return {_drop_in(name, service): "\n".join([head, *lines, ""]) for name, lines in contents.items()}
+
+
+def check(unit: str) -> None:
+    """A dry run of `attach`."""
+    if unit.startswith(systemd.OWN_UNITS):
+        raise EnvironmentProblem(f"{unit} is part of Weft; pass the application's unit")
+    for name in TEMPLATES:
+        systemd.require_runnable(name)
+
+
+def attach(service: str, unit: str) -> bool:
+    """Makes `unit` the service's only application. Restarts nothing. Returns whether anything changed."""
+    for name in TEMPLATES:
+        systemd.install(name)
+    wanted, traffic = render_drop_ins(service, unit), _instance(TRAFFIC, service)
+    stale = set(_drop_ins(service)) - wanted.keys()
+    written = [path for path, text in wanted.items() if systemd.write(path, text, 0o644)]
+    # systemd is also behind its files after an interrupted command.
+    if is_new := bool(stale or written or not systemd.show(traffic, "PartOf")):
+        systemd.remove_with_folders(*stale)
+    if must_start := _is_up(unit) and not _is_up(traffic):
+        systemd.start_once(traffic)
+    return is_new or must_start
+
+
+def detach(service: str) -> bool:
+    """Undoes `attach`, without a drain or a restart. Returns whether anything changed."""
+    if drop_ins := _drop_ins(service):
+        systemd.remove_with_folders(*drop_ins)  # first, so that the stop finds no application to drain
+        systemd.stop(*(_instance(it, service) for it in TEMPLATES))
+    return bool(drop_ins)
+
+
+def _is_up(unit: str) -> bool:
+    return systemd.show(unit, "ActiveState") in ("active", "activating", "reloading")
+
+
+def _instance(template: str, service: str) -> str:
+    return template.replace("@", f"@{service}")
+
+
+def _drop_in(unit: str, service: str) -> Path:
+    return systemd.UNITS / f"{unit}.d" / f"weft-service-{service}.conf"
+
+
+def _drop_ins(service: str) -> list[Path]:
+    return list(systemd.UNITS.glob(f"*.d/{_drop_in('', service).name}"))
