@@ -1,7 +1,7 @@
 """`weft ca`: lists the CA's roots, changes its settings, rotates its root and installs a chain."""
 
 import time
-from typing import IO, Any
+from typing import Any
 
 import click
 
@@ -10,6 +10,7 @@ from weft.kernel.escape import printable
 from ..client.api import ApiClient, api_options
 from ..client.impact import write_after_warning, yes_option
 from ..options.aliases import command_alias
+from ..options.basic import read_file_or_stdin
 from ..views.output import show, show_result, takes_format
 
 CONFIGURATION = "/v1/connect/ca/configuration"
@@ -104,10 +105,10 @@ def csr(api: ApiClient, form: str, new_key: bool) -> None:
 
 
 @command.command("install-chain")
-@click.argument("files", metavar="FILE...", nargs=-1, required=True, type=click.File("rb"))
+@click.argument("files", metavar="FILE...", nargs=-1, required=True)
 @api_options
 @takes_format
-def install_chain(api: ApiClient, form: str, files: tuple[IO[bytes], ...]) -> None:
+def install_chain(api: ApiClient, form: str, files: tuple[str, ...]) -> None:
     """Put the CA under your company's root, or renew its certificate.
 
     Give the signed certificate and all above it: as PEM, DER or PKCS#7, in any order. The root may be missing
@@ -125,7 +126,7 @@ def install_chain(api: ApiClient, form: str, files: tuple[IO[bytes], ...]) -> No
     )
 
 
-def _read_as_pem(file: IO[bytes]) -> str:
+def _read_as_pem(name: str) -> str:
     """Parses the file here, so that a private key in it is never sent."""
     from cryptography.hazmat.primitives.serialization import Encoding
 
@@ -133,9 +134,9 @@ def _read_as_pem(file: IO[bytes]) -> str:
     from ca.errors import ChainRefused
 
     try:
-        certificates = read_certificates(file.read(FILE_BYTES_MAX + 1))
+        certificates = read_certificates(read_file_or_stdin(name, "", FILE_BYTES_MAX))
     except ChainRefused as error:
-        raise ChainRefused(f"{getattr(file, 'name', '<stdin>')}: {error}") from error
+        raise ChainRefused(f"{name}: {error}") from error
     return "".join(it.public_bytes(Encoding.PEM).decode() for it in certificates)
 
 
