@@ -166,11 +166,19 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} ends within 14 days."
       - alert: WeftRootExpiring
-        expr: max by (datacenter) (weft_ca_root_expiry_timestamp_seconds) - time() < 30 * 86400
+        expr: >
+          max by (datacenter) (weft_ca_root_expiry_timestamp_seconds) - time() < 30 * 86400
+          unless on (datacenter) weft_ca_chain_expiry_timestamp_seconds
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "The CA's root ends within 30 days."
+      - alert: WeftChainExpiring
+        expr: max by (datacenter) (weft_ca_chain_expiry_timestamp_seconds) - time() < 30 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The CA's external chain ends within 30 days, or has lapsed. Renew it with weft ca csr and weft ca install-chain."
       - alert: WeftCertificateOrderFailing
         expr: max by (datacenter, certificate) (weft_acme_failing) > 0
         for: 15m

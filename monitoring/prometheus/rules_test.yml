@@ -209,6 +209,30 @@ tests:
           - exp_labels: {severity: warning, datacenter: bad, instance: s1, limit_type: global/read}
             exp_annotations: {summary: "Clients of s1 exceed the limit global/read."}
 
+  - name: external chain
+    interval: 1m
+    input_series:
+      - {series: 'weft_ca_chain_expiry_timestamp_seconds{datacenter="ending"}', values: 2590000x30}
+      - {series: 'weft_ca_root_expiry_timestamp_seconds{datacenter="ending"}', values: 2590000x30}
+      - {series: 'weft_ca_chain_expiry_timestamp_seconds{datacenter="lapsed"}', values: 600x30}
+      - {series: 'weft_ca_root_expiry_timestamp_seconds{datacenter="lapsed"}', values: 300000000x30}
+      - {series: 'weft_ca_chain_expiry_timestamp_seconds{datacenter="good"}', values: 2600000x30}
+      # A follower that has not applied the renewal yet.
+      - {series: 'weft_ca_chain_expiry_timestamp_seconds{datacenter="good", instance="s2"}', values: 600x30}
+    alert_rule_test:
+      - alertname: WeftChainExpiring
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, datacenter: ending}
+            exp_annotations: &renew
+              summary: "The CA's external chain ends within 30 days, or has lapsed. Renew it with weft ca csr and weft ca install-chain."
+          - exp_labels: {severity: warning, datacenter: lapsed}
+            exp_annotations: *renew
+      # Its remedy, a rotation, is refused under an external chain.
+      - alertname: WeftRootExpiring
+        eval_time: 30m
+        exp_alerts: []
+
   - name: no targets
     interval: 1m
     alert_rule_test:

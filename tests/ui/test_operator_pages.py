@@ -4,6 +4,7 @@ import base64
 import json
 import re
 from contextlib import contextmanager
+from functools import partial
 from queue import SimpleQueue
 from urllib.parse import quote
 
@@ -11,6 +12,8 @@ import grpc
 import pytest
 from playwright.sync_api import expect
 
+from tests.e2e.company_ca.pki import Company
+from tests.e2e.company_ca.steps import install
 from tests.support.browser import HOSTILE, assert_accessible, checked_tab, sign_in, visit, wait_until_drawn
 from tests.support.dev import running_dev
 from tests.support.mesh_streams import csr
@@ -243,6 +246,32 @@ def test_ca_root_can_be_rotated_from_ui(server, tab):
     inspect(tab, "Old root", "The old root retires")
     shows(tab, server.ok("GET", "/v1/connect/ca/roots")["ActiveRootID"])
     assert tab.get_by_role("button", name="Rotate the root").count() == 0
+
+
+@pytest.mark.peer("openssl")
+def test_ca_page_warns_before_end_of_external_chain_and_after_its_lapse(browser, tmp_path):
+    company = Company(tmp_path / "company")
+    with (
+        running_servers(tmp_path, 1) as cluster,
+        signed_in(browser, server := cluster.leader(), TOKEN) as tab,
+    ):
+        install(server, company, partial(company.sign, days=29))
+        visit(tab, "ca")
+        inspect(tab, "The external chain ends", "A self-signed root replaces it", "weft ca install-chain")
+
+        install(server, company, partial(company.sign, days=31))
+        visit(tab, "ca")
+        inspect(tab, server.ok("GET", "/v1/connect/ca/roots")["ActiveRootID"], "CN=Root,O=Example")
+        expect(tab.locator("main")).not_to_contain_text("weft ca install-chain")
+
+        # A real lapse takes an hour at least.
+        settings = server.ok("GET", "/v1/connect/ca/configuration")
+        for state, text in ("active", "Active root"), ("lapsed", "weft ca rotate --self-signed"):
+            settings["State"] = {"Rotation": "steady", "ExternalChain": state}
+            tab.route("**/v1/connect/ca/configuration*", lambda route: route.fulfill(json=settings))
+            tab.reload()
+            inspect(tab, text)
+            assert tab.get_by_role("button", name="Rotate the root").count() == 0
 
 
 def test_two_clusters_are_peered_through_ui(server, tab):

@@ -18,12 +18,14 @@ from .remedies import BACKUPS, Remedies, run_doctor_on
 BACKUP_AGE = timedelta(days=8)  # an older backup is a problem; weekly backups stay below this age
 # A root with less lifetime left is a problem. The CA rotates earlier than this, whatever the leaf TTL.
 ROOT_LEFT = timedelta(days=3)
+CHAIN_LEFT = timedelta(days=30)  # a company's PKI team needs time to sign; as in the alert WeftChainExpiring
 SERVER_LEFT = timedelta(days=14)
 AGENT_CHECK = "serfHealth"  # fails when the servers lose contact with a node's agent
 SUPERVISED, EXPIRED = "Application", "TTL expired"  # a supervisor's check, and its output without a report
 ALIVE = 1
 SIDECAR = "-sidecar-proxy"
 STILL_SERVING = "keep getting mesh calls for as long as they answer, but DNS omits them"
+RENEW_CHAIN = "have a new request signed, and install the answer with weft ca install-chain"
 Row = Mapping[str, Any]
 
 
@@ -225,17 +227,36 @@ def check_unserved(rows: Sequence[Row], troubled: Collection[str], remedies: Rem
             )
 
 
-def check_ca_root(roots: Iterable[Row], now: datetime, remedies: Remedies) -> Finding:
-    """Checks the expiry of the CA's root. `roots` come from /v1/connect/ca/roots."""
+def check_ca_root(roots: Iterable[Row], state: Row, now: datetime, remedies: Remedies) -> Finding:
+    """Checks the expiry of the CA's root, or of its external chain. `roots` come from /v1/connect/ca/roots.
+    `state` comes from /v1/connect/ca/configuration, and is empty if the token may not read it."""
     active = next((row for row in roots if row["Active"]), None)
     if active is None:
         text = "the leader has not created the CA's root yet"
         return problem(text, remedies.show_log(remedies.server or remedies.here, is_server=True))
+    if chain := active.get("ExternalChain"):
+        return _check_external_chain(chain["NotAfter"], state, now, remedies)
+    if state.get("ExternalChain") == "lapsed":
+        return problem(
+            "the CA's external chain was not renewed in time, so a self-signed root signs, and new leaves do "
+            f"not verify against your company's root; {RENEW_CHAIN}, or keep this state with "
+            "weft ca rotate --self-signed",
+            remedies.run_as_operator("ca csr"),
+        )
     begins, ends = (datetime.fromisoformat(active[name]) for name in ("NotBefore", "NotAfter"))
     expiry = f"the CA's root is valid until {active['NotAfter']}"
     if ends - now > min(ROOT_LEFT, (ends - begins) / 10):
         return Finding("ok", expiry)
     return problem(f"{expiry}, and should have been replaced by now", remedies.run_as_operator("ca rotate"))
+
+
+def _check_external_chain(ends: str, state: Row, now: datetime, remedies: Remedies) -> Finding:
+    text = f"the CA's external chain is valid until {ends}"
+    if datetime.fromisoformat(ends) - now > CHAIN_LEFT:
+        return Finding("ok", text)
+    if fallback := state.get("SelfSignedFallbackAt"):
+        text += f", and a self-signed root replaces it at {fallback}"
+    return problem(f"{text}; {RENEW_CHAIN}", remedies.run_as_operator("ca csr"))
 
 
 def check_server_certificate(ends: datetime, now: datetime, name: str, host: str, datacenter: str) -> Finding:

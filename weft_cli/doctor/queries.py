@@ -70,7 +70,10 @@ def run_mesh_checks(
     """Runs the mesh checks against a registry that has a leader. `explained` holds the nodes and services
     with a known problem. The caller adds to it while iterating."""
     if response := client.get("/v1/connect/ca/roots", "the CA"):
-        yield mesh.check_ca_root(response["Roots"], now, remedies)
+        state: dict[str, str] = {}
+        with suppress(WeftError):  # it needs operator:read, and the roots tell the most without it
+            state = client.last_client.get("/v1/connect/ca/configuration").get("State") or {}
+        yield mesh.check_ca_root(response["Roots"], state, now, remedies)
     nodes = client.get("/v1/catalog/nodes", "nodes")
     if not nodes:
         client.is_blind = True

@@ -132,8 +132,26 @@ def test_expiring_root_is_reported(days: int, left: int, level: str) -> None:
         "NotAfter": ends.isoformat(),
         "NotBefore": (ends - timedelta(days=days)).isoformat(),
     }
-    assert mesh.check_ca_root([row | {"Active": False}, row], NOW, HERE).level == level
-    assert mesh.check_ca_root([], NOW, HERE).level == "problem"
+    assert mesh.check_ca_root([row | {"Active": False}, row], {}, NOW, HERE).level == level
+    assert mesh.check_ca_root([], {}, NOW, HERE).level == "problem"
+
+
+@pytest.mark.parametrize(("days", "level"), [(31, "ok"), (30, "problem"), (1, "problem")])
+@pytest.mark.parametrize("state", [{}, {"SelfSignedFallbackAt": "2030-01-01T00:00:00Z"}])
+def test_external_chain_is_reported_30_days_before_its_end(days: int, level: str, state: dict) -> None:
+    ends = (NOW + timedelta(days=days)).isoformat()
+    found = mesh.check_ca_root([{"Active": True, "ExternalChain": {"NotAfter": ends}}], state, NOW, HERE)
+    assert (found.level, ends in found.text) == (level, True)
+    if level == "problem":
+        assert found.remedy == (HERE.run_as_operator("ca csr"),)
+        assert all(it in found.text for it in ("weft ca install-chain", *state.values()))
+
+
+def test_lapsed_external_chain_is_reported_although_its_successor_is_valid() -> None:
+    row = {"Active": True, "NotBefore": NOW.isoformat(), "NotAfter": (NOW + timedelta(days=3650)).isoformat()}
+    found = mesh.check_ca_root([row], {"ExternalChain": "lapsed"}, NOW, HERE)
+    assert (found.level, found.remedy) == ("problem", (HERE.run_as_operator("ca csr"),))
+    assert "weft ca rotate --self-signed" in found.text
 
 
 def test_expiring_server_certificate_is_reported() -> None:

@@ -30,6 +30,7 @@ SOUND: dict[str, Any] = {
     "/v1/acl/token/self": {"Policies": []},
     "/v1/status/leader": "10.0.0.1:8300",
     "/v1/connect/ca/roots": {"Roots": [ROOT]},
+    "/v1/connect/ca/configuration": {"State": {"Rotation": "steady"}},
     "/v1/catalog/nodes": [{"Address": "10.0.0.1"}],
     "/v1/agent/self": {"Member": {"Name": "vm1", "Addr": "10.0.0.1"}},
     "/v1/agent/members": [{"Name": "vm1", "Status": 1}],

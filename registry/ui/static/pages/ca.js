@@ -8,10 +8,12 @@ import { may } from "../lib/rights.js";
 import { badge, button, card, code, facts, heading, notice, time } from "../lib/widgets.js";
 
 /** @import { Page } from "../lib/router.js" */
-/** @typedef {{ID: string, Active: boolean, NotBefore: string, NotAfter: string, RootCert: string}} Root */
+/** @typedef {{Issuer: string, Root: string, NotAfter: string, Certs: string[]}} Chain */
+/** @typedef {{ID: string, Active: boolean, NotBefore: string, NotAfter: string, RootCert: string, ExternalChain?: Chain}} Root */
 /** @typedef {{Config: Record<string, string | number>, State: Record<string, string>, ModifyIndex: number}} Settings */
 
 const SETTINGS = "connect/ca/configuration";
+const CHAIN_LEFT_MS = 30 * 86400 * 1000; // as in doctor and the alert WeftChainExpiring
 
 /** @param {Page} page */
 export default async function ca(page) {
@@ -27,16 +29,20 @@ export default async function ca(page) {
       get("connect/ca/roots"),
       mayRead ? get(SETTINGS) : null,
     ]);
+    const chain = Roots.find((it) => it.Active)?.ExternalChain;
     redraw(
       actions,
       mayWrite &&
         settings && [
           button("Edit settings", () => edit(page, settings)),
-          settings.State.Rotation === "steady" && button("Rotate the root", () => rotate(page, settings)),
+          settings.State.Rotation === "steady" &&
+            !chain &&
+            button("Rotate the root", () => rotate(page, settings)),
         ],
     );
     redraw(
       body,
+      chainWarning(chain, settings?.State ?? {}),
       settings
         ? rotation(settings.State)
         : notice("info", "Your token needs operator:read to see the settings and the rotation."),
@@ -52,6 +58,38 @@ export default async function ca(page) {
       Roots.sort((a, b) => Number(b.Active) - Number(a.Active)).map(root),
     );
   });
+}
+
+/**
+ * @param {Chain | undefined} chain
+ * @param {Settings["State"]} state
+ */
+function chainWarning(chain, { ExternalChain, SelfSignedFallbackAt }) {
+  const renew = [
+    "Have the request from ",
+    h("code", {}, "weft ca csr"),
+    " signed, and install the answer with ",
+    h("code", {}, "weft ca install-chain"),
+    ".",
+  ];
+  if (ExternalChain === "lapsed")
+    return notice(
+      "bad",
+      "The external chain was not renewed in time, so new leaves do not verify against your company's root. ",
+      renew,
+      " To keep the self-signed root instead, run ",
+      h("code", {}, "weft ca rotate --self-signed"),
+      ".",
+    );
+  if (!chain || Date.parse(chain.NotAfter) - Date.now() > CHAIN_LEFT_MS) return null;
+  return notice(
+    "warn",
+    "The external chain ends ",
+    time(chain.NotAfter),
+    ". ",
+    SelfSignedFallbackAt && ["A self-signed root replaces it ", time(SelfSignedFallbackAt), ". "],
+    renew,
+  );
 }
 
 /** @param {Settings["State"]} state */
@@ -78,9 +116,13 @@ function root(it) {
       ["State", it.Active ? badge("good", "signs") : badge("idle", "still trusted")],
       ["Valid from", it.NotBefore],
       ["Expires", [`${it.NotAfter}, `, time(it.NotAfter)]],
+      ["Signed by", it.ExternalChain?.Issuer],
+      ["External root", it.ExternalChain?.Root],
       ["ID", h("span", { class: "mono" }, it.ID)],
     ]),
     h("details", {}, h("summary", {}, "Certificate"), code(it.RootCert)),
+    it.ExternalChain &&
+      h("details", {}, h("summary", {}, "External chain"), code(it.ExternalChain.Certs.join(""))),
   );
 }
 
