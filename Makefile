@@ -14,7 +14,7 @@ export WEFT_BUILD_CACHE ?= $(abspath $(VENV))/extensions
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix simulations scenes soak pages lowest newest check-scripts fuzz sim sim-mutants sim-canary sim-traffic sim-changes proving proving-tests proving-figures proving-changes proving-members proving-agents proving-ingress proving-sites chains states faults lost-agents grpc-differential ci-long bench check fmt proto lock dist docs clean
+.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix simulations scenes soak pages lowest newest check-scripts fuzz sim sim-mutants sim-canary sim-traffic sim-changes proving proving-tests proving-figures proving-changes proving-members proving-agents proving-ingress proving-sites chains states faults lost-agents grpc-differential company-ca ci-long bench check fmt proto lock dist docs clean
 
 help:
 	@sed -nE 's/^##@ (.*)/\n\1/p; s/^([a-z-]+):[^#]*## (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
@@ -150,6 +150,9 @@ lost-agents: setup  ## kill all agents for ten minutes: no call may fail (ARGS=-
 grpc-differential: setup  ## four gRPC libraries, directly and through the mesh, which must never be worse (ARGS='--scenes stop')
 	@tests/interop/build-grpc-programs differential-go differential-java differential-node >/dev/null
 	@$(PY) -m tests.interop.grpc_differential $(ARGS)
+
+company-ca: $(BENCH)  ## move a mesh to a company's root and back under load, with every data plane: no call may fail
+	@GRPC_VERBOSITY=NONE $(PY) -m pytest tests/e2e/company_ca/test_under_load.py -s $(ARGS)
 
 states: setup    ## break hosts in each known way: doctor has to name and mend it; needs root (STATES=words)
 	@WEFT_STATES=all $(PY) -m pytest tests/states $(if $(STATES),-k '$(STATES)') $(ARGS)

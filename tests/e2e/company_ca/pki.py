@@ -6,6 +6,7 @@ import os
 import subprocess
 import urllib.request
 from datetime import UTC, datetime, timedelta
+from uuid import uuid4
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
@@ -45,11 +46,10 @@ class Company:
 
     def verifies(self, chain):
         """Whether `openssl verify` accepts the first certificate when it trusts only the company's root."""
-        (self.folder / "chain.pem").write_text(chain)
-        said = self._openssl(
-            "verify", "-trusted", self.root, "-untrusted", "chain.pem", "chain.pem", check=False
-        )
-        return said == "chain.pem: OK\n"
+        file = self.folder / f"chain-{uuid4().hex}.pem"  # threads ask at once
+        file.write_text(chain)
+        said = self._openssl("verify", "-trusted", self.root, "-untrusted", file, file, check=False)
+        return said == f"{file}: OK\n"
 
     def sibling_leaf(self, true_leaf, copied_ca=""):
         """The chain and key of a leaf with the names of `true_leaf`, from another intermediate of the root.

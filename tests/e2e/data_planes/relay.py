@@ -20,6 +20,11 @@ class Relay(socketserver.ThreadingTCPServer):
         super().__init__(("127.0.0.1", 0), None)
         self.port, self.onward_port = self.server_address[1], onward_port
         self._ends, self._forgotten = set(), set()
+        self.accepted = 0
+
+    def verify_request(self, request, client_address):
+        self.accepted += 1
+        return True
 
     def finish_request(self, request, client_address):
         with (
@@ -53,9 +58,11 @@ class Relay(socketserver.ThreadingTCPServer):
                 )
 
     def close_connections(self):
-        while self._ends:
+        """Spares the connections that clients make in response."""
+        for end in list(self._ends):
+            self._ends.discard(end)
             with contextlib.suppress(OSError):
-                self._ends.pop().shutdown(socket.SHUT_RDWR)
+                end.shutdown(socket.SHUT_RDWR)
 
 
 @contextlib.contextmanager
