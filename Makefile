@@ -14,7 +14,7 @@ export WEFT_BUILD_CACHE ?= $(abspath $(VENV))/extensions
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix simulations scenes soak pages lowest newest check-scripts fuzz sim sim-mutants sim-canary sim-traffic sim-changes proving proving-tests proving-figures proving-changes proving-members proving-agents proving-ingress proving-sites chains states faults lost-agents grpc-differential company-ca ci-long bench check fmt proto lock dist docs clean
+.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix simulations scenes soak pages lowest newest check-scripts fuzz sim sim-mutants sim-canary sim-traffic sim-changes proving proving-tests proving-figures proving-changes proving-members proving-agents proving-ingress proving-sites proving-company chains states faults lost-agents grpc-differential company-ca ci-long bench check fmt proto lock dist docs clean
 
 help:
 	@sed -nE 's/^##@ (.*)/\n\1/p; s/^([a-z-]+):[^#]*## (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
@@ -108,7 +108,7 @@ matrix: lowest python-3.12 python-3.13 newest  ## `make test` with each Python a
 
 simulations: sim sim-mutants sim-changes sim-traffic  ## the simulations of consensus, of watched changes and of traffic
 
-scenes: faults lost-agents grpc-differential states chains proving-agents proving-members proving-figures proving-changes  ## the scripted runs on machines of their own; needs root
+scenes: faults lost-agents grpc-differential states chains proving-agents proving-members proving-figures proving-changes proving-company  ## the scripted runs on machines of their own; needs root
 
 soak:            ## two hours of the proving ground; needs root
 	@$(MAKE) --no-print-directory proving MINUTES=120
@@ -139,7 +139,7 @@ ifeq ($(ARGS),)
 	-@tests/interop/build-etcd >/dev/null && tests/interop/build-prometheus >/dev/null
 	@WEFT_PLAIN=1 $(PY) -m pytest tests/e2e/test_soak.py tests/e2e/test_abuse.py
 endif
-	@$(PY) -m pytest --tier long $(ARGS)
+	@$(PY) -m pytest --tier long --ignore tests/proving/company $(ARGS)
 
 faults: setup    ## strike each kind of process with each fault, and print the cost (ARGS=leader-hung-disk, ARGS='agent-*')
 	@set -f; $(PY) -m tests.faults $(ARGS)
@@ -194,6 +194,9 @@ proving-ingress: ## the tutorial's public site with HAProxy, Pebble, oauth2-prox
 
 proving-sites: $(BENCH)  ## three peered sites behind NAT, under faults of the network; needs root (SEED=n STEPS=a,b)
 	@$(PY) -m tests.proving.sites $(if $(SEED),--seed $(SEED)) --steps '$(STEPS)'
+
+proving-company: setup  ## a site whose only way out is tinyproxy, with a private root; needs root (ARGS='-k acme')
+	@$(PY) -m pytest tests/proving/company $(ARGS)
 
 ##@ Measure and search
 

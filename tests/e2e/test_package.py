@@ -51,6 +51,17 @@ def type_line(mesh, line, names):
     return each(at, names)
 
 
+def install_as_documented(mesh):
+    """Returns what each command prints on each machine."""
+    outputs = []
+    for line in block("install.md", "A cluster from the Debian package").splitlines():
+        if line.startswith("#"):
+            names = line.split()[1:]
+        else:
+            outputs += type_line(mesh, line, names)
+    return outputs
+
+
 def left_after_purge(host):
     host.run("apt-get purge --yes weft", timeout_s=INSTALL_S)
     look = """
@@ -63,12 +74,7 @@ def left_after_purge(host):
 
 def test_documented_install_works_and_purge_leaves_nothing():
     with hosts(with_only_the_file) as mesh:
-        outputs = []
-        for line in block("install.md", "A cluster from the Debian package").splitlines():
-            if line.startswith("#"):
-                names = line.split()[1:]
-            else:
-                outputs += type_line(mesh, line, names)
+        outputs = install_as_documented(mesh)
         assert len(outputs) <= 15
         assert "examples/" in outputs[-1] and "monitoring/" in outputs[-1]
         mesh.front.write("management.token", mesh.servers[0].run(f"cat {KEYS}/management.token"))

@@ -41,6 +41,7 @@ DEBIAN_PACKAGES = {
     "nft": "nftables",
     "iptables": "iptables",
     "conntrack": "conntrack",
+    "tinyproxy": "tinyproxy-bin",
 }
 """Program -> the Debian package that holds it."""
 

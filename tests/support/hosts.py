@@ -56,6 +56,7 @@ class Host:
         self._started: list[subprocess.Popen[bytes]] = []
         self.name = name
         self.address = f"{lan.prefix}.{number}"
+        self.variables: dict[str, str] = {}  # of typed commands
         self._exports = ""
         self._mac = f"02:00:00:00:00:{number:02x}"  # it outlives the power, as the neighbours' caches do
         self._make_disk()
@@ -197,7 +198,8 @@ class Host:
     def _shell(self, typed: str) -> list[str]:
         enter = ["nsenter", "--target", str(self._pid), "--all", "--root", "--wd"]
         keep_clock = ["setpriv", "--bounding-set=-sys_time"]  # all machines share the real one
-        return [*enter, *keep_clock, "bash", "-c", f"{self._exports}cd && {typed}"]
+        variables = ["env", *map("=".join, self.variables.items())]
+        return [*enter, *keep_clock, *variables, "bash", "-c", f"{self._exports}cd && {typed}"]
 
 
 class BootedHost(Host):
