@@ -224,6 +224,9 @@ class Sidecar:
             except Exception as error:
                 if not self._ended.done():
                     self._ended.set_exception(error)
+                elif self._grace_s > self._config.drain_timeout_s:  # it must not linger deaf to a denial
+                    log.warning("the old process failed; ending its connections", error=str(error))
+                    self._force_stop.set()
 
         self._tasks.spawn(watched(), name)
 

@@ -37,10 +37,11 @@ class Service:
 
 
 @contextmanager
-def supervised(dev, folder, name, *flags):
+def supervised(dev, folder, name, *flags, gateway=""):
     service = Service(dev, folder, name)
     ours = ("--service", name, "--id", name, "--http-addr", dev.http, f"--state-dir={service.state}")
-    command = [*STARTED, "sidecar", *ours, "--drain-timeout=3s", sidecar_port_flag(), *flags]
+    role = ("gateway", gateway) if gateway else ("sidecar", sidecar_port_flag())
+    command = [*STARTED, *role, *ours, "--drain-timeout=3s", *flags]
     with started(command) as (service.first, service.output):
         service.output.expect("in service")
         try:
@@ -132,3 +133,59 @@ def test_drain_lasts_through_hot_restart_and_spares_operators_maintenance(mesh):
     dev.ok("PUT", "/v1/agent/service/maintenance/db?enable=true")
     assert db.step("drain", "db.service") == db.step("admit") == 0
     assert in_maintenance(dev) == {"db"}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("workers", ["1", "2"])
+def test_old_process_obeys_a_denial(mesh, monkeypatch, workers):
+    dev, _, db, connect = mesh
+    monkeypatch.setenv("WEFT_LINGER", "1h")
+    monkeypatch.setenv("WEFT_WORKERS", workers)
+    assert db.step("reload") == 0
+    kept = connect()
+    assert echoes(kept)
+    assert db.step("reload") == 0
+    assert echoes(kept)
+    dev.intention("web", "db", "deny")
+    eventually(lambda: not echoes(kept), "the connection ends")
+
+
+@pytest.mark.long
+def test_old_process_ends_with_its_credential(mesh, monkeypatch):
+    dev, web, _, connect = mesh
+    monkeypatch.setenv("WEFT_LINGER", "1h")
+    assert echoes(connect())
+    assert web.step("reload") == 0
+    dev.ok("PUT", "/v1/agent/service/deregister/web")
+    web.output.expect("the old process failed")
+    assert web.first.wait(60) == 0
+
+
+@pytest.mark.long
+def test_hot_restart_needs_no_registry(mesh):
+    dev, web, db, connect = mesh
+    assert echoes(connect())
+    dev.process.send_signal(signal.SIGTERM)
+    dev.process.wait(60)
+    assert web.step("reload") == db.step("reload") == 0
+    assert echoes(connect())
+
+
+@pytest.mark.long
+def test_ingress_gateway_has_hot_restart_and_mesh_gateway_has_none(mesh, tmp_path, monkeypatch):
+    dev, port = mesh[0], free_port()
+    monkeypatch.setenv("WEFT_LINGER", "1h")
+    listener = {"Port": port, "Protocol": "tcp", "Services": [{"Name": "db"}]}
+    dev.ok("PUT", "/v1/config", {"Kind": "ingress-gateway", "Name": "edge", "Listeners": [listener]})
+    dev.intention("edge", "db", "allow")
+    with (
+        supervised(dev, tmp_path, "edge", gateway="ingress") as edge,
+        socket.create_connection(("127.0.0.1", port), 30) as kept,
+    ):
+        assert echoes(kept)
+        assert edge.step("reload") == 0
+        with socket.create_connection(("127.0.0.1", port), 30) as new:
+            assert echoes(kept) and echoes(new) and dev.passing("edge")
+    ports = (f"--port={free_port()}", f"--wan-bind=127.0.0.1:{free_port()}")
+    with supervised(dev, tmp_path, "border", *ports, gateway="mesh") as border:
+        assert border.step("reload") == 2
