@@ -46,7 +46,7 @@
         "$home/bin/weft" assets units /etc/systemd/system --force
         systemctl daemon-reload
         mkdir -p /opt/weft/bin
-        ln -sf /opt/weft/bin/weft /usr/bin/weft # sudo's PATH may lack /usr/local/bin
+        ln -sf /opt/weft/bin/weft /usr/bin/weft # the PATH of sudo may lack /usr/local/bin
         ln -sf "$home/bin/weft" /opt/weft/bin/weft
       register: weft_result
       changed_when: "'unchanged' not in weft_result.stdout_lines"
