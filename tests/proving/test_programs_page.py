@@ -17,6 +17,7 @@ PINS = {
     "Nomad": (CONDA, "[nomad]="),
     "Traefik": (CONDA, "[traefik]="),
     "oauth2-proxy": (CONDA, "[oauth2-proxy]="),
+    "honcho": ("tests/interop/install-honcho", "version="),
     "Consul's command line": (CONDA, "[consul]="),
     "Consul's Go client": ("tests/interop/consul_api/go.mod", "consul/api v"),
     "py-consul": ("constraints.txt", "py-consul=="),

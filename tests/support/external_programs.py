@@ -49,6 +49,7 @@ BUILT = {
     "grpc-go-client": "tests/interop/build-grpc-go",
     "grpc-go-server": "tests/interop/build-grpc-go",
     "busy-grpc-go": "tests/interop/build-grpc-go",
+    "honcho": "tests/interop/install-honcho",
     "oidc-provider": "tests/interop/install-oidc-provider",
     **{
         f"{kind}-{language}": f"tests/interop/build-grpc-programs {kind}-{language}"

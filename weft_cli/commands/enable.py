@@ -3,6 +3,7 @@
 import re
 import shlex
 import socket
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -10,13 +11,14 @@ import click
 from click.core import ParameterSource
 
 from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
+from weft.kernel.own_address import address_family
 
 from ..client.api import ApiClient, ApiError, is_local, lazy_api_options, reject_cluster_flag
 from ..client.permissions import may_write
 from ..options.basic import parse_unit_name, require_single_word
 from ..options.checks import check_options, meta_option, ports_option
 from ..options.redirect import validate_service_name
-from ..supervisor.options import build_checks, build_instance
+from ..supervisor.options import build_checks, build_instance, parse_upstream
 from ..units import application, service_token, systemd
 from ..units.settings_files import parse_env_file, with_variables
 from ..units.state import state_of
@@ -27,7 +29,7 @@ from .join import require_member
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from ..supervisor.instance import Instance
+    from ..supervisor.instance import Instance, Upstream
 
 
 EPILOG = """
@@ -44,8 +46,9 @@ orders listens on port 9001 and calls billing at 127.0.0.1:9002:
     "--upstream",
     multiple=True,
     metavar="NAME=PORT",
-    help="Let the program call the service NAME at 127.0.0.1:PORT. NAME@PEER is a service of a peered "
-    "cluster, NAME/ID one instance, and NAME:grpc its port named grpc. May be repeated.",
+    help="Let the program call the service NAME at 127.0.0.1:PORT. NAME=127.0.0.2:PORT is another "
+    "loopback address. NAME@PEER is a service of a peered cluster, NAME/ID one instance, and NAME:grpc its "
+    "port named grpc. May be repeated.",
 )
 @click.option("--tag", multiple=True, help="A tag for the instance. May be repeated.")
 @click.option(
@@ -136,7 +139,7 @@ def _apply(api: ApiClient, instance: "Instance", variables: dict[str, str]) -> b
     if state_of(systemd.sidecar_unit(service)).is_running:
         old = parse_env_file(before.get(environment, ""))
         _require_service_write(api, service)
-        _require_free_ports([it.port for it in instance.upstreams], service, old.get("WEFT_UPSTREAM", ""))
+        _require_free_ports(instance.upstreams, service, old.get("WEFT_UPSTREAM", ""))
         # A variable that the file never had may come from a drop-in, and stays.
         ours = {name: value for name, value in variables.items() if value or name in old}
         outcome = send(systemd.SIDECAR_STATE / service, Update(ours, api.token))
@@ -206,13 +209,17 @@ def _validate_env_file(path: Path, text: str) -> None:
                 ) from None
 
 
-def _require_free_ports(ports: list[int], service: str, upstreams: str) -> None:
+def _require_free_ports(upstreams: "tuple[Upstream, ...]", service: str, old: str) -> None:
     """Raises EnvironmentProblem if an upstream port is taken. Skips ports that the running sidecar holds."""
     from ..redirect.machine import listener_uid, owner_of
 
-    for port in set(ports) - {0, *map(int, re.findall(r"[=:](\d+)", upstreams))}:
+    held = set()
+    for text in old.split():
+        with suppress(click.UsageError):  # the operator may have edited the file
+            held.add(parse_upstream(text).address)
+    for host, port in {(it.host, it.port) for it in upstreams if it.port and it.address not in held}:
         try:
-            socket.create_server(("127.0.0.1", port)).close()
+            socket.create_server((host, port), family=address_family(host)).close()
         except OSError:
             # The file may be behind the sidecar, as after an interrupted command.
             if (uid := listener_uid(port)) and uid == owner_of(Path("/run/weft-service", service)):

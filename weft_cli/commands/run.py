@@ -4,6 +4,7 @@ import math
 import os
 import pwd
 import signal
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -28,6 +29,10 @@ Two services on this machine:
 
 orders calls billing at 127.0.0.1:9102. Each option is also read from the environment: WEFT_SERVICE,
 WEFT_UPSTREAM, and so on.
+
+\b
+Any number of instances, on free ports that the application finds in PORT and BILLING_ADDR:
+  weft run --service orders --port env:PORT --upstream billing=env:BILLING_ADDR -- python orders.py
 """
 
 
@@ -49,7 +54,7 @@ def _parse_stop_timeout(context: click.Context, option: click.Parameter, text: s
 @click.command(
     epilog=EPILOG, context_settings={"auto_envvar_prefix": "WEFT", "allow_interspersed_args": False}
 )
-@instance_options
+@partial(instance_options, takes_variables=True)
 @click.option(
     "--stop-signal",
     default="TERM",
@@ -97,8 +102,12 @@ def command(api: "ApiClient", service: str | None, application: tuple[str, ...],
     If the application exits, the command stops the sidecar and exits with the application's exit code.
     Other signals, such as SIGHUP and SIGUSR1, go to the application. So does standard input.
     """
+    from ..supervisor.picked_ports import assign_ports
+
     if not service:
         raise click.UsageError("missing option --service NAME")
+    assigned = assign_ports(service, params, os.environ)
+    params = assigned.params | {"variables": assigned.variables}
     if params["redirect"]:
         return _run_redirected(api, service, application, params)
     if params["fail_open"]:

@@ -3,6 +3,7 @@
 import re
 import shlex
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 import click
@@ -13,6 +14,8 @@ from weft.kernel.ports import NAME_HINT, is_port_name
 from .basic import parse_pair
 
 GRPC_PORT = "grpc"  # the named port that --check-grpc asks, if there is one
+ONLY_RUN = "env: works only with `weft run`, which starts the application; give a port number"
+_VARIABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,127}")
 _HTTP = re.compile(r"(?:(?:http://)?(?:127\.0\.0\.1|localhost|\[::1\])?:([0-9]{1,5}))?(/[!-~]*)?")
 
 
@@ -35,23 +38,41 @@ def port_option(what: str, **more: Any) -> Callable[[FC], FC]:
     )
 
 
-def ports_option(what: str) -> Callable[[FC], FC]:
-    """Gives the command `port`, which is the default port's number, and `named_ports`."""
+def ports_option(what: str, *, takes_variables: bool = False) -> Callable[[FC], FC]:
+    """Gives the command `port`, which is the default port's number, and `named_ports`. With
+    `takes_variables`, `env:VARIABLE` gives the variable's name in place of a number."""
     return click.option(
         "--port",
         multiple=True,
-        callback=_parse_ports,
+        callback=partial(_parse_ports, takes_variables=takes_variables),
         metavar="[NAME=]PORT",
         help=f"{what} For several ports, repeat it as NAME=PORT; the first is the default.",
     )
 
 
-def _parse_ports(context: click.Context, option: click.Parameter, values: Sequence[str]) -> int | None:
-    ports: dict[str, int] = {}
+def port_variable(text: str, flag: str) -> str:
+    """Returns the variable that `env:VARIABLE` names, or "" for any other text. Raises BadParameter."""
+    prefix, colon, name = text.strip().partition(":")
+    if prefix.lower() != "env" or not colon:
+        return ""
+    if not _VARIABLE.fullmatch(name):
+        raise click.BadParameter(
+            f"{text[:80]!r}: write a variable's name after env:, without a $", param_hint=flag
+        )
+    return name
+
+
+def _parse_ports(
+    context: click.Context, option: click.Parameter, values: Sequence[str], *, takes_variables: bool
+) -> int | str | None:
+    ports: dict[str, int | str] = {}
     for name, equals, digits in (it.rpartition("=") for it in values):
-        if ":" in digits:
+        variable = port_variable(digits, "--port")
+        if variable and not takes_variables:
+            raise click.BadParameter(ONLY_RUN)
+        if ":" in digits and not variable:
             raise click.BadParameter(f"{digits[:80]!r}: must be PORT or NAME=PORT")
-        number = click.IntRange(1, 65535).convert(click.INT(digits, option, context), option, context)
+        number = variable or click.IntRange(1, 65535)(click.INT(digits, option, context), option, context)
         if equals and not is_port_name(name):
             raise click.BadParameter(f"{name[:80]!r}: {NAME_HINT}")
         if ports.setdefault(name, number) != number or ("" in ports and len(ports) > 1):

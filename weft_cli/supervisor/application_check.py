@@ -51,6 +51,11 @@ def foreign_listeners(port: int) -> frozenset[int]:
     return frozenset(it.inode for it in listeners(port) if f"socket:[{it.inode}]" not in inherited)
 
 
+def listeners_at(host: str, port: int) -> frozenset[int]:
+    """Returns the inodes of the listeners that are bound to exactly this address."""
+    return frozenset(it.inode for it in listeners(port) if it.host == host)
+
+
 async def check(port: int, checks: Checks, foreign: frozenset[int] = frozenset()) -> HealthResult:
     verdict = await check_listening(port, foreign)
     for other in checks.other_ports if verdict.is_healthy else ():

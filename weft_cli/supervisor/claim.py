@@ -18,10 +18,11 @@ from pathlib import Path
 
 import structlog
 
+from weft.kernel.addresses import join_host_port
 from weft.kernel.errors import DataDirProblem, EnvironmentProblem, PortTaken
 from weft.kernel.listening import listeners
 
-from .instance import TTL_S, Instance, Registration
+from .instance import TTL_S, Instance, Registration, Upstream
 from .local_lock import holder_pid, lock
 
 POLL_S = 0.1
@@ -123,15 +124,15 @@ async def _await_ports(instance: Instance, rival: str) -> None:
             "or give each its own port or Unix socket"
         )
     for upstream in instance.upstreams:
-        if (port := upstream.port) and await _stays_true(partial(_is_port_in_use, port), RELEASE_S):
+        if (port := upstream.port) and await _stays_true(partial(_is_in_use, upstream), RELEASE_S):
             raise PortTaken(
-                f"--upstream {upstream.service}={port}: 127.0.0.1:{port} is taken by another process; "
-                f"{remedy}"
+                f"--upstream {upstream.service}={port}: {join_host_port(upstream.host, port)} is taken by "
+                f"another process; {remedy}"
             )
 
 
-def _is_port_in_use(port: int) -> bool:
-    return any(it.accepts_host("127.0.0.1") for it in listeners(port))
+def _is_in_use(upstream: Upstream) -> bool:
+    return any(it.accepts_host(upstream.host) for it in listeners(upstream.port))
 
 
 async def _stays_true(condition: Callable[[], bool], duration_s: float) -> bool:

@@ -23,6 +23,7 @@ from ..client.rows import DRAIN_REASON, instance_and_sidecar_ids
 from .local_lock import lock
 
 TTL_S = 15
+UPSTREAM_HOST = "127.0.0.1"
 CHECK_NAME = "Application"
 EXPIRED = "TTL expired"  # begins the output of a TTL check that got no report in time
 SHORT_TIMEOUT_S = 5.0  # the timeout of calls that must not delay a shutdown
@@ -36,10 +37,12 @@ class Upstream:
     service: str  # `orders`, `orders@west`, `orders/orders-1` or `orders:grpc`
     port: int = 0
     socket_path: str = ""
+    host: str = UPSTREAM_HOST
 
     @property
     def address(self) -> str:
-        return f"unix:{self.socket_path}" if self.socket_path else f"127.0.0.1:{self.port}"
+        """The address as the sidecar's admin port shows it."""
+        return f"unix:{self.socket_path}" if self.socket_path else f"{self.host}:{self.port}"
 
     def to_json(self) -> dict[str, Any]:
         host, port = split_port(self.service)
@@ -50,6 +53,7 @@ class Upstream:
         body |= {"DestinationInstance": instance_id} if instance_id else {}
         if self.socket_path:
             return {**body, "LocalBindSocketPath": self.socket_path}
+        body |= {"LocalBindAddress": self.host} if self.host != UPSTREAM_HOST else {}
         return {**body, "LocalBindPort": self.port}
 
 
@@ -74,6 +78,16 @@ class Instance:
     @property
     def check_id(self) -> str:
         return f"service:{self.id}"
+
+    @property
+    def ports(self) -> tuple[int, ...]:
+        """All ports of the application."""
+        return tuple(it for _, it in self.named_ports or [("", self.port)] if it)
+
+    @property
+    def upstreams_on_own_ports(self) -> tuple[Upstream, ...]:
+        """The upstreams that have the number of an application's port, at another loopback address."""
+        return tuple(it for it in self.upstreams if it.port in self.ports)
 
     def definition(self) -> dict[str, Any]:
         """Returns the registration, with a TTL check because a remote registry cannot probe loopback."""

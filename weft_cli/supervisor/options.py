@@ -6,19 +6,24 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
 import click
 from click.decorators import FC
 
+from weft.kernel.addresses import is_loopback, split_host_port
+
 from ..client.api import TOKEN_FILE_VARIABLES, TOKEN_VARIABLES
 from ..options.basic import host_option, parse_pair
 from ..options.checks import (
     GRPC_PORT,
+    ONLY_RUN,
     check_options,
     grpc_service,
     meta_option,
     parse_http_target,
+    port_variable,
     ports_option,
     require_port,
 )
@@ -37,20 +42,27 @@ INSTANCE_OPTIONS = (
 """The options that need `--service`."""
 _LIVE_OPTIONS = ("port", "upstream", "tag", "meta", "check_http", "check_grpc")
 _WITH_COLON = re.compile(r"([^=:@]+@[^=:@]+):([0-9]+)")
-_PORT = re.compile(r"(?:(?:127\.0\.0\.1|localhost):)?([0-9]{1,5})")
 # Matches the environment variables of Weft and of Consul's tools that hold a secret or name its file.
 _SECRET = re.compile(r"(WEFT|CONSUL)_.*(TOKEN|KEY|CREDENTIAL|AUTH|LOGIN|JOIN_FILE).*|CREDENTIALS_DIRECTORY")
 
 
-def instance_options(function: FC) -> FC:
+def instance_options(function: FC, *, takes_variables: bool = False) -> FC:
+    """`takes_variables` is for a command that starts the application, and so can give it variables."""
+    of_port = " env:VAR picks a free port and sets the variable VAR, unless that holds a port already."
+    of_upstream = " NAME=env:VAR picks a free port and sets the variable VAR to 127.0.0.1:PORT."
     options: tuple[Callable[[FC], FC], ...] = (
         click.option("--service", metavar="NAME", help="Register an instance of this service."),
-        ports_option("The application's local port. Without it, the instance receives no calls."),
+        ports_option(
+            "The application's local port. Without it, the instance receives no calls."
+            + of_port * takes_variables,
+            takes_variables=takes_variables,
+        ),
         click.option(
             "--upstream",
             multiple=True,
             metavar="NAME=PORT",
-            help="Let the application call the service NAME at 127.0.0.1:PORT. NAME=/PATH is a Unix socket. "
+            help="Let the application call the service NAME at 127.0.0.1:PORT. NAME=127.0.0.2:PORT is "
+            f"another loopback address, and NAME=/PATH a Unix socket.{of_upstream * takes_variables} "
             "NAME@PEER is a service of a peered cluster, NAME/ID one instance, and NAME:grpc its port named "
             "grpc. May be repeated.",
         ),
@@ -102,6 +114,8 @@ def supervise(
     """
     import asyncio
 
+    import structlog
+
     from weft.kernel import linux, logs
     from weft.kernel.import_path import without_working_directory
     from weft.kernel.systemd import child_environment
@@ -124,6 +138,9 @@ def supervise(
     for_application = _without_secrets(environment, params["pass_token"]) if user else environment
     program = None
     if application:
+        if variables := params.get("variables"):
+            structlog.get_logger(__name__).info("ports assigned", variables=variables)
+            for_application = {**for_application, **variables}
         program = Program(
             tuple(application), for_application, user, params["stop_signal"], params["stop_timeout"]
         )
@@ -192,18 +209,19 @@ def _without_secrets(environment: Mapping[str, str], passes_token: bool) -> dict
 def build_instance(api: "ApiClient", service: str, params: Mapping[str, Any]) -> "Instance":
     import socket
 
+    from .application_check import LOOPBACK
     from .instance import Instance, free_port, own_address
 
     if params.get("catch") and not params["redirect_port"]:
         raise click.UsageError("--catch needs --redirect-port, or --redirect of `weft run`")
-    upstreams = tuple(map(_parse_upstream, params["upstream"]))
+    upstreams = tuple(map(parse_upstream, params["upstream"]))
     named = params.get("named_ports", {})
-    ports = [
-        it for it in (*(named.values() or [params["port"]]), *(upstream.port for upstream in upstreams)) if it
-    ]
-    if twice := [it for it in ports if ports.count(it) > 1]:
+    bound = [(host, port) for port in named.values() or [params["port"]] for host in LOOPBACK]
+    bound += [(it.host, it.port) for it in upstreams]
+    if twice := [port for host, port in bound if port and bound.count((host, port)) > 1]:
         raise click.UsageError(
-            f"port {twice[0]} is given twice; the application and each upstream need their own"
+            f"port {twice[0]} is given twice; the application and each upstream need their own, or "
+            f"another loopback address, as in NAME=127.0.0.2:{twice[0]}"
         )
     address = own_address(api.registry)
     parts = (service, socket.gethostname() if address else "", str(params["port"] or ""))
@@ -223,9 +241,9 @@ def build_instance(api: "ApiClient", service: str, params: Mapping[str, Any]) ->
     )
 
 
-def _parse_upstream(text: str) -> "Upstream":
+def parse_upstream(text: str) -> "Upstream":
     """Parses one --upstream value. Raises BadParameter."""
-    from .instance import Upstream
+    from .instance import UPSTREAM_HOST, Upstream
 
     short = _WITH_COLON.fullmatch(text)
     name, where = short.groups() if short else parse_pair(text, "--upstream", "NAME=PORT")
@@ -241,7 +259,20 @@ def _parse_upstream(text: str) -> "Upstream":
         )
     if where.startswith("/"):
         return Upstream(name, socket_path=where)
-    match = _PORT.fullmatch(where)
-    if not match or not 0 < int(match[1]) < 65536:
-        raise click.BadParameter(f"{text[:80]!r}: must be NAME=PORT or NAME=/PATH", param_hint="--upstream")
-    return Upstream(name, port=int(match[1]))
+    if port_variable(where, "--upstream"):
+        raise click.BadParameter(ONLY_RUN, param_hint="--upstream")
+    try:
+        host, port = split_host_port(where if ":" in where else f":{where}")
+    except ValueError:
+        raise click.BadParameter(
+            f"{text[:80]!r}: must be NAME=PORT, NAME=ADDRESS:PORT or NAME=/PATH", param_hint="--upstream"
+        ) from None
+    if host in ("", "localhost"):
+        host = UPSTREAM_HOST
+    if not is_loopback(host):
+        raise click.BadParameter(
+            f"{text[:80]!r}: use a loopback address such as 127.0.0.2, because whoever reaches it calls as "
+            "this service",
+            param_hint="--upstream",
+        )
+    return Upstream(name, port, host=str(ip_address(host)))

@@ -38,7 +38,15 @@ from ..client.api import ApiError
 from ..options.sidecar import SUPERVISOR_VARIABLE
 from . import hot_restart, status, updates
 from .application import FORWARDED, Application, Program
-from .application_check import LOOPBACK, Checks, HealthResult, check, check_listening, foreign_listeners
+from .application_check import (
+    LOOPBACK,
+    Checks,
+    HealthResult,
+    check,
+    check_listening,
+    foreign_listeners,
+    listeners_at,
+)
 from .child_process import SIGNALLED, Child, reap
 from .claim import Claim
 from .credential import CredentialFile
@@ -352,6 +360,12 @@ class InstanceSupervisor:
         if self._exit.done():
             return code
         log.info("application exited", exit_code=code)
+        if code and not self._announced and (shared := self._registration.instance.upstreams_on_own_ports):
+            log.warning(
+                "the application may have failed to bind its port",
+                error=f"the upstream {shared[0].service} has {shared[0].address}, so nothing can listen on "
+                f"all addresses of port {shared[0].port}; bind the application to 127.0.0.1",
+            )
         left = ", ".join(await application.leftover_processes(is_job=self._is_job))
         if left and not self._exit.done():
             problem = f"{application.name} has exited and left {left} in the background"
@@ -483,7 +497,8 @@ class InstanceSupervisor:
             return HealthResult(is_healthy=True)
         if self._is_frozen:
             return HealthResult(is_healthy=False, note=APP_FROZEN)
-        return await check(instance.port, self._plan.checks, self._foreign_listeners)
+        of_sidecar = (listeners_at(it.host, it.port) for it in instance.upstreams_on_own_ports)
+        return await check(instance.port, self._plan.checks, self._foreign_listeners.union(*of_sidecar))
 
     async def _is_due_to_load(self, failure: ProbeResult) -> bool:
         """Whether the check has failed only because the application is busy, which the sidecar can see."""

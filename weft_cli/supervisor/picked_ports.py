@@ -1,0 +1,145 @@
+"""Gives numbers to the ports that `weft run` has as `env:VARIABLE`."""
+
+import contextlib
+import errno
+import os
+import re
+import socket
+import zlib
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass
+from itertools import chain
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+
+from weft.kernel.credential import SUPERVISED_FILE
+from weft.kernel.errors import EnvironmentProblem
+
+from ..options.checks import parse_http_target, port_variable
+from .instance import UPSTREAM_HOST
+from .local_lock import lock
+from .options import parse_upstream
+from .scratch import write_scratch
+
+# Above the ports that Linux gives to outgoing connections by default. So none of those takes a picked port
+# before the application listens, or while the sidecar restarts.
+PORTS = range(61_000, 65_536)
+FILE_NAME = "ports.json"
+FILE_BYTES_MAX = 1024 * 1024
+
+
+class _Saved(msgspec.Struct):
+    version: int
+    ports: dict[str, int]  # by variable
+
+
+@dataclass(frozen=True, slots=True)
+class Assignment:
+    params: dict[str, Any]  # the command's options, with numbers in place of variables
+    variables: dict[str, str]  # for the application
+
+
+def assign_ports(service: str, params: Mapping[str, Any], environment: Mapping[str, str]) -> Assignment:
+    """Picks the ports, and reserves them until this process ends. Raises UsageError or EnvironmentProblem.
+
+    A variable of --port that is set already keeps its value: a process manager has chosen it, and a shell may
+    have put it into the application's arguments. That of an upstream is replaced, because an address from
+    an image or a `.env` file would lead past the mesh, or be the same for all instances.
+    """
+    own = list(params["named_ports"].values() or filter(None, [params["port"]]))
+    upstreams = [(it, port_variable(it.partition("=")[2], "--upstream")) for it in params["upstream"]]
+    of_own, of_upstreams = [it for it in own if isinstance(it, str)], [it for _, it in upstreams if it]
+    names = of_own + of_upstreams
+    if twice := [it for it in names if names.count(it) > 1]:
+        raise click.UsageError(f"env:{twice[0]} is given twice; each port needs its own variable")
+    ports = {it: _preset_port(it, environment[it]) for it in of_own if environment.get(it, "").strip()}
+    given = {*ports.values(), *own, params["sidecar_port"], params["redirect_port"]}
+    given |= {parse_upstream(text).port for text, name in upstreams if not name}
+    given |= {parse_http_target(params["check_http"])[1]} if params["check_http"] else set()
+    if missing := [it for it in names if it not in ports]:
+        ports |= _pick_all(service, missing, given, params["state_dir"])
+    resolved = {
+        "port": ports.get(params["port"], params["port"]),
+        "named_ports": {name: ports.get(it, it) for name, it in params["named_ports"].items()},
+        "upstream": tuple(f"{text.partition('=')[0]}={ports[it]}" if it else text for text, it in upstreams),
+    }
+    variables = {it: str(ports[it]) for it in of_own}
+    variables |= {it: f"{UPSTREAM_HOST}:{ports[it]}" for it in of_upstreams}
+    return Assignment({**params, **resolved}, variables)
+
+
+def _preset_port(name: str, text: str) -> int:
+    if not re.fullmatch("[0-9]{1,5}", text.strip()) or not 0 < int(text) < 65536:
+        raise click.UsageError(
+            f"--port env:{name}: {name} is set, but not to a port number; unset it to get a free port"
+        )
+    return int(text)
+
+
+def _pick_all(
+    service: str, names: list[str], given: Collection[object], state_dir: Path | None
+) -> dict[str, int]:
+    """Prefers the ports of the last run, since the configuration that is saved in `state_dir` has them."""
+    if state_dir and not _hold(f"ports of {os.path.realpath(state_dir)}"):
+        state_dir = None  # it is another instance's
+    saved = _load(state_dir) if state_dir else {}
+    ports = {it: saved[it] for it in names if it in saved and _reserve(saved[it], given)}
+    ports |= {it: _pick(f"{service} {it}", given) for it in names if it not in ports}
+    if state_dir and ports != saved:
+        # The supervisor reports a state directory that cannot be used.
+        with contextlib.suppress(OSError, EnvironmentProblem):
+            state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+            if any(saved.get(name, port) != port for name, port in ports.items()):
+                # Wait for the registry then. The saved configuration leads to another program's port.
+                (state_dir / SUPERVISED_FILE).unlink(missing_ok=True)
+            write_scratch(state_dir / FILE_NAME, msgspec.json.encode(_Saved(1, ports)))
+    return ports
+
+
+def _load(state_dir: Path) -> dict[str, int]:
+    with contextlib.suppress(OSError, msgspec.DecodeError), (state_dir / FILE_NAME).open("rb") as file:
+        saved = msgspec.json.decode(file.read(FILE_BYTES_MAX), type=_Saved)
+        return {name: it for name, it in saved.ports.items() if saved.version == 1 and it in PORTS}
+    return {}
+
+
+def _pick(purpose: str, given: Collection[object]) -> int:
+    """The search begins at a place that depends on `purpose`. So a service usually gets its ports and its id
+    back, and a port that has just become free rarely goes to another service."""
+    first = zlib.crc32(purpose.encode(errors="replace")) % len(PORTS)
+    for port in chain(PORTS[first:], PORTS[:first]):
+        if _reserve(port, given):
+            return port
+    raise EnvironmentProblem(f"no port from {PORTS[0]} to {PORTS[-1]} is free; give numbers instead of env:")
+
+
+def _reserve(port: int, given: Collection[object]) -> bool:
+    """The lock keeps other instances away while nothing listens on the port."""
+    # Lock first, because a probe of another instance's port could make its application fail to bind.
+    return port not in given and _hold(f"picked port {port}", lambda: _is_free(port))
+
+
+def _hold(name: str, condition: Callable[[], bool] = lambda: True) -> bool:
+    """Takes a lock, and keeps it until this process ends if `condition` is true then."""
+    if (held := lock(name)) is None:
+        return False
+    with held:
+        if is_kept := condition():
+            held.detach()
+    return is_kept
+
+
+def _is_free(port: int) -> bool:
+    """Whether the port is free on all addresses, because the application may bind any of them."""
+    for family in (socket.AF_INET, socket.AF_INET6):
+        try:
+            with socket.socket(family) as probe:
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # ignores closed connections
+                probe.bind(("", port))
+        except OSError as error:
+            if family == socket.AF_INET or error.errno == errno.EADDRINUSE:  # the machine may lack IPv6
+                return False
+    return True
