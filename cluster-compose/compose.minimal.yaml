@@ -27,7 +27,7 @@ services:
 
   web:
     <<: *service
-    command: run --service web --port 9000 --upstream orders=9002 -- python /srv/web.py
+    command: run --service web --port 9000 --public-port 9000 --upstream orders=9002 -- python /srv/web.py
     ports: ["8080:9000"]
 
 volumes: {registry: {}, mesh: {}}

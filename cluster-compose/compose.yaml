@@ -76,7 +76,7 @@ services:
 
   east-web:
     <<: *east-service
-    command: run --service web --port 9000 --upstream orders=9002 --upstream orders@west=9003 -- python /srv/web.py
+    command: run --service web --port 9000 --public-port 9000 --upstream orders=9002 --upstream orders@west=9003 -- python /srv/web.py
     ports: ["127.0.0.1:8081:9000"]
 
   west-1:
@@ -116,7 +116,7 @@ services:
 
   west-web:
     <<: *west-service
-    command: run --service web --port 9000 --upstream orders=9002 --upstream orders@east=9003 -- python /srv/web.py
+    command: run --service web --port 9000 --public-port 9000 --upstream orders=9002 --upstream orders@east=9003 -- python /srv/web.py
     ports: ["127.0.0.1:8082:9000"]
 
   # A developer's machine. It reaches both APIs, and forwards nothing between them.

@@ -40,7 +40,7 @@ services:
 
   nginx:
     <<: *member
-    command: /opt/weft/bin/weft run --port 80 --stop-signal QUIT -- /docker-entrypoint.sh nginx -g "daemon off;"
+    command: /opt/weft/bin/weft run --port 80 --public-port 80 --stop-signal QUIT -- /docker-entrypoint.sh nginx -g "daemon off;"
     environment: {<<: *registry, WEFT_SERVICE: nginx, WEFT_UPSTREAM: api=8000}
     extra_hosts: ["api:127.0.0.1"]
     networks: [mesh]

@@ -16,7 +16,7 @@ from weft.kernel.own_address import address_family
 from ..client.api import ApiClient, ApiError, is_local, lazy_api_options, reject_cluster_flag
 from ..client.permissions import may_write
 from ..options.basic import parse_unit_name, require_single_word
-from ..options.checks import check_options, meta_option, ports_option
+from ..options.checks import check_options, meta_option, ports_option, public_port_option
 from ..options.redirect import validate_service_name
 from ..supervisor.options import build_checks, build_instance, parse_upstream
 from ..units import application, service_token, systemd
@@ -62,6 +62,7 @@ orders listens on port 9001 and calls billing at 127.0.0.1:9002:
 )
 @meta_option
 @check_options
+@public_port_option
 @lazy_api_options
 def command(
     service: str,
@@ -259,6 +260,7 @@ def _unit_environment(params: dict[str, Any]) -> dict[str, str]:
     named = " ".join(f"{name}={number}" for name, number in params["named_ports"].items())
     return {
         "WEFT_PORT": named or str(params["port"] or ""),
+        "WEFT_PUBLIC_PORT": " ".join(it.strip() for it in params["public_port"]),
         "WEFT_TAG": " ".join(require_single_word(it, "--tag") for it in params["tag"]),
         "WEFT_META": meta,
         "WEFT_CHECK_HTTP": params["check_http"] or "",

@@ -182,6 +182,8 @@ class _Diagnosis:
         self._add_limited(
             instances.check_statuses(self._node, self._proxies, self._explained, self._remedies)
         )
+        exposed = instances.check_exposed(self._node, self._proxies)
+        self._add_limited(it for it in exposed if it not in self.findings)
         if not has_problem(self.findings):
             failing = with_recent_failures(self._proxies)
             self._add_limited(instances.check_failing_calls(failing, self._explained, self._remedies))

@@ -10,6 +10,7 @@ from weft.kernel.limits import CLOCK_SKEW_S
 from weft.kernel.timestamps import rfc3339
 
 from ..client.rows import intention_source
+from ..supervisor import exposure
 from ..views.failing_checks import failure_lines, is_maintenance
 from .cluster import format_span
 from .finding import Finding, Step, format_names, limit_findings, note, problem
@@ -302,6 +303,13 @@ def check_unread_ports(rows: Iterable[Row]) -> Iterator[Finding]:
             "x-forwarded-client-cert there; if such a port serves HTTP, declare its Protocol as "
             "http, http2 or grpc"
         )
+
+
+def check_exposed(checks: Iterable[Row]) -> Iterator[Finding]:
+    """`checks` are passing ones. This is a note, because a firewall may guard the port."""
+    for it in checks:
+        if it["Name"] == SUPERVISED and (addresses := exposure.addresses_in(it["Output"])):
+            yield note(f"{it['ServiceID']} on {it['Node']} {exposure.describe(addresses)}")
 
 
 def check_ignored_settings(rows: Iterable[Row]) -> Iterator[Finding]:

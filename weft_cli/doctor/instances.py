@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterable, Iterator
 
-from ..supervisor import status
+from ..supervisor import exposure, status
 from .finding import Finding, format_names, note, problem
 from .local_proxies import LocalProxy
 from .remedies import Remedies, show_journal
@@ -39,6 +39,13 @@ def check_statuses(
             yield note(text)
         else:
             yield problem(text, *steps, explains=_subjects(node, it))
+
+
+def check_exposed(node: str, proxies: Iterable[LocalProxy]) -> Iterator[Finding]:
+    """Call it if the registry hides these instances, like `check_statuses`."""
+    for it in proxies:
+        if it.status is not None and it.status.exposed:
+            yield note(f"{it.id} on {node} {exposure.describe(it.status.exposed)}")
 
 
 def check_failing_calls(

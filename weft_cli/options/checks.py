@@ -2,7 +2,7 @@
 
 import re
 import shlex
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -79,6 +79,24 @@ def _parse_ports(
             raise click.UsageError("--port is given more than once; name each port, as in --port http=8080")
     context.params["named_ports"] = {} if "" in ports else ports
     return next(iter(ports.values()), None)
+
+
+public_port_option = click.option(
+    "--public-port",
+    multiple=True,
+    metavar="PORT",
+    help="This port is meant to be reached without the mesh, so do not warn if it listens beyond loopback. "
+    "Write it as in --port, or give its name. May be repeated.",
+)
+
+
+def public_ports(texts: Sequence[str], port: int | None, named: Mapping[str, int]) -> frozenset[int]:
+    """Returns the numbers of the ports that --public-port names. Raises BadParameter."""
+    known = {str(it): it for it in (port, *named.values()) if it} | dict(named)
+    known |= {f"{name}={it}": it for name, it in named.items()}
+    if unknown := [it for it in texts if it.strip() not in known]:
+        raise click.BadParameter(f"{unknown[0][:80]!r} is not given as --port", param_hint="--public-port")
+    return frozenset(known[it.strip()] for it in texts)
 
 
 def parse_http_target(text: str) -> tuple[str, int]:

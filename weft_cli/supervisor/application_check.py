@@ -5,12 +5,13 @@ import contextlib
 import os
 import re
 import socket
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
 from weft.kernel import dialling
-from weft.kernel.addresses import join_host_port
+from weft.kernel.addresses import is_loopback, join_host_port
 from weft.kernel.listening import listeners
 from weft.kernel.own_address import address_family
 from weft.kernel.probe_results import ProbeResult, failure_of
@@ -29,6 +30,7 @@ class HealthResult(NamedTuple):
     host: str = ""
     is_misconfigured: bool = False  # the cause is a wrong setting, so waiting will not help
     failure: ProbeResult = ProbeResult.FAILED  # how, if it is not healthy
+    exposed: tuple[str, ...] = ()  # where a healthy application listens beyond loopback
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +42,7 @@ class Checks:
     grpc_service: str | None = None
     grpc_port: int = 0
     other_ports: tuple[int, ...] = ()  # must listen too
+    public_ports: frozenset[int] = frozenset()  # may listen beyond loopback without a warning
 
 
 def foreign_listeners(port: int) -> frozenset[int]:
@@ -54,6 +57,12 @@ def foreign_listeners(port: int) -> frozenset[int]:
 def listeners_at(host: str, port: int) -> frozenset[int]:
     """Returns the inodes of the listeners that are bound to exactly this address."""
     return frozenset(it.inode for it in listeners(port) if it.host == host)
+
+
+def exposed_addresses(ports: Iterable[int], foreign: frozenset[int] = frozenset()) -> tuple[str, ...]:
+    """Returns the addresses beyond loopback at which these ports listen."""
+    own = ((it.host, port) for port in ports for it in listeners(port) if it.inode not in foreign)
+    return tuple(sorted({join_host_port(host, port) for host, port in own if not is_loopback(host)}))
 
 
 async def check(port: int, checks: Checks, foreign: frozenset[int] = frozenset()) -> HealthResult:

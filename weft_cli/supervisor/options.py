@@ -25,6 +25,8 @@ from ..options.checks import (
     parse_http_target,
     port_variable,
     ports_option,
+    public_port_option,
+    public_ports,
     require_port,
 )
 from ..options.redirect import listener_options, parse_catch_addresses
@@ -37,10 +39,10 @@ if TYPE_CHECKING:
 
 INSTANCE_OPTIONS = (
     *("port", "upstream", "id", "address", "sidecar_port", "tag", "meta"),
-    *("check_http", "check_grpc", "redirect_port", "catch"),
+    *("check_http", "check_grpc", "public_port", "redirect_port", "catch"),
 )
 """The options that need `--service`."""
-_LIVE_OPTIONS = ("port", "upstream", "tag", "meta", "check_http", "check_grpc")
+_LIVE_OPTIONS = ("port", "upstream", "tag", "meta", "check_http", "check_grpc", "public_port")
 _WITH_COLON = re.compile(r"([^=:@]+@[^=:@]+):([0-9]+)")
 # Matches the environment variables of Weft and of Consul's tools that hold a secret or name its file.
 _SECRET = re.compile(r"(WEFT|CONSUL)_.*(TOKEN|KEY|CREDENTIAL|AUTH|LOGIN|JOIN_FILE).*|CREDENTIALS_DIRECTORY")
@@ -88,6 +90,7 @@ def instance_options(function: FC, *, takes_variables: bool = False) -> FC:
         click.option("--tag", multiple=True, metavar="TAG", help="A tag for the instance. May be repeated."),
         meta_option,
         check_options,
+        public_port_option,
     )
     function = listener_options(function)
     for option in reversed(options):
@@ -127,6 +130,7 @@ def supervise(
     from .instance import Registration
     from .supervisor import InstanceSupervisor, SupervisorSettings
 
+    checks = build_checks(params)
     linux.check_kernel()
     logs.configure(params["log_level"], style=params["log_format"])
     ours = {f"WEFT_{name.upper()}" for name in ("service", "ready_file", "state_dir", *INSTANCE_OPTIONS)}
@@ -139,7 +143,8 @@ def supervise(
     program = None
     if application:
         if variables := params.get("variables"):
-            structlog.get_logger(__name__).info("ports assigned", variables=variables)
+            log = structlog.get_logger(__name__)
+            log.info("ports assigned", variables=variables)
             for_application = {**for_application, **variables}
         program = Program(
             tuple(application), for_application, user, params["stop_signal"], params["stop_timeout"]
@@ -151,7 +156,7 @@ def supervise(
         drain_s=params["drain_timeout"],
         ready_file=params["ready_file"],
         state_dir=params["state_dir"],
-        checks=build_checks(params),
+        checks=checks,
         reread=partial(_reparse_options, api, params),
         is_successor=is_successor,
     )
@@ -191,14 +196,15 @@ def _reparse_options(
 
 
 def build_checks(params: Mapping[str, Any]) -> "Checks":
-    """Builds the health checks from --check-http and --check-grpc. Raises UsageError."""
+    """Builds the health checks from --check-http, --check-grpc and --public-port. Raises UsageError."""
     from .application_check import Checks
 
     http, grpc = params.get("check_http"), params.get("check_grpc")
     require_port(params.get("port"), http, grpc)
     path, port = ("", 0) if http is None else parse_http_target(http)
     named, service = params.get("named_ports", {}), None if grpc is None else grpc_service(grpc)
-    return Checks(path, port, service, named.get(GRPC_PORT, 0), tuple(named.values())[1:])
+    public = public_ports(params.get("public_port", ()), params.get("port"), named)
+    return Checks(path, port, service, named.get(GRPC_PORT, 0), tuple(named.values())[1:], public)
 
 
 def _without_secrets(environment: Mapping[str, str], passes_token: bool) -> dict[str, str]:

@@ -65,10 +65,15 @@ def assign_ports(service: str, params: Mapping[str, Any], environment: Mapping[s
         "port": ports.get(params["port"], params["port"]),
         "named_ports": {name: ports.get(it, it) for name, it in params["named_ports"].items()},
         "upstream": tuple(f"{text.partition('=')[0]}={ports[it]}" if it else text for text, it in upstreams),
+        "public_port": tuple(_with_number(it, ports) for it in params["public_port"]),
     }
     variables = {it: str(ports[it]) for it in of_own}
     variables |= {it: f"{UPSTREAM_HOST}:{ports[it]}" for it in of_upstreams}
     return Assignment({**params, **resolved}, variables)
+
+
+def _with_number(text: str, ports: Mapping[str, int]) -> str:
+    return str(ports.get(port_variable(text.rpartition("=")[2], "--public-port"), text))
 
 
 def _preset_port(name: str, text: str) -> int:

@@ -25,6 +25,7 @@ class Status(msgspec.Struct, frozen=True):
     instance_key: str = ""  # empty until the instance is registered
     is_gateway: bool = False
     troubles: tuple[Trouble, ...] = ()
+    exposed: tuple[str, ...] = ()  # where the application listens beyond loopback
 
     def __str__(self) -> str:
         return f"{self.state}: {' '.join(self.reason.split())}"[:500] if self.reason else self.state

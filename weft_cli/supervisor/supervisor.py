@@ -36,7 +36,7 @@ from weft.kernel.troubles import TROUBLES
 
 from ..client.api import ApiError
 from ..options.sidecar import SUPERVISOR_VARIABLE
-from . import hot_restart, status, updates
+from . import exposure, hot_restart, status, updates
 from .application import FORWARDED, Application, Program
 from .application_check import (
     LOOPBACK,
@@ -44,6 +44,7 @@ from .application_check import (
     HealthResult,
     check,
     check_listening,
+    exposed_addresses,
     foreign_listeners,
     listeners_at,
 )
@@ -388,11 +389,16 @@ class InstanceSupervisor:
     async def _report_health_loop(self) -> None:
         """Reports the application's health on each change, and often enough to renew the TTL check."""
         reported = seen = None
+        exposed: tuple[str, ...] = ()  # what was logged last
         reported_at, complain_at = 0.0, time.monotonic() + SILENT_S
         while True:
             verdict = await self._check_health()
             if not verdict.is_healthy and seen is not None and await self._is_due_to_load(verdict.failure):
                 verdict = seen
+            if verdict.exposed and verdict.exposed != exposed:
+                exposed = verdict.exposed
+                problem = f"the application {exposure.describe(exposed)}"
+                log.warning("application is reachable past the mesh", error=problem)
             self._verdict = verdict
             self._update_status()
             now = time.monotonic()
@@ -439,7 +445,8 @@ class InstanceSupervisor:
                 async with self._registering:
                     moved = replace(registration.instance, local_address=verdict.host)
                     await asyncio.to_thread(registration.update, moved, registration.api.token)
-            await asyncio.to_thread(registration.report_health, verdict.is_healthy, verdict.note)
+            output = exposure.check_output(verdict.note, verdict.exposed)
+            await asyncio.to_thread(registration.report_health, verdict.is_healthy, output)
             if self._must_end_maintenance:  # only now: the last report may be of the stopped application
                 await self._end_maintenance()
         except ApiError as error:
@@ -498,7 +505,13 @@ class InstanceSupervisor:
         if self._is_frozen:
             return HealthResult(is_healthy=False, note=APP_FROZEN)
         of_sidecar = (listeners_at(it.host, it.port) for it in instance.upstreams_on_own_ports)
-        return await check(instance.port, self._plan.checks, self._foreign_listeners.union(*of_sidecar))
+        checks, foreign = self._plan.checks, self._foreign_listeners.union(*of_sidecar)
+        verdict = await check(instance.port, checks, foreign)
+        # The sidecar may listen at the machine's address, with the number of an application's port.
+        private = set(instance.ports) - checks.public_ports - {instance.sidecar_port}
+        return (
+            verdict._replace(exposed=exposed_addresses(private, foreign)) if verdict.is_healthy else verdict
+        )
 
     async def _is_due_to_load(self, failure: ProbeResult) -> bool:
         """Whether the check has failed only because the application is busy, which the sidecar can see."""
@@ -655,7 +668,8 @@ class InstanceSupervisor:
     def _full_status(self) -> Status:
         key = self._credential.instance_key if self._credential else ""
         is_gateway = bool(self._registration.instance.kind)
-        return Status(self._status.state, self._status.reason, key, is_gateway, TROUBLES.current())
+        state, reason = self._status.state, self._status.reason
+        return Status(state, reason, key, is_gateway, TROUBLES.current(), self._verdict.exposed)
 
     # --- end ---
 

@@ -26,6 +26,7 @@ CUT_OFF = {
 SOUND: dict[str, Any] = {
     "/v1/agent/membership": None,
     "/v1/config/acme-certificate": [],
+    "/v1/health/state/passing": [],
     "/v1/agent/condition": {"Servers": []},
     "/v1/acl/token/self": {"Policies": []},
     "/v1/status/leader": "10.0.0.1:8300",
@@ -106,6 +107,15 @@ def test_unread_ports_are_noted(sound: FakeRegistry, capsys: pytest.CaptureFixtu
     sound.answers({"Proxies": rows, "Silent": []}, "/v1/mesh/proxies")
     assert run(["doctor", "--token", "t"]) == 0
     assert any("unread to api:admin, db, so a caller can forge" in it for it in levels(capsys)["note"])
+
+
+def test_exposed_application_is_noted(sound: FakeRegistry, capsys: pytest.CaptureFixture[str]) -> None:
+    output = "port 80 takes connections; reachable past the mesh at 0.0.0.0:80, [::]:80"
+    row = {"Node": "vm2", "ServiceID": "api-80", "Name": "Application", "Output": output}
+    sound.answers([row, row | {"ServiceID": "other", "Name": "a script"}], "/v1/health/state/passing")
+    assert run(["doctor", "--token", "t"]) == 0
+    (found,) = [it for it in levels(capsys)["note"] if "bypass" in it]
+    assert found.startswith("api-80 on vm2 listens on 0.0.0.0:80, [::]:80, where")
 
 
 def test_checks_limited_by_acls_are_noted(sound: FakeRegistry, capsys: pytest.CaptureFixture[str]) -> None:

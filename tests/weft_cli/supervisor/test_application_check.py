@@ -12,7 +12,7 @@ from tests.support.processes import free_port
 from weft.kernel.listening import listeners
 from weft_cli import program
 from weft_cli.supervisor import application_check
-from weft_cli.supervisor.application_check import Checks, check
+from weft_cli.supervisor.application_check import Checks, check, exposed_addresses
 from weft_cli.supervisor.options import build_checks
 
 
@@ -50,6 +50,17 @@ async def test_check_falls_back_to_connect_if_kernel_lists_no_listener(monkeypat
         port = server.getsockname()[1]
         assert (await check(port, Checks())).is_healthy
     assert not (await check(port, Checks())).is_healthy
+
+
+@pytest.mark.parametrize(
+    ("bound", "shown"),
+    [("0.0.0.0", "0.0.0.0"), ("::", "[::]"), ("127.0.0.1", ""), ("127.0.0.2", ""), ("::1", "")],
+)
+def test_only_own_listener_beyond_loopback_is_exposed(bound, shown):
+    with listening(bound) as server:
+        port = server.getsockname()[1]
+        assert exposed_addresses([port]) == ((f"{shown}:{port}",) if shown else ())
+        assert not exposed_addresses([port], frozenset(it.inode for it in listeners(port)))
 
 
 async def test_listener_on_other_address_is_reported():

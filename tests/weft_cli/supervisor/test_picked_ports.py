@@ -9,7 +9,7 @@ from weft_cli import program
 from weft_cli.client.api import ApiClient
 from weft_cli.commands import run
 from weft_cli.supervisor import local_lock, picked_ports
-from weft_cli.supervisor.options import build_instance, parse_upstream
+from weft_cli.supervisor.options import build_checks, build_instance, parse_upstream
 from weft_cli.supervisor.picked_ports import assign_ports
 
 SHOP = "--port env:PORT --upstream cart=env:CART_ADDR"
@@ -84,6 +84,12 @@ def test_port_of_process_manager_stays_but_inherited_upstream_address_is_replace
     assert result.variables == {"PORT": "5100", "CART_ADDR": instance.upstreams[0].address}
 
 
+@pytest.mark.parametrize("text", ["http", "env:PORT", "http=env:PORT", "5100", "http=5100"])
+def test_public_port_may_be_written_like_the_port(text):
+    result = assigned(f"--port http=env:PORT --port admin=env:ADMIN --public-port {text}", PORT="5100")
+    assert build_checks(result.params).public_ports == {5100}
+
+
 def test_empty_variable_counts_as_unset():
     assert assigned(SHOP, PORT="").params["port"] in picked_ports.PORTS
 
@@ -132,6 +138,8 @@ def test_upstream_binds_any_loopback_address(where, host):
         ("enable a --port http=env:PORT", "only with `weft run`"),
         ("enable a --upstream b=env:B", "only with `weft run`"),
         ("services register --name a --port env:PORT", "only with `weft run`"),
+        ("enable a --port 80 --public-port 81", "'81' is not given as --port"),
+        ("run --service a --port 80 --public-port env:A -- true", "'env:A' is not given as --port"),
         ("run --service a --port env:5000 -- true", "without a $"),
         ("run --service a --upstream b=env: -- true", "without a $"),
         ("run --service a --port env:A --upstream b=env:A -- true", "env:A is given twice"),

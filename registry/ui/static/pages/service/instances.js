@@ -6,7 +6,7 @@ import { instanceBadge, trouble } from "../../lib/instances.js";
 import { link } from "../../lib/router.js";
 import { compare, table } from "../../lib/table.js";
 import { FIGURES, isSick, rank } from "../../lib/traffic.js";
-import { code, health, tags } from "../../lib/widgets.js";
+import { badge, code, health, tags } from "../../lib/widgets.js";
 
 /** @import { Measured } from "../../lib/instances.js" */
 /** @import { Column } from "../../lib/table.js" */
@@ -28,6 +28,8 @@ import { code, health, tags } from "../../lib/widgets.js";
  */
 
 const STATUSES = ["critical", "warning", "passing"];
+/** Precedes the addresses in the output of a supervisor's check; see weft_cli/supervisor/exposure.py. */
+const EXPOSED = "; reachable past the mesh at ";
 
 /** @param {boolean} isLocal A peer's nodes have no page. */
 export function instanceTable(isLocal) {
@@ -45,6 +47,7 @@ export function instanceTable(isLocal) {
         ...(entry.Service.Tags ?? []),
         ...Object.entries(entry.Service.Meta ?? {}).map((it) => it.join("=")),
       ]),
+    entry && exposure(entry),
   ];
   /** @type {Column<Row>[]} */
   const columns = [
@@ -115,6 +118,16 @@ function status({ Checks }) {
 function address({ Node, Service }) {
   const host = Service.Address || Node.Address;
   return `${host.includes(":") ? `[${host}]` : host}:${Service.Port}`;
+}
+
+/**
+ * Warns of an application that listens beyond loopback.
+ * @param {Instance} instance
+ */
+function exposure({ Checks }) {
+  const addresses = Checks.find((it) => it.Name === "Application")?.Output.split(EXPOSED)[1];
+  const text = `Listens on ${addresses}, where other machines can bypass its intentions.`;
+  return addresses && h("small", { class: "remark" }, badge("warn", "exposed"), " ", text);
 }
 
 /**

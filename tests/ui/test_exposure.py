@@ -1,0 +1,25 @@
+"""The page of a service names an instance that listens beyond loopback."""
+
+import pytest
+
+from tests.support.browser import visit
+from tests.support.dev import running_dev
+from weft_cli.client.api import ApiClient
+from weft_cli.supervisor.exposure import check_output
+from weft_cli.supervisor.instance import Instance, Registration
+
+pytestmark = pytest.mark.long
+
+
+def test_exposed_instance_is_marked(tab):
+    with running_dev() as dev:
+        for port, addresses in (9001, ["0.0.0.0:9001"]), (9002, []):
+            registration = Registration(ApiClient(dev.http), Instance("orders", f"orders-{port}", port))
+            registration.register()
+            registration.report_health(True, check_output("it listens", addresses))
+        visit(tab, f"http://{dev.http}/ui/service?name=orders")
+        rows = tab.get_by_role("table", name="Instances").get_by_role("row")
+        rows.filter(has_text="orders-9002").wait_for()
+        (marked,) = rows.filter(has_text="exposed").all_inner_texts()
+        assert "orders-9001" in marked
+        assert "Listens on 0.0.0.0:9001, where other machines can bypass its intentions" in marked
