@@ -237,16 +237,20 @@ class BootedHost(Host):
 
     def reboot(self) -> None:
         """An orderly shutdown, and a boot. The journal of the last boot is lost."""
-        with Path(f"/proc/{self._pid}/ns/net").open():  # keeps its cable, which `power_off` pulls
-            self.run("systemctl --no-block poweroff", check=False)
-            self._booted.wait_for_shutdown()
-            super().power_off()
+        self.shut_down()
         self.power_on()
 
     def journal(self) -> str:
         """Of all its boots."""
         typed = "journalctl --no-pager --all --output=short-monotonic"
         return self._journal + (self.run(typed) if self.has_power else "")
+
+    def shut_down(self) -> None:
+        """An orderly shutdown. The journal of this boot is lost."""
+        with Path(f"/proc/{self._pid}/ns/net").open():  # keeps its cable, which `power_off` pulls
+            self.run("systemctl --no-block poweroff", check=False)
+            self._booted.wait_for_shutdown()
+            super().power_off()
 
     def set_clock(self, offset_s: int) -> None:
         """Moves the wall clock of Weft's units and of typed commands, in a tree that `fit_clock` has seen."""

@@ -124,12 +124,12 @@ class Site:
     def has(self, name):
         return (name,) in self.world.state[NODES]
 
-    async def time_until_removed(self, name):
+    async def time_until_removed(self, name, step_s=1):
         """In seconds, or None if the node outlasts the time-out."""
-        for seconds in range(4 * MINUTE):
+        for step in range(4 * MINUTE):
             if not self.has(name):
-                return seconds
-            await asyncio.sleep(1)
+                return step * step_s
+            await asyncio.sleep(step_s)
         return None
 
 
@@ -230,6 +230,14 @@ async def test_name_of_a_removed_node_is_free_for_any_token_but_its_credentials_
     await site.time_until_removed("vm-1")
     site.join("vm-1", OTHER_GROUP)
     assert get_suspended(site.world.state, "dc1/vm-1/web", digest("vm-1")) is None
+
+
+async def test_shutdown_does_not_count_against_a_successor_that_joins_at_once(site):
+    site.stop("vm-1", LEAVING)
+    await site.time_until_removed("vm-1", step_s=0.125)
+    site.join("vm-1", is_ephemeral=True)
+    await asyncio.sleep(5)
+    assert not site.member("vm-1").is_dead
 
 
 async def test_returning_original_cannot_displace_its_successor_even_during_a_reboot(site):
