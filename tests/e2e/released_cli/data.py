@@ -245,6 +245,7 @@ class Site(Cluster):
         eventually(lambda: len(self.state()[IMPORTED_ACL]) == 2, "west has shared its role and its token")
         self.weft("acl token block --subject eve")
         self.names["spare_token"] = self.ok("PUT", "/v1/acl/token", {})["AccessorID"]
+        self.ok("DELETE", "/v1/join-token/" + self.ok("PUT", "/v1/join-token", {"Node": "vm9"})["ID"])
         for name in "join_token", "other_join_token":
             self.names[name] = self.ok("PUT", "/v1/join-token", {"NodePrefix": "vm", "Reusable": True})["ID"]
 
