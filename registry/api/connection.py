@@ -24,6 +24,7 @@ from ..limits.refusals import Limit
 from ..limits.source import rate_limit_key
 
 SWEEP_S = 2.0
+_RETRANSMITS_AT = 2  # the offset of tcpi_retransmits: the time-outs since the last acknowledgement
 _ACKED_AT, _NOT_SENT_AT = 120, 144  # offsets of tcpi_bytes_acked (64 bits) and tcpi_notsent_bytes (32)
 TOO_MANY_CONNECTIONS = b"HTTP/1.1 429 Too Many Requests\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 _WRITES = b"PUT /", b"POST /", b"DELETE /"
@@ -144,9 +145,9 @@ class Connection(asyncio.Protocol):
             self._acked, self._due_at = 0, now + bounds.STALL_S
         self._acked, self._due_at = acked, extend_deadline(self._due_at, acked - self._acked, now)
         if now >= self._due_at:
-            if unsent or self.transport.get_write_buffer_size():
+            if (unsent or self.transport.get_write_buffer_size()) and not _is_unreachable(self.transport):
                 return True
-            self.abort()  # the client has the whole response, but does not close
+            self.abort()  # the client's machine is gone, or it has the whole response but does not close
         return False
 
     @property
@@ -168,16 +169,25 @@ def extend_deadline(due_at: float, taken_bytes: int, now: float) -> float:
 
 def tcp_send_progress(transport: asyncio.Transport) -> tuple[int, int]:
     """Returns the total of acknowledged bytes, and the kernel's unsent bytes. Needs Linux 4.6 or later."""
-    handle = transport.get_extra_info("socket").fileno()
-    if handle < 0:
-        return 0, 0  # the socket has just closed
-    kernel = socket.socket(socket.AF_INET, socket.SOCK_STREAM, fileno=handle)
-    try:
-        info = kernel.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _NOT_SENT_AT + 4)
-    finally:
-        kernel.detach()
+    info = _tcp_info(transport)
     acked, not_sent = info[_ACKED_AT : _ACKED_AT + 8], info[_NOT_SENT_AT:]
     return int.from_bytes(acked, sys.byteorder), int.from_bytes(not_sent, sys.byteorder)
+
+
+def _is_unreachable(transport: asyncio.Transport) -> bool:
+    """Whether the kernel is resending. A client that merely does not read still acknowledges what it gets."""
+    return _tcp_info(transport)[_RETRANSMITS_AT] > 0
+
+
+def _tcp_info(transport: asyncio.Transport) -> bytes:
+    handle = transport.get_extra_info("socket").fileno()
+    if handle < 0:
+        return bytes(_NOT_SENT_AT + 4)  # the socket has just closed
+    kernel = socket.socket(socket.AF_INET, socket.SOCK_STREAM, fileno=handle)
+    try:
+        return kernel.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _NOT_SENT_AT + 4)
+    finally:
+        kernel.detach()
 
 
 class Connections:
