@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 import click
 
 from weft import __version__
+from weft.kernel import journal
 from weft.kernel.errors import InvariantBroken, UsageError, WeftError
 from weft.kernel.escape import printable
 from weft.kernel.text import trim
@@ -109,7 +110,13 @@ class LazyGroup(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in COMMANDS:
             return None
-        command = importlib.import_module(module_of(cmd_name)).command
+        try:
+            command = importlib.import_module(module_of(cmd_name)).command
+        except ImportError:  # Windows lacks modules such as `fcntl`
+            from weft.kernel.linux import check_system
+
+            check_system()
+            raise
         if not isinstance(command, click.Command):
             raise InvariantBroken(f"{module_of(cmd_name)} exports no click command")
         return command
@@ -205,6 +212,7 @@ def _check_input(arguments: Sequence[str]) -> None:
 def main() -> None:
     if os.getpid() == 1:
         signal.signal(signal.SIGTERM, _exit_on_signal)
+    journal.mark_crashes()
     gc.set_threshold(_YOUNG_OBJECTS, _YOUNG_COLLECTIONS)
     if _DAEMONS.intersection(sys.argv[1:2]):
         # Prevent the import of `rich`. structlog loads it (5 MB, 40 ms) for tracebacks that we never print.
@@ -218,5 +226,6 @@ def _exit_on_signal(number: int, _frame: object) -> None:
 
 
 def _print_error(message: str, code: int) -> int:
-    print("weft: " + printable(" ".join(reword(message).split())), file=sys.stderr)
+    line = "weft: " + printable(" ".join(reword(message).split()))
+    print(journal.for_stderr(line, "error"), file=sys.stderr)
     return code

@@ -5,6 +5,7 @@ conda-forge builds Python against the headers of an old kernel, so `os` and `soc
 
 import errno
 import os
+import sys
 
 from .errors import EnvironmentProblem
 
@@ -14,11 +15,27 @@ RWF_NOWAIT = 8  # linux/fs.h
 _MFD_CLOEXEC = 1
 _PIDFD_OPEN = 434  # the system call's number, the same on all architectures that Weft's libraries support
 _MEMFD_CREATE = {"x86_64": 319, "aarch64": 279, "riscv64": 279, "ppc64le": 360, "s390x": 350}
+_OTHER_SYSTEMS = {  # by sys.platform: the name, and how to get Linux there
+    "darwin": ("macOS", "a Linux container or VM"),
+    "win32": ("Windows", "WSL 2, or in a Linux container"),
+}
+
+
+def is_linux() -> bool:
+    return sys.platform == "linux"
+
+
+def check_system() -> None:
+    """Raises EnvironmentProblem on any system but Linux."""
+    if not is_linux():
+        name, place = _OTHER_SYSTEMS.get(sys.platform, (sys.platform, "a Linux VM"))
+        raise EnvironmentProblem(f"this command needs Linux, and this is {name}: run it in {place}")
 
 
 def check_kernel() -> None:
-    """Raises EnvironmentProblem if the kernel is too old. It tries the system call instead of reading the
-    version, because vendors backport system calls."""
+    """Raises EnvironmentProblem if the kernel is not Linux, or too old. It tries the system call instead of
+    reading the version, because vendors backport system calls."""
+    check_system()
     try:
         os.close(pidfd_open(os.getpid()))
     except OSError as error:
@@ -30,7 +47,8 @@ def check_kernel() -> None:
 
 
 def memfd_create(name: str, *, inheritable: bool = False) -> int:
-    """The descriptor of a new file that exists only in memory. Raises OSError."""
+    """The descriptor of a new file that exists only in memory. Raises OSError, EnvironmentProblem."""
+    check_system()
     flags = 0 if inheritable else _MFD_CLOEXEC
     if hasattr(os, "memfd_create"):
         return os.memfd_create(name, flags)
@@ -43,6 +61,8 @@ def pidfd_open(pid: int) -> int:
 
 
 def _syscall(*arguments: int | bytes) -> int:
+    if not is_linux():  # the same number is another call there
+        raise OSError(errno.ENOSYS, os.strerror(errno.ENOSYS))
     import ctypes
 
     syscall = ctypes.CDLL(None, use_errno=True).syscall

@@ -10,7 +10,7 @@ import orjson
 import structlog
 from structlog.typing import EventDict, Processor, WrappedLogger
 
-from . import output
+from . import journal, output
 from .escape import printable, printable_json
 from .log_feed import FEED
 
@@ -33,7 +33,10 @@ def configure(level: str = "info", stream: TextIO | None = None, style: str = "a
     at start-up. `level` is debug, info, warning or error; `style` is auto, text or json. From then on, no
     write to standard output or error blocks."""
     render = _renderer((stream or sys.stderr).isatty(), style)
+    if journal.is_journal(stream or sys.stderr):
+        render = partial(_render_for_journal, render)
     if stream is None:
+        journal.mark_crashes()
         output.queue_standard_streams(partial(_dropped_notice, render))
     out = stream or sys.stderr
     threshold = getattr(logging, level.upper())
@@ -99,6 +102,10 @@ def _renderer(is_terminal: bool, style: str) -> Processor:
         )
         return lambda logger, method, event: render(logger, method, _escape_values(event))
     return structlog.processors.JSONRenderer(serializer=_to_json)
+
+
+def _render_for_journal(render: Processor, logger: WrappedLogger, method: str, event: EventDict) -> str:
+    return journal.with_priority(str(render(logger, method, event)), event["level"])
 
 
 def _escape_values(event: EventDict) -> EventDict:

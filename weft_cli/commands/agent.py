@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from weft.kernel import linux
 from weft.kernel.errors import ConfigError
 from weft.kernel.files import read_token
 from weft.kernel.text import parse_token_text
@@ -187,6 +188,7 @@ def command(**params: Any) -> None:
     SIGINT and SIGTERM stop the agent. Its services stay registered, so a restart does not remove them.
     With --ephemeral, the node leaves unless the agent returns within about 14 s, or a sidecar still runs.
     """
+    linux.check_system()
     # Silence gRPC's C core, which writes to stderr directly, and would block if nobody reads it.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from weft.kernel import logs, systemd
+from weft.kernel import linux, logs, systemd
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.transparent import LISTENER_PORT
@@ -185,6 +185,7 @@ def hold(service: str, sidecar_user: str, dry_run: bool, **params: Any) -> None:
     if dry_run:
         say(*rules.all_rules(redirect))
         return
+    linux.check_system()
     logs.configure("info")
     rule_holder = controller.RedirectController(redirect, _uid_lookup(sidecar_user))
     with contextlib.closing(rule_holder):

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from weft.kernel import linux
 from weft.kernel.addresses import is_ipv6, join_host_port
 from weft.kernel.errors import ConfigError
 from weft.kernel.files import read_token
@@ -214,6 +215,7 @@ def command(**params: Any) -> None:
 
     SIGINT and SIGTERM stop the server. A leader transfers leadership first.
     """
+    linux.check_system()
     # Silence gRPC's C core, which prints failed connections to stderr. Weft logs them itself.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 

@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from weft.kernel import linux
+
 from ..client.api import lazy_api_options
 from ..options.sidecar import SUPERVISOR_VARIABLE, linger_option, sidecar_options
 from ..supervisor.options import INSTANCE_OPTIONS, instance_options, run_instance
@@ -122,10 +124,11 @@ def _build_config(credential: Path, takeover: bool, params: Mapping[str, Any]) -
 
 
 def _run(config: "SidecarConfig") -> None:
-    from sidecar import app
-    from weft.kernel import linux, logs
+    linux.check_kernel()  # first, because the imports need Linux
 
-    linux.check_kernel()
+    from sidecar import app
+    from weft.kernel import logs
+
     logs.configure(config.log_level, style=config.log_format)
     supervisor = os.environ.get(SUPERVISOR_VARIABLE, "")
     app.run(config, int(supervisor) if re.fullmatch("[0-9]{1,9}", supervisor) else 0)

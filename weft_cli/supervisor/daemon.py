@@ -45,7 +45,8 @@ def serve(start: Callable[[], Awaitable[P]], announce: Callable[[P], None], read
     """Runs a server or agent on uvloop, which takes a third of asyncio's time per message."""
     from weft.kernel.grpc_loop import GrpcLoop
 
-    linux.check_kernel()
+    if linux.is_linux():  # `weft dev` also serves on other systems, where no other daemon gets here
+        linux.check_kernel()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     raise_limit()
     with asyncio.Runner(loop_factory=GrpcLoop) as runner:

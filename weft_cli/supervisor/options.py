@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.decorators import FC
 
+from weft.kernel import linux
 from weft.kernel.addresses import is_loopback, split_host_port
 
 from ..client.api import TOKEN_FILE_VARIABLES, TOKEN_VARIABLES
@@ -117,9 +118,11 @@ def supervise(
     """
     import asyncio
 
+    linux.check_kernel()
+
     import structlog
 
-    from weft.kernel import linux, logs
+    from weft.kernel import logs
     from weft.kernel.import_path import without_working_directory
     from weft.kernel.systemd import child_environment
 
@@ -131,7 +134,6 @@ def supervise(
     from .supervisor import InstanceSupervisor, SupervisorSettings
 
     checks = build_checks(params)
-    linux.check_kernel()
     logs.configure(params["log_level"], style=params["log_format"])
     ours = {f"WEFT_{name.upper()}" for name in ("service", "ready_file", "state_dir", *INSTANCE_OPTIONS)}
     is_successor = bool(os.environ.pop(SUCCESSOR_VARIABLE, ""))

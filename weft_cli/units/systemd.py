@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -24,10 +25,12 @@ OWN_UNITS = (
     *("weft-traffic@", "weft-upstreams@"),
 )
 POLL_S = 3.0
+OLDEST_VERSION = 247  # the first with LoadCredential=
 
 
 def require() -> None:
     """Raises EnvironmentProblem if this process cannot start units."""
+    linux.check_system()
     if not BOOTED.exists():
         raise EnvironmentProblem(
             "this machine was not booted with systemd: run `weft agent` and `weft sidecar --service NAME` "
@@ -40,15 +43,29 @@ def require() -> None:
 
 def require_runnable(name: str = "weft-agent.service") -> None:
     """A dry run of `install`: raises EnvironmentProblem if the unit could not run this program."""
-    _render_unit(name)
+    _require_credentials(_render_unit(name))
 
 
 def install(name: str) -> None:
     """Writes a unit that starts this program, unless a runnable unit exists. Raises EnvironmentProblem."""
     text = _render_unit(name)
+    _require_credentials(text)
     if text != _installed_text(name):
         write(UNITS / name, text, 0o644)
         reload()
+
+
+def _require_credentials(unit_text: str) -> None:
+    """An older systemd ignores LoadCredential=, and starts the unit without its secrets. A unit that the
+    operator has adapted to it may run."""
+    if not BOOTED.exists() or not re.search(r"^LoadCredential=", unit_text, re.MULTILINE):
+        return
+    shown = subprocess.run(["systemctl", "--version"], capture_output=True, text=True).stdout
+    if (version := re.match(r"systemd (\d+)", shown)) and int(version[1]) < OLDEST_VERSION:
+        raise EnvironmentProblem(
+            f"Weft's units need systemd {OLDEST_VERSION} or newer, and this is {version[1]}: upgrade it, or "
+            "run `weft server`, `weft agent` and `weft sidecar --service NAME` from units of your own"
+        )
 
 
 def _installed_text(name: str) -> str:

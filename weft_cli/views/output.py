@@ -7,6 +7,7 @@ from typing import Any, TypeVar
 import click
 import orjson
 
+from weft.kernel import journal
 from weft.kernel.escape import printable, printable_json
 
 UNCHANGED = "unchanged"
@@ -36,7 +37,8 @@ def prints_json(function: F) -> F:
 
 
 def say(*lines: str, err: bool = False) -> None:
-    click.echo("\n".join(map(printable, lines)), err=err)
+    text = "\n".join(map(printable, lines))
+    click.echo(journal.for_stderr(text, "warning") if err and text.startswith("warning: ") else text, err=err)
 
 
 def report(*lines: str, has_changed: bool) -> None:

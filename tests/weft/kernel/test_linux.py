@@ -6,9 +6,11 @@ import re
 import select
 import socket
 import subprocess
+import sys
 
 import pytest
 
+from tests.support.processes import free_port
 from tests.support.sources import PROJECT
 from weft.kernel import linux
 from weft_cli.program import run
@@ -71,3 +73,59 @@ def test_old_kernel_gives_one_line_error(monkeypatch, capsys, typed):
     assert run(typed.split()) == 1
     (line,) = capsys.readouterr().err.splitlines()
     assert line.endswith("run Weft on Linux 5.3 or newer")
+
+
+NEEDS_LINUX = "weft: this command needs Linux, and this is macOS: run it in a Linux container or VM\n"
+# The libraries choose their code at import, so they come before the disguise.
+AS_MACOS = """
+import os, socket, sys, time, aiohttp, grpc, uvloop
+sys.platform, sys.modules["caio"] = "darwin", None
+for name in "memfd_create pidfd_open fdatasync eventfd O_PATH sched_getaffinity".split():
+    vars(os).pop(name, None)
+del socket.TCP_KEEPIDLE, socket.TCP_USER_TIMEOUT, socket.TCP_INFO, socket.SO_PEERCRED, time.CLOCK_BOOTTIME
+from weft_cli.program import run
+for typed in sys.argv[1:]:
+    print(run(typed.split()))
+"""
+
+
+@pytest.mark.system
+def test_on_macos_each_command_that_needs_linux_says_so_and_writes_nothing(tmp_path):
+    typed = [
+        "run --service a -- true",
+        "sidecar --service a",
+        "sidecar --credential none",
+        "gateway ingress",
+        "server --init --bind 127.0.0.1 --data-dir data",
+        "agent --data-dir data --server 127.0.0.1",
+        "join --init 127.0.0.1",
+        "enable a --port 9001",
+        "leave",
+    ]
+    command = [sys.executable, "-c", AS_MACOS, *typed]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120)
+    assert (done.stderr, done.stdout) == (NEEDS_LINUX * len(typed), "1\n" * len(typed))
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.system
+def test_on_macos_dev_and_its_clients_are_not_refused():
+    port = free_port()
+    dev = f"dev --http-port {port} --grpc-port {free_port()} --dns-port {free_port()} --node-name mac"
+    with subprocess.Popen([sys.executable, "-c", AS_MACOS, dev], stdout=subprocess.PIPE, text=True) as server:
+        try:
+            assert "weft dev is ready" in server.stdout.readline()
+            client = [sys.executable, "-c", AS_MACOS, f"catalog nodes --http-addr 127.0.0.1:{port}"]
+            assert re.search(r"\bmac\b.*\n0\n$", subprocess.check_output(client, text=True, timeout=120))
+        finally:
+            server.kill()
+
+
+def test_on_windows_a_missing_module_of_unix_gives_one_line(monkeypatch, capsys):
+    monkeypatch.setitem(sys.modules, "pwd", None)
+    monkeypatch.delitem(sys.modules, "weft_cli.commands.run", raising=False)
+    with pytest.raises(ImportError):
+        run(["run"])
+    monkeypatch.setattr(sys, "platform", "win32")
+    assert run(["run"]) == 1
+    assert capsys.readouterr().err.endswith("this is Windows: run it in WSL 2, or in a Linux container\n")
