@@ -14,6 +14,7 @@ from weft.kernel.aio import Tasks
 from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
 from weft.kernel.outgoing.outside import get
+from weft.kernel.troubles import TROUBLES, Fault, Part, Trouble
 from weft.proxy_rules.key_sets import JWKS_BYTES_MAX, Key, parse_jwks
 
 from ..config.admission import JwtProvider, RemoteKeys
@@ -94,9 +95,14 @@ class KeySets:
         }
 
     async def _refresh_loop(self, entry: _CacheEntry) -> None:
-        while True:
-            await self._wait_until_due(entry)
-            await self._refresh(entry)
+        failing = Trouble(Part.JWKS, Fault.FAILING, entry.provider)
+        try:
+            while True:
+                await self._wait_until_due(entry)
+                await self._refresh(entry)
+                TROUBLES.set_for(entry, [failing] if entry.last_error else [])
+        finally:
+            TROUBLES.set_for(entry, ())
 
     async def _wait_until_due(self, entry: _CacheEntry) -> None:
         while (left := entry.schedule.due - self._clock.monotonic()) > 0:

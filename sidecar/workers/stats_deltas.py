@@ -196,7 +196,7 @@ class DeltaMerger:
             _add_counts(connections.refused, refused)
         self._add_pools(report["pools"])
         self._telemetry.set_app_busy(self, report.get("app_busy", False))
-        TROUBLES.set_for_worker(self, map(Trouble._make, report.get("troubles", ())))
+        TROUBLES.set_for(self, map(Trouble._make, report.get("troubles", ())))
         count_dropped_by_worker(report.get("log_lines_dropped", 0))
         unreachable = {(name, target): count for name, target, count in report.get("unreachable", ())}
         for pool in self._pools:
@@ -218,7 +218,7 @@ class DeltaMerger:
         for pool, (_, _, pending) in self._pools.items():
             pool.pending -= pending
         self._telemetry.set_app_busy(self, False)
-        TROUBLES.set_for_worker(self, ())
+        TROUBLES.set_for(self, ())
         self._active.clear()
         self._queued.clear()
         self._open.clear()

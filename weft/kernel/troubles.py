@@ -1,4 +1,4 @@
-"""Notices that something which this process depends on hangs, is slow or is full.
+"""Notices that something which this process depends on hangs, fails, is slow or is full.
 
 Each call that may block runs in a thread, inside `TROUBLES.watch`. The event loop reads `TROUBLES.current()`,
 and reports it over the network, because the disk and the log may be what is broken.
@@ -21,6 +21,7 @@ class Part(StrEnum):
     LOG = "log"  # stderr, or another output that somebody else has to read
     RESOLVER = "resolver"
     REPLICA = "replica"  # a server's copy of the catalog
+    JWKS = "jwks"  # the remote keys of a JWT provider
     PROCESS = "process"  # as others see it
 
 
@@ -29,6 +30,7 @@ class Fault(StrEnum):
 
     SLOW = "slow"
     BEHIND = "behind"
+    FAILING = "failing"
     FULL = "full"
     HUNG = "hung"
 
@@ -38,7 +40,7 @@ class Trouble(NamedTuple):
 
     part: str
     fault: str
-    subject: str = ""  # a directory, or the name that was looked up
+    subject: str = ""  # a directory, the name that was looked up, or a JWT provider
 
 
 class Troubles:
@@ -50,7 +52,7 @@ class Troubles:
         self._open: dict[object, tuple[Part, str, float]] = {}
         self._slow: dict[Part, tuple[str, float]] = {}
         self._full: set[tuple[Part, str]] = set()
-        self._of_workers: dict[object, list[Trouble]] = {}
+        self._by_source: dict[object, list[Trouble]] = {}
 
     @contextmanager
     def watch(self, part: Part, subject: str = "", *, tracks_space: bool = True) -> Iterator[None]:
@@ -77,12 +79,12 @@ class Troubles:
                 if SLOW_S <= self._now() - began < HUNG_S:
                     self._slow[part] = subject, self._now()
 
-    def set_for_worker(self, worker: object, troubles: Iterable[Trouble]) -> None:
-        """Reports a worker process's troubles as ours, until the next call for that worker."""
+    def set_for(self, source: object, troubles: Iterable[Trouble]) -> None:
+        """Reports the troubles of a source, such as a worker process, until the next call for it."""
         with self._lock:
-            self._of_workers.pop(worker, None)
+            self._by_source.pop(source, None)
             if rows := list(troubles):
-                self._of_workers[worker] = rows
+                self._by_source[source] = rows
 
     def current(self) -> tuple[Trouble, ...]:
         """Returns the worst fault of each part."""
@@ -91,7 +93,7 @@ class Troubles:
             slow = [(part, it) for part, (it, ended) in self._slow.items() if now - ended < SLOW_KEPT_S]
             hung = [(part, it) for part, it, began in self._open.values() if now - began >= HUNG_S]
             by_fault = (Fault.SLOW, slow), (Fault.FULL, sorted(self._full)), (Fault.HUNG, hung)
-            found = [it for rows in self._of_workers.values() for it in rows]
+            found = [it for rows in self._by_source.values() for it in rows]
         found += (Trouble(part, fault, subject) for fault, rows in by_fault for part, subject in rows)
         worst = {it.part: it for fault in Fault for it in found if it.fault == fault}
         return tuple(sorted(worst.values()))

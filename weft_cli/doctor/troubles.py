@@ -11,8 +11,9 @@ if TYPE_CHECKING:
     from .local_proxies import LocalProxy
 
 DISK, LOG, RESOLVER, REPLICA, PROCESS = "disk", "log", "resolver", "replica", "process"
+JWKS, FAILING = "jwks", "failing"
 SLOW, BEHIND, FULL, HUNG = "slow", "behind", "full", "hung"
-_FAULTS = (HUNG, FULL, BEHIND, SLOW)  # the worst comes first
+_FAULTS = (HUNG, FULL, FAILING, BEHIND, SLOW)  # the worst comes first
 
 
 class Report(NamedTuple):
@@ -91,6 +92,12 @@ def _part_finding(worst: Report, who: str, *, is_lagging: bool) -> Finding:
         how, name = "is slow" if fault == SLOW else "hangs", worst.subject or "a name"
         text = f"the resolver of {node} {how} when {who} looks up {name}; repair or replace its name servers"
         step = Step(node, "cat /etc/resolv.conf")
+    elif (part, fault) == (JWKS, FAILING):
+        text = (
+            f"{who} on {node} cannot fetch the JWKS of the jwt-provider {worst.subject}, so JWTs with a key "
+            "that is not cached get 401; the log names the cause, such as a missing https_proxy"
+        )
+        step = Step(node, "journalctl --no-pager -u 'weft-*' --grep 'failed to fetch JWKS' -n 5")
     else:
         text = f"{who} on {node} reports that its {part} is {fault}{at}; a newer doctor may know more"
         step = run_doctor_on(node)

@@ -176,9 +176,9 @@ answers:
     Node: string
     Process: enum(server,agent,sidecar,gateway)
     Instance: string Of a sidecar or a gateway.
-    Part: string One of `disk`, `log`, `resolver`, `replica` and `process`. Later versions may add more.
-    Fault: string One of `slow`, `behind`, `full` and `hung`. Later versions may add more.
-    Subject: string A directory, or the name that was looked up.
+    Part: string One of `disk`, `log`, `resolver`, `replica`, `jwks` and `process`. Later versions may add more.
+    Fault: string One of `slow`, `behind`, `failing`, `full` and `hung`. Later versions may add more.
+    Subject: string A directory, the name that was looked up, or a JWT provider.
   Disk: {Path: string, Free Total: int In bytes.}
   RaftConfiguration:
     Servers: [{ID Node Address ProtocolVersion: string, Leader Voter: bool, LastIndex: int}]

@@ -18,9 +18,11 @@ from tests.support.scripted import Calls, Peer, get, serves
 from tests.support.service import Service, rule
 from tests.support.tokens import asks, jwk, jwks, token
 from tests.support.waiting import until
+from weft.kernel.troubles import TROUBLES, Trouble
 
 REFETCH_S = jwks_refresh.MISSED_PAUSE_S + 2
 UNAUTHENTICATED = "401"
+FAILING = Trouble("jwks", "failing", "okta")
 
 
 @pytest.fixture
@@ -67,8 +69,9 @@ async def test_requests_are_rejected_until_keys_are_fetched(service: Service, se
     assert head["x-weft-reason"] == "unauthenticated"
     await until(lambda: counted(service, "failed"), "the provider does not answer")
     assert await status(calls) == UNAUTHENTICATED
+    assert FAILING in TROUBLES.current()
     server.says = answer(jwks("p256").encode())
-    await until(lambda: keys(service), "it answers")
+    await until(lambda: keys(service) and FAILING not in TROUBLES.current(), "it answers")
     assert await status(calls) == "0"
     assert await status(calls, "other") == UNAUTHENTICATED
     assert await calls.status(get()) == UNAUTHENTICATED
@@ -175,3 +178,11 @@ async def test_keys_survive_rule_changes_and_are_dropped_when_unused(
 def test_a_sidecar_without_providers_does_not_load_pyjwt() -> None:
     code = "import sys, sidecar.proxy.engine, sidecar.app; sys.exit('jwt' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0
+
+
+async def test_removed_provider_is_no_longer_a_trouble(service: Service, server: KeyServer) -> None:
+    server.says = answer(b"not a key set")
+    asked_for(service, server)
+    await until(lambda: FAILING in TROUBLES.current(), "the fetch fails")
+    service.configure(rule())
+    await until(lambda: FAILING not in TROUBLES.current(), "the trouble ends")

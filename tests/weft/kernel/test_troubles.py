@@ -64,8 +64,8 @@ def test_other_errors_are_no_trouble(troubles):
 
 
 def test_worst_fault_of_the_workers_counts_until_they_recover(troubles):
-    troubles.set_for_worker(1, [Trouble("log", "hung", "stdout")])
-    troubles.set_for_worker(2, [Trouble("log", "slow", "stderr")])
+    troubles.set_for(1, [Trouble("log", "hung", "stdout")])
+    troubles.set_for(2, [Trouble("log", "slow", "stderr")])
     assert troubles.current() == (("log", "hung", "stdout"),)
-    troubles.set_for_worker(1, ())
+    troubles.set_for(1, ())
     assert troubles.current() == (("log", "slow", "stderr"),)

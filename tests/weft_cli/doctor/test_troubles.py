@@ -243,3 +243,10 @@ def test_process_without_a_unit_reveals_its_servers(tmp_path):
     (tmp_path / "keys/servers.join").write_text('{"Servers": ["10.0.0.2:8502"]}')
     assert machine.with_own_process(found, process._replace(role="server")).servers == ("10.0.0.2:8501",)
     assert find_own_process("127.0.0.1", free_port()) is None
+
+
+def test_sidecar_without_its_jwks_is_a_problem(registry, capsys):
+    row = trouble("jwks", "failing", "vm1", "sidecar", "dc1/vm1/orders", "sso")
+    registry.answers({"Troubles": [row]}, "/v1/agent/condition")
+    (found,) = problems(capsys, "--token=t")
+    assert "the sidecar of orders on vm1 cannot fetch the JWKS of the jwt-provider sso" in str(found)
