@@ -102,6 +102,7 @@ class ApiClient:
         self.token = parse_token_text(token, "token") or parse_token_text(
             login_store.token_for(self.registry), f"login file {login_store.file()}"
         )
+        self.uses_login = bool(self.token and not token)  # the token is that of `weft login`
         self._headers = {"User-Agent": USER_AGENT} | ({"X-Consul-Token": self.token} if self.token else {})
         self._awaits_start = is_local(self.registry)
         self._is_filtered = False  # ACLs have removed rows from a response
@@ -247,6 +248,8 @@ class ApiClient:
             text = response.read(RESPONSE_BYTES_MAX).decode(errors="replace").strip()
             is_denial = text.startswith("Permission denied")
             text = text[: DENIAL_CHARS_MAX if is_denial else ERROR_CHARS_MAX]
+            if text == "ACL not found" and self.uses_login:
+                text += f" (your login has expired or was revoked: use `weft login{self.cluster_flag}`)"
             lacks_token = response.status == 403 and self.is_default_deny and not self.token
             raise ApiError(
                 response.status, f"{text} ({self.no_token})" if lacks_token and self.no_token else text
@@ -434,6 +437,7 @@ def _named_clients(
         elif not secret and it.login_at:
             secret = login_store.token_for(cluster_store.find(it.login_at).address)
         clients.append(ApiClient(it.address, secret, ca_file or it.ca_file, cluster=name))
+        clients[-1].uses_login |= bool(secret and not given and not it.token_file)
     return clients
 
 
@@ -496,6 +500,11 @@ def _resolve_token(token: str, file: str) -> str:
         return parse_token_text(token, " or ".join(TOKEN_VARIABLES))
     path = _first_env_value(TOKEN_FILE_VARIABLES)
     return read_token(Path(path)) if path else ""
+
+
+def token_variable() -> str:
+    """Returns the name of the variable that overrides a saved login, or ""."""
+    return next((it for it in (*TOKEN_VARIABLES, *TOKEN_FILE_VARIABLES) if _first_env_value((it,))), "")
 
 
 def _first_env_value(names: tuple[str, ...]) -> str:

@@ -9,8 +9,8 @@ from weft.kernel.addresses import is_loopback, split_host_port
 from weft.kernel.errors import ConfigError
 from weft.kernel.text import parse_token_text
 
-from ..client import login_store, oidc_flows
-from ..client.api import ApiClient, ApiError, api_options
+from ..client import cluster_store, login_store, oidc_flows
+from ..client.api import ApiClient, ApiError, api_options, token_variable
 from ..client.browser import find_browser
 from ..options.basic import parse_pair, read_text_or_stdin
 from ..views.output import say, show_result, takes_format
@@ -116,6 +116,8 @@ def command(
     fields = {key: token.get(key) for key in ("AccessorID", "AuthMethod", "ExpirationTime")}
     text = f"Logged in to {api.registry} as token {token['AccessorID']}{until}"
     show_result(form, fields | {"Registry": api.registry}, text)
+    if not sink and (other := _overriding_token(asked)):
+        say(f"warning: later commands still use the token of {other}; remove it to use this login", err=True)
     if api is not asked and not token.get("SharedWith"):
         cause = (
             "the auth method's logins are local" if token.get("Local") else "none of its roles is exported"
@@ -124,6 +126,14 @@ def command(
             f"warning: this login does not work in {asked.cluster}: {cause}; see: weft acl peer --help",
             err=True,
         )
+
+
+def _overriding_token(api: ApiClient) -> str:
+    """Names the setting that takes precedence over a saved login. A named cluster ignores the variables."""
+    if not api.cluster:
+        return token_variable()
+    file = cluster_store.find(api.cluster).token_file
+    return file and f"{file} in `weft cluster list`"
 
 
 def _jwt_login(

@@ -4,7 +4,7 @@ import click
 
 from ..client import login_store
 from ..client.api import ApiClient, ApiError, api_options
-from ..views.output import show_result, takes_format
+from ..views.output import say, show_result, takes_format
 
 
 @click.command()
@@ -16,6 +16,13 @@ def command(api: ApiClient, form: str) -> None:
         api = home
     if not api.token:
         raise click.ClickException(f"not logged in to {api.registry}; see: weft login --help")
+    saved = login_store.token_for(api.registry)
+    if saved and saved != api.token:
+        say(
+            "warning: your saved login stays valid, because a flag, a variable or the cluster's settings "
+            "name another token",
+            err=True,
+        )
     text = f"Logged out of {api.registry}"
     try:
         api.write("POST", "/v1/acl/logout")
@@ -23,6 +30,6 @@ def command(api: ApiClient, form: str) -> None:
         if "ACL not found" not in refusal.text:
             raise
         text += " (the token was already invalid)"
-    if api.token == login_store.token_for(api.registry):
+    if api.token == saved:
         login_store.delete_token(api.registry)
     show_result(form, {"Registry": api.registry}, text)
