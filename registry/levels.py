@@ -55,6 +55,6 @@ class FeatureLevel(IntEnum):
     METHODS = GRPC_MESSAGE = 40  # the gRPC methods of seen calls; AccessLogs.GRPCMessage
     CLAIMS = 41  # a JWT requirement that tests one word of a claim, or a boolean
     MAKERS = LASTING_BLOCKS = 42  # who made a session, secret or peering; blocks outlive their peering
-    OIDC = 43  # auth methods of the type oidc, their client secrets, and used sign-ins
+    OIDC = 43  # auth methods of the type oidc, their client secrets, used sign-ins, and a login's name
     EXTERNAL_CA = 44  # a signing request for the CA's key, and a root's chain to an external root
     EPHEMERAL = 45  # ephemeral nodes, and the reuse of a dead one's name

@@ -70,7 +70,8 @@ def parse_jwks_uri(body: bytes, url: str) -> str:
     """Returns `jwks_uri` from the discovery document of the provider at `url`. Raises InvalidKeyResponse."""
     document = parse_json_object(body)
     if document.get("issuer") != url:
-        raise InvalidKeyResponse("the provider's issuer does not match its URL")
+        issuer = str(document.get("issuer"))[:URL_CHARS_MAX]
+        raise InvalidKeyResponse(f"the provider's issuer does not match its URL; write it as {issuer!r}")
     jwks_uri = document.get("jwks_uri")
     try:
         return parse_remote_keys(jwks_uri if isinstance(jwks_uri, str) else "", "", discovered=False).url

@@ -193,6 +193,7 @@ def _holder(document: dict[str, Any]) -> str:
         grants=Grants(service_identities=services, node_identities=nodes),
         auth_method=document.get("AuthMethod", ""),
         login=Login(login.get("Issuer", ""), login.get("Subject", ""), ()),
+        login_name=login.get("Name", ""),
     )
     return token.display_name
 

@@ -20,7 +20,7 @@ _NAME_FIELDS = frozenset(
     (
         *("accessor_id", "auth_method", "binding_rule", "check_id", "destination", "id", "instance_key"),
         *("key", "kind", "name", "node", "policy", "role", "service", "service_ids", "source", "token"),
-        *("addresses", "gateway", "issuer", "names", "peer", "subject"),
+        *("addresses", "gateway", "issuer", "login_name", "names", "peer", "subject"),
     )
 )
 """The command fields to record, which hold a name or id in every message type. `token` is an accessor id."""

@@ -54,7 +54,7 @@ class KeySets:
                 raise KeysUnreachable
             entry.asked_at = now
             try:
-                entry.keys, entry.fetched_at = await _fetch_keys(source), now
+                entry.keys, entry.fetched_at = await fetch_keys(source), now
             except (outside.FetchFailed, InvalidKeyResponse, ValueError) as error:
                 self._on_fetch_error(source, entry, now, error)
             return entry.keys
@@ -74,7 +74,8 @@ class KeySets:
         return entry
 
 
-async def _fetch_keys(source: RemoteKeys) -> tuple[PublicKey, ...]:
+async def fetch_keys(source: RemoteKeys) -> tuple[PublicKey, ...]:
+    """Raises FetchFailed, InvalidKeyResponse, ValueError."""
     roots = pem.certificates(source.ca_pem.encode(), "the CA certificate").decode() if source.ca_pem else ""
 
     async def get(url: str) -> bytes:

@@ -37,9 +37,9 @@ from ..filter.errors import InvalidFilter
 from ..filter.expression import comparisons, compile_filter
 from ..filter.fields import IN, TEXT_MAP, TEXTS, MapOf, struct
 
-TOKEN_BYTES_MAX = 16 * 1024  # an OIDC provider's token has 1-2 KiB
+TOKEN_BYTES_MAX = 64 * 1024  # a token has 1-2 KiB, and about 50 bytes more for each group
 MAPPINGS_MAX = 64
-LIST_MAX = 256  # values of one list claim
+LIST_MAX = 1024  # values of one list claim; Active Directory allows a person 1,015 groups
 VALUE_CHARS_MAX = 512
 LEEWAY_S = 150.0
 SKEW_S = 60.0
@@ -104,6 +104,7 @@ class Bearer:
     list: Mapping[str, tuple[str, ...]]
     issuer: str = ""
     subject: str = ""
+    name: str = ""
 
 
 def parse_jwt_config(row: AuthMethod) -> JwtConfig:
@@ -222,26 +223,26 @@ def _parse_algorithms(names: list[str]) -> tuple[str, ...]:
 def verify_claims(token: str, config: JwtConfig, now_s: float) -> dict[str, Any]:
     """Verifies the token at `now_s` (Unix seconds), and returns its claims. Raises LoginRefused."""
     if len(token) > TOKEN_BYTES_MAX:
-        raise LoginRefused("the bearer token is too long")
+        raise LoginRefused(f"the bearer token is too long: the limit is {TOKEN_BYTES_MAX} bytes")
     claims = _verify_signature(token, config)
     _check_times(claims, config, now_s)
     if config.issuer and claims.get("iss") != config.issuer:
         raise LoginRefused("the bearer token is from another issuer")
-    claim_aud = claims.get("aud")
-    audiences = {claim_aud} if isinstance(claim_aud, str) else set(_claim_to_strings(claim_aud))
+    audiences = set(_claim_to_strings(claims.get("aud"), "aud"))
     if config.audiences and not config.audiences & audiences:
         raise LoginRefused("the bearer token is for another audience")
     return claims
 
 
-def map_claims(claims: Mapping[str, Any], config: JwtConfig) -> Bearer:
+def map_claims(claims: Mapping[str, Any], config: JwtConfig, *, name: str = "") -> Bearer:
     """Raises LoginRefused if a mapped claim has the wrong type."""
     values, lists = (_mapped_claims(claims, it) for it in (config.claims, config.list_claims))
     return Bearer(
-        {name: _claim_to_string(value) for name, value in values.items()},
-        {name: _claim_to_strings(lists.get(name)) for name in config.list_claims.values()},
+        {key: _claim_to_string(value, f"for value.{key}") for key, value in values.items()},
+        {key: _claim_to_strings(lists.get(key), f"for list.{key}") for key in config.list_claims.values()},
         _sanitize_claim(claims.get("iss")),
         _sanitize_claim(claims.get("sub")),
+        name,
     )
 
 
@@ -310,21 +311,27 @@ def _get_claim(claims: Any, path: str) -> Any:
     return value
 
 
-def _claim_to_string(value: Any) -> str:
+def _claim_to_string(value: Any, which: str) -> str:
     text = str(value).lower() if isinstance(value, bool) else str(value)
     if not isinstance(value, str | int | float) or len(text) > VALUE_CHARS_MAX:
-        raise LoginRefused("a mapped claim must be a short string or a number")
+        hint = "; map a list in ListClaimMappings" if isinstance(value, list) else ""
+        raise LoginRefused(f"the claim {which} must be a short string or a number{hint}")
     return text
 
 
-def _claim_to_strings(value: Any) -> tuple[str, ...]:
+def _claim_to_strings(value: Any, which: str) -> tuple[str, ...]:
     if value is None:
         return ()
     if isinstance(value, str):
         return (value,)
-    if not isinstance(value, list) or len(value) > LIST_MAX:
-        raise LoginRefused("a list claim must be a list of strings")
-    return tuple(_claim_to_string(item) for item in value)
+    if not isinstance(value, list):
+        raise LoginRefused(f"the claim {which} must be a list of strings")
+    if len(value) > LIST_MAX:
+        raise LoginRefused(
+            f"the claim {which} has {len(value)} values, and the limit is {LIST_MAX}; "
+            "let the provider send fewer"
+        )
+    return tuple(_claim_to_string(item, f"{which}[{at}]") for at, item in enumerate(value))
 
 
 def validate_binding_rule(row: BindingRule) -> None:
@@ -332,7 +339,8 @@ def validate_binding_rule(row: BindingRule) -> None:
     try:
         compile_filter(row.selector, _SELECTED)
     except InvalidFilter as error:
-        raise InvalidCommand(f"Selector: {error}") from None
+        hint = '; write a value in double quotes, as in "/ops" in list.groups' * ("no match" in str(error))
+        raise InvalidCommand(f"Selector: {error}{hint}") from None
     for text in (row.bind_name, *row.bind_vars.values()):
         if "${" in _PLACEHOLDER.sub("", text):
             raise InvalidCommand("BindName: only ${value.<name>} can be interpolated")

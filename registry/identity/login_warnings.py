@@ -25,6 +25,8 @@ def login_warnings(state: State, method: AuthMethod, only: BindingRule | None = 
         return
     if oidc and oidc.declines_pkce and only is None:
         yield "OIDCClientUsePKCE is ignored: Weft always uses PKCE"
+    if oidc and not method.max_token_ttl_ms and only is None:
+        yield "a person's token never expires, even if the provider disables them; set --max-token-ttl"
     if not (oidc or config.audiences) and only is None:
         yield "a JWT that the provider has issued for any other application logs in too; set BoundAudiences"
     counts = Counter(mapped_names(config))

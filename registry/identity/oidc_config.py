@@ -6,7 +6,7 @@ from urllib.parse import urlsplit
 
 from weft.kernel.json_fields import require_type
 
-from ..acl.key_set import RemoteKeys
+from ..acl.key_set import DISCOVERY_PATH, RemoteKeys
 from ..catalog.tables.acl_auth_methods import AuthMethod
 from ..errors import InvalidCommand
 from .login_rules import JwtConfig, get_string, get_strings, method_settings, parse_jwt_config
@@ -51,6 +51,8 @@ def parse_oidc_config(row: AuthMethod) -> OidcConfig:
             require_type(config[name], bool, InvalidCommand, f"Config.{name}:")
     jwt = parse_jwt_config(row)
     assert jwt.remote is not None  # OIDCDiscoveryURL is set
+    if jwt.remote.url.rstrip("/").endswith(DISCOVERY_PATH):
+        raise InvalidCommand(f"Config.OIDCDiscoveryURL: must be the issuer; remove {DISCOVERY_PATH}")
     scopes = ["openid", *get_strings(config, "OIDCScopes", ITEMS_MAX)]
     return OidcConfig(
         jwt=jwt,

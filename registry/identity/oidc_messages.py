@@ -25,11 +25,13 @@ DEVICE_LIFETIME_S_MAX = 1800  # the longest that the large providers grant
 DEVICE_CODE_CHARS_MAX = 4096  # Entra ID's have about 1,000
 USER_CODE_CHARS_MAX = 64
 INTERVAL_S = 5  # between two polls, unless the provider says otherwise
+NAME_CHARS_MAX = 128  # of a person's name, which each audit line repeats
 QUOTE_CHARS_MAX = 200  # of a provider's text in an error message
 REFUSALS = {
     "invalid_grant": "the provider refuses the code, which is wrong, used or too old; sign in again",
     "access_denied": "the sign-in was denied at the provider",
     "expired_token": "the sign-in has expired; sign in again",
+    "invalid_scope": "the provider refuses a scope; correct the auth method's OIDCScopes",
     "unauthorized_client": "the provider does not allow this client to sign in so; check the client there",
 }
 
@@ -162,7 +164,9 @@ def parse_device_grant(document: Json) -> DeviceGrant:
 def get_text(document: Json, name: str, chars_max: int) -> str:
     """Raises InvalidAnswer."""
     text = document.get(name)
-    if not (isinstance(text, str) and 0 < len(text) <= chars_max and text.isascii() and text.isprintable()):
+    if isinstance(text, str) and len(text) > chars_max:
+        raise InvalidAnswer(f"its {name} has over {chars_max} characters; let it hold fewer claims")
+    if not (isinstance(text, str) and text and text.isascii() and text.isprintable()):
         raise InvalidAnswer(f"its answer has no valid {name}")
     return text
 
@@ -191,3 +195,10 @@ def merge_userinfo(claims: Json, userinfo: Json) -> dict[str, Any]:
     if userinfo.get("sub") != claims["sub"]:
         raise LoginRefused("the provider's userinfo is about another subject than the ID token")
     return {**userinfo, **claims}
+
+
+def person_name(claims: Json) -> str:
+    """Most providers' `sub` is an opaque id. Returns a name to show beside it, or ""."""
+    names = (claims.get(it) for it in ("preferred_username", "email", "name"))
+    name = next((it for it in names if isinstance(it, str) and it), "")
+    return "" if name == claims["sub"] else printable(name)[:NAME_CHARS_MAX]

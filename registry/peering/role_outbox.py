@@ -121,6 +121,7 @@ class RoleOutbox:
             auth_method=token.auth_method,
             issuer=token.login.issuer[:DESCRIPTION_CHARS_MAX] if token.login else "",
             subject=token.login.subject[:DESCRIPTION_CHARS_MAX] if token.login else "",
+            login_name=token.login_name,
             created_ms=token.created_ms,
             expires_ms=token.expires_ms,
         ).SerializeToString()

@@ -53,6 +53,7 @@ from ..identity.external_ca import ExternalCa
 from ..identity.issuer import Issuer
 from ..identity.key_sets import KeySets
 from ..identity.oidc_providers import OidcProviders
+from ..identity.provider_checks import ProviderChecks
 from ..identity.rotation import Rotation
 from ..identity.server_proof import ServerProof
 from ..identity.server_tls import ServerTls
@@ -471,6 +472,7 @@ class Registry:
             rivals=rivals,
             dns=self._dns_resolver(replace(self.settings.dns or NO_DNS, recursors=())),
             key_sets=KeySets(monotonic),
+            provider_checks=ProviderChecks(self.tasks),
             oidc=OidcProviders(monotonic, self.tasks),
             members=self._members,
             authenticator=self.authenticator,

@@ -38,6 +38,7 @@ class Site(Guarded):
         await self.told("PUT", "/v1/acl/auth-method", method | {"Config": self.provider.config()})
         await self.told("PUT", "/v1/acl/role", {"Name": "ops"})
         self.rule = await self.bind('"ops" in list.groups')
+        self.provider.requests.clear()  # the write has tried the provider
 
 
 @asynccontextmanager

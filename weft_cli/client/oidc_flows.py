@@ -59,7 +59,8 @@ def code_flow(
             )
         if "error" in query:
             cause = ": ".join(filter(None, (query["error"], query.get("error_description"))))
-            raise SignInFailed(f"the identity provider refused: {cause[:PROVIDER_TEXT_CHARS_MAX]}")
+            remedy = "; correct the auth method's OIDCScopes" * (query["error"] == "invalid_scope")
+            raise SignInFailed(f"the identity provider refused: {cause[:PROVIDER_TEXT_CHARS_MAX]}{remedy}")
         proof = {"State": state, "Code": query["code"], "Iss": query.get("iss", "")}
         token: Token = api.call("POST", "/v1/acl/oidc/callback", None, flow | proof)
         return token

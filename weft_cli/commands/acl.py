@@ -131,13 +131,18 @@ def token_list(api: ApiClient, form: str, subject: str | None, issuer: str | Non
         )
         for row in rows
     ]
-    show(form, rows, ("Accessor", "Description", "Grants"), shown, "no tokens")
+    show(form, rows, ("Accessor", "Description", "Grants"), shown, _no_match(subject))
+
+
+def _no_match(subject: str | None) -> str:
+    return f"no token has the subject {subject}; {survivors.SUBJECT_HINT}" if subject else "no tokens"
 
 
 def _format_login(row: dict[str, Any]) -> str:
     login = row.get("Login", {})
     if login.get("Subject"):
-        return f"{login['Subject']} at {login['Issuer'] or row.get('AuthMethod', '-')}"
+        person = f"{login['Subject']} at {login['Issuer'] or row.get('AuthMethod', '-')}"
+        return f"{login['Name']} ({person})" if login.get("Name") else person
     return ""
 
 
@@ -305,7 +310,7 @@ def _select_tokens(api: ApiClient, holder: Holder) -> tuple[list[Row], Row]:
         return [known | {"AccessorID": holder.accessor, "Sessions": named["Sessions"]}], holdings
     _warn_of_nameless_logins(holdings)
     if not rows:
-        raise click.ClickException(f"no token has the subject {holder}; see: weft acl token list")
+        raise click.ClickException(_no_match(holder.subject))
     require_one_issuer(rows)
     return rows, holdings
 

@@ -170,6 +170,7 @@ def _find_gaps(holder: Holder, clusters: Sequence[Revocation]) -> Iterator[Survi
         yield from (Survivor(Kind.UNASKED, name, text) for name in others.values() if name not in peers)
     if asked and not any(it.has_match for it in clusters):
         text = f"nothing of {holder} was found; check the spelling, unless it is revoked already"
+        text += f"; {survivors.SUBJECT_HINT}" if holder.subject else ""
         yield Survivor(Kind.UNMATCHED, ", ".join(asked), text)
 
 

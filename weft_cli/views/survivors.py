@@ -15,6 +15,7 @@ _PLURALS = {
     "peering-token": "peering tokens",
     "peering": "peerings",
 }
+SUBJECT_HINT = "a subject is often an id, which `weft acl token list` shows after the name"
 UNCHECKED = (
     "what they wrote stays, such as instances without a sidecar, keys, config entries and prepared queries, "
     "and secrets that they read stay valid; find their writes in the audit logs of servers and agents, and "

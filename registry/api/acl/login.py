@@ -95,7 +95,7 @@ async def create_token(
     )
     if all_servers_support(state, FeatureLevel.MANAGED, call.parts.log.status().member_ids):
         matched = tuple(it.id for it in login_rules.matching_rules(rules, bearer))
-        row = replace(row, login=Login(bearer.issuer, bearer.subject, matched))
+        row = replace(row, login=Login(bearer.issuer, bearer.subject, matched), login_name=bearer.name)
     await call.parts.writer.propose(lambda stamp: set_acl(stamp, [row], Mode.CREATE, sign_in=sign_in))
     written = get_token(latest_state(call), accessor)
     if written is None:  # deleted concurrently

@@ -68,7 +68,8 @@ def _method_reply(call: Call, name: str) -> Reply:
 async def _set_method(call: Call, row: AuthMethod, old: AuthMethod | None) -> Reply:
     row = require_acls(call).prepare_method(latest_state(call), row, old)
     await store(call, row, Mode.UPDATE if old else Mode.CREATE)
-    return add_warnings(_method_reply(call, row.name), login_warnings(latest_state(call), row))
+    reply, failures = _method_reply(call, row.name), await call.parts.server.provider_checks.warnings([row])
+    return add_warnings(reply, (*failures.values(), *login_warnings(latest_state(call), row)))
 
 
 async def list_rules(call: Call) -> Reply:

@@ -176,7 +176,7 @@ async def _grant(
     if config.is_verbose:
         shown = {name: it for name, it in claims.items() if name != "nonce"}
         log.info("OIDC claims received", auth_method=method.name, claims=shown)
-    bearer = login_rules.map_claims(claims, config.jwt)
+    bearer = login_rules.map_claims(claims, config.jwt, name=oidc_messages.person_name(claims))
     try:
         return await create_token(call, method, bearer, sign_in.description, ttl_ms_max, sign_in.row)
     except (LoginRefused, InvalidCommand) as error:  # the latter: a claim makes an invalid BindName

@@ -36,6 +36,7 @@ def render_token(row: Token, state: State, secret: str) -> Json:
         shown["Login"] = {
             "Issuer": login.issuer,
             "Subject": login.subject,
+            **({"Name": row.login_name} if row.login_name else {}),
             "BindingRules": list(login.binding_rules),
         }
     if row.expires_ms:

@@ -141,12 +141,14 @@ async def list_ignored(call: Call) -> Reply:
         rows, lambda may, it: may_access(may, it["Kind"], it["Name"], Access.READ)
     )
     wants_logins = call.query.flag("logins") and call.caller.may.allows("acl", "", Access.READ)
-    logins = await compute_in_slices(_find_login_warnings(state)) if wants_logins else []
-    return call.json([*logins, *readable])
+    if not wants_logins:
+        return call.json(list(readable))
+    failures = await call.parts.server.provider_checks.warnings(state[AUTH_METHODS].values())
+    return call.json([*await compute_in_slices(_find_login_warnings(state, failures)), *readable])
 
 
-def _find_login_warnings(state: State) -> Steps[list[dict[str, str]]]:
-    rows: list[dict[str, str]] = []
+def _find_login_warnings(state: State, failures: dict[str, str]) -> Steps[list[dict[str, str]]]:
+    rows = [warnings.PlanWarning(("auth-method", name), "", it).document for name, it in failures.items()]
     for method in state[AUTH_METHODS].values():
         key = "auth-method", method.name
         rows += (warnings.PlanWarning(key, "", it).document for it in login_warnings(state, method))

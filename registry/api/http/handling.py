@@ -57,6 +57,7 @@ if TYPE_CHECKING:  # an agent does not load these
     from ...identity.external_ca import ExternalCa
     from ...identity.key_sets import KeySets
     from ...identity.oidc_providers import OidcProviders
+    from ...identity.provider_checks import ProviderChecks
     from ...observe.injections import Injections
     from ...observe.seen_calls import SeenCalls
     from ...push.pusher import Pusher
@@ -99,6 +100,7 @@ class ServerDependencies:
     rivals: "Rivals"
     dns: DnsResolver  # answers on behalf of agents
     key_sets: "KeySets"  # the signing keys of auth methods
+    provider_checks: "ProviderChecks"
     oidc: "OidcProviders"
     members: Members | None  # None with etcd, which manages its own members
     authenticator: Authenticator | None  # None without ACLs

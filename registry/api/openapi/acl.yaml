@@ -205,6 +205,7 @@ bodies:
     Login:
       about: Read-only. What the login has verified.
       Issuer Subject: string
+      Name: string What an OIDC provider calls the person. Only `Subject` identifies them.
       BindingRules: string[] The ids of the rules that matched.
     Ended: bool Read-only. The token is gone, but credentials that it issued still work.
     Blocked: bool Read-only. Whether this cluster blocks the imported token.

@@ -11,7 +11,7 @@ read_only: # the fields that the server adds to a config entry
   LegacyUpdateTime: time
 
 parameters:
-  logins: flag With `acl:read`, adds auth methods without `BoundAudiences`, and binding rules that match nobody.
+  logins: flag With `acl:read`, adds the warnings about auth methods and binding rules. The server tries each provider for up to 3 s.
   brief: flag Leave out the diff.
   cas: uint64 Write only if this is the `ModifyIndex`. With 0, the entry must be new.
   compile-dc: string This cluster's datacenter.

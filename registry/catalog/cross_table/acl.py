@@ -72,6 +72,8 @@ def set_acl(
                     command.version = max(command.version, FeatureLevel.SHARING)
                 if row.login:
                     command.version = max(command.version, FeatureLevel.MANAGED)
+                if row.login_name:
+                    command.version = max(command.version, FeatureLevel.OIDC)
             case Policy():
                 body.policies.append(policy_to_pb(row))
             case Role():

@@ -55,13 +55,15 @@ class Token:
     created_ms: int = 0
     login: Login | None = None
     expires_zone_s: int = 0  # Terraform replaces a token whose expiry reads back in another zone
+    login_name: str = ""  # only shown: unlike the subject, a name may change, or pass to another person
     indexes: Indexes = NO_INDEXES
 
     @property
     def display_name(self) -> str:
         """A display name: the login's subject, the description, or the first identity. It may be empty."""
         if self.login and self.login.subject:
-            return f"{self.login.subject} at {self.login.issuer or self.auth_method}"
+            person = f"{self.login.subject} at {self.login.issuer or self.auth_method}"
+            return f"{self.login_name} ({person})" if self.login_name else person
         if self.description:
             return self.description
         if services := self.grants.service_identities:
@@ -130,7 +132,7 @@ def _check_immutable_fields(row: Token, old: Token) -> dict[str, Any]:
         raise InvalidCommand("ExpirationTime: cannot be changed; make another token")
     if row.auth_method != old.auth_method:
         raise InvalidCommand("AuthMethod: cannot be changed")
-    return {"secret": old.secret, "login": old.login, "expires_zone_s": old.expires_zone_s}
+    return {name: getattr(old, name) for name in ("secret", "login", "login_name", "expires_zone_s")}
 
 
 def bootstrap_acl(stamp: Stamp, token: Token, reset_index: int = 0) -> Command:
@@ -222,6 +224,7 @@ def token_to_pb(row: Token) -> acl_pb2.AclToken:
         expires_ms=row.expires_ms,
         created_ms=row.created_ms,
         login=login_to_pb(row.login),
+        login_name=row.login_name,
         expires_zone_s=row.expires_zone_s,
         create_index=row.indexes.create,
         modify_index=row.indexes.modify,
@@ -252,6 +255,7 @@ def token_from_pb(row: acl_pb2.AclToken) -> Token:
         expires_ms=row.expires_ms,
         created_ms=row.created_ms,
         login=login_from_pb(row),
+        login_name=row.login_name,
         expires_zone_s=row.expires_zone_s,
         indexes=Indexes(row.create_index, row.modify_index),
     )

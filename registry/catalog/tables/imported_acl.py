@@ -44,6 +44,7 @@ class Imported:
             expires_ms=shared.expires_ms,
             created_ms=shared.created_ms,
             login=Login(shared.issuer, shared.subject, ()) if shared.subject else None,
+            login_name=shared.login_name,
             indexes=self.indexes,
         )
 

@@ -241,7 +241,8 @@ class Site(Cluster):
     def _admit(self):
         self.names["rule"], self.names["person"] = self._log_in(self.first, "ada")
         self._log_in(self.west, "eve")
-        self.ok("PUT", "/v1/acl/auth-method", {"Name": "sso", "Type": "oidc", "Config": mock_oidc.CONFIG})
+        config = mock_oidc.CONFIG | {"OIDCDiscoveryURL": f"https://127.0.0.1:{free_port()}"}
+        self.ok("PUT", "/v1/acl/auth-method", {"Name": "sso", "Type": "oidc", "Config": config})
         eventually(lambda: len(self.state()[IMPORTED_ACL]) == 2, "west has shared its role and its token")
         self.weft("acl token block --subject eve")
         self.names["spare_token"] = self.ok("PUT", "/v1/acl/token", {})["AccessorID"]

@@ -197,7 +197,7 @@ async def test_login_works_with_jwks_url(server: KeyServer, guarded: Client) -> 
     assert (status, json.loads(text)["ServiceIdentities"]) == (200, [{"ServiceName": "web"}])
     assert (await log_in(guarded, signed("other")))[0] == 403
     assert (await log_in(guarded, signed(exp=1)))[0] == 403
-    assert len(server.asked) == 1
+    assert len(server.asked) == 2, "one for the write of the method, and one for all logins"
 
 
 async def test_login_works_with_oidc_discovery(server: KeyServer, guarded: Client) -> None:
@@ -208,7 +208,7 @@ async def test_login_works_with_oidc_discovery(server: KeyServer, guarded: Clien
     await with_method(guarded, {"OIDCDiscoveryURL": url, "OIDCDiscoveryCACert": pem_of(server)})
     assert (await log_in(guarded, signed(iss=url)))[0] == 200
     paths = [head.split()[1] for head in server.asked]
-    assert paths == [b"/.well-known/openid-configuration", b"/keys"]
+    assert paths == [b"/.well-known/openid-configuration", b"/keys"] * 2, "for the write, and for the login"
     status, text = await log_in(guarded, signed(iss="https://other"))
     assert (status, b"another issuer" in text) == (403, True)
 

@@ -81,7 +81,7 @@ def test_each_key_type_verifies_its_algorithms(key: Any, algorithm: str) -> None
         (signed()[:-4] + "AAAA", {}, "not signed by a key"),
         ("not.a.token", {}, "not a valid JSON Web Token"),
         ("", {}, "not a valid JSON Web Token"),
-        ("x" * 20_000, {}, "too long"),
+        pytest.param("x" * 70_000, {}, "too long", id="long"),
         (signed(exp=NOW - 61), {}, "has expired"),
         (signed(exp=None), {}, "must have an exp"),
         (signed(exp="soon"), {}, "exp claim must be a number"),
@@ -91,7 +91,8 @@ def test_each_key_type_verifies_its_algorithms(key: Any, algorithm: str) -> None
         (signed(aud=None), {"BoundAudiences": ["weft"]}, "another audience"),
         (signed(sub={"a": 1}), {"ClaimMappings": {"sub": "name"}}, "must be a short string"),
         (signed(sub="x" * 600), {"ClaimMappings": {"sub": "name"}}, "must be a short string"),
-        (signed(), {"ListClaimMappings": {"n": "n"}}, "must be a list of strings"),
+        (signed(), {"ListClaimMappings": {"n": "n"}}, "for list.n must be a list of strings"),
+        (signed(g=["a"]), {"ClaimMappings": {"g": "team"}}, "for value.team must .* in ListClaimMappings"),
     ],
 )
 def test_invalid_jwt_is_rejected(token: str, config: dict[str, Any], says: str) -> None:

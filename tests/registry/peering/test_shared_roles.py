@@ -12,6 +12,7 @@ from registry.catalog.tables.peer_health import health_of
 from registry.identity.imported_tokens import shared_digest
 from tests.support.acl import acl_id
 from tests.support.acl_registry import MANAGEMENT, guarded_registry
+from tests.support.oidc_site import Site, running_provider
 from tests.support.peering import accept, ends, hand_driven, invite
 from tests.support.shared_roles import (
     ACCEPT,
@@ -300,3 +301,15 @@ async def test_trap_29_peer_cannot_overwrite_or_reference_local_acl_objects():
         older = await dial()
         await older.write(pb.Frame(inventory={}))
         await until(lambda: not state(api)[IMPORTED_ACL], "a version that cannot revoke shares nothing")
+
+
+async def test_sign_in_at_a_provider_works_at_the_peer_under_the_persons_name(pair, weft, tmp_path):
+    site = Site(pair.home.client)
+    async with running_provider(tmp_path) as site.provider:
+        method = {"Name": "corp", "Type": "oidc", "TokenLocality": "global", "Config": site.provider.config()}
+        await acl(pair.home, "auth-method", method)
+        await site.bind("")
+        ada = (await site.sign_in())[1]
+    await pair.synced()
+    assert await writes(pair.peer, ada)
+    assert "ada@example.com (ada at https://" in await weft(pair.peer, "acl token list")

@@ -9,7 +9,7 @@ from urllib.parse import parse_qs, urlencode, urlsplit
 import pytest
 from structlog.testing import capture_logs
 
-from tests.support.acl_registry import guarded_registry
+from tests.support.acl_registry import MANAGEMENT, guarded_registry
 from tests.support.mock_oidc import MockProvider
 from tests.support.processes import free_port
 from tests.support.waiting import until
@@ -110,6 +110,7 @@ async def test_stray_requests_do_not_end_the_sign_in(desk):
     ("changes", "cause"),
     [
         ({"error": "access_denied", "error_description": "No\x1b[2J"}, "provider refused: access_denied: No"),
+        ({"error": "invalid_scope"}, "correct the auth method's OIDCScopes"),
         ({"code": "another"}, "refuses the code"),
         ({"iss": "https://other.example"}, "from the issuer 'https://other.example'"),
     ],
@@ -210,3 +211,30 @@ def test_address_that_is_not_http_is_never_opened(fake, capsys):
     fake.answers({"AuthURL": "file:///tmp/page?state=1"})
     assert run(["login", "--oidc-callback-listen-addr", f"127.0.0.1:{free_port()}"]) == 1
     assert "is not http(s)" in capsys.readouterr().err
+
+
+async def sign_in(desk):
+    command, query = await desk.begin()
+    await desk.redirect(query)
+    return await command
+
+
+async def test_login_and_logout_warn_of_a_variable_that_overrides_the_saved_token(desk, monkeypatch):
+    assert "warning" not in (await sign_in(desk)).err
+    monkeypatch.setenv("CONSUL_HTTP_TOKEN", "of-last-week")
+    assert "later commands still use the token of CONSUL_HTTP_TOKEN" in (await sign_in(desk)).err
+    assert "your login" not in (await desk.weft("kv", "put", "a", "1")).err
+    assert "your saved login stays valid" in (await desk.weft("logout")).err
+    monkeypatch.delenv("CONSUL_HTTP_TOKEN")
+    assert await desk.is_logged_in()
+    assert (await desk.weft("logout")).err == ""
+
+
+async def test_operator_finds_a_person_by_name_who_is_then_told_to_log_in_again(desk):
+    await sign_in(desk)
+    listed = await desk.weft("acl", "token", "list", "--token", MANAGEMENT)
+    assert f"ada@example.com (ada at {desk.provider.url})" in listed.out
+    delete = "acl", "token", "delete", "--token", MANAGEMENT, "--subject"
+    assert "shows after the name" in (await desk.weft(*delete, "ada@example.com")).err
+    assert (await desk.weft(*delete, "ada")).code == 0
+    assert "expired or was revoked: use `weft login`" in (await desk.weft("kv", "put", "a", "1")).err

@@ -29,6 +29,7 @@ TIMEOUT_S = 5.0  # for a whole request; a login waits for it
 BODY_BYTES_MAX = 256 * 1024  # a JWKS that includes certificate chains reaches about 20 KiB
 HEAD_BYTES_MAX = 32 * 1024
 _CHUNK_BYTES = 16 * 1024
+_UNKNOWN_ROOT = (2, 18, 19, 20)  # OpenSSL's codes for a missing issuer, and for a self-signed one
 _HEADERS = {
     "Accept": "application/json",
     "Accept-Encoding": "identity",
@@ -96,7 +97,8 @@ async def request(
 
 def _cause(error: Exception) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"{error.reason}: {error.verify_message}"
+        remedy = "; trust its root on this machine, or in the settings for this URL"
+        return f"{error.reason}: {error.verify_message}{remedy * (error.verify_code in _UNKNOWN_ROOT)}"
     return getattr(error, "strerror", "") or str(error) or type(error).__name__
 
 

@@ -58,7 +58,8 @@ export function takeCallback() {
   history.replaceState(null, "", flow.page);
   if (query.has("error")) {
     const cause = [query.get("error"), query.get("error_description")].filter(Boolean).join(": ");
-    throw new Error(`The identity provider refused: ${cause}`);
+    const remedy = query.get("error") === "invalid_scope" ? "; correct the auth method's OIDCScopes" : "";
+    throw new Error(`The identity provider refused: ${cause}${remedy}`);
   }
   return {
     AuthMethod: flow.method,

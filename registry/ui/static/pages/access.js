@@ -60,7 +60,8 @@ export default async function access(page) {
 const idOf = (row) => row.AccessorID ?? row.ID;
 
 /** @type {(row: Row) => string} */
-const nameOf = (row) => row.Name || row.Login?.Subject || row.Description.trim() || idOf(row);
+const nameOf = (row) =>
+  row.Name || row.Login?.Name || row.Login?.Subject || row.Description.trim() || idOf(row);
 
 /** @type {(kind: Kind, id: string) => string} */
 const routeOf = (kind, id) => path`acl/${kind.noun}/${id}`;

@@ -10,7 +10,9 @@ from structlog.testing import capture_logs
 
 from registry.audit.settings import AuditSettings
 from registry.catalog import snapshot
+from registry.identity import provider_checks
 from tests.support import tokens
+from tests.support.acl_registry import MANAGEMENT
 from tests.support.logs import json_lines
 from tests.support.mock_oidc import CLIENT, DISCOVERY, REDIRECT, SECRET
 from tests.support.oidc_site import CLIENT_FIELDS, METHOD, running_provider, running_site
@@ -36,7 +38,12 @@ async def test_code_flow_gives_a_token_by_the_claims_of_id_token_and_userinfo(si
     status, token = await site.post("callback", **redirect)
     assert status == 200, token
     assert [it["Name"] for it in token["Roles"]] == ["ops"]
-    assert token["Login"] == {"Issuer": site.provider.url, "Subject": "ada", "BindingRules": [site.rule]}
+    assert token["Login"] == {
+        "Issuer": site.provider.url,
+        "Subject": "ada",
+        "Name": "ada@example.com",
+        "BindingRules": [site.rule],
+    }
     assert token["Description"] == "token created via OIDC login: host=vm1"
     assert token["ExpirationTime"]
     assert await site.told("POST", "/v1/acl/logout", token=token["SecretID"]) is True
@@ -46,6 +53,7 @@ async def test_code_flow_gives_a_token_by_the_claims_of_id_token_and_userinfo(si
 
 async def test_auth_url_has_scopes_and_acr_values_and_stores_nothing(site):
     await site.update(OIDCScopes=["email", "openid", "groups"], OIDCACRValues=["mfa", "hwk"])
+    site.provider.requests.clear()
     site.provider.discovery = {"authorization_endpoint": f"{site.provider.url}/authorize?p=policy"}
     before = site.client.registry.log.view().index
     urls = await asyncio.gather(*(site.auth_url() for _ in range(20)))
@@ -275,3 +283,61 @@ async def test_update_keeps_the_secret_only_for_the_same_provider(site):
             )
     copy = await site.told("GET", METHOD) | {"Name": "copy"}
     assert "specify the real secret" in refusal(await site.call("PUT", "/v1/acl/auth-method", copy), 400)
+
+
+async def test_person_with_an_opaque_subject_is_named_in_the_token_and_the_audit_log(site, tmp_path):
+    site.provider.claims = {"sub": "8b0d", "preferred_username": "ada"}
+    site.provider.userinfo["sub"] = "8b0d"
+    token = (await site.sign_in())[1]
+    updated = await site.told("PUT", f"/v1/acl/token/{token['AccessorID']}", token)
+    assert (updated["Login"]["Name"], updated["Login"]["Subject"]) == ("ada", "8b0d")
+    assert await site.told("GET", "/v1/acl/tokens?subject=ada") == [], "people may choose their names"
+    await site.told("POST", "/v1/acl/logout", token=token["SecretID"])
+    lines = {it["resource"]: it for it in json_lines(tmp_path / "audit.log")}
+    assert "login_name=ada" in lines["/v1/acl/oidc/callback"]["subjects"]
+    assert lines["/v1/acl/logout"]["actor"] == f"ada (8b0d at {site.provider.url})"
+
+
+async def test_person_in_a_thousand_groups_signs_in(site):
+    groups = ["ops", *(f"department-of-long-names-{it}" for it in range(1023))]
+    site.provider.claims = {"groups": groups}
+    assert (await site.sign_in())[0] == 200
+    groups.append("one-more")
+    assert "for list.groups has 1025 values, and the limit is 1024" in refusal(await site.sign_in())
+    groups *= 2
+    assert "its id_token has over 65536 characters" in refusal(await site.sign_in(), 502)
+
+
+async def test_write_and_doctor_warn_of_a_failing_provider_although_logins_have_its_keys(site, monkeypatch):
+    monkeypatch.setattr(provider_checks, "TIMEOUT_S", 60)
+
+    async def warnings(**changes):
+        body = {"MaxTokenTTL": "1h", "Config": site.provider.config()} | changes
+        _, headers, _ = await site.client.call("PUT", METHOD, body, X_Consul_Token=MANAGEMENT)
+        written = json.loads(headers.get("X-Weft-Warnings", "[]"))
+        assert [it["Text"] for it in await site.told("GET", "/v1/mesh/ignored?logins")] == written
+        return " ".join(written)
+
+    assert (await site.sign_in())[0] == 200
+    assert await warnings() == ""
+    assert "never expires" in await warnings(MaxTokenTTL="0s")
+    assert "trust its root" in await warnings(Config=site.provider.config(OIDCDiscoveryCACert=""))
+    site.provider.discovery = {"issuer": "https://other.example"}
+    assert "write it as 'https://other.example'" in await warnings()
+    site.provider.forced[DISCOVERY] = 503, {}
+    assert "status is 503" in await warnings()
+    asked = len(site.provider.requests)
+    await site.call("GET", "/v1/mesh/ignored?logins", None, "")
+    assert len(site.provider.requests) == asked, "strangers cannot make the server call the provider"
+    site.provider.forced[DISCOVERY] = None
+    monkeypatch.setattr(provider_checks, "TIMEOUT_S", 0)
+    assert "gave this server no keys" in await warnings()
+
+
+async def test_usual_mistakes_of_a_set_up_name_their_remedy(site):
+    whole = await site.update(OIDCDiscoveryURL=site.provider.url + DISCOVERY)
+    assert f"must be the issuer; remove {DISCOVERY}" in refusal(whole, 400)
+    rule = {"AuthMethod": "corp", "BindType": "role", "BindName": "ops", "Selector": "/ops in list.groups"}
+    assert "double quotes" in refusal(await site.call("PUT", "/v1/acl/binding-rule", rule), 400)
+    site.provider.forced["/device_authorization"] = 400, {"error": "invalid_scope"}
+    assert "OIDCScopes" in refusal(await site.post("device-auth"))

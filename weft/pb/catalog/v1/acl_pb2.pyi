@@ -36,6 +36,7 @@ class AclToken(_message.Message):
     CREATED_MS_FIELD_NUMBER: _builtins.int
     LOGIN_FIELD_NUMBER: _builtins.int
     EXPIRES_ZONE_S_FIELD_NUMBER: _builtins.int
+    LOGIN_NAME_FIELD_NUMBER: _builtins.int
     CREATE_INDEX_FIELD_NUMBER: _builtins.int
     MODIFY_INDEX_FIELD_NUMBER: _builtins.int
     accessor_id: _builtins.str
@@ -53,6 +54,8 @@ class AclToken(_message.Message):
     created_ms: _builtins.int
     expires_zone_s: _builtins.int
     """the offset from UTC with which the expiry was written; level 35"""
+    login_name: _builtins.str
+    """what the provider calls the person who signed in; level 43"""
     create_index: _builtins.int
     modify_index: _builtins.int
     @_builtins.property
@@ -77,12 +80,13 @@ class AclToken(_message.Message):
         created_ms: _builtins.int = ...,
         login: Global___AclLogin | None = ...,
         expires_zone_s: _builtins.int = ...,
+        login_name: _builtins.str = ...,
         create_index: _builtins.int = ...,
         modify_index: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["grants", b"grants", "login", b"login"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accessor_id", b"accessor_id", "auth_method", b"auth_method", "create_index", b"create_index", "created_ms", b"created_ms", "description", b"description", "expires_ms", b"expires_ms", "expires_zone_s", b"expires_zone_s", "grants", b"grants", "local", b"local", "login", b"login", "modify_index", b"modify_index", "secret_ciphertext", b"secret_ciphertext", "secret_code", b"secret_code", "secret_nonce", b"secret_nonce", "secret_sealed_by", b"secret_sealed_by"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accessor_id", b"accessor_id", "auth_method", b"auth_method", "create_index", b"create_index", "created_ms", b"created_ms", "description", b"description", "expires_ms", b"expires_ms", "expires_zone_s", b"expires_zone_s", "grants", b"grants", "local", b"local", "login", b"login", "login_name", b"login_name", "modify_index", b"modify_index", "secret_ciphertext", b"secret_ciphertext", "secret_code", b"secret_code", "secret_nonce", b"secret_nonce", "secret_sealed_by", b"secret_sealed_by"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

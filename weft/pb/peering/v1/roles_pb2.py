@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1bweft/peering/v1/roles.proto\x12\x0fweft.peering.v1\"P\n\nSharedRole\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0b\x64\x65scription\x18\x02 \x01(\t\x12\x10\n\x08policies\x18\x03 \x03(\t\x12\r\n\x05\x65rror\x18\x04 \x01(\t\"\x9f\x01\n\x0bSharedToken\x12\x0e\n\x06\x64igest\x18\x01 \x01(\x0c\x12\r\n\x05roles\x18\x02 \x03(\t\x12\x13\n\x0b\x64\x65scription\x18\x03 \x01(\t\x12\x13\n\x0b\x61uth_method\x18\x04 \x01(\t\x12\x0e\n\x06issuer\x18\x05 \x01(\t\x12\x0f\n\x07subject\x18\x06 \x01(\t\x12\x12\n\ncreated_ms\x18\x07 \x01(\x03\x12\x12\n\nexpires_ms\x18\x08 \x01(\x03\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1bweft/peering/v1/roles.proto\x12\x0fweft.peering.v1\"P\n\nSharedRole\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0b\x64\x65scription\x18\x02 \x01(\t\x12\x10\n\x08policies\x18\x03 \x03(\t\x12\r\n\x05\x65rror\x18\x04 \x01(\t\"\xb3\x01\n\x0bSharedToken\x12\x0e\n\x06\x64igest\x18\x01 \x01(\x0c\x12\r\n\x05roles\x18\x02 \x03(\t\x12\x13\n\x0b\x64\x65scription\x18\x03 \x01(\t\x12\x13\n\x0b\x61uth_method\x18\x04 \x01(\t\x12\x0e\n\x06issuer\x18\x05 \x01(\t\x12\x0f\n\x07subject\x18\x06 \x01(\t\x12\x12\n\ncreated_ms\x18\x07 \x01(\x03\x12\x12\n\nexpires_ms\x18\x08 \x01(\x03\x12\x12\n\nlogin_name\x18\t \x01(\tb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,5 +34,5 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_SHAREDROLE']._serialized_start=48
   _globals['_SHAREDROLE']._serialized_end=128
   _globals['_SHAREDTOKEN']._serialized_start=131
-  _globals['_SHAREDTOKEN']._serialized_end=290
+  _globals['_SHAREDTOKEN']._serialized_end=310
 # @@protoc_insertion_point(module_scope)

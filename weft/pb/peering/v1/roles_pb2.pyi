@@ -64,6 +64,7 @@ class SharedToken(_message.Message):
     SUBJECT_FIELD_NUMBER: _builtins.int
     CREATED_MS_FIELD_NUMBER: _builtins.int
     EXPIRES_MS_FIELD_NUMBER: _builtins.int
+    LOGIN_NAME_FIELD_NUMBER: _builtins.int
     digest: _builtins.bytes
     """of the secret; differs for each pair of clusters"""
     description: _builtins.str
@@ -74,6 +75,8 @@ class SharedToken(_message.Message):
     """only shown"""
     expires_ms: _builtins.int
     """0: never"""
+    login_name: _builtins.str
+    """only shown"""
     @_builtins.property
     def roles(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """ids of the exported roles"""
@@ -89,10 +92,11 @@ class SharedToken(_message.Message):
         subject: _builtins.str = ...,
         created_ms: _builtins.int = ...,
         expires_ms: _builtins.int = ...,
+        login_name: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth_method", b"auth_method", "created_ms", b"created_ms", "description", b"description", "digest", b"digest", "expires_ms", b"expires_ms", "issuer", b"issuer", "roles", b"roles", "subject", b"subject"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth_method", b"auth_method", "created_ms", b"created_ms", "description", b"description", "digest", b"digest", "expires_ms", b"expires_ms", "issuer", b"issuer", "login_name", b"login_name", "roles", b"roles", "subject", b"subject"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
