@@ -15,7 +15,8 @@ from .errors import ChainRefused
 FILE_BYTES_MAX = 256 * 1024  # over a hundred certificates; a chain has a handful
 
 _BEGIN = re.compile(r"-----BEGIN ([A-Z0-9 #]{1,40})-----")
-_LABELS = ("CERTIFICATE", "X509 CERTIFICATE", "PKCS7", "PKCS #7 SIGNED DATA", "CMS")
+_TRUSTED = "TRUSTED CERTIFICATE"  # OpenSSL appends its trust settings to the certificate
+_LABELS = ("CERTIFICATE", "X509 CERTIFICATE", _TRUSTED, "PKCS7", "PKCS #7 SIGNED DATA", "CMS")
 _SPACE = re.compile(r"\s|\\[rn]")  # a PEM text inside JSON has escaped line ends
 _UNREADABLE = (ValueError, x509.InvalidVersion, UnsupportedAlgorithm)
 
@@ -48,8 +49,9 @@ def _read_pem(text: str) -> list[x509.Certificate]:
     _, *parts = _BEGIN.split(text)
     for label, rest in zip(parts[::2], parts[1::2], strict=True):
         if label in _LABELS:
+            der = _decode_base64(rest.partition("-----END")[0])
             # The label does not tell the format: AD CS labels PKCS#7 as CERTIFICATE.
-            block = _read_der(_decode_base64(rest.partition("-----END")[0]))
+            block = _read_der(_first_element(der) if label == _TRUSTED else der)
             if not block:
                 raise ChainRefused(f"certificate {len(found) + 1} is damaged or cut off; copy it again")
             found += block
@@ -61,6 +63,12 @@ def _decode_base64(text: str) -> bytes:
         return base64.b64decode(_SPACE.sub("", text), validate=True)
     except ValueError:
         return b""
+
+
+def _first_element(der: bytes) -> bytes:
+    """Cuts off what follows a certificate. Its length is over 127, so DER writes it in the long form."""
+    start = 2 + (int.from_bytes(der[1:2]) & 0x7F)
+    return der[: start + int.from_bytes(der[2:start])]
 
 
 def _read_der(der: bytes) -> list[x509.Certificate]:

@@ -39,6 +39,7 @@ _MAY_BE_CRITICAL = {
     *(ExtensionOID.INHIBIT_ANY_POLICY, ExtensionOID.CRL_DISTRIBUTION_POINTS, ExtensionOID.OCSP_NO_CHECK),
     x509.ObjectIdentifier("2.16.840.1.113730.1.1"),  # Netscape's certificate type
 }
+_CONSTRAINTS_OF_GO = (x509.DNSName, x509.IPAddress, x509.RFC822Name, x509.UniformResourceIdentifier)
 _MALFORMED = (ValueError, TypeError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType)
 
 
@@ -83,17 +84,27 @@ def check_chain(chain: Chain, trust_domain: str, now: datetime, life_min: timede
 
 
 def chain_warnings(chain: Chain) -> Iterator[str]:
-    """Yields what could not be checked, and what RFC 5280 allows but some verifiers refuse."""
+    """Yields what could not be checked, and what only some verifiers refuse."""
     if chain and not _is_root(chain[-1]):
         yield (
             f"the chain does not include {_quote(chain[-1].issuer)}, so its expiry and constraints are not "
             "checked; to check them, install the chain again with every certificate up to the root"
         )
-    for certificate in chain:
+    for depth, certificate in enumerate(chain):
         if missing := _missing_roles(certificate):
             yield (
                 f"{_label(certificate)} allows {missing} only through anyExtendedKeyUsage, "
                 "which OpenSSL does not accept in TLS"
+            )
+        if _requires_policy_of_leaves(certificate, chain[:depth]):
+            yield (
+                f"{_label(certificate)} requires an explicit policy, but leaves have none, so Go and Java "
+                "refuse them; have it issued without requireExplicitPolicy"
+            )
+        if _has_constraint_unknown_to_go(certificate):
+            yield (
+                f"{_label(certificate)} has critical name constraints on other names than DNS, IP, email "
+                "and URI, so Go refuses the leaves; have them issued as not critical"
             )
 
 
@@ -242,6 +253,23 @@ def _missing_roles(certificate: x509.Certificate) -> str:
     if purposes is None:
         return ""
     return " and ".join(name for oid, name in _TLS_ROLES.items() if oid not in purposes)
+
+
+def _requires_policy_of_leaves(certificate: x509.Certificate, below: Chain) -> bool:
+    """Verifiers ignore a root's policy constraints. The number counts down with each certificate below."""
+    constraints = _extension(certificate, x509.PolicyConstraints)
+    if constraints is None or constraints.require_explicit_policy is None or _is_root(certificate):
+        return False
+    return constraints.require_explicit_policy <= 1 + sum(it.subject != it.issuer for it in below)
+
+
+def _has_constraint_unknown_to_go(certificate: x509.Certificate) -> bool:
+    return any(
+        not isinstance(subtree, _CONSTRAINTS_OF_GO)
+        for it in certificate.extensions
+        if it.critical and isinstance(it.value, x509.NameConstraints)
+        for subtree in (*(it.value.permitted_subtrees or ()), *(it.value.excluded_subtrees or ()))
+    )
 
 
 def _check_names(certificate: x509.Certificate, below: Chain, trust_domain: str) -> None:

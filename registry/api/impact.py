@@ -4,15 +4,17 @@ These are reads of their own, because an older server would ignore a `?dry-run` 
 """
 
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 
 from ca.authority import LEAF_TTL_MIN
+from ca.rotation import FALL_BACK
 from weft.kernel.durations import InvalidDuration, format_duration, parse_duration_s
 from weft.kernel.peers import qualified, split_qualified
 
 from ..acl.access import Access
 from ..acl.authorizer import Authorizer
 from ..catalog.state import State
-from ..catalog.tables.authority import CaSettings, read_authority
+from ..catalog.tables.authority import CaSettings, read_authority, rotation_state
 from ..catalog.tables.credentials import CREDENTIALS
 from ..catalog.tables.holders import all_holders, obtained_by_token
 from ..catalog.tables.imported_acl import IMPORTED_ACL, TOKEN
@@ -80,7 +82,7 @@ def surviving_credentials(call: Call, peer: str, accessor_id: str = "") -> Itera
         yield f"credentials obtained with tokens from {peer} keep working: {shown}; to end them, {remedy}"
 
 
-def of_ca_settings(state: State, new: CaSettings) -> Iterator[str]:
+def of_ca_settings(state: State, new: CaSettings, now_ms: int) -> Iterator[str]:
     """Leaves are renewed within half of their lifetime, so the other half is all that an outage may take."""
     old, half_s = read_authority(state).rows.settings, new.leaf_ttl_ms / 2000
     ttl = format_duration(new.leaf_ttl_ms / 1000)
@@ -94,6 +96,13 @@ def of_ca_settings(state: State, new: CaSettings) -> Iterator[str]:
         yield (
             f"with LeafCertTTL {ttl}, renewals need more than CSRMaxPerSecond {new.csr_per_s_max}, so "
             "certificates may expire and calls fail; raise either"
+        )
+    position = rotation_state(state)
+    changed = replace(position, leaf_ttl_ms=new.leaf_ttl_ms)
+    if position.has_external_chain and FALL_BACK.due_ms(changed) <= now_ms < FALL_BACK.due_ms(position):
+        yield (
+            f"with LeafCertTTL {ttl}, the CA's external chain ends too soon: a self-signed root replaces it "
+            "at once, and new leaves do not verify against the external root; renew the chain"
         )
 
 
@@ -122,7 +131,8 @@ async def _get_leaf_ttl(call: Call) -> Reply:
         raise BadRequest(f"LeafCertTTL: {error}") from None
     if ttl_ms < LEAF_TTL_MIN.total_seconds() * 1000:
         return call.json([])  # the write is refused
-    return call.json(list(of_ca_settings(state, read_authority(state).rows.settings.with_leaf_ttl(ttl_ms))))
+    settings = read_authority(state).rows.settings.with_leaf_ttl(ttl_ms)
+    return call.json(list(of_ca_settings(state, settings, call.parts.writer.now_ms())))
 
 
 ROUTES: tuple[Route, ...] = (

@@ -98,6 +98,10 @@ class Fields:
     def text(self, name: str, default: str = "") -> str:
         return self._check_length(self._pop_typed(name, str, default), name)
 
+    def long_text(self, name: str) -> str:
+        """A string of any length. Whoever parses it sets the limit."""
+        return self._pop_typed(name, str, "")
+
     def _check_length(self, text: str, name: str) -> str:
         if len(text) > TEXT_CHARS_MAX:
             raise Undecodable(f"{self.path(name)} is longer than {TEXT_CHARS_MAX} characters")

@@ -39,6 +39,13 @@ def test_der_is_read_plain_and_as_base64():
     assert read_certificates(der) == read_certificates(base64.encodebytes(der)) == [ROOT.certificate]
 
 
+def test_trust_settings_of_openssl_are_skipped():
+    server_auth = bytes.fromhex("300c300a06082b06010505070301")  # from `openssl x509 -addtrust serverAuth`
+    body = base64.encodebytes(ROOT.certificate.public_bytes(Encoding.DER) + server_auth)
+    text = b"-----BEGIN TRUSTED CERTIFICATE-----\n%b-----END TRUSTED CERTIFICATE-----\n" % body
+    assert read_certificates(text) == [ROOT.certificate]
+
+
 REFUSED = {
     "holds no certificate": b"",
     "as PEM, DER or PKCS#7": b"\x30\x82\xff",

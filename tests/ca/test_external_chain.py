@@ -64,7 +64,12 @@ GOOD = {
     "permits the domain": lambda: chain_of(permits(URI(DOMAIN))),
     "permits its parent": lambda: chain_of(permits(URI(".consul"))),
     "constrains only hosts": lambda: chain_of(permits(DNS("example.com"))),
-    "permits the subject": lambda: chain_of(permits(directory("O=EXAMPLE"))),
+    "policy required below the leaves": lambda: chain_of(x509.PolicyConstraints(3, None)),
+}
+# The verdicts of Go 1.26 and Java 17.
+REFUSED_BY_OTHERS = {
+    "so Go refuses": lambda: chain_of(permits(directory("O=EXAMPLE"))),
+    "so Go and Java refuse": lambda: chain_of(x509.PolicyConstraints(2, None)),
 }
 BAD = {
     "is not a CA certificate": lambda: chain_of(ca=False),
@@ -89,6 +94,14 @@ def test_chain_that_openssl_accepts_is_accepted(case):
     assert verdict_of_openssl(chain) == ""
     assert accept(chain) == chain
     assert not list(chain_warnings(chain))
+
+
+@pytest.mark.parametrize("cause", REFUSED_BY_OTHERS)
+def test_chain_that_only_other_verifiers_refuse_is_a_warning(cause):
+    chain = REFUSED_BY_OTHERS[cause]()
+    assert verdict_of_openssl(chain) == ""
+    (warning,) = chain_warnings(accept(chain))
+    assert cause in warning
 
 
 @pytest.mark.parametrize("cause", BAD)

@@ -76,9 +76,11 @@ def restore(api: ApiClient, form: str, file: Path, replace_cluster: bool) -> Non
     query = {"report": "", **({"replace-cluster": ""} if replace_cluster else {})}
     with _open_snapshot(file) as content:
         archive = content.read()
+    api = api.fresh_copy(TRANSFER_TIMEOUT_S)
     # Older servers send no report.
-    report = api.fresh_copy(TRANSFER_TIMEOUT_S).call("PUT", PATH, query, raw=archive) or {}
+    report = api.call("PUT", PATH, query, raw=archive) or {}
     show_result(form, {"File": str(file), **report}, f"Restored: {file}")
+    api.print_warnings()
     say(*_revived_secrets_warning(report), err=True)
 
 

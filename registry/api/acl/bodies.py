@@ -103,19 +103,9 @@ def parse_policy(fields: Fields, old_rules: str = "") -> Policy:
         id=fields.text("ID"),
         name=fields.text("Name"),
         description=fields.text("Description"),
-        rules=old_rules if is_listed else normalize_rules(_read_long_text(fields, "Rules")),
+        rules=old_rules if is_listed else normalize_rules(fields.long_text("Rules")),
         datacenters=datacenters,
     )
-
-
-def _read_long_text(fields: Fields, name: str) -> str:
-    """Reads a string of any length. The parser of ACL policy rules limits the length later."""
-    value = fields.raw(name)
-    if value is None:
-        return ""
-    if not isinstance(value, str):
-        raise Undecodable(f"{name} must be a string")
-    return value
 
 
 def parse_role(fields: Fields, state: State) -> Role:

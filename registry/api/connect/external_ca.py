@@ -1,14 +1,18 @@
 """`connect/ca/csr` and `connect/ca/chain`: the mesh's CA under an external root. Consul has neither."""
 
+from collections.abc import Iterator
+
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from ca.bundle import read_der
 from ca.certificate_files import read_certificates
 from ca.errors import ChainRefused
 from ca.external_chain import chain_warnings
+from weft.kernel.timestamps import rfc3339
 from weft.kernel.warning_header import warning_header
 
-from ...catalog.tables.roots import active_root
+from ...catalog.state import State
+from ...catalog.tables.roots import CaRoot, active_root
 from ..http.errors import BadRequest
 from ..http.handling import Call
 from ..http.respond import Reply
@@ -28,21 +32,45 @@ async def create_request(call: Call) -> Reply:
 
 
 async def install_chain(call: Call) -> Reply:
-    text = call.parse_body(lambda fields: fields.text("Certificates"))
+    text = call.parse_body(lambda fields: fields.long_text("Certificates"))
     try:
         offered = read_certificates(text.encode(errors="replace"))
     except ChainRefused as error:
         raise BadRequest(f"Certificates: {error}") from error
-    return _render_change(call, changed=await call.parts.server.external_ca.install(offered))
+    before = call.parts.log.view()
+    return _render_change(call, before, changed=await call.parts.server.external_ca.install(offered))
 
 
 async def remove_chain(call: Call) -> Reply:
-    return _render_change(call, changed=await call.parts.server.external_ca.remove())
+    before = call.parts.log.view()
+    return _render_change(call, before, changed=await call.parts.server.external_ca.remove())
 
 
-def _render_change(call: Call, *, changed: bool) -> Reply:
+def restore_warnings(before: State, after: State) -> Iterator[str]:
+    """Yields a warning if a restore has replaced the active chain, or dropped it."""
+    old, new = active_root(before), active_root(after)
+    if not (old and old.external_chain_der and new) or before.cluster != after.cluster:
+        return
+    remedy = "install the current one again with `weft ca install-chain`"
+    if not new.external_chain_der:
+        yield f"the snapshot has no external chain, so new leaves do not verify against its root; {remedy}"
+    elif new.external_chain_der != old.external_chain_der:
+        yield f"the snapshot has another external chain, which ends at {_end_of(new)}; {remedy}"
+
+
+def _end_of(root: CaRoot) -> str:
+    return rfc3339(root.not_after_ms // 1000)
+
+
+def _render_change(call: Call, before: State, *, changed: bool) -> Reply:
     root = active_root(call.parts.log.view())
     assert root is not None  # each step has checked that
     warnings = list(chain_warnings([read_der(it) for it in root.external_chain_der]))
+    old = active_root(before)
+    if old and old.external_chain_der and root.external_chain_der and root.not_after_ms < old.not_after_ms:
+        warnings.append(
+            f"this chain ends before the one that it replaces, which lasts until {_end_of(old)}; "
+            "if you meant to renew, install the newer files"
+        )
     body = {"Changed": changed, "ActiveRootID": root.id, **render_external_chain(root)}
     return call.json(body, warning_header(warnings))

@@ -102,6 +102,7 @@ operations:
   PUT /v1/snapshot:
     summary: Restore a snapshot
     takes: replace-cluster report
+    headers: X-Weft-Warnings
     body: bytes(application/octet-stream) The archive.
     200: text|Restored Empty, unless `report` is set.
   GET /v1/operator/backup: {summary: Read the time of the last good backup, 200: LastBackup}

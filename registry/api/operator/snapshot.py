@@ -6,12 +6,14 @@ from collections.abc import AsyncIterator
 from typing import IO
 
 from weft.kernel.timestamps import rfc3339_ms
+from weft.kernel.warning_header import warning_header
 
 from ...backup.archive import ARCHIVE_BYTES_MAX, META_VERSION, SPOOL_BYTES, read_archive
 from ...backup.snapshot_saver import create_archive, record_backup_time
 from ...catalog.tables.last_backup import LAST_BACKUP
 from ...cluster.errors import ArchiveInvalid
 from ...local_services.fields import Fields
+from ..connect.external_ca import restore_warnings
 from ..http.disk_full_reads import backup_route
 from ..http.errors import BadRequest, BodyTooLarge
 from ..http.handling import Call
@@ -44,11 +46,14 @@ async def restore(call: Call) -> Reply:
         if (version := archive.meta.version) != META_VERSION:
             raise ArchiveInvalid(f"meta.json has version {version}; this Weft reads {META_VERSION}")
         restorer, shared = call.parts.server.restorer, call.parts.server.secrets.current()
+        before = call.parts.log.view()
         revived = await restorer.restore(archive.records(), shared, replace_cluster=replace_cluster)
+    headers = warning_header(list(restore_warnings(before, call.parts.log.view())))
     if not report:
-        return Reply()
+        return Reply(headers=headers)
     named = [{"Kind": it.kind, "Name": it.name, "Description": it.description} for it in revived or ()]
-    return call.json({"Known": revived is not None, "Count": len(named), "Revived": named[:REVIVED_MAX]})
+    answer = {"Known": revived is not None, "Count": len(named), "Revived": named[:REVIVED_MAX]}
+    return call.json(answer, headers)
 
 
 async def last_backup(call: Call) -> Reply:

@@ -265,15 +265,19 @@ def _apply_switch_root(draft: Draft, command: command_pb2.SwitchRoot) -> str:
 
 
 def keep_pending_key(draft: Draft, before: State) -> None:
-    """Keeps the key of an open signing request when a cluster restores its own, older snapshot.
+    """Keeps the key of an open signing request when a cluster restores its own, older snapshot. Without a
+    request, it keeps the key of a newer external chain, so that the operator can install that chain again.
 
     If the snapshot has another root too, its own pending key may be the one that was signed. That stays.
     """
     live, saved = before[AUTHORITY], draft.state[AUTHORITY]
-    if not (live and live.pending_key and saved and before.cluster == draft.state.cluster):
+    if not (live and live.key and saved and saved.key and before.cluster == draft.state.cluster):
         return
-    if saved.pending_key is None or (saved.key and live.key and saved.key.key_id == live.key.key_id):
-        _put_authority(draft, replace(saved, pending_key=live.pending_key))
+    is_same_key = saved.key.key_id == live.key.key_id
+    is_chain_lost = rotation_state(before).has_external_chain and not is_same_key
+    kept = live.pending_key or (live.key if is_chain_lost else None)
+    if kept and (saved.pending_key is None or is_same_key):
+        _put_authority(draft, replace(saved, pending_key=kept))
 
 
 def _install_first_root(draft: Draft, row: Authority, root: CaRoot) -> None:

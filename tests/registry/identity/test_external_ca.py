@@ -5,6 +5,7 @@ import json
 import os
 from datetime import timedelta
 
+import pytest
 from cryptography import x509
 
 from ca import operator_key
@@ -15,6 +16,7 @@ from ca.rotation import Phase
 from registry.audit.settings import AuditSettings
 from registry.catalog.tables.authority import read_authority
 from registry.identity.external_ca import TRUSTED_ROOTS_MAX
+from registry.local_services.fields import TEXT_CHARS_MAX
 from registry.processes.server import Registry
 from registry.processes.settings import ServerSettings
 from tests.support.external_ca import ExternalAuthority, named, new_key, openssl_refusal, pem
@@ -49,6 +51,12 @@ async def install(client, signed):
 async def refusal(client, signed):
     status, _, body = await client.call("PUT", f"{CA}/chain", chain_body(signed))
     return f"{status} {body.decode()}"
+
+
+async def warnings_of(client, path, body):
+    status, headers, answer = await client.call("PUT", path, body)
+    assert status == 200, answer
+    return headers.get("X-Weft-Warnings", "")
 
 
 async def certify(client, **fields):
@@ -158,6 +166,25 @@ async def test_chain_without_root_is_installed_with_a_warning():
         assert openssl_refusal(leaf["ExternalCertPEM"], leaf["PrivateKeyPEM"], pem(root.certificate)) == ""
 
 
+async def test_chain_of_large_certificates_is_installed():
+    async with running_registry() as client:
+        hosts = x509.SubjectAlternativeName([x509.DNSName(f"pki{it}.example.com") for it in range(100)])
+        root = ExternalAuthority.root(hosts)
+        issuing = root.subordinate(hosts)
+        text = pem(issuing.sign(await request(client), hosts), issuing.certificate, root.certificate)
+        assert len(text) > TEXT_CHARS_MAX
+        assert json.loads(await client.put(f"{CA}/chain", {"Certificates": text}))["Changed"]
+
+
+async def test_chain_that_ends_before_the_active_one_is_a_warning():
+    async with running_registry() as client:
+        asked = await request(client)
+        short, long = (chain_body(COMPANY.sign(asked, life=it * DAY)) for it in (50, 100))
+        assert await warnings_of(client, f"{CA}/chain", short) == ""
+        assert await warnings_of(client, f"{CA}/chain", long) == ""
+        assert "ends before the one that it replaces" in await warnings_of(client, f"{CA}/chain", short)
+
+
 async def test_refused_chain_changes_nothing():
     async with running_registry() as client:
         await certify(client, key_id=b"fixed")
@@ -198,7 +225,10 @@ async def test_unrenewed_chain_lapses_and_a_late_renewal_installs():
         asked = await request(client)
         signed = COMPANY.sign(asked, life=DAY)
         await install(client, signed)
-        await client.put(f"{CA}/configuration", {"Config": {"LeafCertTTL": "24h"}})  # the fall back is due
+        assert await client.get("/v1/impact/leaf-ttl/10h") == []
+        (warning,) = await client.get("/v1/impact/leaf-ttl/24h")
+        assert "a self-signed root replaces it at once" in warning
+        assert warning in await warnings_of(client, f"{CA}/configuration", {"Config": {"LeafCertTTL": "24h"}})
         await until(lambda: authority(client.registry).pending_key)
         assert (await status(client))["ExternalChain"] == "lapsed"
         gauges = {it["Name"]: it["Value"] for it in (await client.get("/v1/agent/metrics"))["Gauges"]}
@@ -218,6 +248,20 @@ async def test_restore_keeps_the_chain_and_a_newer_request():
         await client.put("/v1/snapshot", saved)
         assert await is_under_company(client)
         assert (await install(client, COMPANY.sign(asked)))["Changed"]
+
+
+@pytest.mark.parametrize("is_renewal", [False, True])
+async def test_restore_from_before_a_chain_warns_and_keeps_its_key(is_renewal):
+    async with running_registry() as client:
+        if is_renewal:
+            await certify(client)
+        saved = (await client.call("GET", "/v1/snapshot"))[2]
+        assert await warnings_of(client, "/v1/snapshot", saved) == ""
+        signed = await certify(client)
+        warning = await warnings_of(client, "/v1/snapshot", saved)
+        assert ("another external chain" if is_renewal else "no external chain") in warning
+        assert (await install(client, signed))["Changed"]
+        assert await is_under_company(client)
 
 
 async def test_all_keys_are_sealed_and_survive_a_new_operator_key(tmp_path):

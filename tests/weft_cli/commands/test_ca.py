@@ -75,6 +75,8 @@ def test_ca_moves_under_a_root_of_plain_openssl_and_back(tmp_path, monkeypatch, 
             assert run(["ca", *line.split(), "--http-addr", dev.http]) == code
             return "".join(capsys.readouterr())
 
+        assert run(["snapshot", "save", "before.snap", "--http-addr", dev.http]) == 0
+        capsys.readouterr()
         Path("ca.csr").write_text(weft("csr"))
         openssl(
             "x509 -req -in ca.csr -CA root.pem -CAkey root.key -copy_extensions copy -days 90 -out ca.pem"
@@ -89,6 +91,9 @@ def test_ca_moves_under_a_root_of_plain_openssl_and_back(tmp_path, monkeypatch, 
         Path("leaf.pem").write_text(leaf["CertPEM"])
         assert leaf["CertPEM"].count("BEGIN") == 2  # with the cross-signature
         openssl("verify -purpose sslclient -CAfile root.pem -untrusted ca.pem leaf.pem")
+        assert run(["snapshot", "restore", "before.snap", "--http-addr", dev.http]) == 0
+        assert "warning: the snapshot has no external chain" in capsys.readouterr().err
+        assert "Installed the chain." in weft("install-chain chain.p7b")
         assert "rotate --self-signed" in weft("rotate", code=1)
         assert "Active root" in weft("rotate --self-signed")
         assert "ExternalChain" not in weft("get-config")
