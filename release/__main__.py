@@ -7,6 +7,7 @@ import tempfile
 from pathlib import Path
 
 from . import deb, standalone, wheels
+from .processors import PROCESSORS
 from .version import PROJECT
 
 DIST = PROJECT / "dist"
@@ -24,13 +25,15 @@ def main() -> None:
     if deb.lack():
         sys.exit(deb.lack())
     deb.build(compiled)
-    if standalone.lack():
-        print(f"skipped: {standalone.lack()}", file=sys.stderr)
-    else:
+    for processor in PROCESSORS:
+        if lack := standalone.lack(processor):
+            print(f"skipped for {processor.debian}: {lack}", file=sys.stderr)
+            continue
+        wheel = compiled if processor.is_native else plain
         with tempfile.TemporaryDirectory() as temporary:
-            standalone.build(compiled, home := Path(temporary, f"weft-{compiled.name.split('-')[1]}"))
-            standalone.archive(home, DIST)
-            deb.build(compiled, home)
+            standalone.build(wheel, home := Path(temporary, f"weft-{wheel.name.split('-')[1]}"), processor)
+            standalone.archive(home, DIST, processor)
+            deb.build(wheel, home, processor)
     files = sorted(DIST.iterdir())
     sums = (f"{hashlib.sha256(it.read_bytes()).hexdigest()}  {it.name}\n" for it in files)
     (DIST / "SHA256SUMS").write_text("".join(sums))

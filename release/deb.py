@@ -13,6 +13,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+from .processors import NATIVE, Processor
 from .standalone import GLIBC
 from .version import PROJECT
 from .wheels import LOCK, pip
@@ -37,15 +38,17 @@ def lack() -> str:
     return ""
 
 
-def build(wheel: Path, home: Path | None = None) -> Path:
+def build(wheel: Path, home: Path | None = None, processor: Processor = NATIVE) -> Path:
     """Writes a package beside the wheel. Without the standalone build's `home`, the package fits only this
-    machine's release of Debian. Both have the name `weft`, so that one upgrades the other."""
+    machine's release of Debian. Both have the name `weft`, so that one upgrades the other. `processor` is
+    that of `home`."""
     version = wheel.name.split("-")[1]
     debian_version = version.replace(".dev", "~dev")  # a tilde sorts before the release
-    architecture = subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip()
     if home:
+        architecture = processor.debian
         name, suffix, depends = "weft-standalone", "+standalone", "libc6 (>= {}.{})".format(*GLIBC)
     else:
+        architecture = subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip()
         name, suffix, depends = "weft", "", f"{PYTHON}, libc6 (>= {platform.libc_ver()[1]}), libstdc++6"
     values = {
         "VERSION": version + suffix,
@@ -60,7 +63,10 @@ def build(wheel: Path, home: Path | None = None) -> Path:
             shutil.copytree(home, root / "usr/lib/weft", symlinks=True)
         else:
             _add_environment(root / "usr/lib/weft", wheel, values)
-        _add_shared_files(root / "usr")
+        is_foreign = home and not processor.is_native
+        _add_shared_files(
+            root / "usr", Path(sys.executable) if is_foreign else root / "usr/lib/weft/bin/python"
+        )
         _add_control_files(root, values)
         subprocess.run(["chmod", "-R", "u=rwX,go=rX", root], check=True)
         compression = ["-Zgzip", "-z6"] if home else ["-Zzstd", "-z9"]  # Debian 11 lacks zstd
@@ -83,9 +89,9 @@ def _add_environment(home: Path, wheel: Path, values: dict[str, str]) -> None:
     )
 
 
-def _add_shared_files(usr: Path) -> None:
+def _add_shared_files(usr: Path, python: Path) -> None:
     def weft(*words: str | Path) -> bytes:
-        return subprocess.check_output([usr / "lib/weft/bin/python", "-I", "-m", "weft", *words])
+        return subprocess.check_output([python, "-I", "-m", "weft", *words])
 
     weft("assets", "units", usr / "lib/systemd/system")
     for kind in ("monitoring", "examples"):

@@ -56,10 +56,10 @@ def build_in_place() -> None:
         shutil.copytree(built, folder.with_suffix(".partial")).rename(folder)
 
 
-def _compiler_command(stage: Path) -> list[str]:
+def _compiler_command(stage: Path, headers: str) -> list[str]:
     """The compiler's command line, from the variables CC and CFLAGS. Raises NoCompiler."""
     named = shlex.split(os.environ.get("CC", "")) or ["cc"]
-    command = [*named, *_FLAGS, f"-I{sysconfig.get_path('include')}"]
+    command = [*named, *_FLAGS, f"-I{headers or sysconfig.get_path('include')}"]
     (stage / "probe.c").write_text("#include <Python.h>\n")
     try:
         _run([*command, "probe.c"], stage)
@@ -72,11 +72,12 @@ def _compiler_command(stage: Path) -> list[str]:
     return command + shlex.split(os.environ.get("CFLAGS", ""))
 
 
-def compile_into(folder: Path) -> None:
-    """Compiles all MODULES into `folder`, in parallel. Raises BuildFailed."""
+def compile_into(folder: Path, headers: str = "") -> None:
+    """Compiles all MODULES into `folder`, in parallel. `headers` is the folder with the Python.h of another
+    Python, such as one for the processor of a cross compiler. Raises BuildFailed."""
     jobs = min(len(os.sched_getaffinity(0)), JOBS_MAX)
     with tempfile.TemporaryDirectory() as stage, ThreadPoolExecutor(jobs) as pool:
-        command = _compiler_command(Path(stage))
+        command = _compiler_command(Path(stage), headers)
         sources = {it: _stage_source(it, Path(stage)) for it in MODULES}
         folder.mkdir(exist_ok=True)
         largest_first = sorted(MODULES, key=lambda it: -sources[it].stat().st_size)

@@ -42,6 +42,8 @@ DEBIAN_PACKAGES = {
     "iptables": "iptables",
     "conntrack": "conntrack",
     "tinyproxy": "tinyproxy-bin",
+    "aarch64-linux-gnu-gcc": "crossbuild-essential-arm64",
+    "qemu-aarch64-static": "qemu-user-static",
 }
 """Program -> the Debian package that holds it."""
 
