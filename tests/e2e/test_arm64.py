@@ -15,12 +15,12 @@ from pathlib import Path
 
 import grpc
 import pytest
-from tests.support.processes import free_port
 
 from release import deb, standalone, wheels
 from release.processors import ARM64
 from tests.support import external_programs
 from tests.support.own_network import outside
+from tests.support.processes import free_port
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 
