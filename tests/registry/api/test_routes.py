@@ -38,10 +38,15 @@ OPEN = {
     "/",
     "/v1/acl/bootstrap",  # who may call it is what it decides: once
     "/v1/acl/login",  # the bearer's token is what it judges
+    "/v1/acl/oidc/auth-url",  # it stores nothing, and grants nothing
+    "/v1/acl/oidc/callback",  # the provider's ID token is the proof
+    "/v1/acl/oidc/device-auth",  # it stores nothing, and grants nothing
+    "/v1/acl/oidc/device-token",  # the provider's ID token is the proof
     "/v1/acl/replication",
     "/v1/agent/connect/ca/roots",
     "/v1/catalog/datacenters",
     "/v1/connect/ca/roots",
+    "/v1/internal/ui/oidc-auth-methods",  # the names on the sign-in form's buttons
     "/v1/join",  # the join token is the proof
     "/v1/join/again",  # and so is an agent's last key
     "/v1/join/server",  # a server's join token is the proof
