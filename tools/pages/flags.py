@@ -44,6 +44,7 @@ OTHER_VARIABLES = {
     "GRPC_XDS_BOOTSTRAP GRPC_XDS_EXPERIMENTAL_RBAC": "`weft connect grpc` sets these for the application.",
     "PYTHONPATH": "Python's search path. Weft leaves the working directory out of it.",
     "CREDENTIALS_DIRECTORY": "systemd sets it. A server looks there for the credential `weft-ca-key`.",
+    "JOURNAL_STREAM": "systemd sets it. If it names standard error, each log line gets its priority.",
     "NOTIFY_SOCKET WATCHDOG_USEC MAINPID": "systemd sets these for readiness, its watchdog and reloads.",
     "WEFT_SUPERVISOR_PID WEFT_IS_SUCCESSOR _WEFT_COMPLETE": "Weft sets these itself, for its sidecar, for a "
     "hot restart and for completion.",
