@@ -48,6 +48,7 @@ ELSEWHERE = {
 REFUSED = {
     "weft doctor": "fix what is marked above",
     "weft acl token delete --subject ada": "nothing of ada was found",
+    "weft ca install-chain": "cannot be read",  # company_ca/test_commands.py has a CA that signs
     "weft join-token delete 0123456789abcdef": "there was no join token",
     "weft operator remove-agent vm-9": "no agent had joined",
     "weft operator raft remove-peer": "was not found",

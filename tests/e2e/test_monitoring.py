@@ -194,7 +194,8 @@ def test_alert_rules_have_data_and_detect_faults(mesh):
     for entry in (*entries, SHOP, gateway(listener(443, "shop"))):
         mesh.server.write("/root/entry.json", json.dumps({"Name": "stock"} | entry))
         mesh.server.run(f"{ROOT} weft config write entry.json")
-    await_metrics_of(mesh, RULES.replace("weft_trouble", ""))  # absent while all is well
+    # One metric is absent while all is well, and one without an external CA.
+    await_metrics_of(mesh, re.sub("weft_trouble|weft_ca_chain_expiry_timestamp_seconds", "", RULES))
     await_data(mesh, 'ALERTS{alertname="WeftAuthorizerFailing"}')
     mesh.server.run(f"{ROOT} weft config delete service-defaults stock")
     await_data(mesh, 'ALERTS{alertname="WeftCallsFailing", destination="orders"}')
