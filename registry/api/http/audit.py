@@ -32,9 +32,9 @@ class AuditContext(Struct):
         return self.route is not None and self.route.is_audited
 
     def should_log(self, status: int | None) -> bool:
-        """Whether the request is written to the audit log. A heartbeat is logged only if it fails or changes
-        the state. `status` is None if the client disconnected."""
-        if self.route and self.route.is_heartbeat and self.trail.command is None:
+        """Whether the request is written to the audit log. A repeated one, such as a heartbeat, is logged
+        only if it fails or changes the state. `status` is None if the client disconnected."""
+        if self.route and self.route.is_repeated and self.trail.command is None:
             return status is not None and status >= 400
         return self.is_write or status == FORBIDDEN
 

@@ -50,7 +50,7 @@ class Route:
     is_cached: bool = False  # answers depend only on the catalog, so `read_cache` may store them
     gives_secrets: bool = False  # a read that returns keys or the whole state; audited like a write
     works_with_full_disk: bool = False  # backups need the route; see `disk_full_reads`
-    is_heartbeat: bool = False  # clients repeat it to stay alive, and it seldom changes anything
+    is_repeated: bool = False  # clients repeat it, to stay alive or to poll, and it seldom changes anything
     reports_check: bool = False  # the request updates the TTL check that the path names
     renews_session: bool = False  # safe to repeat, so a follower retries at the next leader
     # If true, replies get the index headers that Consul's clients expect. STATE routes always send them.
@@ -106,17 +106,17 @@ def maintenance(route: Route) -> Route:
 
 
 def ttl_update(route: Route) -> Route:
-    return replace(route, is_heartbeat=True, reports_check=True)
+    return replace(route, is_repeated=True, reports_check=True)
 
 
 def sign_in_step(route: Route) -> Route:
     """Marks a step of a sign-in that anybody may repeat. It is audited only if it fails or makes a token."""
-    return replace(route, is_heartbeat=True)
+    return replace(route, is_repeated=True)
 
 
 def session_renewal(route: Route) -> Route:
     """Marks a session renewal route, which only restarts a timer on the leader."""
-    return replace(route, is_heartbeat=True, at_leader=True, renews_session=True)
+    return replace(route, is_repeated=True, at_leader=True, renews_session=True)
 
 
 def with_meta(route: Route) -> Route:

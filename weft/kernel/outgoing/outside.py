@@ -97,8 +97,10 @@ async def request(
 
 def _cause(error: Exception) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
-        remedy = "; trust its root on this machine, or in the settings for this URL"
-        return f"{error.reason}: {error.verify_message}{remedy * (error.verify_code in _UNKNOWN_ROOT)}"
+        cause = f"{error.reason}: {error.verify_message}"
+        if error.verify_code in _UNKNOWN_ROOT:
+            return f"{cause}; trust its root on this machine, or in the settings for this URL"
+        return cause
     return getattr(error, "strerror", "") or str(error) or type(error).__name__
 
 
