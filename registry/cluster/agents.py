@@ -5,7 +5,7 @@ gone. `registry/liveness` has the rules.
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from dataclasses import replace
 from itertools import islice
 from typing import Protocol
@@ -13,6 +13,7 @@ from typing import Protocol
 import grpc
 import structlog
 
+from weft.kernel.aio import next_tick
 from weft.kernel.errors import WeftError
 from weft.kernel.pacing import LoopLag
 from weft.pb.agent.v1.agent_pb2 import Hello
@@ -41,6 +42,7 @@ from .forward import LeaderClient
 log = structlog.get_logger(__name__)
 
 TICK_S = 0.5
+PROBE_INTERVAL_S = 2.0
 # The leader rechecks all agents once in this many ticks, because the catalog may have lost an agent's node.
 SWEEP_TICKS = 20
 MEMBERS_PER_STEP = 256  # agents checked between two yields; they block the event loop for about 1 ms
@@ -69,7 +71,8 @@ class LeaderReporter:
 class AgentLiveness:
     """On a follower, reports the agents' leases to the leader. On the leader, decides which agents are alive.
     `leader` is None without a cluster. `present` returns the ids of the servers that take part in the log.
-    `nodes_with_sidecars` returns the nodes that have a live sidecar at this server."""
+    `nodes_with_sidecars` returns the nodes that have a live sidecar at this server. `find_running` dials the
+    proxies of some nodes, and returns the nodes that answer."""
 
     def __init__(
         self,
@@ -81,6 +84,7 @@ class AgentLiveness:
         lag: LoopLag,
         present: Callable[[], Collection[str]],
         nodes_with_sidecars: Callable[[], set[str]],
+        find_running: Callable[[Collection[str]], Awaitable[set[str]]],
     ) -> None:
         self._log = replica
         self._writer = writer
@@ -90,6 +94,7 @@ class AgentLiveness:
         self._lag, self._monotonic = lag, lag.responsive_time_s
         self._present = present
         self._nodes_with_sidecars = nodes_with_sidecars
+        self._find_running = find_running
         self._missing: Collection[str] = ()  # the nodes that the leader has asked this follower about
         self._was_in_doubt = False
         self._detector: FailureDetector | None = None
@@ -105,6 +110,16 @@ class AgentLiveness:
                 await self._tick()
             except WeftError as error:
                 log.warning("failed to report agent liveness", error=str(error))
+
+    async def probe_silent_nodes(self) -> None:
+        """Runs beside `run`, so that a slow probe delays no verdict."""
+        while True:
+            await next_tick(PROBE_INTERVAL_S)
+            if self._detector is None:
+                continue
+            machines = self._detector.machines
+            if nodes := machines.nodes_to_probe(self._monotonic(), self._agent_timeouts):
+                machines.mark_running(await self._find_running(nodes), self._monotonic())
 
     async def _tick(self) -> None:
         status = self._log.status()

@@ -72,5 +72,9 @@ class AgentTimeouts:
     leader_grace_s: float = LEADER_GRACE_S
     ephemeral_gone_after_s: float = EPHEMERAL_GONE_AFTER_S
 
+    @property
+    def ephemeral_dead_after_s(self) -> float:
+        return min(DEAD_AFTER_S, self.ephemeral_gone_after_s)
+
 
 DEFAULT_TIMEOUTS = AgentTimeouts()

@@ -1,20 +1,20 @@
 """Sans-IO. The leader's view of the machines whose ephemeral agents hold no lease.
 
 A silent agent does not prove that its machine is dead, so the leader also asks every server for the node's
-sidecars. It counts only the silence that it has seen itself, while every server reported. An election or a
-late server therefore starts the count again.
+sidecars, and dials the proxies that no server sees. It counts only the silence that it has seen itself, while
+every server reported. An election or a late server therefore starts the count again.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from enum import Enum, auto
 
 from weft.pb.server.v1.server_pb2 import ReportAgentsRequest
 
-from .limits import DEAD_AFTER_S, RESTART_S, SHUTDOWN_S, STALE_S, AgentTimeouts
+from .limits import RESTART_S, SHUTDOWN_S, STALE_S, AgentTimeouts
 
 
 class MachineState(Enum):
-    RUNNING = auto()  # one of its sidecars is connected
+    RUNNING = auto()  # one of its proxies is connected to a server, or answers a probe
     UNKNOWN = auto()
     DEAD = auto()  # another machine may take its name
     GONE = auto()  # it has shut down, or has been dead for long
@@ -26,12 +26,15 @@ class Machines:
     def __init__(self, began: float) -> None:
         self.missing: dict[str, float] = {}  # node -> since when
         self._blind_at = self._held_at = began
-        self._sidecar_at: dict[str, float] = {}  # node -> when a server last reported one of its sidecars
+        self._sidecar_at: dict[str, float] = {}  # node -> when one of its proxies was last seen
         self._stopped_at: dict[str, float] = {}  # node -> when its agent said that it may be leaving
 
     def apply_report(self, report: ReportAgentsRequest, now: float) -> None:
         self._stopped_at |= {it.node: now for it in report.ended if it.is_leaving}
-        for node in report.nodes_with_sidecars:
+        self.mark_running(report.nodes_with_sidecars, now)
+
+    def mark_running(self, nodes: Iterable[str], now: float) -> None:
+        for node in nodes:
             self._sidecar_at[node] = now
             if now - self._stopped_at.get(node, now) > SHUTDOWN_S:  # only the agent has stopped
                 del self._stopped_at[node]
@@ -52,6 +55,11 @@ class Machines:
         if is_restored or (len(self.missing) > 1 and not hears_somebody):
             self._held_at = now
 
+    def nodes_to_probe(self, now: float, timeouts: AgentTimeouts) -> list[str]:
+        """The missing nodes whose proxies are unseen for a third of the time that makes them dead."""
+        seen_by = now - timeouts.ephemeral_dead_after_s / 3
+        return [node for node, since in self.missing.items() if self._sidecar_at.get(node, since) <= seen_by]
+
     def forget_shutdown(self, node: str) -> None:
         """A shutdown counts once. Otherwise it would remove the node again while that returns."""
         self._stopped_at.pop(node, None)
@@ -63,7 +71,7 @@ class Machines:
         if node not in self.missing:  # nobody was asked for its sidecars
             return MachineState.UNKNOWN
         no_sidecar_s, seeing_s = now - self._sidecar_at.get(node, float("-inf")), now - self._blind_at
-        dead_after_s = min(DEAD_AFTER_S, timeouts.ephemeral_gone_after_s)
+        dead_after_s = timeouts.ephemeral_dead_after_s
         if no_sidecar_s <= STALE_S:
             return MachineState.RUNNING
         if node in self._stopped_at and no_sidecar_s >= RESTART_S and seeing_s >= dead_after_s:

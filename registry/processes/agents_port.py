@@ -10,6 +10,7 @@ from weft.kernel.pacing import LoopLag
 
 from ..cluster.agents import AgentLiveness, Leader
 from ..cluster.cluster_info import ClusterInfo
+from ..cluster.proxy_prober import ProxyProber
 from ..identity.admission import Admission
 from ..identity.agent_auth import AgentAuthenticator
 from ..identity.authenticator import Authenticator
@@ -78,6 +79,7 @@ class AgentsPort:
             needs.lag,
             needs.present,
             needs.nodes_with_sidecars,
+            ProxyProber(log.view, self._proof.roots_pem).find_running,
         )
         holders = LeaseHolders(log, needs.writer)
         agents = Agents(

@@ -277,6 +277,7 @@ class Registry:
             lambda: self._peering_port.open_when_needed(self_registration.register_with_retry), "peering port"
         )
         self.tasks.spawn(self._agents_port.liveness.run(), "agent liveness")
+        self.tasks.spawn(self._agents_port.liveness.probe_silent_nodes(), "probes of silent nodes")
 
     def _spawn_critical(self, work: Callable[[], Coroutine[Any, Any, None]], name: str) -> None:
         """Starts a task whose failure ends the process."""

@@ -38,6 +38,17 @@ def client_context(
     return _context(ssl.PROTOCOL_TLS_CLIENT, chain_pem, key_pem, roots_pem, alpn)
 
 
+def probe_context(roots_pem: bytes) -> ssl.SSLContext:
+    """Returns a client context without a certificate. In TLS 1.3, a proxy proves its own key before it
+    refuses such a client."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname = False
+    context.set_alpn_protocols(list(ALPN))
+    context.load_verify_locations(cadata=roots_pem.decode("ascii"))
+    return context
+
+
 def https_server_context(chain_pem: bytes, key_pem: bytes) -> ssl.SSLContext:
     """Returns the HTTPS API's context. Clients send tokens, not certificates. Raises ConfigError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

@@ -41,7 +41,7 @@ def agent_timeout_options(function: F) -> F:
             show_default=True,
             callback=seconds_between(GONE_AFTER_S_MIN, GONE_AFTER_S_MAX),
             metavar="DURATION",
-            help="Deregister an ephemeral node whose agent and sidecars have been silent for this long. Use "
+            help="Deregister an ephemeral node whose agent and proxies have been silent for this long. Use "
             "the same value on every server.",
         ),
     )

@@ -42,6 +42,8 @@ class Site:
     def __init__(self) -> None:
         self.world, self.term, self.lost_s = World.set_up(), 1, 0.0
         self.sidecars: set[str] = set()
+        self.envoys: set[str] = set()
+        self.probed: list[str] = []
         self.can_report = True
         self._numbers, self._held = count(1), {}
         self._loop = asyncio.get_running_loop()
@@ -67,7 +69,14 @@ class Site:
         clock = SimpleNamespace(wall=self.wall, monotonic=self._loop.time)
         lag = SimpleNamespace(responsive_time_s=self._now, has_stalled=lambda within_s: False)
         writer = Writer(log, clock, lambda _: stamp().request_id)
-        return AgentLiveness(log, writer, leases, self, DEFAULT_TIMEOUTS, lag, lambda: ("s1", "s2"), sidecars)
+        return AgentLiveness(
+            log, writer, leases, self, DEFAULT_TIMEOUTS, lag, lambda: ("s1", "s2"), sidecars, self._probe
+        )
+
+    async def _probe(self, nodes):
+        self.probed += nodes
+        await asyncio.sleep(2)
+        return self.envoys.intersection(nodes)
 
     async def report(self, request):
         if not self.can_report:
@@ -138,6 +147,7 @@ async def site() -> AsyncIterator[Site]:
     """It has run for a minute, with the ephemeral node vm-1 and the ordinary node vm-steady."""
     site, tasks = Site(), Tasks()
     tasks.spawn(site.leader.run(), "leader")
+    tasks.spawn(site.leader.probe_silent_nodes(), "probes")
     tasks.spawn(site.follower.run(), "follower")
     await site.boot("vm-1")
     await site.boot("vm-steady", is_ephemeral=False)
@@ -197,6 +207,24 @@ async def test_trap_62_node_with_a_live_sidecar_keeps_its_place_and_name(site, e
         site.join("vm-1")
     site.sidecars.clear()
     assert 179 <= await site.time_until_removed("vm-1") <= 182
+
+
+async def test_trap_62_node_whose_envoy_answers_keeps_its_place_and_name(site):
+    site.envoys.add("vm-1")
+    site.stop("vm-1")
+    assert await site.time_until_removed("vm-1") is None
+    with pytest.raises(Conflict):
+        site.join("vm-1")
+    site.envoys.clear()
+    assert 165 <= await site.time_until_removed("vm-1") <= 182
+
+
+async def test_leader_probes_no_ordinary_node_and_none_whose_sidecar_it_sees(site):
+    site.sidecars.add("vm-1")
+    site.stop("vm-1")
+    site.stop("vm-steady")
+    await asyncio.sleep(MINUTE)
+    assert site.probed == []
 
 
 async def test_sidecar_that_returns_protects_the_name_again(site):
