@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.e2e.cluster.network import Loopback
 from tests.e2e.cluster.servers import Cluster, Server
-from tests.e2e.cluster.writers import Writers, writing
+from tests.e2e.cluster.writers import Writers, stored, writing
 from tests.support.waiting import eventually
 
 SNAPSHOT_AFTER_BYTES = 200_000
@@ -59,7 +59,7 @@ async def test_adding_and_removing_servers_fails_no_write(
         assert writers.failed == []
         assert "snapshot installed" in joined.output.read_text()
         for server in (*staying, joined):
-            assert await asyncio.to_thread(_names, cluster, server) == writers.written
+            assert await asyncio.to_thread(stored, cluster, server) == writers.written
         assert "was removed from its cluster" in await asyncio.to_thread(_last_words, cluster, gone)
         for server in (*staying, joined):
             await asyncio.to_thread(server.end)
@@ -77,11 +77,6 @@ def _until_voter(cluster: Cluster, leader: Server, joined: Server) -> None:
 
     eventually(votes, "the new server is a voter")
     cluster.wait(joined)
-
-
-def _names(cluster: Cluster, server: Server) -> set[str]:
-    path = "/v1/connect/intentions/match?by=destination&name=joined&consistent"
-    return {row["SourceName"] for row in cluster.ok(server, "GET", path)["joined"]}
 
 
 def _last_words(cluster: Cluster, server: Server) -> str:

@@ -5,11 +5,10 @@ from pathlib import Path
 
 from tests.e2e.cluster.network import Loopback
 from tests.e2e.cluster.servers import Cluster, Server
-from tests.e2e.cluster.writers import writing
+from tests.e2e.cluster.writers import stored, writing
 from tests.support.waiting import eventually
 
 AUTOPILOT = "/v1/operator/autopilot/configuration"
-MATCH = "/v1/connect/intentions/match?by=destination&name=joined&consistent"
 
 
 def new_command(cluster: Cluster, server: Server) -> tuple[int, str]:
@@ -54,7 +53,7 @@ async def test_trap_21_rolling_upgrade_halts_no_server_and_loses_no_write(tmp_pa
             eventually, lambda: new_command(cluster, first)[0] == 200, "the new command is taken"
         )
         for server in cluster.servers:
-            assert writers.written == await asyncio.to_thread(_names, cluster, server)
+            assert writers.written == await asyncio.to_thread(stored, cluster, server)
             assert (await asyncio.to_thread(cluster.ok, server, "GET", AUTOPILOT))["MinQuorum"] == 3
         for server in cluster.servers:
             await asyncio.to_thread(server.end)
@@ -68,7 +67,3 @@ def _nobody_takes_it(cluster: Cluster, newer: Server) -> None:
     led_by(cluster, cluster.servers[2])
     assert new_command(cluster, newer)[0] == 500
     assert all(server.running for server in cluster.servers)
-
-
-def _names(cluster: Cluster, server: Server) -> set[str]:
-    return {row["SourceName"] for row in cluster.ok(server, "GET", MATCH)["joined"]}

@@ -18,7 +18,10 @@ CALL_S = 15.0
 
 @dataclass
 class Writers:
-    """Write new intentions at a rate, through the servers they were given."""
+    """Write new intentions at a rate, through the servers they were given.
+
+    Each has its own destination, because a write costs time for each source that its destination has.
+    """
 
     cluster: Cluster
     servers: list[Server]
@@ -38,7 +41,7 @@ class Writers:
             await self._write(http, self.servers[client % len(self.servers)], f"c{client}-{number}")
 
     async def _write(self, http: aiohttp.ClientSession, server: Server, name: str) -> None:
-        url = f"{server.http}/v1/connect/intentions/exact?source={name}&destination=joined"
+        url = f"{server.http}/v1/connect/intentions/exact?source=writer&destination={name}"
         began = time.monotonic()
         try:
             async with http.put(url, json={"Action": "allow"}) as answer:
@@ -50,6 +53,11 @@ class Writers:
                     self.failed.append(f"{server.name} {answer.status} {text}")
         except (aiohttp.ClientError, OSError) as error:
             self.failed.append(f"{server.name} {type(error).__name__}: {error}")
+
+
+def stored(cluster: Cluster, server: Server) -> set[str]:
+    """The names of the writes that a server has."""
+    return {row["DestinationName"] for row in cluster.ok(server, "GET", "/v1/connect/intentions?consistent")}
 
 
 @asynccontextmanager
