@@ -15,6 +15,7 @@ from urllib.parse import urlencode
 import pytest
 
 from tests.support import external_programs
+from tests.support.external_ca import ExternalAuthority, pem
 from tests.support.hosts import lan
 from tests.support.ingress import SHOP, gateway, listener
 from tests.support.logs import json_lines
@@ -187,6 +188,13 @@ def test_every_query_of_a_dashboard_returns_data(mesh, file):
         assert ask(mesh, f"label/{label}/values", **{"match[]": selector}) == expected
 
 
+def install_chain(server):
+    company = ExternalAuthority.root()
+    signed = company.sign(server.run(f"{ROOT} weft ca csr"))
+    server.write("/root/chain.pem", pem(signed, company.certificate))
+    server.run(f"{ROOT} weft ca install-chain chain.pem")
+
+
 def test_alert_rules_have_data_and_detect_faults(mesh):
     dead = {"Service": "nobody", "FailureModeAllow": True}
     unused = {"Hostnames": ["shop.test"], "Directory": "https://127.0.0.1", "AcceptTerms": True}
@@ -194,8 +202,8 @@ def test_alert_rules_have_data_and_detect_faults(mesh):
     for entry in (*entries, SHOP, gateway(listener(443, "shop"))):
         mesh.server.write("/root/entry.json", json.dumps({"Name": "stock"} | entry))
         mesh.server.run(f"{ROOT} weft config write entry.json")
-    # One metric is absent while all is well, and one without an external CA.
-    await_metrics_of(mesh, re.sub("weft_trouble|weft_ca_chain_expiry_timestamp_seconds", "", RULES))
+    install_chain(mesh.server)
+    await_metrics_of(mesh, RULES.replace("weft_trouble", ""))  # it is absent while all is well
     await_data(mesh, 'ALERTS{alertname="WeftAuthorizerFailing"}')
     mesh.server.run(f"{ROOT} weft config delete service-defaults stock")
     await_data(mesh, 'ALERTS{alertname="WeftCallsFailing", destination="orders"}')
