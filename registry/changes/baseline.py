@@ -27,7 +27,7 @@ from ..measurements.window import SPAN_S
 from .impact import Impact
 from .plan import Plan
 from .scope import chain_of
-from .successes import Counts
+from .successes.counts import Counts
 
 EDGES_MAX = 1000  # a watch judges the busiest edges; each takes up to 350 bytes of the command
 MINUTE_CALLS_MIN = 100  # an edge with fewer calls in the last minute is compared with its last hour
@@ -195,7 +195,8 @@ def _steady_state(pair: Pair, slices: Sequence[Tally], slice_s: int, profile: Pr
         else not has_steady and whole.redirected > 0,
         has_bodies=has_steady and all(it.response_bytes >= it.good for it in counts),
     )
-    good, others = zip(*(it.split_successes(profile) for it in counts), strict=True)
+    good = [it.successes(profile) for it in counts]
+    others = [it.calls - it.successes(profile) for it in counts]
     usual = max(sum(others) / len(others), sum(others[:2]) / 2)
     profile = profile._replace(
         others_per_minute=math.ceil(usual * 60 / slice_s), measured_s=len(_since_first_call(good)) * slice_s

@@ -2,7 +2,7 @@
 
 Bad calls count if both sides report them, or several callers do. The catalog is a second witness where no
 called side can report: it knows that a target has no instance, or that an intention denies a caller.
-`successes.py` judges the calls that no longer come. Missing figures neither undo a change nor let it pass.
+`successes/` judges the calls that no longer come. Missing figures neither undo a change nor let it pass.
 """
 
 import math
@@ -37,7 +37,8 @@ from ..mesh.gateways.egress_links import find_egress_link
 from .baseline import EDGES_MAX, is_ingress, lacks_baseline, recorded_pairs
 from .operation_baseline import EarlierReports, OperationBaseline
 from .scope import chain_of
-from .successes import BAD_CALLS_MIN, Confidence, Regression, SuccessTracker
+from .regression import BAD_CALLS_MIN, Confidence, Regression
+from .successes.tracker import SuccessTracker
 
 PUSH_S = 1.0  # a change reaches the proxies within this time
 SETTLE_S = 4.0  # an undo reaches the sidecars, and their reports the leader, within this time
@@ -197,20 +198,20 @@ class ChangeEvaluator:
         harms += self._classify_findings(state, findings)
         harms += (it for it in losses if not self._denials.get(it.pair))
         discounted = (self._discount_upstream_failure(state, it) for it in harms)
-        worst = max(discounted, key=lambda it: it.weight, default=None)
+        worst = max(discounted, key=lambda it: it.confidence, default=None)
         watched_s = now_s - max(self.began_s, self._complete_since_s)
         is_over = watched_s >= self.watch.duration_ms / 1000 and (
             self._successes.is_ready or not any(it.per_minute for it in self.watch.baselines)
         )
-        if worst and worst.weight is Confidence.PROVEN:
+        if worst and worst.confidence is Confidence.PROVEN:
             return Verdict(Outcome.UNDONE, worst.text, *worst.pair)
         threshold = Confidence.SUSPECT if is_over else Confidence.UNPROVEN
-        if worst and self.watch.undoes_doubt and worst.weight >= threshold:
+        if worst and self.watch.undoes_doubt and worst.confidence >= threshold:
             return Verdict(Outcome.UNDONE, f"{worst.text}; a strict watch undoes in doubt", *worst.pair)
         if not is_over:
             return Verdict()
         is_wary = self.watch.undoes_doubt or self._operations.is_lost
-        if worst and worst.weight >= (Confidence.UNCHECKED if is_wary else Confidence.SUSPECT):
+        if worst and worst.confidence >= (Confidence.UNCHECKED if is_wary else Confidence.SUSPECT):
             return Verdict(Outcome.IN_DOUBT, worst.text, *worst.pair)
         if lacks_baseline(self.watch):
             return Verdict(Outcome.IN_DOUBT, "the leader had not yet measured the calls before the change")
@@ -250,7 +251,7 @@ class ChangeEvaluator:
     def _discount_upstream_failure(self, state: State, harm: Regression) -> Regression:
         """An application fails when a service behind it does, which the change may not have touched."""
         total = self._successes.total(harm.pair)
-        if harm.weight is Confidence.PROVEN and total.failed > max(total.rejected, total.by_proxy * 2):
+        if harm.confidence is Confidence.PROVEN and total.failed > max(total.rejected, total.by_proxy * 2):
             behind = sum(self._failed_behind[it] for it in chain_of(state, harm.pair[1]).services)
             if behind * 2 >= total.failed:
                 text = f"{harm.text}, but an untouched service behind it fails too"
@@ -297,14 +298,14 @@ class ChangeEvaluator:
         for it in findings:
             is_own = it.operation in own
             if self._operations.was_failing(state, pair, it.operation, it.measure):
-                weight = Confidence.UNUSUAL
+                confidence = Confidence.UNUSUAL
             else:
-                weight = self._weigh_operation(now_s, pair, it, stats, is_own=is_own)
+                confidence = self._weigh_operation(now_s, pair, it, stats, is_own=is_own)
             text = it.text if is_own else it.text.removesuffix("before") + "on the whole edge before"
             others = [str(each) for each in suspects[:SUSPECTS_NAMED] if each != it.operation]
-            if others and weight is Confidence.UNCHECKED:
+            if others and confidence is Confidence.UNCHECKED:
                 text += f"; see also {', '.join(others)}"
-            yield Regression(weight, text, pair)
+            yield Regression(confidence, text, pair)
 
     def _weigh_operation(
         self, now_s: float, pair: Pair, it: Finding, stats: OperationStats, *, is_own: bool
