@@ -36,8 +36,8 @@ from ..mesh.endpoints import endpoints, has_instance, has_sidecars, subset_of
 from ..mesh.gateways.egress_links import find_egress_link
 from .baseline import EDGES_MAX, is_ingress, lacks_baseline, recorded_pairs
 from .operation_baseline import EarlierReports, OperationBaseline
-from .scope import chain_of
 from .regression import BAD_CALLS_MIN, Confidence, Regression
+from .scope import chain_of
 from .successes.tracker import SuccessTracker
 
 PUSH_S = 1.0  # a change reaches the proxies within this time

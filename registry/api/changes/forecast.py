@@ -11,7 +11,7 @@ from weft.kernel.timestamps import rfc3339_ms
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
 from ...changes import warnings
-from ...changes.access.finding import Finding, Level, format_findings
+from ...changes.access.finding import Finding, Level, States, format_findings
 from ...changes.access.streams import MAY_BE_HTTP, measured_stream_findings
 from ...changes.baseline import RecentTraffic, baseline_wait_s
 from ...changes.certificates import uncovered_hosts
@@ -52,7 +52,9 @@ async def _traffic_over(call: Call, plan: Plan, span_s: float) -> Traffic:
 
 async def plan_findings(call: Call, plan: Plan, hour: Traffic | None = None) -> list[Finding]:
     """Without `hour`, reads the traffic only if it may show a lost guard."""
-    states, keys, may = (plan.before, plan.after), [it.key for it in plan.edits], call.caller.may
+    states = States(plan.before, plan.after)
+    keys = [it.key for it in plan.edits]
+    may = call.caller.may
     findings = await visible_findings(call, states, keys)
     if hour is None and any(it.text == MAY_BE_HTTP for it in findings):
         hour = await _traffic_over(call, plan, HOUR_S)
@@ -79,7 +81,8 @@ async def forecast(call: Call, plan: Plan, proposal: Proposal) -> Json:
     if not plan.revisions:
         return {"Warnings": [], "Traffic": [], "Notes": []}
     recent, reach = await measure_impact(call, plan)
-    others, states = await xds_proxies(call), (plan.before, plan.after)
+    others = await xds_proxies(call)
+    states = States(plan.before, plan.after)
     access = await plan_findings(call, plan, recent.hour)
     warnings = await find_risks(call, plan, proposal, access, await unmeasured_services(call, reach.scope))
     warnings += [{"Text": it} for it in format_findings(access, Level.STRICTER)]

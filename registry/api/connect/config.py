@@ -9,9 +9,9 @@ from ...catalog.command import Builder
 from ...catalog.cross_table.canaries import to_storable
 from ...catalog.cross_table.entries import delete_config_entry, set_config_entry
 from ...catalog.rows import Indexes
-from ...catalog.state import State
 from ...catalog.tables.config_entries import ConfigEntry, read_config_entries, read_config_entry
 from ...catalog.tables.intentions import SERVICE_INTENTIONS, Intention
+from ...changes.access.finding import States
 from ...config_entries.api_rules import parse_client_entry, to_client_json
 from ...config_entries.entry import Entry
 from ...config_entries.errors import UnreadableEntry
@@ -74,13 +74,13 @@ async def delete(call: Call) -> Reply:
     return call.json({} if expected is None else done, header)
 
 
-async def _dry_run(call: Call, build: Builder, entry: Entry | None) -> tuple[Command, tuple[State, State]]:
+async def _dry_run(call: Call, build: Builder, entry: Entry | None) -> tuple[Command, States]:
     """Validates the command in a dry run. The state machine checks again, in case of a concurrent write."""
     command, before = call.parts.writer.build_command(build), call.parts.log.view()
     after = dry_run(before, command)
     if entry:
         await compute_in_slices(validation.check_routes(before, after, entry))
-    return command, (before, after)
+    return command, States(before, after)
 
 
 async def _propose(

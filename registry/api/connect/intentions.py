@@ -14,6 +14,7 @@ from ...catalog.command import Builder
 from ...catalog.feature_level import all_servers_support
 from ...catalog.state import State
 from ...catalog.tables.intentions import Intention, delete_intention, read_intention, set_intention
+from ...changes.access.finding import States
 from ...config_entries.checks import group_name
 from ...config_entries.peer_name import PEER_NAME, PEER_NAME_HINT
 from ...config_entries.service_intentions import (
@@ -116,7 +117,7 @@ async def _write(
     after = dry_run(before, command)
     await call.parts.writer.propose_stamped(command)
     key = ServiceIntentions.KIND, destination
-    return await warnings.write_warnings(call, (before, after), {key: entry}, first)
+    return await warnings.write_warnings(call, States(before, after), {key: entry}, first)
 
 
 def check(reading: ReadRequest) -> ReadResult:

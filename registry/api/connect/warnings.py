@@ -67,13 +67,13 @@ async def write_warnings(
     """Returns the header for the answer. Call this after the commit, so that no deny waits for it."""
     texts = [*first, *format_findings(await visible_findings(call, states, entries), Level.WARNING)]
     written = list(filter(None, entries.values()))
-    ignored = await compute_in_slices(_find_ignored(call, states[1], written))
+    ignored = await compute_in_slices(_find_ignored(call, states.after, written))
     unmatched = await compute_in_slices(rule_warnings(call, states, written))
     texts += (f"{it['Kind']}/{it['Name']}: {it['Text']}" for it in (*ignored, *unmatched))
     ruled = {name for kind, name in entries if kind == ServiceIntentions.KIND}
     texts += await compute_in_slices(denial_warnings(call, states, ruled))
     for entry in filter(None, entries.values()):
-        unbound = (it for it in conditions(states[1], entry) if it["Reason"] == "FailedToBind")
+        unbound = (it for it in conditions(states.after, entry) if it["Reason"] == "FailedToBind")
         texts += (f"{entry.kind}/{entry.name}: {it['Message']}" for it in unbound)
     texts += await _old_gateway_warnings(call, [it for it in entries.values() if isinstance(it, HttpRoute)])
     texts += await _old_sidecar_warnings(call, [it for it in written if isinstance(it, ServiceDefaults)])
@@ -126,7 +126,7 @@ def _is_newer_claim(part: object) -> bool:
 
 async def plan_warnings(call: Call, plan: Plan, first: Sequence[str] = ()) -> dict[str, str]:
     entries = {it.key: plan.writes[it.key].entry for it in plan.edits}
-    return await write_warnings(call, (plan.before, plan.after), entries, first)
+    return await write_warnings(call, States(plan.before, plan.after), entries, first)
 
 
 async def list_ignored(call: Call) -> Reply:

@@ -3,7 +3,7 @@
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
 from ...catalog.tables.intentions import SERVICE_INTENTIONS
-from ...changes.access.finding import Level, format_findings
+from ...changes.access.finding import Level, States, format_findings
 from ...measurements.history import HOUR_S, STEP_S
 from ...measurements.preview import ACTIONS, NO_CUTS, Change, Effect, apply_change, predict_effects, summary
 from ...observe.traffic import compute_in_slices
@@ -49,7 +49,7 @@ async def preview(call: Call) -> Reply:
     coverage = render_coverage(call, span, note)
     if not call.caller.may.allows_all("service", Access.READ):
         coverage["Notes"].append("This counts only the services that the token may read.")
-    access = await visible_findings(call, (state, after), [(SERVICE_INTENTIONS, change.destination)])
+    access = await visible_findings(call, States(state, after), [(SERVICE_INTENTIONS, change.destination)])
     coverage["Notes"][:0] = (f"Warning: {it}." for it in format_findings(access, Level.WARNING))
     coverage["Notes"] += BLIND_NOTES
     sums = {"WouldDeny": "deny", "WouldAllow": "allow", "Undecided": "permissions"}

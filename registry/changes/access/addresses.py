@@ -1,6 +1,6 @@
 """What a change does to the lists of allowed addresses: of egress, and at the ports of ingress gateways."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import NamedTuple
 
@@ -43,21 +43,23 @@ def diff_egress(states: States) -> Iterator[Finding | None]:
     if not isinstance(new, Egress) or new.default_allow:
         yield Finding(Level.WARNING, "this removes the egress allow-list for", "all services")
         return
-    known, kept = (yield from _grants_by_host(old)), (yield from _grants_by_host(new))
-    for it in (yield from _uncovered((it for it in old.rules if it not in new.rules), kept)):
-        yield Finding(Level.STRICTER, "this ends or narrows egress to", it.host)
-    added = yield from _uncovered((it for it in new.rules if it not in old.rules), known)
-    vast = _vast_networks(it.network for it in added if it.network)
-    for it in added:
-        same = known.get(it.network or it.host, ())
-        if it.network in vast or (it.host.startswith("*.") and it.host.count(".") == 1):
-            yield Finding(Level.WARNING, "this weakens the egress allow-list with a rule for", it.host)
-        elif any(_drops_limit(own.rule, it.rule) for own in same):
-            yield Finding(
-                Level.WARNING, "this opens the egress allow-list to all ports or services for", it.host
-            )
+    old_grants = yield from _grants_by_host(old)
+    new_grants = yield from _grants_by_host(new)
+    ended = yield from _uncovered((rule for rule in old.rules if rule not in new.rules), new_grants)
+    added = yield from _uncovered((rule for rule in new.rules if rule not in old.rules), old_grants)
+    for grant in ended:
+        yield Finding(Level.STRICTER, "this ends or narrows egress to", grant.host)
+    vast = _vast_networks(grant.network for grant in added if grant.network)
+    for grant in added:
+        is_top_level_domain = grant.host.startswith("*.") and grant.host.count(".") == 1
+        former = old_grants.get(grant.network or grant.host, ())
+        if grant.network in vast or is_top_level_domain:
+            yield Finding(Level.WARNING, "this weakens the egress allow-list with a rule for", grant.host)
+        elif any(_drops_limit(other.rule, grant.rule) for other in former):
+            text = "this opens the egress allow-list to all ports or services for"
+            yield Finding(Level.WARNING, text, grant.host)
         else:
-            yield Finding(Level.OPENED, "this allows egress to", it.host)
+            yield Finding(Level.OPENED, "this allows egress to", grant.host)
 
 
 def _grants_by_host(entry: Egress) -> Steps[_GrantsByHost]:
@@ -95,9 +97,9 @@ def _wider_hosts(grant: _Grant) -> Iterator[Network | str]:
         yield from (grant.host, *(".".join(("*", *labels[at:])) for at in range(1, len(labels))))
 
 
-def _allows_all(wide: Iterable[object], narrow: Iterable[object]) -> bool:
+def _allows_all(wide: Collection[object], narrow: Collection[object]) -> bool:
     """An empty list allows everything."""
-    return not wide or set() < {*narrow} <= {*wide}
+    return not wide or (bool(narrow) and set(narrow) <= set(wide))
 
 
 def _drops_limit(old: EgressRule, new: EgressRule) -> bool:
@@ -110,12 +112,13 @@ def _is_within(network: Network, others: Iterable[Network]) -> bool:
 
 def _vast_networks(networks: Iterable[Network]) -> set[Network]:
     """The public networks, if they are too large together to be those of known partners."""
-    public, vast = {it for it in networks if not _is_within(it, _PRIVATE)}, set[Network]()
+    public = {it for it in networks if not _is_within(it, _PRIVATE)}
+    vast: set[Network] = set()
     for version, limit in _ADDRESSES_MAX.items():
         own = [it for it in public if it.version == version]
         if sum(it.num_addresses for it in own) > limit:
             largest = max(it.num_addresses for it in own)
-            vast.update(it for it in own if it.num_addresses << 8 >= largest)
+            vast.update(it for it in own if it.num_addresses >= largest / 256)  # not the small ones beside it
     return vast
 
 

@@ -24,36 +24,45 @@ def access_changes(
     before: State, after: State, keys: Collection[EntryKey], default_allow: bool
 ) -> Steps[list[Finding]]:
     """`keys` are the config entries that differ."""
-    findings, states = [], (before, after)
-    guarding: Guarding = defaultdict(list)
-    valued = []
-    for key in keys:
-        kind: Any = KINDS[key[0]]
-        guards = {it.guards for it in declared_effects(kind)}
-        for guard in {each for it in guards if isinstance(it, Guards) for each in it}:
-            guarding[guard].append(key)
-        if any(isinstance(it, Weakened) for it in guards):
-            valued.append(key)
-    for it in chain(
-        *(_diff_values(states, key) for key in valued),
+    states = States(before, after)
+    guarding, with_values = _sort_by_guard(keys)
+    comparisons = chain(
+        *(_diff_values(states, key) for key in with_values),
         diff_egress(states) if guarding[Guards.EGRESS] else (),
         diff_services(states, guarding, default_allow),
         diff_streams(states, guarding),
         diff_gateways(states, guarding),
         diff_links(states, guarding[Guards.LINK]),
-    ):
-        if it:
-            findings.append(it)
+    )
+    findings = []
+    for finding in comparisons:
+        if finding:
+            findings.append(finding)
         yield
     return findings
 
 
+def _sort_by_guard(keys: Collection[EntryKey]) -> tuple[Guarding, list[EntryKey]]:
+    """Also returns the entries in which a single value is a guard."""
+    guarding: Guarding = defaultdict(list)
+    with_values = []
+    for key in keys:
+        kind: Any = KINDS[key[0]]
+        declared = {effect.guards for effect in declared_effects(kind)}
+        for guard in {guard for flags in declared if isinstance(flags, Guards) for guard in flags}:
+            guarding[guard].append(key)
+        if any(isinstance(guard, Weakened) for guard in declared):
+            with_values.append(key)
+    return guarding, with_values
+
+
 def _diff_values(states: States, key: EntryKey) -> Iterator[Finding | None]:
     """Without a mesh-wide entry, its defaults apply. Another entry guards nothing while it is absent."""
-    old, new = (get_config(it, *key) for it in states)
-    if (old and new) or (KINDS[key[0]].ONLY_NAME and (old or new)):
+    kind, name = key
+    old, new = (get_config(state, kind, name) for state in states)
+    if (old and new) or (KINDS[kind].ONLY_NAME and (old or new)):
         for path, affects, was, now in changed_settings(old, new):
             if isinstance(guard := affects.guards, Weakened) and guard.when(was, now):
                 level = Level.OPENED if guard.is_evident else Level.WARNING
-                yield Finding(level, guard.text.format(name=key[1]), guard.subject.format(old=was) or path)
+                yield Finding(level, guard.text.format(name=name), guard.subject.format(old=was) or path)
     yield None

@@ -12,9 +12,13 @@ from ...config_entries import affects
 from ...discovery_chain.chain import EntryKey
 
 NAMED_MAX = 8
-States = tuple[State, State]
 Guarding = defaultdict[affects.Guards, list[EntryKey]]
 """The changed config entries that take part in each guard."""
+
+
+class States(NamedTuple):
+    before: State
+    after: State
 
 
 class Level(Enum):
@@ -38,19 +42,22 @@ def describe_lost_guard(guard: Guard, now: Guards) -> str:
 
 
 def diff_guards(old: Guards, new: Guards) -> Iterator[tuple[Level, str]]:
-    yield from ((Level.WARNING, describe_lost_guard(it, new)) for it in missing_guards(old, new))
-    added = (it for it in missing_guards(new, old) if not isinstance(it, Jwt | Denial))
-    yield from ((Level.STRICTER, f"from now on, {it} guards") for it in added)
+    for lost in missing_guards(old, new):
+        yield Level.WARNING, describe_lost_guard(lost, new)
+    for added in missing_guards(new, old):
+        if not isinstance(added, Jwt | Denial):
+            yield Level.STRICTER, f"from now on, {added} guards"
 
 
 def format_findings(findings: Iterable[Finding], *levels: Level) -> list[str]:
     """Joins the subjects of equal findings."""
-    subjects: dict[str, dict[str, None]] = {}
-    for it in findings:
-        if it.level in levels:
-            subjects.setdefault(it.text, {})[it.subject] = None
-    return [
-        f"{text} {', '.join(list(own)[:NAMED_MAX])}"
-        + f" and {len(own) - NAMED_MAX:,} more" * (len(own) > NAMED_MAX)
-        for text, own in subjects.items()
-    ]
+    subjects_by_text: dict[str, dict[str, None]] = {}
+    for finding in findings:
+        if finding.level in levels:
+            subjects_by_text.setdefault(finding.text, {})[finding.subject] = None
+    return [f"{text} {_list_some(list(subjects))}" for text, subjects in subjects_by_text.items()]
+
+
+def _list_some(subjects: list[str]) -> str:
+    named = ", ".join(subjects[:NAMED_MAX])
+    return f"{named} and {len(subjects) - NAMED_MAX:,} more" if len(subjects) > NAMED_MAX else named

@@ -3,6 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterator
 from itertools import chain
+from typing import NamedTuple
 
 from weft.guards.kinds import Denial, has_denial, missing_guards, port_guards
 from weft.kernel.ports import with_port
@@ -21,12 +22,19 @@ from ...mesh.inbound import port_rules
 from .finding import Finding, Guarding, Level, States, describe_lost_guard, diff_guards
 
 
+class _Peers(NamedTuple):
+    """The peers to which a service's routes or fail-over lead."""
+
+    before: list[str]
+    after: list[str]
+
+
 def diff_services(states: States, guarding: Guarding, default_allow: bool) -> Iterator[Finding | None]:
     for name in dict.fromkeys(name for _, name in guarding[Guards.PORT]):
         yield from _diff_ports(states, name)
         yield None
     for service, sources in _affected_callers(states, guarding).items():
-        peers = [peer_targets(it, service) for it in states]
+        peers = _Peers(peer_targets(states.before, service), peer_targets(states.after, service))
         for caller in sorted(sources if sources is not None else _callers(states, service)):
             yield from _diff_caller(states, caller, service, peers, default_allow)
             yield None
@@ -36,14 +44,15 @@ def _affected_callers(states: States, guarding: Guarding) -> dict[str, set[str] 
     """The services whose intentions may decide otherwise, with the callers concerned, or None for all."""
     if guarding[Guards.EXPORT]:
         return dict.fromkeys(_configured_services(states))
-    rerouted = affected_services(guarding[Guards.ROUTE], routing_entries(states[1]))
+    rerouted = affected_services(guarding[Guards.ROUTE], routing_entries(states.after))
     concerned: dict[str, set[str] | None] = dict.fromkeys(rerouted)
     changed = _changed_intentions(states)
     for kind, name in guarding[Guards.CALLER]:
         sources = _changed_sources(states, name, changed[name]) if kind == ServiceIntentions.KIND else None
-        for service in (
+        services = (
             _configured_services(states, with_intentions=sources is None) if name == WILDCARD else [name]
-        ):
+        )
+        for service in services:
             concerned[service] = None if service in concerned else sources
     return concerned
 
@@ -85,35 +94,41 @@ def _callers(states: States, service: str) -> set[str]:
 
 
 def _diff_ports(states: States, service: str) -> Iterator[Finding]:
-    ports = sorted(guarded_ports(states[0], service) | guarded_ports(states[1], service))
-    found = {
-        port: list(diff_guards(*(port_guards(port_rules(it, service, port)) for it in states)))
-        for port in ports
-    }
+    found = {}
+    for port in sorted(guarded_ports(states.before, service) | guarded_ports(states.after, service)):
+        old, new = (port_guards(port_rules(state, service, port)) for state in states)
+        found[port] = list(diff_guards(old, new))
     return _findings_by_port(found, service, service)
 
 
 def _diff_caller(
-    states: States, caller: str, service: str, peers: list[list[str]], default_allow: bool
+    states: States, caller: str, service: str, peers: _Peers, default_allow: bool
 ) -> Iterator[Finding]:
-    was, now = (check(it, caller, service, default_allow=default_allow).rows.intention for it in states)
+    was, now = (check(state, caller, service, default_allow=default_allow).rows.intention for state in states)
     found: dict[str, list[tuple[Level, str]]] = {}
-    for port in sorted(guarded_ports(states[0], service, was) | guarded_ports(states[1], service, now)):
-        old, new = (guards_between(it, caller, service, port, default_allow) for it in states)
-        of_all = port_guards(port_rules(states[0], service, port))  # `_diff_ports` reports those
-        found[port] = [
-            (Level.OPENED, "this allows")
-            if it == NOT_EXPORTED or (isinstance(it, Denial) and _overrides_default_deny(states[0], was, now))
-            else (Level.WARNING, describe_lost_guard(it, new))
-            for it in missing_guards(old, new)
-            if it not in of_all
-        ]
-        is_refused = "@" not in caller and has_denial(new) and (now or not has_denial(old))
-        found[port] += (
-            (Level.WARNING, f"routes or fail-over lead to {it}, where only that peer's intentions can deny")
-            for it in peers[1]
-            if is_refused and not (was and has_denial(old) and it in peers[0])
-        )
+    for port in sorted(
+        guarded_ports(states.before, service, was) | guarded_ports(states.after, service, now)
+    ):
+        old, new = (guards_between(state, caller, service, port, default_allow) for state in states)
+        of_all_callers = port_guards(port_rules(states.before, service, port))  # `_diff_ports` reports those
+        found[port] = []
+        for guard in missing_guards(old, new):
+            if guard in of_all_callers:
+                continue
+            is_plain_allow = isinstance(guard, Denial) and _overrides_default_deny(states.before, was, now)
+            if is_plain_allow or guard == NOT_EXPORTED:
+                found[port].append((Level.OPENED, "this allows"))
+            else:
+                found[port].append((Level.WARNING, describe_lost_guard(guard, new)))
+
+        is_local = "@" not in caller
+        is_denied = has_denial(new) and (now or not has_denial(old))  # by an intention, or newly by default
+        if is_local and is_denied:
+            known_peers = peers.before if was and has_denial(old) else []
+            for peer in peers.after:
+                if peer not in known_peers:
+                    text = f"routes or fail-over lead to {peer}, where only that peer's intentions can deny"
+                    found[port].append((Level.WARNING, text))
     return _findings_by_port(found, f"{caller} → {service}", service)
 
 
@@ -128,6 +143,8 @@ def _overrides_default_deny(before: State, was: Intention | None, now: Intention
 def _findings_by_port(
     found: dict[str, list[tuple[Level, str]]], subject: str, service: str
 ) -> Iterator[Finding]:
+    """A named port repeats nothing that was found at the default port."""
     for port, own in found.items():
-        distinct = (it for it in own if not port or it not in found[""])
-        yield from (Finding(*it, with_port(subject, port), service) for it in distinct)
+        for level, text in own:
+            if not port or (level, text) not in found[""]:
+                yield Finding(level, text, with_port(subject, port), service)

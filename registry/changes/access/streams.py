@@ -31,14 +31,18 @@ def diff_streams(states: States, guarding: Guarding) -> Iterator[Finding | None]
     """A port without a declared protocol may be that of a database, so it gets only a note."""
     services = _services_of(chain(*(guarding[it] for it in (Guards.STREAM, Guards.PORT, Guards.CALLER))))
     if WILDCARD in services:
-        services.update(it.name for it in states[1][CONFIG_ENTRIES].prefix((ServiceDefaults.KIND,)))
+        services.update(it.name for it in states.after[CONFIG_ENTRIES].prefix((ServiceDefaults.KIND,)))
     for service in sorted(services):
-        for port in (it for it in _ports(states, service) if protocol_of(states[1], service, it) == TCP):
-            was, now = (streams_at(it, service, port) for it in states)
-            if was is not now is Streams.UNREAD:
-                is_lost = was is Streams.REFUSED and _exists(states[0], service)
-                said = (Level.WARNING, _FORGEABLE) if is_lost else (Level.OPENED, MAY_BE_HTTP)
-                yield Finding(*said, with_port(service, port), service)
+        for port in _ports(states, service):
+            if protocol_of(states.after, service, port) != TCP:
+                continue
+            was, now = (streams_at(state, service, port) for state in states)
+            if now is not Streams.UNREAD or was is now:
+                continue
+            if was is Streams.REFUSED and _exists(states.before, service):
+                yield Finding(Level.WARNING, _FORGEABLE, with_port(service, port), service)
+            else:
+                yield Finding(Level.OPENED, MAY_BE_HTTP, with_port(service, port), service)
         yield None
 
 
@@ -46,27 +50,35 @@ def measured_stream_findings(
     states: States, keys: Iterable[EntryKey], flows: Iterable[Flow]
 ) -> Steps[list[Finding]]:
     """The metrics name no protocol and no port. But they count bytes only for TCP streams and long calls."""
-    findings: list[Finding] = []
-    services, calls_to = _services_of(keys), defaultdict[str, list[Flow]](list)
+    changed = _services_of(keys)
+    flows_to = defaultdict[str, list[Flow]](list)
     for flow in flows:
         for service, _, _ in flow.arrivals:
-            if not services.isdisjoint((service, WILDCARD)) and intentions_apply(
-                states[0], flow.source, service
-            ):
-                calls_to[service].append(flow)
+            is_changed = service in changed or WILDCARD in changed
+            if is_changed and intentions_apply(states.before, flow.source, service):
+                flows_to[service].append(flow)
         yield
-    for service, own in sorted(calls_to.items()):
-        ports = {port: [streams_at(it, service, port) for it in states] for port in _ports(states, service)}
-        is_unread = all(now is Streams.UNREAD for _, now in ports.values())
-        if is_unread and any(_is_http(it.figures) for it in own):
-            opened = (port for port, (was, _) in ports.items() if was is Streams.CLEANED)
-            findings += (Finding(Level.WARNING, _FORGEABLE, with_port(service, it), service) for it in opened)
-        closed = [port for port, (was, now) in ports.items() if was is not now is Streams.REFUSED]
-        if closed and any(_may_be_tcp(states[0], it, service) for it in own):
-            text = "some calls of the last hour may be TCP streams, which are refused from now on at"
-            findings += (Finding(Level.STRICTER, text, with_port(service, it), service) for it in closed)
+    findings: list[Finding] = []
+    for service, own in sorted(flows_to.items()):
+        findings += _findings_for_flows(states, service, own)
         yield
     return findings
+
+
+def _findings_for_flows(states: States, service: str, flows: list[Flow]) -> Iterator[Finding]:
+    ports = _ports(states, service)
+    was = {port: streams_at(states.before, service, port) for port in ports}
+    now = {port: streams_at(states.after, service, port) for port in ports}
+    is_unread = all(streams is Streams.UNREAD for streams in now.values())
+    if is_unread and any(_is_http(flow.figures) for flow in flows):
+        for port in ports:
+            if was[port] is Streams.CLEANED:
+                yield Finding(Level.WARNING, _FORGEABLE, with_port(service, port), service)
+    closed = [port for port in ports if now[port] is Streams.REFUSED and was[port] is not Streams.REFUSED]
+    if closed and any(_may_be_tcp(states.before, flow, service) for flow in flows):
+        text = "some calls of the last hour may be TCP streams, which are refused from now on at"
+        for port in closed:
+            yield Finding(Level.STRICTER, text, with_port(service, port), service)
 
 
 def _services_of(keys: Iterable[EntryKey]) -> set[str]:
@@ -75,8 +87,8 @@ def _services_of(keys: Iterable[EntryKey]) -> set[str]:
 
 def _ports(states: States, service: str) -> list[str]:
     """The declared and the registered ports, with "" for the default port."""
-    registered = ports_of(states[1], service)
-    names = guarded_ports(states[0], service) | {"", *(it.name for it in registered)}
+    registered = ports_of(states.after, service)
+    names = guarded_ports(states.before, service) | {"", *(it.name for it in registered)}
     return sorted(it for it in names if not it or it != default_port_of(registered))
 
 
