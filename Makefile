@@ -200,7 +200,7 @@ proving-company: setup  ## a site whose only way out is tinyproxy, with a privat
 
 ##@ Measure and search
 
-bench: $(BENCH)  ## side by side with Envoy, etcd and Consul (ONLY=rest, ONLY=sidecar, ONLY=registry, ONLY=agent, ONLY=fleet, ONLY=load: one part)
+bench: $(BENCH)  ## measure beside Envoy, etcd and others for half an hour, and write the benchmarks page (ONLY=rest, ONLY=fleet, ONLY=load: print one part)
 	@$(PY) -m bench $(if $(ONLY),--only $(ONLY)) $(ARGS)
 
 fuzz: setup      ## fuzz each of Weft's parsers for ten minutes; needs clang (ONLY=hpack,dns MINUTES=n)

@@ -7,7 +7,6 @@ import tempfile
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import ExitStack
-from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -67,8 +66,8 @@ class Cases:
         calls = [("GET", f"kv/{turn}/{number}", None) for number in range(REQUESTS)]
         return await self._cost(self._call(calls)) / REQUESTS
 
-    async def park(self, turn: int, *, keys: int) -> float:
-        """Each watch comes on a new connection."""
+    async def park(self, turn: int) -> float:
+        """Each watch comes on a new connection, and has its own key."""
         async with self._session.get(f"http://{HOST}:{self._side.server}/v1/kv/{turn}/?keys") as answer:
             index = answer.headers["X-Consul-Index"]
         with ExitStack() as clients:
@@ -76,20 +75,20 @@ class Cases:
             async def watch() -> None:
                 for number in range(REQUESTS):
                     client = clients.enter_context(socket.create_connection((HOST, self._side.http)))
-                    target = f"/v1/kv/{turn}/{number % keys}?index={index}&wait=5m"
+                    target = f"/v1/kv/{turn}/{number}?index={index}&wait=5m"
                     client.sendall(f"GET {target} HTTP/1.1\r\nHost: {HOST}\r\n\r\n".encode())
                 await self._quiet()
 
             cost_s = await self._cost(watch())
         await self._call(
-            [("PUT", f"kv/{turn}/{number}", "") for number in range(keys)]
+            [("PUT", f"kv/{turn}/{number}", "") for number in range(REQUESTS)]
         )  # Consul's watches end
         await self._quiet()
         return cost_s / REQUESTS
 
-    async def resolve(self, _turn: int, *, kind: str) -> float:
+    async def resolve(self, _turn: int) -> float:
         names = [f"app-{number % SERVICES}.service.consul" for number in range(REQUESTS)]
-        questions = [dns.message.make_query(it, kind, payload=4096).to_wire() for it in names]
+        questions = [dns.message.make_query(it, "A", payload=4096).to_wire() for it in names]
 
         def ask() -> None:
             with socket.socket(type=socket.SOCK_DGRAM) as client:
@@ -158,10 +157,8 @@ def _cases() -> dict[str, tuple[str, Callable[[Cases, int], Awaitable[float]]]]:
     return {
         "kv_put": ("KV put", Cases.put),
         "kv_get": ("KV get", Cases.get),
-        "park_equal": (f"park one of {REQUESTS:,} watches of one key", partial(Cases.park, keys=1)),
-        "park_distinct": ("the same, each of another key", partial(Cases.park, keys=REQUESTS)),
-        "dns_a": (f"DNS A, {INSTANCES} records", partial(Cases.resolve, kind="A")),
-        "dns_srv": (f"DNS SRV, {INSTANCES} records", partial(Cases.resolve, kind="SRV")),
+        "park": (f"park one of {REQUESTS:,} blocking queries", Cases.park),
+        "dns": (f"DNS, {INSTANCES} A records", Cases.resolve),
         "register": (f"register one of {REGISTRATIONS} services at the agent", Cases.register),
     }
 
@@ -216,9 +213,9 @@ def markdown(found: Json) -> str:
         row = [title, *(f"{median(found[case][it]):,.0f}" for it in sides)]
         if "consul" in sides:
             ratios = [a / b for a, b in zip(found[case]["weft"], found[case]["consul"], strict=True)]
-            row.append(f"{median(ratios):.2f}× ({min(ratios):.2f}–{max(ratios):.2f})")
+            row.append(report.ratio(ratios))
         p99s_ms = filter(None, (found[case].get(f"{it}_p99_ms") for it in sides))
         rows.append([*row, " / ".join(f"{median(it):.1f}" for it in p99s_ms)])
     columns = ["CPU of agent and server", *(f"{it}, µs" for it in sides.values())]
-    columns += ["Weft to Consul (rounds)"] if "consul" in sides else []
+    columns += ["Weft to Consul"] if "consul" in sides else []
     return report.table([*columns, f"p99 ms, {' / '.join(sides.values())}"], rows)

@@ -4,6 +4,7 @@ WeftError
 ├── UsageError          a flag (weft.kernel.errors)
 └── BenchError
     ├── PeerMissing     a program that a side needs is not installed
+    ├── Disturbed       the machine is overloaded, or cannot reach a rate
     ├── NotReady        a process did not come up, or ended too early
     └── LoadFailed      requests failed: figures would be worthless
 """
@@ -17,6 +18,10 @@ class BenchError(WeftError):
 
 class PeerMissing(BenchError):
     """Expected. A program that one side needs is not installed."""
+
+
+class Disturbed(BenchError):
+    """Expected. No attempt at a round gave figures that can be trusted."""
 
 
 class NotReady(BenchError):

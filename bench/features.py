@@ -19,9 +19,10 @@ import jwt
 from cryptography.hazmat.primitives.asymmetric import ec
 from jwt.algorithms import ECAlgorithm
 
-from . import load, mesh, procfs, real, report
+from . import mesh, procfs, real, report
 from .errors import LoadFailed
-from .measure import Bench, Side
+from .guard import Guard
+from .measure import Side, wait_for_answer
 from .mesh import CALLEE, CALLER
 from .pki import Authority
 from .workloads import WORKLOADS, Protocol, Workload
@@ -31,7 +32,7 @@ Json = dict[str, Any]
 REQUESTS = 2000  # per sample
 _USERS = 1000
 _WARM_REQUESTS_PER_USER = 4  # then 98 % of the users have been seen, as on a site that has run for a while
-_TRAFFIC = {"rest": "REST", "grpc": "gRPC"}
+TRAFFIC = {"rest": "REST", "grpc": "gRPC"}
 _INGRESS = "ingress"
 _BY_ID = [{"Field": "header", "FieldValue": "x-request-id"}]
 
@@ -77,14 +78,10 @@ def features(protocol: Protocol) -> dict[str, Feature]:
 
 def ingress_features() -> dict[str, Feature]:
     pattern = [{"Path": {"Match": "regex", "Value": r"/orders/\d+"}}]
-    prefix = [{"Path": {"Match": "prefix", "Value": "/orders/"}}]
     (provider, required), tokens = _jwt("http", _USERS)
-    rewriting = mesh.ingress_route(Matches=prefix, Filters={"URLRewrite": {"Path": "/orders/"}})
     guarded = mesh.ingress_route(Filters={"JWT": required["JWT"]})
     return {
         "at an ingress: route by path pattern": Feature([mesh.ingress_route(Matches=pattern)]),
-        "at an ingress: prefix rewrite": Feature([rewriting]),
-        "at an ingress: JWT, the same token": Feature([provider, guarded], tokens[:1]),
         "at an ingress: JWT, a token per user": Feature([provider, guarded], tokens),
     }
 
@@ -125,10 +122,12 @@ class _Rig:
         else:
             started = mesh.start_with(stack, self._directory, port, workload.protocol, [allow], weft)
         self._pair, self._http = started
-        Bench(self._backend, self._directory, 1.0).wait_for_answer(Side.of("weft", self._pair), workload)
+        wait_for_answer(Side.of("weft", self._pair), workload)
 
-    def price(self, feature: Feature, rounds: int) -> Json:
-        samples = [(self._cpu_us(self._base), self._cpu_us(feature)) for _ in range(rounds)]
+    def price(self, feature: Feature, rounds: int, guard: Guard) -> Json:
+        samples = [
+            guard.round(lambda: (self._cpu_us(self._base), self._cpu_us(feature))) for _ in range(rounds)
+        ]
         return {
             "caller_us": round(median(on[0] - off[0] for off, on in samples), 2),
             "callee_us": round(median(on[1] - off[1] for off, on in samples), 2),
@@ -150,7 +149,7 @@ class _Rig:
         if feature.tokens:
             (file := self._directory / "tokens").write_text("\n".join(feature.tokens))
             workload = replace(workload, tokens=str(file))
-        load.run(workload, self._pair.port, requests, self._directory)
+        real.send(workload, self._pair.port, requests)
         if (seen := self._backend.ask()["requests"] - before) < requests:
             raise LoadFailed(f"{requests} requests were answered, but the backend saw {seen}")
 
@@ -162,34 +161,36 @@ def measure(
     *,
     rows: str = "",
     weft: Sequence[str] = mesh.WEFT,
+    guard: Guard | None = None,
 ) -> Json:
     """Workload -> feature -> median added cost, for the features that match `rows`. Raises BenchError."""
     found: Json = {}
-    workloads = {it: WORKLOADS[it] for it in _TRAFFIC} | {
+    workloads = {it: WORKLOADS[it] for it in TRAFFIC} | {
         _INGRESS: replace(WORKLOADS["rest"], alpn="http/1.1")
     }
     for name, workload in workloads.items():
         offered = ingress_features() if name == _INGRESS else features(workload.protocol)
         chosen = {title: it for title, it in offered.items() if re.search(rows, title)}
+        found[name] = prices = {}
+        if not chosen:
+            continue
         with ExitStack() as stack:
             rig = _Rig(stack, workload, requests, weft)
-            found[name] = prices = {}
             for title, feature in chosen.items():
-                prices[title] = rig.price(feature, rounds)
+                prices[title] = rig.price(feature, rounds, guard or Guard())
                 progress(f"{name}, {title}: {prices[title]['share']:+.0%}")
     return found
 
 
 def markdown(found: Json) -> str:
-    columns = ["feature"]
-    rows: dict[str, list[str]] = {}
-    for workload, title in _TRAFFIC.items():
-        columns += f"{title}: caller, µs", "callee, µs", "pair"
-        for name, it in found[workload].items():
-            rows.setdefault(name, [name]).extend(_cells(it))
-    at_ingress = ([name, *_cells(it), "", "", ""] for name, it in found[_INGRESS].items())
-    return report.table(columns, [*rows.values(), *at_ingress])
+    rows = [(name, *(_cell(found[it][name]) for it in TRAFFIC)) for name in found["rest"]]
+    at_ingress = ((name, _cell(it), "") for name, it in found[_INGRESS].items())
+    return report.table(("Added CPU time (caller, callee)", *TRAFFIC.values()), [*rows, *at_ingress])
 
 
-def _cells(price: Json) -> tuple[str, str, str]:
-    return f"{price['caller_us']:+.1f}", f"{price['callee_us']:+.1f}", f"{price['share']:+.0%}"
+def percent(price: Json) -> str:
+    return f"{round(price['share'] * 100):+} %"
+
+
+def _cell(price: Json) -> str:
+    return f"{percent(price)} ({round(price['caller_us']):+}, {round(price['callee_us']):+} µs)"

@@ -79,11 +79,6 @@ def string(text: str) -> bytes:
     return integer(len(octets), 7, 0) + octets
 
 
-def literal_prefix(name: str, value_bytes: int) -> bytes:
-    """The bytes before the value in a "literal without indexing, new name" (RFC 7541, 6.2.2)."""
-    return b"\x00" + string(name) + integer(value_bytes, 7, 0)
-
-
 class Blocks:
     """The blocks that repeat on one connection.
 

@@ -1,16 +1,13 @@
-# Hot path: bench W3 (it shares two cores with the proxies it loads)
-"""Our own load generator: unary gRPC calls in a closed loop, a fixed number of them.
+# Hot path: tests/e2e/test_soak.py (it shares two cores with the proxies it loads)
+"""Unary gRPC calls without a gRPC library, in a closed loop. They cost little, and can use any connection.
 
-A process of its own: `python -m bench.generator --port P --connections C --streams S --requests N
-[--varying]`; prints one JSON line. Unlike h2load it can give every request its own `traceparent` and
-`grpc-timeout`, written as grpc C-core writes them: an indexed run, then literals without indexing.
-Each response must be complete and its grpc-status 0, or the run fails.
+A process of its own: `python -m bench.generator --port P --connections C --streams S --requests N`; prints
+one JSON line. Each response must be complete and its grpc-status 0, or the run fails.
 """
 
 import argparse
 import asyncio
 import json
-import os
 import sys
 from time import perf_counter
 from typing import cast
@@ -23,10 +20,6 @@ from .workloads import MESSAGE_BYTES, METHOD_PATH, percentile
 
 _MESSAGE = frames.grpc_message(b"q" * MESSAGE_BYTES)
 _DATA_HEAD = frames.frame(frames.DATA, frames.END_STREAM, 0, _MESSAGE)[:5]
-_TRACEPARENT = frames.literal_prefix("traceparent", 55)
-_TIMEOUT = frames.literal_prefix("grpc-timeout", 8)
-_TIMEOUT_SHORTEST_US = 5_000_000
-_TIMEOUT_SPREAD_US = 4_000_000
 _CREDIT_AT_BYTES = 2**30
 _MEMO_MAX = 10_000  # response blocks remembered per connection
 
@@ -44,21 +37,12 @@ def request_fields(authority: str) -> list[tuple[str, str]]:
     ]
 
 
-def varying_literals(number: int) -> bytes:
-    """A traceparent (W3C Trace Context), not sampled, and a grpc-timeout that no other request has."""
-    ids = os.urandom(24).hex()
-    timeout_us = _TIMEOUT_SHORTEST_US + number * 7919 % _TIMEOUT_SPREAD_US
-    text = f"00-{ids[:32]}-{ids[32:]}-00"
-    return b"".join((_TRACEPARENT, text.encode(), _TIMEOUT, b"%07du" % timeout_us))
-
-
 class Run:
     """The state that all connections share: the remaining requests and the results so far."""
 
-    def __init__(self, requests: int, varying: bool) -> None:
+    def __init__(self, requests: int) -> None:
         self.left = requests
         self.pending = requests
-        self.varying = varying
         self.latencies_s: list[float] = []
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
@@ -172,7 +156,7 @@ class Caller(asyncio.Protocol):
             run.left -= 1
             self._free -= 1
             self._window -= len(_MESSAGE)
-            block = self._block + varying_literals(run.left) if run.varying else self._block
+            block = self._block
             self._block = self._again
             stream = self._stream.to_bytes(4, "big")
             head = b"\x00" + len(block).to_bytes(2, "big") + b"\x01\x04"
@@ -181,10 +165,8 @@ class Caller(asyncio.Protocol):
             self._stream += 2
 
 
-async def generate(
-    port: int, connections: int, streams: int, requests: int, varying: bool
-) -> dict[str, float]:
-    loop, run = asyncio.get_running_loop(), Run(requests, varying)
+async def generate(port: int, connections: int, streams: int, requests: int) -> dict[str, float]:
+    loop, run = asyncio.get_running_loop(), Run(requests)
     authority = f"127.0.0.1:{port}"
     began = perf_counter()
     for _ in range(connections):
@@ -204,7 +186,6 @@ def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m bench.generator")
     for name in ("port", "connections", "streams", "requests"):
         parser.add_argument(f"--{name}", type=int, required=True)
-    parser.add_argument("--varying", action="store_true")
     return parser.parse_args()
 
 

@@ -6,37 +6,18 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-from . import frames
 from .errors import LoadFailed
-from .workloads import PATHS, Load, Workload, percentile
+from .workloads import Load, percentile
 
 _FINISHED = re.compile(r"^finished in ([0-9.]+)(us|ms|s)\b", re.MULTILINE)
 _REQUESTS = re.compile(r"^requests: (\d+) total, .*?(\d+) succeeded", re.MULTILINE)
 _DATA = re.compile(r"\((\d+)\) data$", re.MULTILINE)
 GRPC = ("-H", "te: trailers", "-H", "content-type: application/grpc", "-H", "user-agent: weft-bench")
-_HTTP1 = ("--h1", "-H", "content-type: application/json", "-H", "user-agent: weft-bench")
 _UNITS_S = {"us": 1e-6, "ms": 1e-3, "s": 1.0}
 
 
 def program() -> str | None:
     return shutil.which("h2load")
-
-
-def version() -> str:
-    """As in "h2load nghttp2/1.52.0"."""
-    return subprocess.run(["h2load", "--version"], capture_output=True, text=True, check=True).stdout.strip()
-
-
-def run(workload: Workload, port: int, requests: int, directory: Path, timeout_s: float) -> Load:
-    """One run. Raises LoadFailed unless every request got a 200."""
-    message = b"q" * workload.message_bytes
-    options = [
-        *("-c", str(workload.connections), "-m", str(workload.streams)),
-        *(_HTTP1 if workload.protocol == "http" else GRPC),
-        f"http://127.0.0.1:{port}{PATHS[workload.protocol]}",
-    ]
-    body = message if workload.protocol == "http" else frames.grpc_message(message)
-    return send(options, body, requests, directory, timeout_s)
 
 
 def send(

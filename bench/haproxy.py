@@ -61,8 +61,6 @@ def start(stack: ExitStack, directory: Path, backend_port: int, protocol: Protoc
     if protocol != "tcp":
         methods = " ".join(METHODS[protocol])
         inbound.append(f"http-request deny unless {{ method {methods} }} {{ path_beg {PATHS[protocol]} }}")
-    if protocol == "http":  # HTTP/2 has no reason phrase, and h2load 1.52 fails a response without one
-        outbound.append("http-response set-status 200 if { status 200 }")
     second = run(stack, directory, "haproxy-second", inbound)
     first = run(stack, directory, "haproxy-first", outbound)
     second.wait_until(listening(peer_port), "it listened")

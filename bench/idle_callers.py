@@ -33,7 +33,7 @@ async def hold(port: int, connections: int, chain: str, key: str) -> None:
     loop, context, room = asyncio.get_running_loop(), _context(chain, key), asyncio.Semaphore(_CONNECTING_MAX)
 
     async def one() -> None:
-        run = Run(1, varying=False)
+        run = Run(1)
         async with room:
             await loop.create_connection(
                 lambda: Caller(run, "bench", 1), "127.0.0.1", port, ssl=context, server_hostname="bench"

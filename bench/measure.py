@@ -1,22 +1,20 @@
 """Interleaved rounds: each side in turn runs the workload, and the operating system says what it cost."""
 
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from pathlib import Path
+from functools import partial
 
-from . import load, procfs
-from .bystanders import Bystanders
+from . import procfs, real
 from .errors import LoadFailed
+from .guard import Guard
 from .pair import Pair
 from .processes import Child
-from .workloads import WORKLOADS, Load, Workload
+from .workloads import Load, Workload
 
-_REQUESTS_MIN, _REQUESTS_MAX = 200, 500_000
 _WARM_REQUESTS_PER_CALL = 20  # per call in flight: enough to open connections and fill memos
-_WARM_S = 0.5
+_WARM_S = 1.0
 _FIRST_ANSWER_TIMEOUT_S = 30.0
-_QUIET = 0.05  # other processes' CPU share is reported only above this
+_RATE_REACHED = 0.97  # a round also waits for its last answer
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,21 +31,15 @@ class Sample:
 
     load: Load
     hops: tuple[Hop, ...]
-    others: float = 0.0  # the CPU share (0..1) of processes outside the benchmark
 
     @property
     def cpu_us_per_request(self) -> float:
         return sum(hop.cpu_us_per_request for hop in self.hops)
 
-    @property
-    def rss_mb(self) -> float:
-        return sum(hop.rss_mb for hop in self.hops)
-
     def __str__(self) -> str:
-        busy = f" (others: {self.others:.0%} of the machine)" if self.others > _QUIET else ""
         return (
             f"{self.cpu_us_per_request:6.1f} µs CPU/request, p50 {self.load.p50_ms:.2f} ms, "
-            f"{self.load.rps:,.0f} requests/s{busy}"
+            f"{self.load.rps:,.0f} requests/s"
         )
 
 
@@ -57,88 +49,68 @@ class Side:
 
     name: str
     port: int
-    proxies: tuple[Child, ...]
-    unmeasured: tuple[Child, ...] = ()
+    proxies: tuple[Child, ...]  # those whose CPU time counts
 
     @classmethod
     def of(cls, name: str, pair: Pair) -> "Side":
         return cls(name, pair.port, (pair.first, pair.second))
 
 
-class Bench:
-    """Runs workloads. Every request is accounted for: the backend must have seen each one."""
+@dataclass(frozen=True, slots=True)
+class Rounds:
+    """How often and how long each side runs."""
 
-    def __init__(self, backend: Child, directory: Path, seconds: float) -> None:
-        self._backend = backend
-        self._directory = directory
-        self._seconds = seconds
+    count: int
+    seconds: float
+    guard: Guard
+    progress: Callable[[str], None]
 
-    def wait_for_answer(self, side: Side, like: Workload = WORKLOADS["W1"]) -> None:
-        """Returns once a call through `side` succeeded. Raises NotReady."""
-        one = Workload("one call", protocol=like.protocol, is_real=like.is_real, alpn=like.alpn)
 
-        def answers() -> bool:
-            try:
-                load.check(one, side.port, 1, self._directory, timeout_s=_FIRST_ANSWER_TIMEOUT_S)
-            except LoadFailed:
-                return False
-            return True
+def wait_for_answer(side: Side, like: Workload) -> None:
+    """Returns once a call through `side` succeeded. Raises NotReady."""
+    one = Workload("one call", protocol=like.protocol, alpn=like.alpn)
 
-        self._watched(side).wait_until(answers, "a call through it succeeded", _FIRST_ANSWER_TIMEOUT_S)
+    def answers() -> bool:
+        try:
+            real.send(one, side.port, 1, timeout_s=_FIRST_ANSWER_TIMEOUT_S)
+        except LoadFailed:
+            return False
+        return True
 
-    def rounds(
-        self, workload: Workload, sides: Mapping[str, Side], count: int, progress: Callable[[str], None]
-    ) -> dict[str, list[Sample]]:
-        """Takes `count` samples per side. The order of the sides changes with every round."""
-        requests = {name: self._calibrated(workload, side) for name, side in sides.items()}
-        samples: dict[str, list[Sample]] = {name: [] for name in sides}
-        for number in range(count):
-            names = list(sides)
-            for name in names if number % 2 == 0 else reversed(names):
-                sample = self._sample(workload, sides[name], requests[name])
-                samples[name].append(sample)
-                progress(f"{workload.name} round {number + 1}/{count} {name:>7}: {sample}")
-        return samples
+    side.proxies[0].wait_until(answers, "a call through it succeeded", _FIRST_ANSWER_TIMEOUT_S)
 
-    def _calibrated(self, workload: Workload, side: Side) -> int:
-        """Warms the side up, and returns how many requests fill one round."""
-        in_flight = workload.connections * workload.streams
-        self._preflight(workload, side, in_flight)
-        warm = self._run(workload, side, in_flight * _WARM_REQUESTS_PER_CALL)
-        warm = self._run(workload, side, self._bounded(warm.rps * _WARM_S))
-        return self._bounded((workload.rate or warm.rps) * self._seconds)
 
-    @staticmethod
-    def _bounded(requests: float) -> int:
-        return int(min(max(requests, _REQUESTS_MIN), _REQUESTS_MAX))
+def in_turns(
+    workload: Workload, sides: Mapping[str, Side], backend: Child, rounds: Rounds
+) -> dict[str, list[Sample]]:
+    """Each side's samples. The order of the sides changes with every round. Raises BenchError."""
+    in_flight = workload.connections * workload.streams
+    for side in sides.values():
+        _sample(workload, side, backend, in_flight * _WARM_REQUESTS_PER_CALL, min(_WARM_S, rounds.seconds))
+    samples: dict[str, list[Sample]] = {name: [] for name in sides}
+    for number in range(rounds.count):
+        for name in list(sides) if number % 2 == 0 else reversed(list(sides)):
+            take = partial(_sample, workload, sides[name], backend, in_flight, rounds.seconds)
+            samples[name].append(sample := rounds.guard.round(take, partial(missed_rate, workload, name)))
+            rounds.progress(f"{workload.name} round {number + 1}/{rounds.count} {name:>7}: {sample}")
+    return samples
 
-    def _preflight(self, workload: Workload, side: Side, requests: int) -> None:
-        with self._all_reach_the_backend(side, requests):
-            load.check(workload, side.port, requests, self._directory)
 
-    def _run(self, workload: Workload, side: Side, requests: int) -> Load:
-        with self._all_reach_the_backend(side, requests):
-            return load.run(workload, side.port, requests, self._directory)
+def missed_rate(workload: Workload, side: str, sample: Sample) -> str:
+    if sample.load.rps >= workload.rate * _RATE_REACHED:
+        return ""
+    return f"{side} reached only {sample.load.rps:,.0f} of {workload.rate:,} requests a second"
 
-    @contextmanager
-    def _all_reach_the_backend(self, side: Side, requests: int) -> Iterator[None]:
-        before = self._backend.ask()["requests"]
-        yield
-        seen = self._backend.ask()["requests"] - before
-        if seen != requests:
-            raise LoadFailed(f"{side.name}: {requests} requests were answered, but the backend saw {seen}")
 
-    def _sample(self, workload: Workload, side: Side, requests: int) -> Sample:
-        bystanders = Bystanders([it.pid for it in (self._backend, *side.proxies, *side.unmeasured)])
-        before = [procfs.cpu_s(proxy.pid) for proxy in side.proxies]
-        seen = self._run(workload, side, requests)
-        after = [procfs.cpu_s(proxy.pid) for proxy in side.proxies]
-        others = bystanders.share()
-        hops = tuple(
-            Hop((now - then) / requests * 1e6, procfs.rss_mb(proxy.pid))
-            for proxy, then, now in zip(side.proxies, before, after, strict=True)
-        )
-        return Sample(seen, hops, others)
-
-    def _watched(self, side: Side) -> Child:
-        return side.proxies[0] if side.proxies else self._backend
+def _sample(workload: Workload, side: Side, backend: Child, requests_min: int, seconds: float) -> Sample:
+    """Every request is accounted for: the backend must have seen each one."""
+    seen_before = backend.ask()["requests"]
+    before = [procfs.cpu_s(proxy.pid) for proxy in side.proxies]
+    load = real.send(workload, side.port, requests_min, seconds)
+    hops = tuple(
+        Hop((procfs.cpu_s(proxy.pid) - then) / load.requests * 1e6, procfs.rss_mb(proxy.pid))
+        for proxy, then in zip(side.proxies, before, strict=True)
+    )
+    if (seen := backend.ask()["requests"] - seen_before) != load.requests:
+        raise LoadFailed(f"{side.name}: {load.requests} requests were answered, but the backend saw {seen}")
+    return Sample(load, hops)

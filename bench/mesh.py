@@ -1,13 +1,11 @@
 """Weft's side of the comparison: `weft dev` and real `weft sidecar` processes, as a user starts them."""
 
 import json
-import os
 import sys
 import urllib.error
 import urllib.request
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from copy import deepcopy
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -18,7 +16,8 @@ from .pki import Leaf
 from .processes import Child, free_port, listening
 from .workloads import METHODS, PATHS, Protocol
 
-CALLER, CALLEE, _SHADOW = "bench-caller", "bench-callee", "bench-shadow"
+CHECKOUT = Path(__file__).resolve().parents[1]
+CALLER, CALLEE = "bench-caller", "bench-callee"
 # Matches `bench.envoy_config`: a retry budget, and ejection by consecutive failures and by failure rate.
 # Tracing is on but samples nothing, so no collector is needed.
 _RETRIES: dict[str, Any] = {
@@ -103,13 +102,12 @@ def _pair(
     backend_port: int,
     protocol: Protocol,
     entries: Sequence[dict[str, Any]] = (),
-    mode: str = "",
     weft: Sequence[str] = WEFT,
 ) -> Pair:
     port, peer_port = free_port(), free_port()
     callee = _register(http, directory, _service(CALLEE, backend_port, peer_port, []))
     upstream = {"DestinationName": CALLEE, "LocalBindAddress": "127.0.0.1", "LocalBindPort": port}
-    caller = _register(http, directory, _service(CALLER, free_port(), free_port(), [upstream], mode))
+    caller = _register(http, directory, _service(CALLER, free_port(), free_port(), [upstream]))
     usual = [it for it in _ENTRIES if protocol != "tcp" or it is not _ROUTER]
     for entry in (_protocol(CALLEE, protocol), *(entries or (*usual, intention(CALLEE, protocol)))):
         _put(f"{http}/v1/config", entry)
@@ -216,38 +214,6 @@ def start_ingress_with(
     return Pair(port, first, second, peer_port, public), http
 
 
-def start_transparent(stack: ExitStack, directory: Path, backend_port: int) -> tuple[Pair, str]:
-    """An HTTP/1.1 pair whose caller is also transparent, and the callee's virtual address."""
-    http = _registry(stack, directory)
-    allowed = {"Kind": "service-intentions", "Name": CALLEE, "Sources": [{"Name": CALLER, "Action": "allow"}]}
-    pair = _pair(stack, directory, http, backend_port, "http", [allowed], "transparent")
-    # A new cluster gives out its first virtual addresses after a second.
-    pair.first.wait_until(lambda: bool(_virtual_address(http)), "the callee had a virtual address")
-    return pair, _virtual_address(http)
-
-
-def _virtual_address(http: str) -> str:
-    (callee,) = json.loads(_ask(urllib.request.Request(f"{http}/v1/catalog/connect/{CALLEE}")))
-    return str(callee["ServiceTaggedAddresses"].get("consul-virtual", {}).get("Address", ""))
-
-
-def start_with_shadow(stack: ExitStack, directory: Path, backend_port: int, shadow_port: int) -> Pair:
-    """As `start`; calls with `x-mirror: yes` are also copied to a third service, at `shadow_port`."""
-    http, peer_port = _registry(stack, directory), free_port()
-    pair = _pair(stack, directory, http, backend_port, "grpc")
-    shadow = _register(http, directory, _service(_SHADOW, shadow_port, peer_port, []))
-    match = {"HTTP": {"PathPrefix": "/", "Header": [{"Name": "x-mirror", "Exact": "yes"}]}}
-    mirrors = [{"Service": _SHADOW, "Percent": 100}]
-    router = deepcopy(_ROUTER)
-    router["Routes"].insert(0, {"Match": match, "Destination": _RETRIES | {"Mirrors": mirrors}})
-    for entry in (_protocol(_SHADOW, "grpc"), intention(_SHADOW, "grpc"), router):
-        _put(f"{http}/v1/config", entry)
-    third = _sidecar(stack, directory, "weft-shadow", shadow)
-    third.wait_until(listening(peer_port), "it listened")
-    elsewhere(third)
-    return pair
-
-
 def start_peered(stack: ExitStack, directory: Path, backend_port: int, mode: str) -> tuple[Pair, str, str]:
     """As `start`, with the caller in `east` and the callee in `west`; also both HTTP addresses.
 
@@ -285,12 +251,6 @@ def run_gateway(stack: ExitStack, directory: Path, credential: Path) -> Child:
     return _sidecar(stack, directory, "weft-gateway", credential)
 
 
-def elsewhere(child: Child) -> None:
-    """Gives the process only idle CPU time, as if it ran on another machine."""
-    for task in Path(f"/proc/{child.pid}/task").iterdir():
-        os.sched_setscheduler(int(task.name), os.SCHED_IDLE, os.sched_param(0))
-
-
 def _registry(stack: ExitStack, directory: Path) -> str:
     """Starts `weft dev`, and returns the URL of its HTTP API."""
     http = f"http://127.0.0.1:{free_port()}"
@@ -315,10 +275,8 @@ def intention(service: str, protocol: Protocol) -> dict[str, Any]:
     return {"Kind": "service-intentions", "Name": service, "Sources": [source]}
 
 
-def _service(
-    name: str, port: int, sidecar_port: int, upstreams: list[dict[str, Any]], mode: str = ""
-) -> dict[str, Any]:
-    sidecar = {"Port": sidecar_port, "Proxy": {"Upstreams": upstreams, "Mode": mode}}
+def _service(name: str, port: int, sidecar_port: int, upstreams: list[dict[str, Any]]) -> dict[str, Any]:
+    sidecar = {"Port": sidecar_port, "Proxy": {"Upstreams": upstreams}}
     return {"Name": name, "Address": "127.0.0.1", "Port": port, "Connect": {"SidecarService": sidecar}}
 
 

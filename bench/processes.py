@@ -128,8 +128,8 @@ def end_on_signals() -> None:
         signal.signal(number, unwind)
 
 
-def start_backend(stack: ExitStack, logs: Path, *, http1: bool = False) -> tuple[Child, int]:
-    """The backend and its port."""
-    command = [sys.executable, "-m", "bench.backend", *(["--http1"] if http1 else [])]
+def start_backend(stack: ExitStack, logs: Path) -> tuple[Child, int]:
+    """`bench.backend` and its port."""
+    command = [sys.executable, "-m", "bench.backend"]
     child = stack.enter_context(Child("backend", command, logs, talks=True))
     return child, int(child.hear()["port"])

@@ -2,15 +2,16 @@
 
 import functools
 import hashlib
+import json
 import os
 import shutil
 import subprocess
 from contextlib import ExitStack
 from pathlib import Path
 
-from .errors import PeerMissing
+from .errors import LoadFailed, PeerMissing
 from .processes import Child
-from .workloads import Protocol, Workload
+from .workloads import Load, Protocol, Workload
 
 _SOURCES = Path(__file__).parent / "go"
 _CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "weft" / "bin"
@@ -38,11 +39,12 @@ def start_backend(stack: ExitStack, logs: Path, protocol: Protocol) -> tuple[Chi
     return child, int(child.hear()["port"])
 
 
-def client(workload: Workload, port: int, requests: int) -> list[str]:
-    """The command that sends the requests, and prints a Load."""
+def send(workload: Workload, port: int, requests: int, seconds: float = 0, timeout_s: float = 120.0) -> Load:
+    """Sends at least so many requests for at least so long. Raises LoadFailed if one of them fails."""
     flags = {
         "port": port,
         "requests": requests,
+        "seconds": seconds,
         "protocol": workload.protocol,
         "connections": workload.connections,
         "streams": workload.streams,
@@ -56,7 +58,14 @@ def client(workload: Workload, port: int, requests: int) -> list[str]:
         "tokens": workload.tokens,
         "alpn": workload.alpn,
     }
-    return [program(), *(f"-{name}={value}" for name, value in flags.items())]
+    command = [program(), *(f"-{name}={value}" for name, value in flags.items())]
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False)
+    except subprocess.TimeoutExpired:
+        raise LoadFailed(f"{workload.name} did not finish within {timeout_s:.0f} s") from None
+    if done.returncode:
+        raise LoadFailed(f"a request failed: {done.stderr.strip().splitlines()[-1:]}")
+    return Load(**json.loads(done.stdout))
 
 
 def _go(*arguments: str) -> str:

@@ -10,38 +10,38 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from statistics import median
-from typing import Any
+from typing import Any, NamedTuple
 
-from . import h2load, procfs, registry_servers
+from . import procfs, registry_servers, report
 from .errors import LoadFailed
+from .measure import Rounds
 from .processes import Child
-from .registry_report import TITLES
 
 Json = dict[str, Any]
-Progress = Callable[[str], None]
 Start = Callable[[ExitStack, Path], tuple[list[Child], Json]]
 
-INSTANCES, READERS, REGISTRATIONS = 100_000, 10_000, 500
-_SCALE_TIMEOUT_S = 1200.0
+_SCALE_TIMEOUT_S = 600.0
+_FIGURES = ("per_s", "p99_ms", "cpu_us")
 
-# Case -> clients, and what is called on each side.
-CASES: dict[str, tuple[int, dict[str, str]]] = {
-    "write_1": (1, {"weft": "write", "etcd": "write"}),
-    "write_64": (64, {"weft": "write", "etcd": "write"}),
-    "write_64_batched": (64, {"weft": "batched_write", "etcd": "batched_write"}),
-    "read_1": (1, {"weft": "read", "etcd": "read"}),
-    "read_64": (64, {"weft": "read", "etcd": "read"}),
-    "read_64_h2load": (64, {"weft": "h2load_read", "etcd": "h2load_read"}),
-    "read_index_64": (64, {"weft": "read_index"}),
-    "stale_read_64": (64, {"weft": "stale_read", "etcd": "stale_read"}),
+
+class Case(NamedTuple):
+    title: str
+    call: str  # of `bench.registry_load`
+    clients: int
+
+
+CASES = {
+    "write_1": Case("durable writes, 1 client", "write", 1),
+    "write_64": Case("durable writes, 64 clients", "write", 64),
+    "read_64": Case("linearizable reads, 64 clients", "read", 64),
+    "read_64_h2load": Case("the same of one row, from h2load", "h2load_read", 64),
+    "stale_read_64": Case("stale reads, 64 clients", "stale_read", 64),
 }
 
 
-def consensus(
-    rounds: int, seconds: float, progress: Progress, before: Sequence[str] = (), rows: str = ""
-) -> Json:
-    """Case -> side -> figures, and ratios Weft/etcd. The sides take turns. `before` is the command `weft` of
-    another version, and `rows` is a pattern for the cases' titles. Raises BenchError."""
+def consensus(rounds: Rounds, before: Sequence[str] = (), rows: str = "") -> Json:
+    """Case -> side -> figures. The sides take turns. `before` is the command `weft` of another version, and
+    `rows` is a pattern for the cases' titles. Raises BenchError."""
     starts: dict[str, Start] = {"weft": registry_servers.weft, "etcd": registry_servers.etcd}
     if before:
         starts["before"] = partial(registry_servers.weft, program=before)
@@ -55,57 +55,41 @@ def consensus(
             home.mkdir()
             servers[side], told = start(stack, home)
             load.ask(json.dumps({"connect": told, "side": side}))
-        cases = [it for it in CASES if h2load.program() or not it.endswith("h2load")]
-        cases = [it for it in cases if re.search(rows, TITLES[it])]
-        return {case: _compared(_rounds(case, load, servers, rounds, seconds, progress)) for case in cases}
+        chosen = {name: it for name, it in CASES.items() if re.search(rows, it.title)}
+        return {name: _in_turns(it, load, servers, rounds) for name, it in chosen.items()}
 
 
-def _rounds(
-    case: str, load: Child, servers: dict[str, list[Child]], rounds: int, seconds: float, progress: Progress
-) -> dict[str, list[Json]]:
-    clients, calls = CASES[case]
-    if "before" in servers:
-        calls = calls | {"before": calls["weft"]}
-    samples: dict[str, list[Json]] = {side: [] for side in calls}
-    for number in range(rounds):
-        for side in list(calls) if number % 2 == 0 else reversed(calls):
-            before = [procfs.cpu_s(server.pid) for server in servers[side]]
-            wish = {"side": side, "call": calls[side], "clients": clients, "seconds": seconds}
-            sample = load.ask(json.dumps(wish))
-            spent = sum(procfs.cpu_s(it.pid) for it in servers[side]) - sum(before)
-            sample["cpu_us"] = spent / sample["count"] * 1e6
-            samples[side].append(sample)
-            progress(f"{case} round {number + 1}/{rounds} {side}: {sample['per_s']:,.0f}/s")
-    return samples
+def _in_turns(case: Case, load: Child, servers: dict[str, list[Child]], rounds: Rounds) -> Json:
+    def take(side: str) -> Json:
+        before = sum(procfs.cpu_s(it.pid) for it in servers[side])
+        wish = {"side": side, "call": case.call, "clients": case.clients, "seconds": rounds.seconds}
+        sample = load.ask(json.dumps(wish))
+        spent = sum(procfs.cpu_s(it.pid) for it in servers[side]) - before
+        return sample | {"cpu_us": spent / sample["count"] * 1e6}
+
+    samples: dict[str, list[Json]] = {side: [] for side in servers}
+    for number in range(rounds.count):
+        for side in list(servers) if number % 2 == 0 else reversed(servers):
+            samples[side].append(sample := rounds.guard.round(partial(take, side)))
+            rounds.progress(
+                f"{case.title}, round {number + 1}/{rounds.count} {side}: {sample['per_s']:,.0f}/s"
+            )
+    return {side: {key: median(it[key] for it in runs) for key in _FIGURES} for side, runs in samples.items()}
 
 
-_FIGURES = {"per_s": 0, "p50_ms": 3, "p99_ms": 3, "cpu_us": 1}
+def markdown(found: Json) -> str:
+    sides = " / ".join(report.SIDES[it] for it in next(iter(found.values()), ()))
+    rows = [
+        (CASES[name].title, *(" / ".join(f"{side[key]:,.0f}" for side in it.values()) for key in _FIGURES))
+        for name, it in found.items()
+    ]
+    return report.table((sides, "per second", "p99, ms", "CPU of three servers, µs each"), rows)
 
 
-def _compared(samples: dict[str, list[Json]]) -> Json:
-    found: Json = {
-        side: {key: round(median(it[key] for it in runs), digits) for key, digits in _FIGURES.items()}
-        for side, runs in samples.items()
-    }
-    if "etcd" not in samples:
-        return found
-    pairs = zip(samples["weft"], samples["etcd"], strict=True)
-    found["ratio"] = {key: round(found["weft"][key] / found["etcd"][key], 3) for key in _FIGURES}
-    found["ratio"]["per_s_per_round"] = [round(ours["per_s"] / theirs["per_s"], 3) for ours, theirs in pairs]
-    return found
-
-
-def scale(progress: Progress) -> Json:
+def scale(instances: int = 100_000, readers: int = 10_000, registrations: int = 500) -> Json:
     """One server with many instances, in a process of its own. Raises LoadFailed."""
-    progress(f"scale: {INSTANCES:,} instances, {READERS:,} readers")
-    sizes = map(str, (INSTANCES, READERS, REGISTRATIONS))
-    done = subprocess.run(
-        [sys.executable, "-m", "bench.registry_scale", *sizes],
-        capture_output=True,
-        text=True,
-        timeout=_SCALE_TIMEOUT_S,
-        check=False,
-    )
+    command = [sys.executable, "-m", "bench.registry_scale", *map(str, (instances, readers, registrations))]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=_SCALE_TIMEOUT_S, check=False)
     if done.returncode:
         raise LoadFailed(f"bench.registry_scale failed: {done.stderr.strip()[-500:]}")
     return dict(json.loads(done.stdout.splitlines()[-1]))

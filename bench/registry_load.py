@@ -4,8 +4,7 @@
 
 Both sides are called from the same loop, with the same bytes. Writes to Weft go as calls over the connection
 by which servers pass on what their clients write; what waits goes in one write. etcd has no such stream: it
-is given one Put per call by grpc.aio. "Batched", whatever waits is one entry of the log on both sides: the
-command that registers many services of a node, and a Txn of Puts.
+is given one Put per call by grpc.aio.
 """
 
 import asyncio
@@ -34,7 +33,6 @@ from registry.replica.handshake import PROTOCOL
 from registry.replica.link import Link, Peer
 from registry.replica.peer_tls import PeerContexts, PeerTls
 from weft.kernel import logs
-from weft.kernel.aio import Tasks
 from weft.pb.raft.v1 import raft_pb2 as raft
 from weft.pb.vendor.etcd.v3 import rpc_pb2 as etcd
 
@@ -45,15 +43,14 @@ _DATACENTER = "dc1"
 _NODE = Node("bench", "127.0.0.1", _DATACENTER, "00000000-0000-4000-8000-0000000000be")
 _SETTLE_S = 0.5  # connections are made meanwhile
 _ROWS = 1000  # writes cycle through this many services
-_BATCH_MAX = 64  # services that one command registers; etcd's bound for a Txn is 128
-_H2LOAD_PER_S, _H2LOAD_S_MAX = 20_000, 120.0  # h2load takes a count, not a time
+_H2LOAD_PER_S, _H2LOAD_S_MAX = 4_000, 120.0  # h2load takes a count, not a time
 _SERIALIZABLE = etcd.RangeRequest.FromString(b"\x38\x01")  # field 7, which our copy of the proto lacks
 
 
-def registration(*numbers: int) -> bytes:
-    """A command that registers these services, each with a changed row."""
+def registration(number: int) -> bytes:
+    """A command that registers this service with a changed row."""
     stamp = Stamp(int(time.time() * 1000), os.urandom(REQUEST_ID_BYTES))
-    return register(stamp, _NODE, map(_row, numbers)).SerializeToString()
+    return register(stamp, _NODE, [_row(number)]).SerializeToString()
 
 
 def _row(number: int) -> Service:
@@ -66,9 +63,6 @@ class Target(Protocol):
 
     async def write(self, number: int) -> None: ...
 
-    async def batched_write(self, number: int) -> None:
-        """Shares one log entry with the other waiting writes."""
-
     async def read(self, number: int) -> None:
         """Linearizable."""
 
@@ -80,54 +74,11 @@ class Target(Protocol):
     async def close(self) -> None: ...
 
 
-Waiting = list[tuple[int, "asyncio.Future[None]"]]
-
-
-class Queue:
-    """Batches the waiting writes. No row repeats in a batch, because `_ROWS` exceeds the batch size."""
-
-    def __init__(self, write: Callable[..., Awaitable[None]]) -> None:
-        self._write = write
-        self._waiting: Waiting = []
-        self._wake = asyncio.Event()
-        self._tasks = Tasks()
-        self._tasks.spawn(self._run(), "batches")
-
-    async def ask(self, number: int) -> None:
-        outcome: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting.append((number, outcome))
-        self._wake.set()
-        await outcome
-
-    async def _run(self) -> None:
-        while True:
-            await self._wake.wait()
-            self._wake.clear()
-            while self._waiting:
-                part = self._waiting[:_BATCH_MAX]
-                del self._waiting[:_BATCH_MAX]
-                self._tasks.spawn(self._carry(part), "batch")
-
-    async def _carry(self, part: Waiting) -> None:
-        try:
-            await self._write(*(number for number, _ in part))
-        except LoadFailed as error:
-            for _, outcome in part:
-                outcome.set_exception(error)
-            return
-        for _, outcome in part:
-            outcome.set_result(None)
-
-    async def close(self) -> None:
-        await self._tasks.close()
-
-
 class WeftTarget:
     """The leader of a Weft cluster: writes over the servers' own protocol, reads of a row over HTTP."""
 
     def __init__(self, told: dict[str, Any], link: Link, http: str) -> None:
         self._link = link
-        self._queue = Queue(self.write)
         self._address = http
         self._http = aiohttp.ClientSession(
             headers={"X-Consul-Token": told["token"]}, connector=aiohttp.TCPConnector(limit=0)
@@ -151,19 +102,10 @@ class WeftTarget:
             await asyncio.sleep(0.2)
         raise LoadFailed("no server says that it leads")
 
-    async def write(self, *numbers: int) -> None:
-        answer = await self._link.call(raft.Call(command=registration(*numbers)))
+    async def write(self, number: int) -> None:
+        answer = await self._link.call(raft.Call(command=registration(number)))
         if answer.outcome != raft.Answer.APPLIED or answer.code:
             raise LoadFailed(f"a write was refused: {answer.message}")
-
-    async def batched_write(self, number: int) -> None:
-        await self._queue.ask(number)
-
-    async def read_index(self, number: int) -> None:
-        """Runs only the ReadIndex step of a linearizable read."""
-        answer = await self._link.call(raft.Call(read=raft.ReadIndex(consistent=True)))
-        if answer.outcome != raft.Answer.APPLIED:
-            raise LoadFailed(f"a read was refused: {answer.message}")
 
     async def read(self, number: int) -> None:
         await self._get(number, "consistent")
@@ -185,7 +127,6 @@ class WeftTarget:
                 raise LoadFailed(f"a read was answered {response.status}: {body[:200]!r}")
 
     async def close(self) -> None:
-        await self._queue.close()
         await self._link.close()
         await self._http.close()
 
@@ -223,8 +164,6 @@ class EtcdTarget:
         self._way = grpc.aio.insecure_channel(address)
         self._put = self._call("Put", etcd.PutRequest, etcd.PutResponse)
         self._range = self._call("Range", etcd.RangeRequest, etcd.RangeResponse)
-        self._txn = self._call("Txn", etcd.TxnRequest, etcd.TxnResponse)
-        self._queue = Queue(self._write_all)
 
     def _call(self, name: str, request: Any, response: Any) -> Any:
         return self._way.unary_unary(
@@ -246,16 +185,6 @@ class EtcdTarget:
     async def write(self, number: int) -> None:
         await self._put(_put(number))
 
-    async def batched_write(self, number: int) -> None:
-        await self._queue.ask(number)
-
-    async def _write_all(self, *numbers: int) -> None:
-        request = etcd.TxnRequest(success=[etcd.RequestOp(request_put=_put(number)) for number in numbers])
-        try:
-            await self._txn(request)
-        except grpc.aio.AioRpcError as error:
-            raise LoadFailed(f"etcd: {error.details()}") from None
-
     async def read(self, number: int) -> None:
         self._check(await self._range(etcd.RangeRequest(key=_key(number))))
 
@@ -275,7 +204,6 @@ class EtcdTarget:
             raise LoadFailed("etcd found no row")
 
     async def close(self) -> None:
-        await self._queue.close()
         await self._way.close(None)
 
 

@@ -101,7 +101,7 @@ def _held(role: str, count: int) -> Json:
         }
 
 
-def markdown(found: Json, how: str) -> str:
+def markdown(found: Json) -> str:
     lines = ["| The link is | Direction | Weft MB/s | Envoy MB/s | Weft/Envoy |", "|---" * 5 + "|"]
     for where, directions in found["rates"].items():
         for direction, it in directions.items():
@@ -119,7 +119,7 @@ def markdown(found: Json, how: str) -> str:
             f"{before} → {after}" for before, after in zip(it["before_mb"], it["rss_mb"], strict=True)
         )
         lines.append(f"| {count:,} {title} | {it['open']:,} | {memory} | {it['get_ms']} ms |")
-    return "\n".join([*lines, "", how])
+    return "\n".join(lines)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """What counting, tracing and choosing cost: `python -m bench.telemetry` prints microseconds per request.
 
-Only what is done in line: each head differs once it has a context, which costs the next hop more (W1).
+Only what is done in line: each head differs once it has a context, which costs the next hop more.
 """
 
 import random

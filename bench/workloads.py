@@ -26,7 +26,6 @@ class Workload:
     protocol: Protocol = "grpc"
     varying: bool = False  # every gRPC call has metadata of its own
     message_bytes: int = MESSAGE_BYTES  # per request
-    is_real: bool = False  # uses the client and server in bench/go; only they support the fields below
     rate: int = 0  # requests per second in an open loop
     reconnects: bool = False  # opens a new connection for every request
     resumes: bool = False  # a new TLS connection must resume a session
@@ -36,37 +35,28 @@ class Workload:
     alpn: str = ""  # HTTP goes over TLS, as this protocol
 
 
-rest = partial(Workload, protocol="http", is_real=True, agents=200)
-_grpc = partial(Workload, varying=True, is_real=True)
-_tcp = partial(Workload, protocol="tcp", is_real=True)
+rest = partial(Workload, protocol="http", agents=200)
+_grpc = partial(Workload, varying=True)
+_tcp = partial(Workload, protocol="tcp")
 WORKLOADS = {
     workload.name: workload
     for workload in (
         rest("rest", "REST, 50 connections", 50),
-        rest("rest-alike", "REST, one user agent", 50, agents=1),
-        rest("rest-large", "REST, chunked answers of 60 kB", 50, answer_bytes=60_000),
-        rest("rest-2000", "REST, 2,000 a second", rate=2000),
-        rest("rest-200", "REST, 200 a second", rate=200),
         rest("rest-one", "REST, one at a time"),
+        rest("rest-500", "REST, 500 a second", rate=500),
+        rest("rest-large", "REST, answers of 60 kB", 50, answer_bytes=60_000),
         rest("rest-close", "REST, a new connection each", 10, reconnects=True),
         _grpc("grpc", "gRPC, 100 calls at a time", 10, 10),
         _grpc("grpc-agents", "gRPC, 200 user agents", 200, agents=200),
-        _grpc("grpc-alike", "gRPC, one user agent", 200),
-        _grpc("grpc-bare", "gRPC, 100 calls without metadata", 10, 10, varying=False),
-        _grpc("grpc-2000", "gRPC, 2,000 a second", rate=2000),
-        _grpc("grpc-200", "gRPC, 200 a second", rate=200),
         _grpc("grpc-one", "gRPC, one at a time"),
         _grpc("grpc-large", "gRPC, messages of 1 MiB", 1, 4, message_bytes=MIB),
         _tcp("tcp", "TCP, 50 connections", 50),
         _tcp("tcp-one", "TCP, one connection"),
-        Workload("W1", "10×10", 10, 10),
-        Workload("W2", "1×1"),
-        Workload("W3", "10×10 varying", 10, 10, varying=True),
-        Workload("W4", "4×4 1 MiB", 4, 4, message_bytes=MIB),
-        Workload("W6", "50×1", 50),
-        Workload("W7", "50×1 HTTP/1.1", 50, protocol="http"),
     )
 }
+ON_PAGE = tuple(it for it in WORKLOADS if it not in ("grpc-agents", "tcp"))
+HEADLINE = ("rest", "rest-one", "grpc", "grpc-large", "tcp-one")  # the README's rows
+LATENCY = ("rest-one", "rest-500", "grpc-one", "tcp-one")  # these leave the machine time to spare
 
 
 @dataclass(frozen=True, slots=True)

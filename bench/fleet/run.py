@@ -16,17 +16,7 @@ from .cluster import Cluster
 from .events import EVENTS
 from .fleet import Fleet, Json
 
-_ALONE = [it for it in EVENTS if it not in ("kill_leader", "revive")]
 HARMS = ("nodes_failed", "locks_lost", "calls_failed", "elections", "sidecars_moved")
-PUBLISHED = {
-    "500 on 1": (500, 1, ("idle", "flap", "deploy")),
-    "5,000 on 1": (5000, 1, _ALONE),
-    "2,000 on 3": (
-        2000,
-        3,
-        ("idle", "flap", "deploy", "apply", "rotate", "overload", "kill_leader", "revive", "cold_start"),
-    ),
-}
 
 
 def measure(

@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
+	"math"
 	"math/rand"
 	"os"
 	"sort"
@@ -26,7 +27,8 @@ const (
 var (
 	protocol    = flag.String("protocol", "grpc", "grpc, http or tcp")
 	port        = flag.Int("port", 0, "where to send requests")
-	requests    = flag.Int("requests", 1, "in all")
+	requests    = flag.Int("requests", 1, "at least, in all")
+	duration    = flag.Float64("seconds", 0, "at least")
 	connections = flag.Int("connections", 1, "of a closed loop")
 	streams     = flag.Int("streams", 1, "in flight on each connection")
 	rate        = flag.Float64("rate", 0, "arrivals in a second; this opens the loop")
@@ -60,11 +62,15 @@ func main() {
 
 func sendRequests() {
 	call := clients[*protocol](fmt.Sprintf("127.0.0.1:%d", *port))
-	tookMs := make([]float64, *requests)
-	timed := func(number, caller int) {
+	var tookMs []float64
+	var lock sync.Mutex
+	timed := func(caller int) {
 		began := time.Now()
 		check(call(caller % *connections))
-		tookMs[number] = time.Since(began).Seconds() * 1e3
+		took := time.Since(began)
+		lock.Lock()
+		defer lock.Unlock()
+		tookMs = append(tookMs, took.Seconds()*1e3)
 	}
 	began := time.Now()
 	if *rate > 0 {
@@ -72,42 +78,48 @@ func sendRequests() {
 	} else {
 		closedLoop(timed)
 	}
-	seconds := time.Since(began).Seconds()
+	seconds, count := time.Since(began).Seconds(), len(tookMs)
 	sort.Float64s(tookMs)
 	tell(map[string]any{
-		"requests": *requests, "seconds": seconds,
-		"p50_ms": tookMs[*requests/2], "p99_ms": tookMs[*requests*99/100],
+		"requests": count, "seconds": seconds,
+		"p50_ms": tookMs[count/2], "p99_ms": tookMs[count*99/100],
 	})
 }
 
 // In a closed loop, each caller waits for its answer before it asks again.
-func closedLoop(send func(number, caller int)) {
+func closedLoop(send func(caller int)) {
 	var sent atomic.Int64
 	var callers sync.WaitGroup
+	began := time.Now()
 	for caller := 0; caller < *connections**streams; caller++ {
 		callers.Add(1)
 		go func(caller int) {
 			defer callers.Done()
-			for count := int(sent.Add(1)); count <= *requests; count = int(sent.Add(1)) {
-				send(count-1, caller)
+			for int(sent.Add(1)) <= *requests || time.Since(began).Seconds() < *duration {
+				send(caller)
 			}
 		}(caller)
 	}
 	callers.Wait()
 }
 
-// In an open loop, requests arrive as a Poisson process, whatever became of earlier ones.
-func openLoop(send func(number, caller int)) {
+// In an open loop, requests arrive at random times, whatever became of earlier ones. This is a Poisson
+// process with a given count, so a run stays below its rate only if it falls behind.
+func openLoop(send func(caller int)) {
+	dueS := make([]float64, int(math.Max(float64(*requests), *rate**duration)))
+	for at := range dueS {
+		dueS[at] = rand.Float64() * float64(len(dueS)) / *rate
+	}
+	sort.Float64s(dueS)
 	var calls sync.WaitGroup
-	due, room := time.Now(), make(chan bool, inFlightMax)
-	for number := 0; number < *requests; number++ {
-		due = due.Add(time.Duration(rand.ExpFloat64() / *rate * float64(time.Second)))
-		time.Sleep(time.Until(due))
+	began, room := time.Now(), make(chan bool, inFlightMax)
+	for number, atS := range dueS {
+		time.Sleep(time.Until(began.Add(time.Duration(atS * float64(time.Second)))))
 		room <- true
 		calls.Add(1)
 		go func(number int) {
 			defer calls.Done()
-			send(number, number)
+			send(number)
 			<-room
 		}(number)
 	}

@@ -3,11 +3,11 @@
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
-from ..report import measured, table
+from ..report import table
 from ..results import Json
 from .scenes import LONG_REQUESTS, OVERLOAD, SLOW_INSTANCE, VARIANTS, Scene, Variant
 
-_SIDES = {
+SIDES = {
     "direct": "round robin",
     "envoy": "Envoy, least request",
     "envoy-best": "Envoy, best",
@@ -47,7 +47,7 @@ _ROWS = (
 
 def of_variant(variant: Variant, found: Json) -> str:
     """The table of the scenes in `found`, and a warning for each one in which the generator was late."""
-    columns = (variant.title, *_SIDES.values(), "Weft to least request", "Weft to best", "aim")
+    columns = (variant.title, *SIDES.values(), "Weft to least request", "Weft to best", "aim")
     cells = [
         tuple(_cells(variant, it, found[it.scene.name]["sides"])) for it in _ROWS if it.scene.name in found
     ]
@@ -90,18 +90,19 @@ def details(found: Json) -> str:
     return "\n".join(lines)
 
 
-def markdown(variants: Mapping[str, Json], about: Mapping[str, Json]) -> str:
-    """Each variant's table, then one line per distinct way of measuring."""
-    names = [name for name in VARIANTS if name in variants]
-    by_run: dict[str, list[str]] = {}
-    for name in names:
-        by_run.setdefault(measured(about[name]), []).append(name)
-    tables = [of_variant(VARIANTS[name], variants[name]) + "\n" for name in names]
-    return "\n".join([*tables, *(f"{', '.join(alike)}: {how}" for how, alike in by_run.items())])
+def lateness(found: Json) -> str:
+    """Why these figures must not be recorded, or ""."""
+    late = [name for name, it in found.items() if it["is_late"]]
+    return f"the calls of {' and '.join(late)} began late" if late else ""
+
+
+def markdown(variants: Mapping[str, Json]) -> str:
+    """For the terminal."""
+    return "\n\n".join(f"{of_variant(VARIANTS[name], it)}\n\n{details(it)}" for name, it in variants.items())
 
 
 def _cells(variant: Variant, row: _Row, sides: Json) -> Iterator[str]:
-    values: dict[str, float | None] = {name: sides.get(name, {}).get(row.key) for name in _SIDES}
+    values: dict[str, float | None] = {name: sides.get(name, {}).get(row.key) for name in SIDES}
     yield row.title.format(overload=variant.overload)
     for value in values.values():
         yield "" if value is None else f"{value:,.0f}" if row.is_time else _percent(value)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from weft.kernel import open_files
 
-from ..bystanders import parse_busy_s
+from ..guard import parse_busy_s
 from ..results import Json
 from . import applications, figures, replay
 from .scenes import Play, Scene, Variant

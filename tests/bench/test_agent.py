@@ -6,7 +6,7 @@ from bench import agent, agent_sides
 from tests.support.processes import children
 
 
-@pytest.mark.system
+@pytest.mark.long
 def test_bench_runs_without_consul_and_leaks_no_process(monkeypatch: pytest.MonkeyPatch) -> None:
     tiny = {
         "REQUESTS": 8,

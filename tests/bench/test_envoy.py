@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from bench import envoy, envoy_config, load, real
+from bench import envoy, envoy_config, real
 from bench.errors import LoadFailed, PeerMissing
 from bench.pki import Authority
 from bench.processes import start_backend
@@ -39,7 +39,7 @@ def test_missing_envoy_wheel_error_suggests_pip_install(monkeypatch: pytest.Monk
         envoy.binary()
 
 
-@pytest.mark.system
+@pytest.mark.long
 @pytest.mark.peer("go")
 @pytest.mark.parametrize(("protocol", "seen"), [("grpc", "PermissionDenied"), ("tcp", "EOF|reset")])
 def test_envoy_refuses_a_caller_that_rbac_does_not_name(
@@ -55,13 +55,10 @@ def test_envoy_refuses_a_caller_that_rbac_does_not_name(
     _backend, port = real.start_backend(stack, tmp_path, protocol)
     pair = envoy.start(stack, tmp_path, port, protocol)
     with pytest.raises(LoadFailed, match=seen):
-        load.run(WORKLOADS[f"{protocol}-one"], pair.port, 1, tmp_path)
-    if protocol == "grpc":
-        with pytest.raises(LoadFailed, match="without grpc-status 0"):
-            load.run_own(WORKLOADS["W2"], pair.port, 1)
+        real.send(WORKLOADS[f"{protocol}-one"], pair.port, 1)
 
 
-@pytest.mark.system
+@pytest.mark.long
 def test_envoy_requires_client_cert_and_issues_no_session_ticket(stack: ExitStack, tmp_path: Path) -> None:
     pytest.importorskip("envoy", reason="needs the bench extra")
     _backend, port = start_backend(stack, tmp_path)

@@ -10,7 +10,7 @@ from bench.fleet.run import markdown
 from tests.support.sources import PROJECT
 
 
-@pytest.mark.system
+@pytest.mark.long
 def test_deploy_reaches_every_sidecar_without_errors():
     command = [sys.executable, "-m", "bench.fleet", "--instances=80", "--servers=1", "flap", "deploy"]
     lines = subprocess.check_output(command, cwd=PROJECT, text=True, timeout=400).splitlines()

@@ -1,12 +1,10 @@
 """The generator's bytes are what RFC 9113, RFC 7541 and gRPC say: the `hpack` library reads them."""
 
-from typing import Any
-
 import hpack
 import pytest
 
 from bench import frames
-from bench.generator import request_fields, varying_literals
+from bench.generator import request_fields
 
 
 @pytest.mark.parametrize(
@@ -44,18 +42,6 @@ def test_repeated_header_blocks_do_not_change_dynamic_table() -> None:
     blocks, decoder = frames.Blocks(request_fields("127.0.0.1:80")), hpack.Decoder()
     decoder.decode(blocks.first[0])
     before = list(decoder.header_table.dynamic_entries)
-    decoder.decode(blocks.again[0] + varying_literals(1))
+    decoder.decode(blocks.again[0])
     assert list(decoder.header_table.dynamic_entries) == before
     assert len(blocks.again[0]) == len(request_fields(""))  # one octet per field
-
-
-def test_trace_and_timeout_headers_differ_for_every_request() -> None:
-    blocks = [varying_literals(number) for number in range(2000)]
-    fields: list[Any] = [dict(hpack.Decoder().decode(block)) for block in blocks]
-    assert len({field["traceparent"] for field in fields}) == len(blocks)
-    assert len({field["grpc-timeout"] for field in fields}) == len(blocks)
-    assert all(set(field) == {"traceparent", "grpc-timeout"} for field in fields)
-    version, trace_id, span_id, flags = fields[0]["traceparent"].split("-")
-    assert (version, len(trace_id), len(span_id), flags) == ("00", 32, 16, "00")
-    assert fields[0]["grpc-timeout"][:-1].isdigit()
-    assert fields[0]["grpc-timeout"][-1] == "u"

@@ -1,62 +1,28 @@
-"""The generator and the backend, as processes, without a proxy between."""
+"""The generator, the backend and other child processes, without a proxy between."""
 
 import asyncio
+import json
 import os
+import subprocess
 import sys
-from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
-from bench import frames, generator, load, procfs
-from bench.errors import LoadFailed, NotReady
-from bench.measure import Bench, Side
-from bench.processes import Child, free_port, start_backend
-from bench.workloads import Workload
+from bench import frames, generator, procfs
+from bench.errors import NotReady
+from bench.processes import Child, start_backend
 
 pytestmark = pytest.mark.system
 
-VARYING = Workload("test", connections=3, streams=4, varying=True)
 
-
-@pytest.fixture
-def backend(tmp_path: Path) -> Iterator[tuple[Child, int]]:
+def test_every_request_reaches_the_backend(tmp_path: Path) -> None:
     with ExitStack() as stack:
-        yield start_backend(stack, tmp_path)
-
-
-def test_every_request_reaches_the_backend(backend: tuple[Child, int]) -> None:
-    child, port = backend
-    seen = load.run_own(VARYING, port, 500)
-    assert seen.requests == 500
-    assert 0 < seen.p50_ms <= seen.p99_ms
-    assert child.ask() == {"requests": 500}
-
-
-@pytest.mark.peer("h2load")
-def test_every_http1_request_reaches_backend(tmp_path: Path) -> None:
-    with ExitStack() as stack:
-        child, port = start_backend(stack, tmp_path, http1=True)
-        seen = load.run(Workload("test", connections=3, protocol="http"), port, 300, tmp_path)
-        assert seen.requests == 300 and 0 < seen.p50_ms <= seen.p99_ms
-        assert child.ask() == {"requests": 300}
-
-
-def test_compared_proxies_run_in_alternating_order_each_round(
-    backend: tuple[Child, int], tmp_path: Path
-) -> None:
-    child, port = backend
-    told: list[str] = []
-    sides = {name: Side(name, port, (child,)) for name in ("a", "b")}
-    samples = Bench(child, tmp_path, seconds=0.05).rounds(VARYING, sides, 2, told.append)
-    assert [line.split()[3] for line in told] == ["a:", "b:", "b:", "a:"]
-    assert all(len(rounds) == 2 and rounds[0].cpu_us_per_request > 0 for rounds in samples.values())
-
-
-def test_an_unreachable_proxy_fails_the_run() -> None:
-    with pytest.raises(LoadFailed):
-        load.run_own(VARYING, free_port(), 1)
+        child, port = start_backend(stack, tmp_path)
+        flags = f"--port={port}", "--connections=3", "--streams=4", "--requests=500"
+        seen = json.loads(subprocess.check_output([sys.executable, "-m", "bench.generator", *flags]))
+        assert seen["requests"] == child.ask()["requests"] == 500
 
 
 @pytest.mark.parametrize(
@@ -93,7 +59,7 @@ async def generate_against(answer: bytes) -> None:
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
     async with server:
         port = server.sockets[0].getsockname()[1]
-        await asyncio.wait_for(generator.generate(port, 1, 1, 1, False), timeout=10)
+        await asyncio.wait_for(generator.generate(port, 1, 1, 1), timeout=10)
 
 
 def test_cpu_time_of_this_process_grows() -> None:

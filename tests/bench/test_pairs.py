@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from bench import features, haproxy, run, start
+from bench import haproxy, run, start
 from bench.pki import Authority
 from bench.processes import listening
 from bench.workloads import HTTP1_PATH
@@ -88,13 +88,6 @@ def test_haproxy_enforces_acl_and_verifies_both_certificates(stranger, tmp_path,
         else:
             requests = ("POST", HTTP1_PATH), ("PUT", HTTP1_PATH), ("POST", "/admin")
             assert [call(pair.port, *it) for it in requests] == [200, 403, 403]
-
-
-@pytest.mark.peer("go")
-def test_every_benchmarked_feature_runs_under_load() -> None:
-    found = features.measure(1, print, requests=100)
-    assert list(found["rest"]) == list(found["grpc"]) == list(features.features("grpc"))
-    assert "| mirror of every request | " in features.markdown(found)
 
 
 def test_startup_cpu_time_is_measured() -> None:

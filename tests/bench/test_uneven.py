@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from bench import results
 from bench.__main__ import main
 from bench.errors import LoadFailed
 from bench.uneven import figures, replay, report, sides
@@ -95,16 +94,14 @@ def test_a_side_that_never_worked_fails_the_run() -> None:
 def test_the_report_warns_of_a_late_generator(late_ms, warns) -> None:
     found = figures_of(SLOW_INSTANCE, [served(50, late_ms)])
     assert ("ran late" in report.of_variant(HTTP, {"slow-instance": found})) is warns
+    assert bool(report.lateness({"slow-instance": found})) is warns
 
 
 @pytest.mark.parametrize(("mean_ms", "said"), [(50, "0.50× | 0.62× | 0.6×: met"), (70, "0.6×: missed")])
 def test_the_report_compares_weft_with_both_envoys_and_its_aim(mean_ms, said) -> None:
     found = figures_of(SLOW_INSTANCE, [served(mean_ms)])
     found["sides"] |= {"envoy": {"mean_ms": 100}, "envoy-best": {"mean_ms": 80}}
-    about = results.about("the command", "the generator", 1, "the peers")
-    page = report.markdown({"http": {"slow-instance": found}}, {"http": about})
-    assert said in page
-    assert "`the command`" in page
+    assert said in report.of_variant(HTTP, {"slow-instance": found})
 
 
 @pytest.mark.parametrize("flag", ["--variant=grpc", f"--scene={next(iter(SCENES))}", "--seed=1"])

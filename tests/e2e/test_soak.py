@@ -3,7 +3,7 @@
 Calls come at 70 % of what the sidecars could carry when the test began, while each second a new configuration
 is swapped in, leaves are renewed, and instances are drained and replaced one after the other. A minute by
 default; `WEFT_SOAK_S=600 .venv/bin/python -m pytest -s tests/e2e/test_soak.py` is the ten minutes of
-docs/reference/benchmarks.md.
+docs/design/benchmarking.md.
 """
 
 import asyncio

@@ -27,7 +27,7 @@ class Paced(Run):
     """`left` grows with the time."""
 
     def __init__(self, first: int) -> None:
-        super().__init__(0, varying=False)
+        super().__init__(0)
         self.first = first
         self.pending = 1 << 60  # it ends by the clock
         self.sent = self.over = 0

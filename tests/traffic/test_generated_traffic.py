@@ -5,7 +5,8 @@ import pytest
 from tests.traffic.generator import report
 from tests.traffic.generator.judge import run_trial
 
-# Seed 43 overloads servers that go on working on abandoned calls. benchmarks.md explains such exceptions.
+# Seed 43 overloads servers that go on working on abandoned calls.
+# docs/design/simulated-traffic.md explains such exceptions.
 SEEDS = [it for it in range(51) if it != 43]
 
 

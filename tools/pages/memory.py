@@ -13,10 +13,11 @@ TEXT = f"""\
 
 A sidecar's memory has three parts, which the benchmarks measure:
 
-- [The process itself](benchmarks.md#sidecar-requests-through-a-pair-of-proxies). Each of its `--workers` is
+- [The process itself](benchmarks.md#memory). Each of its `--workers` is
   another process of nearly that size.
-- [Each connection from another sidecar](benchmarks.md#memory-of-idle-connections-w5).
-- [Each open stream](benchmarks.md#large-distant-and-stalled-streams), such as a TCP connection or WebSocket.
+- [Each connection from another sidecar](benchmarks.md#memory).
+- [Each open stream](../design/benchmarking.md#other-benchmarks), such as a TCP connection
+  or WebSocket.
   A stream costs most when its reader has stalled. If it was fast on a link with a long round trip before,
   it can hold up to {windows.STREAM_GROWTH_BYTES_MAX >> 20} MiB more than the benchmark shows.
 

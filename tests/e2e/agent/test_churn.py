@@ -1,4 +1,4 @@
-"""A run of the churn. The figures of record are of twenty-four, in docs/reference/benchmarks.md."""
+"""A run of the churn. docs/design/benchmarking.md has the figures of twenty-four."""
 
 import subprocess
 import sys

@@ -65,7 +65,7 @@ class Totals:
 
     @property
     def is_acceptable(self) -> bool:
-        """benchmarks.md explains the exceptions to the rules. `no_instance` allows none."""
+        """simulated-traffic.md explains the exceptions to the rules. `no_instance` allows none."""
         is_rare = self._counts["exceptions"] <= EXCEPTIONS_SHARE_MAX * self._counts["seeds"]
         return is_rare and not self._broken[NO_INSTANCE]
 
