@@ -1,5 +1,6 @@
 """Every command follows the conventions of docs/reference/cli.md."""
 
+import fnmatch
 import re
 
 import click
@@ -7,6 +8,7 @@ import click
 from tools.command_tree import leaves, shown_options
 from weft.kernel.durations import parse_duration_s
 from weft_cli.program import TASKS, run
+from weft_cli.views.option_groups import TOPICS
 
 WITH_ALIASES = leaves()
 COMMANDS = {path: it.command for path, it in WITH_ALIASES.items() if not it.command.hidden}
@@ -89,3 +91,29 @@ def test_help_groups_the_commands_by_task(capsys):
     sections = dict(re.findall(r"^(\w.*):\n((?: .*\n)+)", capsys.readouterr().out, re.M))
     for task, names in TASKS.items():
         assert re.findall(r"^  (\S+)", sections[task], re.M) == list(names)
+
+
+def help_sections(path):
+    """The flags under each heading of a command's help."""
+    text = WITH_ALIASES[path].get_help()
+    sections = re.findall(r"^(\w.*):\n((?: .*\n?)+)", text, re.M)
+    return {heading: re.findall(r"^  (?:-\w, )?(--[\w-]+)", rows, re.M) for heading, rows in sections}
+
+
+def test_help_shows_each_option_once_and_at_most_15_under_a_heading():
+    for path, command in COMMANDS.items():
+        groups = help_sections(path).values()
+        flags = [next(flag for flag in it.opts if flag.startswith("--")) for it in shown_options(command)]
+        assert sorted(flag for it in groups for flag in it) == sorted([*flags, "--help"]), path
+        assert max(map(len, groups)) <= 15, f"{path}: give it cls=GroupedCommand, or its flags a topic"
+
+
+def test_long_help_begins_with_the_usual_options():
+    (first, usual), *topics = help_sections("dev").items()
+    assert (first, usual[:2]) == ("Options", ["--data-dir", "--http-port"])
+    assert "--dns-port" in dict(topics)["DNS"]
+
+
+def test_each_pattern_of_a_topic_matches_a_flag():
+    flags = [it.opts[0] for it in OPTIONS.values()]
+    assert not [it for it in " ".join(TOPICS.values()).split() if not fnmatch.filter(flags, it)]

@@ -12,6 +12,7 @@ from weft.kernel.files import read_token
 from weft.kernel.text import parse_token_text
 
 from ..options.basic import (
+    GroupedCommand,
     host_option,
     log_level_option,
     port_option,
@@ -56,7 +57,12 @@ def _parse_servers(
     return tuple(dict.fromkeys(map(parse_server_address, texts)))
 
 
-@click.command(epilog=EPILOG, context_settings={"auto_envvar_prefix": "WEFT"})
+@click.command(
+    cls=GroupedCommand,
+    usual=("--server", "--join-token-file", "--data-dir", "--config-file", "--node-name", "--datacenter"),
+    epilog=EPILOG,
+    context_settings={"auto_envvar_prefix": "WEFT"},
+)
 @config_file_options()
 @click.option(
     "--data-dir",

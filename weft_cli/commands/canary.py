@@ -15,7 +15,7 @@ from ..client import name_completion
 from ..client.api import ApiClient, ApiError, api_options
 from ..client.suggestions import LOOKUP_TIMEOUT_S, warn_unknown_services
 from ..options.aliases import command_alias, flag_alias
-from ..options.basic import percent
+from ..options.basic import GroupedCommand, percent
 from ..views.output import say, show, show_json, show_result, takes_format, warn_if_acl_filtered
 from ..views.stored_texts import reword
 from .chaos import services_in_conditions
@@ -65,7 +65,7 @@ def _parse_sticky(_context: click.Context, option: click.Parameter, value: str |
 
 
 @flag_alias("--wait", of="--watch")
-@command.command()
+@command.command(cls=GroupedCommand)
 @click.argument("service", shell_complete=name_completion.complete_services)
 @click.option("--to", "subset", required=True, metavar="SUBSET", help="The new version.")
 @click.option(

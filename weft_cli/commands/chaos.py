@@ -15,7 +15,7 @@ from ..client import name_completion
 from ..client.api import ApiClient, api_options
 from ..client.suggestions import warn_unknown_services
 from ..options.aliases import command_alias
-from ..options.basic import parse_pair, percent
+from ..options.basic import GroupedCommand, parse_pair, percent
 from ..views.output import say, show, show_json, show_result, takes_format, warn_if_acl_filtered
 
 EXPERIMENT = "/v1/mesh/chaos/experiment"
@@ -33,7 +33,7 @@ def command() -> None:
     """Run fault-injection experiments. Every experiment has a time limit."""
 
 
-@command.command()
+@command.command(cls=GroupedCommand)
 @click.argument("service", shell_complete=name_completion.complete_services)
 @click.option("--name", metavar="NAME", help="The experiment's name.  [default: SERVICE and a random suffix]")
 @click.option("--abort", metavar="STATUS", help="Answer with this HTTP status code or gRPC status name.")

@@ -43,7 +43,7 @@ For a registered instance `web` that has a SidecarService:
 """
 
 
-@click.command(cls=GoFlagsCommand, epilog=EPILOG)
+@click.command(cls=GoFlagsCommand, usual=("--sidecar-for", "--proxy-id", "--node-name"), epilog=EPILOG)
 @click.option(
     "--sidecar-for",
     default="",

@@ -13,6 +13,7 @@ from weft.kernel.files import read_token
 
 from ..options.agent_timeouts import agent_timeout_options, agent_timeouts
 from ..options.basic import (
+    GroupedCommand,
     consensus_option,
     host_option,
     log_level_option,
@@ -60,7 +61,12 @@ def _parse_leaf_ttl(_context: click.Context, _option: click.Parameter, text: str
     return ttl
 
 
-@click.command(epilog=EPILOG, context_settings={"auto_envvar_prefix": "WEFT"})
+@click.command(
+    cls=GroupedCommand,
+    usual=("--data-dir", "--http-port", "--default-intention", "--acl", "--log-level"),
+    epilog=EPILOG,
+    context_settings={"auto_envvar_prefix": "WEFT"},
+)
 @config_file_options()
 @click.option(
     "--data-dir",

@@ -3,22 +3,23 @@
 import click
 
 from ..units import application, redirects, systemd
-from ..views.output import report, say
+from ..views.output import report, takes_format
 
 FOLDER = systemd.SETTINGS / "services"
 
 
 @click.command()
 @click.argument("service", metavar="NAME")
-def command(service: str) -> None:
+@takes_format
+def command(service: str, form: str) -> None:
     """Remove the local service NAME from the mesh, without failing a request. Its program keeps running."""
     systemd.require()
-    if service not in enabled_services():
-        others = ", ".join(enabled_services()) or "none"
-        report(f"{service} is not enabled here; enabled services: {others}", has_changed=False)
-        return
-    disable_service(service)
-    say(f"Disabled: {service}")
+    if is_enabled := service in enabled_services():
+        disable_service(service)
+        result = f"Disabled: {service}"
+    else:
+        result = f"{service} is not enabled here; enabled services: {', '.join(enabled_services()) or 'none'}"
+    report(result, has_changed=is_enabled, form=form, facts={"Service": service})
 
 
 def enabled_services() -> list[str]:

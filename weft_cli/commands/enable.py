@@ -15,14 +15,14 @@ from weft.kernel.own_address import address_family
 
 from ..client.api import ApiClient, ApiError, is_local, lazy_api_options, reject_cluster_flag
 from ..client.permissions import may_write
-from ..options.basic import parse_unit_name, require_single_word
+from ..options.basic import GroupedCommand, parse_unit_name, require_single_word
 from ..options.checks import check_options, meta_option, ports_option, public_port_option
 from ..options.redirect import validate_service_name
 from ..supervisor.options import build_checks, build_instance, parse_upstream
 from ..units import application, service_token, systemd
 from ..units.settings_files import parse_env_file, with_variables
 from ..units.state import state_of
-from ..views.output import report, say
+from ..views.output import report, say, takes_format
 from . import sidecar
 from .join import require_member
 
@@ -39,7 +39,7 @@ orders listens on port 9001 and calls billing at 127.0.0.1:9002:
 """
 
 
-@click.command(epilog=EPILOG)
+@click.command(cls=GroupedCommand, usual=("--port", "--upstream", "--unit", "--token-file"), epilog=EPILOG)
 @click.argument("service", metavar="NAME")
 @ports_option("The program's port. Without it, the service receives no calls.")
 @click.option(
@@ -64,11 +64,13 @@ orders listens on port 9001 and calls billing at 127.0.0.1:9002:
 @check_options
 @public_port_option
 @lazy_api_options
+@takes_format
 def command(
     service: str,
     upstream: tuple[str, ...],
     unit: str | None,
     connect: "Callable[[], ApiClient]",
+    form: str,
     **params: Any,
 ) -> None:
     """Run the sidecar of the service NAME as a systemd unit. You start the program yourself.
@@ -115,7 +117,8 @@ def command(
     if choice.message:
         say(choice.message, err=True)
     has_changed |= _set_application(service, unit)
-    report(f"Enabled: {service}, as {instance.id}", has_changed=has_changed)
+    facts = {"Service": service, "ID": instance.id}
+    report(f"Enabled: {service}, as {instance.id}", has_changed=has_changed, form=form, facts=facts)
 
 
 def _select_registry(api: ApiClient, stored: str) -> ApiClient:

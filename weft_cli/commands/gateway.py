@@ -9,7 +9,7 @@ import click
 from weft.kernel.errors import EnvironmentProblem, UsageError
 
 from ..client.api import ApiClient, api_options
-from ..options.basic import host_option, seconds_between
+from ..options.basic import GroupedCommand, host_option, seconds_between
 from ..options.checks import port_option
 from ..options.redirect import validate_service_name
 from ..options.sidecar import linger_option, sidecar_options
@@ -67,7 +67,7 @@ def _gateway_command(function: Callable[..., Any]) -> click.Command:
     options: tuple[Any, ...] = _OPTIONS
     for option in reversed(options):
         function = option(function)
-    return command.command(context_settings={"auto_envvar_prefix": "WEFT"})(function)
+    return command.command(cls=GroupedCommand, context_settings={"auto_envvar_prefix": "WEFT"})(function)
 
 
 @_gateway_command

@@ -17,7 +17,7 @@ from ..options.servers import parse_server_address
 from ..units import systemd
 from ..units.settings_files import with_keys
 from ..units.state import state_of
-from ..views.output import report, say
+from ..views.output import report, say, takes_format
 from . import join_server
 
 EPILOG = """
@@ -78,12 +78,14 @@ _NEEDS_OPERATOR = ("expired", "removed", "clone")
 @click.option(
     "--init", is_flag=True, help="Run a new cluster's first server here. SERVER is this machine's address."
 )
+@takes_format
 def command(
     servers: tuple[str, ...],
     token_file: Path | None,
     as_server: bool,
     init: bool,
     ephemeral: bool | None,
+    form: str,
     **named: str,
 ) -> None:
     """Join this machine to the cluster of SERVER, with the agent as a systemd unit.
@@ -103,17 +105,21 @@ def command(
     if ephemeral and (init or as_server):
         raise click.UsageError("--ephemeral is for agents; a server cannot be ephemeral.")
     if init:
-        join_server.init_cluster(servers[0], named)
+        join_server.init_cluster(servers[0], named, form)
     elif not as_server:
-        _join_as_agent(servers, token_file, named, ephemeral)
+        _join_as_agent(servers, token_file, named, ephemeral, form)
     elif token_file or join_server.SETTINGS_FILE.exists():
-        join_server.join_cluster(servers[0], token_file, named)
+        join_server.join_cluster(servers[0], token_file, named, form)
     else:
         raise click.UsageError("Missing option '--token-file'.")
 
 
 def _join_as_agent(
-    servers: tuple[str, ...], token_file: Path | None, named: dict[str, str], ephemeral: bool | None
+    servers: tuple[str, ...],
+    token_file: Path | None,
+    named: dict[str, str],
+    ephemeral: bool | None,
+    form: str,
 ) -> None:
     from registry.agent_join.membership_state import NOT_EPHEMERAL_YET
     from registry.identity.join_text import SERVER_PREFIX, JoinText
@@ -176,7 +182,10 @@ def _join_as_agent(
     if before or len(servers) > 1:  # a first join proves its only address
         _warn_of_wrong_servers(servers, pins)
     report(
-        "This machine has joined. Add a service with: weft enable NAME --port PORT", has_changed=has_changed
+        "This machine has joined. Add a service with: weft enable NAME --port PORT",
+        has_changed=has_changed,
+        form=form,
+        facts={"Role": "agent"},
     )
 
 

@@ -25,7 +25,7 @@ STATE = (Path(DATA_DIR), Path(SERVER_STATE))
 _UNDO = 'to start again, see "Servers" in the manual\'s page on installing'
 
 
-def init_cluster(address: str, named: dict[str, str]) -> None:
+def init_cluster(address: str, named: dict[str, str], form: str) -> None:
     """Starts the first server. `named` holds more settings. Raises ConfigError, EnvironmentProblem."""
     addresses = _resolve_host(address)
     if not any(map(is_local_address, addresses)):
@@ -36,13 +36,15 @@ def init_cluster(address: str, named: dict[str, str]) -> None:
     report(
         f"This machine is the first server. The cluster's tokens and join files are in {DATA_DIR}/keys.",
         has_changed=has_changed,
+        form=form,
+        facts={"Role": "server", "Address": address},
     )
     if all(map(is_loopback, addresses)):
         meaning = "" if addresses == [address] else f", which is {addresses[0]} here"
         say(f"warning: no other machine can reach a server at {address}{meaning}", err=True)
 
 
-def join_cluster(server: str, token_file: Path | None, named: dict[str, str]) -> None:
+def join_cluster(server: str, token_file: Path | None, named: dict[str, str], form: str) -> None:
     """Starts a server at the local address that leads to `server`. Raises ConfigError, EnvironmentProblem."""
     secret = read_secret(token_file, "token", may_be_pipe=True) if token_file else ""
     pins = _root_pins(secret, f"token file {token_file}") if token_file else set()
@@ -59,6 +61,8 @@ def join_cluster(server: str, token_file: Path | None, named: dict[str, str]) ->
     report(
         f"This machine runs a server at {address}. Check that it is a voter: weft operator raft list-peers",
         has_changed=has_changed,
+        form=form,
+        facts={"Role": "server", "Address": address},
     )
 
 

@@ -13,7 +13,7 @@ from ..client.api import ApiClient, lazy_api_options, reject_cluster_flag
 from ..redirect import nft
 from ..units import application, redirects, systemd
 from ..units.state import weft_units
-from ..views.output import report, say
+from ..views.output import report, say, takes_format
 from . import redirect_names
 from .disable import enabled_services
 from .join import AGENT
@@ -29,7 +29,8 @@ SERVER_STAYS = "Only this machine's server still runs. Remove it with: weft oper
 
 @click.command()
 @lazy_api_options
-def command(connect: Callable[[], ApiClient]) -> None:
+@takes_format
+def command(connect: Callable[[], ApiClient], form: str) -> None:
     """Remove this machine, its services and its gateways from the cluster. The weft program stays installed.
 
     The command first stops each service without failing a request. It needs no token if the agent joined with
@@ -46,8 +47,9 @@ def command(connect: Callable[[], ApiClient]) -> None:
     left_to_do = departure.leave_via_servers()
     redirect_names.remove()
     _remove_files()
-    result = SERVER_STAYS if has_server() else "This machine has left the cluster."
-    report(result, has_changed=_installed_state() != before)
+    facts = {"ServerRuns": has_server(), "MayStillBeListed": bool(left_to_do)}
+    result = SERVER_STAYS if facts["ServerRuns"] else "This machine has left the cluster."
+    report(result, has_changed=_installed_state() != before, form=form, facts=facts)
     if left_to_do:
         say(f"warning: {left_to_do}", err=True)
     if others := [it for it in systemd.SETTINGS.glob("*") if not it.name.startswith("server")]:

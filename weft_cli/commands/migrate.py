@@ -11,7 +11,7 @@ from weft.kernel.errors import UsageError
 
 from ..migrate.apply import Migration, plan_options
 from ..migrate.consul import PARTS, connect, consul_options, read_dump
-from ..options.basic import parse_pair, read_text_or_stdin
+from ..options.basic import GroupedCommand, parse_pair, read_text_or_stdin
 from .migrate_bridge import bridge
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ def command() -> None:
 command.add_command(bridge)
 
 
-@command.command()
+@command.command(cls=GroupedCommand)
 @_takes_files
 @click.option("--mesh", default="", metavar="NAME", help="The mesh to move, if the input has several.")
 @click.option(
@@ -67,7 +67,7 @@ def appmesh(paths: Sequence[str], mesh: str, parameter: Sequence[str], **params:
     return migration.run(translate(_read_documents(paths), options, migration.target()))
 
 
-@command.command()
+@command.command(cls=GroupedCommand)
 @_takes_files
 @click.option(
     "--namespace",
@@ -123,7 +123,7 @@ def istio(paths: Sequence[str], identity: Sequence[str], faults_until: datetime 
     return migration.run(translate(_read_documents(paths), options, migration.target()))
 
 
-@command.command()
+@command.command(cls=GroupedCommand)
 @consul_options
 @click.option("--only", multiple=True, type=click.Choice(PARTS), help="Move only this part. May be repeated.")
 @click.option(

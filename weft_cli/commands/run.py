@@ -12,7 +12,7 @@ import click
 from weft.kernel.errors import PortTaken
 
 from ..client.api import api_options
-from ..options.basic import parse_timeout
+from ..options.basic import GroupedCommand, parse_timeout
 from ..options.redirect import build_redirect, fail_open_option
 from ..options.sidecar import sidecar_options
 from ..supervisor.options import build_instance, instance_options, supervise
@@ -52,7 +52,9 @@ def _parse_stop_timeout(context: click.Context, option: click.Parameter, text: s
 
 
 @click.command(
-    epilog=EPILOG, context_settings={"auto_envvar_prefix": "WEFT", "allow_interspersed_args": False}
+    cls=GroupedCommand,
+    epilog=EPILOG,
+    context_settings={"auto_envvar_prefix": "WEFT", "allow_interspersed_args": False},
 )
 @partial(instance_options, takes_variables=True)
 @click.option(

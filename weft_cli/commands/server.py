@@ -16,6 +16,7 @@ from weft.kernel.text import parse_token_text
 from ..options.agent_timeouts import agent_timeout_options, agent_timeouts
 from ..options.basic import (
     HOST,
+    GroupedCommand,
     consensus_option,
     host_option,
     log_level_option,
@@ -86,7 +87,21 @@ def _parse_address(text: str) -> str:
     return f"{host}{colon}{port}"
 
 
-@click.command(epilog=EPILOG, context_settings={"auto_envvar_prefix": "WEFT"})
+@click.command(
+    cls=GroupedCommand,
+    usual=(
+        "--init",
+        "--bind",
+        "--advertise",
+        "--data-dir",
+        "--join-file",
+        "--config-file",
+        "--node-name",
+        "--datacenter",
+    ),
+    epilog=EPILOG,
+    context_settings={"auto_envvar_prefix": "WEFT"},
+)
 @config_file_options(frozenset(("management_token",)))
 @click.option(
     "--data-dir",

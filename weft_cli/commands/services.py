@@ -12,6 +12,7 @@ from weft.kernel.files import read_text
 
 from ..client import name_completion
 from ..client.api import ApiClient, api_options, errors_in_file
+from ..options.basic import GroupedCommand
 from ..options.checks import (
     GRPC_PORT,
     check_options,
@@ -32,7 +33,7 @@ def command() -> None:
     """Register and deregister services of this node."""
 
 
-@command.command()
+@command.command(cls=GroupedCommand)
 @click.argument("file", type=click.Path(path_type=Path), required=False)
 @click.option("--name", default="", metavar="NAME", help="The service's name.")
 @click.option("--id", "service_id", default="", metavar="ID", help="The instance's id.  [default: the name]")

@@ -11,6 +11,7 @@ import click
 from weft.kernel import linux
 
 from ..client.api import lazy_api_options
+from ..options.basic import GroupedCommand
 from ..options.sidecar import SUPERVISOR_VARIABLE, linger_option, sidecar_options
 from ..supervisor.options import INSTANCE_OPTIONS, instance_options, run_instance
 
@@ -38,7 +39,12 @@ option is also read from the environment: WEFT_CREDENTIAL, WEFT_REGISTRY, and so
 """
 
 
-@click.command(epilog=EPILOG, context_settings={"auto_envvar_prefix": "WEFT"})
+@click.command(
+    cls=GroupedCommand,
+    usual=("--service", "--port", "--upstream"),
+    epilog=EPILOG,
+    context_settings={"auto_envvar_prefix": "WEFT"},
+)
 @click.option(
     "--credential",
     type=click.Path(path_type=Path),

@@ -13,14 +13,14 @@ from weft.kernel.escape import printable_json
 from ..client import name_completion
 from ..client.api import ApiClient, api_options
 from ..client.suggestions import warn_unknown_services
-from ..options.basic import parse_seconds
+from ..options.basic import GroupedCommand, parse_seconds
 from ..views.figures import pluralize
 from ..views.output import say, takes_format
 
 LIMIT = 100
 
 
-@click.command()
+@click.command(cls=GroupedCommand)
 @click.argument("service", shell_complete=name_completion.complete_services)
 @click.option(
     "--status", metavar="STATUS", help="Only these statuses, separated by commas: UNAVAILABLE, 503, 5xx."

@@ -3,7 +3,7 @@
 import ipaddress
 import re
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -19,6 +19,22 @@ if TYPE_CHECKING:
     from registry.local_services.scripts import ScriptPolicy
 
 HOST = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9])?")
+
+
+class GroupedCommand(click.Command):
+    """A command whose help sorts its options by topic. The `usual` flags come first, whatever their topic."""
+
+    def __init__(self, *arguments: Any, usual: Sequence[str] = (), **settings: Any) -> None:
+        super().__init__(*arguments, **settings)
+        self._usual = usual
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        from ..views.option_groups import group_options
+
+        options = (it for it in self.get_params(ctx) if isinstance(it, click.Option) and not it.hidden)
+        for heading, group in group_options(options, self._usual).items():
+            with formatter.section(heading):
+                formatter.write_dl([row for it in group if (row := it.get_help_record(ctx))])
 
 
 def parse_host_option(_context: click.Context, _option: click.Parameter, text: str) -> str:

@@ -44,7 +44,7 @@ def config_file_options(secrets: frozenset[str] = frozenset()) -> Callable[[FC],
         callback=load_files,
         is_eager=True,
         metavar="FILE",
-        help="A TOML file that sets the options below, with underscores for dashes: data_dir = "
+        help="A TOML file that sets the other options, with underscores for dashes: data_dir = "
         '"/var/lib/weft". A .hcl or .json file instead defines this machine\'s services and checks, '
         "in Consul's format. Weft reloads definitions when they change and on SIGHUP. May be "
         "repeated.",

@@ -12,6 +12,7 @@ from weft.kernel.json_fields import canonical_key
 from weft.kernel.text import trim
 
 from ..client.api import ApiClient, ApiError, is_local
+from .basic import GroupedCommand
 
 if TYPE_CHECKING:
     from registry.ads.bootstrap import Address
@@ -26,7 +27,7 @@ grpc_address_option = click.option(
 )
 
 
-class GoFlagsCommand(click.Command):
+class GoFlagsCommand(GroupedCommand):
     """A command that also accepts Go's flag syntax: `-name` for `--name`, and `-switch=true`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:

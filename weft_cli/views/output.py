@@ -1,7 +1,7 @@
 """Prints the output of commands as tables or JSON, and escapes text that comes from users."""
 
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
 import click
@@ -41,9 +41,13 @@ def say(*lines: str, err: bool = False) -> None:
     click.echo(journal.for_stderr(text, "warning") if err and text.startswith("warning: ") else text, err=err)
 
 
-def report(*lines: str, has_changed: bool) -> None:
-    """Prints the result of a set-up command. Scripts test for the line UNCHANGED."""
-    say(*lines, *(() if has_changed else (UNCHANGED,)))
+def report(
+    *lines: str, has_changed: bool, form: str = "text", facts: Mapping[str, object] | None = None
+) -> None:
+    """Prints the result of a set-up command. Scripts test for the line UNCHANGED, or read `Changed` beside
+    the `facts` in JSON."""
+    document = {"Changed": has_changed, **(facts or {})}
+    show_result(form, document, *lines, *(() if has_changed else (UNCHANGED,)))
 
 
 def show_json(document: object) -> None:

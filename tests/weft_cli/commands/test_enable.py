@@ -1,5 +1,6 @@
 """The files that `weft enable` and `weft join` write: names are checked, and text stays text."""
 
+import json
 import shlex
 import socket
 import sys
@@ -16,7 +17,7 @@ from tests.weft_cli.commands.auth_method import MANAGEMENT, guarded
 from weft.kernel.errors import EnvironmentProblem
 from weft_cli.client.api import ApiClient
 from weft_cli.client.permissions import is_management_token, may_write
-from weft_cli.commands import disable, join
+from weft_cli.commands import disable, join, leave
 from weft_cli.program import run
 from weft_cli.units import program, systemd
 
@@ -297,3 +298,32 @@ def test_enable_fails_on_removed_node(machine, units, monkeypatch, capsys):
     monkeypatch.setattr(ApiClient, "get", lambda *_: {"State": "removed", "Reason": "why", "Remedy": "how"})
     assert run(["enable", "web"]) == 1
     assert "not in the cluster: why; how" in capsys.readouterr().err
+
+
+def test_set_up_commands_say_in_json_whether_they_changed_anything(machine, monkeypatch, capsys):
+    monkeypatch.setattr(disable, "FOLDER", machine / "weft/services")
+    monkeypatch.setattr(join, "_fetch_membership", lambda _: {"State": "joined"})
+    for words, facts in (
+        (["join", "s1", "--token-file=f"], {"Role": "agent"}),
+        (["enable", "web", "--port=9001"], {"Service": "web", "ID": "web-9001"}),
+        (["disable", "web"], {"Service": "web"}),
+    ):
+        for has_changed in (True, False):
+            assert run([*words, "--format=json"]) == 0
+            assert json.loads(capsys.readouterr().out) == {"Changed": has_changed, **facts}
+
+
+@pytest.mark.parametrize("left_to_do", ["", "the servers may still list the node"])
+def test_leave_says_in_json_whether_the_node_may_still_be_listed(machine, monkeypatch, capsys, left_to_do):
+    removal = SimpleNamespace(leave_via_agent=lambda: None, leave_via_servers=lambda: left_to_do)
+    monkeypatch.setattr(leave, "NodeRemoval", lambda _: removal)
+    monkeypatch.setattr(leave, "weft_units", list)
+    monkeypatch.setattr(leave, "enabled_services", list)
+    monkeypatch.setattr(leave, "_remove_redirects", lambda: None)
+    monkeypatch.setattr(leave.redirect_names, "remove", lambda: None)
+    monkeypatch.setattr(leave, "_remove_files", join.SETTINGS_FILE.unlink)  # the real one clears /var/lib
+    systemd.write(join.SETTINGS_FILE, "")
+    assert run(["leave", "--format=json"]) == 0
+    out, err = capsys.readouterr()
+    assert json.loads(out) == {"Changed": True, "ServerRuns": False, "MayStillBeListed": bool(left_to_do)}
+    assert left_to_do in err

@@ -1,5 +1,6 @@
 """`weft join --init` and `--as-server` start only on an unused machine, and leave nothing if they fail."""
 
+import json
 import os
 import socket
 import tomllib
@@ -108,3 +109,12 @@ def test_shared_ca_certificate_is_world_readable_but_token_is_not(tmp_path):
     keys.services_file.write_text("secret")
     keys.copy_to_shared_dir(tmp_path)
     assert [(tmp_path / it).stat().st_mode & 0o777 for it in ("ca.pem", "services.token")] == [0o644, 0o600]
+
+
+@pytest.mark.parametrize("is_first", [True, False])
+def test_server_setup_prints_its_address_as_json(capsys, is_first):
+    if is_first:
+        assert run(["join", "--init", "127.0.0.1", "--format=json"]) == 0
+    else:
+        assert join_by_pipe(SERVERS, "--as-server", "--format=json") == 0
+    assert json.loads(capsys.readouterr().out) == {"Changed": True, "Role": "server", "Address": "127.0.0.1"}
