@@ -31,7 +31,9 @@ _ALL_CALLERS = Affects(SERVING, Calls.INBOUND, Guards.PORT)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Permission:
     action: str = text("Action", "The action for a matching request.", choices=ACTIONS)
-    http: HttpRules | None = nested("HTTP", HttpRules, "The requests to match; all by default.")
+    http: HttpRules | None = nested(
+        "HTTP", HttpRules, "The requests to match. Required without GRPC, JWT or Port; `{}` matches all."
+    )
     grpc: GrpcRules | None = nested("GRPC", GrpcRules, "A gRPC service or method, instead of a path.")
     jwt: JwtRequirement | None = nested("JWT", JwtRequirement, "A JWT that matching requests must carry.")
     port: str = port_name(

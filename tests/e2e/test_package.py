@@ -128,9 +128,9 @@ def test_an_upgrade_and_a_rollback_under_load_fail_no_call():
         caller = start_shop(mesh)
         with no_failed_call(caller):
             assert mesh.front.path(PACKAGE).exists()
-            for heading in ("Prepare", "Upgrading from 0.2.0"):
+            for section in (("upgrading.md", "Prepare"), ("older-releases.md", "Upgrading from 0.2.0")):
                 for host in mesh.hosts:
-                    host.run(block("upgrading.md", heading), timeout_s=INSTALL_S)
+                    host.run(block(*section), timeout_s=INSTALL_S)
             assert len(behind(mesh)) == 8
             leader = mesh.leader()
             for server in sorted(mesh.servers, key=lambda it: it is leader):

@@ -37,7 +37,7 @@ def followers_first(site: Site) -> list[Host]:
 def upgrade_and_peer(east: Site, west: Site) -> None:
     accept = invite(west, east)
     *followers, last = followers_first(east)
-    patient = "--agent-lost-after 30s"  # as docs/operating/upgrading.md advises for released agents
+    patient = "--agent-lost-after 30s"  # as docs/operating/older-releases.md advises for old agents
     for host in followers:
         restart(east, host.name, patient)
     for host, command in ((followers[0], accept), (followers[0], "weft peering invite west"), (last, accept)):
