@@ -1,4 +1,4 @@
-"""Getting started and the tutorials print what their pages show, and leave nothing running."""
+"""The README, Getting started and the tutorials print what their pages show, and leave nothing running."""
 
 import contextlib
 import re
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.doc_runner import Reader, Step, steps
+from tests.support.doc_runner import STEP, Reader, Step, steps
 from tests.support.sources import PROJECT
 
 TUTORIALS = sorted({it.stem for it in (PROJECT / "docs" / "tutorials").glob("*.md")} - {"README"})
@@ -17,6 +17,17 @@ TUTORIALS = sorted({it.stem for it in (PROJECT / "docs" / "tutorials").glob("*.m
 def reader(tmp_path: Path) -> Iterator[Reader]:
     with contextlib.closing(Reader(tmp_path)) as reader:
         yield reader
+
+
+@pytest.mark.peer("curl")
+def test_readme_denies_a_call_and_then_allows_it(reader: Reader) -> None:
+    text = (PROJECT / "README.md").read_text()
+    (block,) = STEP.finditer(text)
+    dev, orders, web = block["typed"].splitlines()
+    allow, status, stop = re.search(r"`(.*?)` allows the call.*?`(.*?)`.*?`(.*?)` stops", text).groups()
+    lines = [(dev, ""), (orders, ""), (web, block["shown"]), (allow, None), (web, f"HTTP/1.1 {status}\n…")]
+    reader.follow(*(Step("README.md", *it) for it in (*lines, (stop, None))))
+    reader.check_that_nothing_runs()
 
 
 @pytest.mark.peer("curl")

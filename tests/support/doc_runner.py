@@ -123,8 +123,10 @@ class Reader:
         return PORT.sub(lambda it: str(self._ports[it[0]]), text)
 
     def _instance(self, line: re.Match[str]) -> str:
-        self._ready_files.append(self._folder / f"{len(self._ready_files)}.ready")
         port = "" if "--sidecar-port" in line[2] else sidecar_port_flag()
+        if not line[2].endswith(("&", "\\")):  # a job in the foreground has ended before the next block
+            return f"{line[1]} {port}{line[2]}"
+        self._ready_files.append(self._folder / f"{len(self._ready_files)}.ready")
         return f"{line[1]} --ready-file='{self._ready_files[-1]}' {port}{line[2]}"
 
     def _type(self, text: str) -> None:
