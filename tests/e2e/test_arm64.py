@@ -34,6 +34,7 @@ LIBRARIES = f"lib/python{standalone.PYTHON}/site-packages"
 GLIBC = "/usr/aarch64-linux-gnu"  # of Debian's libc6-arm64-cross
 START_S = 300  # emulated Python takes many times as long to import
 COMPILED_TEST_TOOLS = ("hypothesis", "jsonschema-rs", "markupsafe")
+NEEDS_PROC_STAT = "process_metrics_are_exposed"  # qemu-user makes up /proc/self/stat, with zeros for memory
 ORDERS = """
 import concurrent.futures, sys, grpc
 
@@ -185,6 +186,7 @@ sys.exit(pytest.main())
 """
     paths = [f"tests/sidecar/{it}" for it in tests.split()]
     command = [home / "bin/python", "-Ic", code, "--tier=quick", "--quiet", "--tb=short", *paths]
+    command += ["-k", f"not {NEEDS_PROC_STAT}"]
     environment = {
         name: it for name, it in os.environ.items() if not name.startswith(("PYTEST_", "WEFT_PLAIN"))
     }
