@@ -143,8 +143,9 @@ def _record(again: tuple[str, ...], trial: Path | None, settings: Settings) -> d
     elif about["commit"].endswith("+"):
         raise BenchError("the page names the commit that was measured: commit or stash your changes")
     failures = recording.record(root, about, settings, PARTS if "all" in again else parts.named(again))
+    done = len(recording.RECORDED) - len(failures)
     left = "The same command measures what is missing." if failures else "`--again all` measures anew."
-    click.echo(f"Wrote {root / page.PAGE} and {root / page.README}. {left}")
+    click.echo(f"{done} of {len(recording.RECORDED)} parts are recorded for {root / page.PAGE}. {left}")
     return failures
 
 

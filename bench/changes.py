@@ -83,7 +83,7 @@ def _figures(found: Json) -> Iterator[tuple[str, str]]:
     for name in (it for it in FLEETS if it in found):
         for title, figure in sections.FLEET.items():
             yield f"{FLEETS[name]:,} sidecars. {title}", figure.of(found[name])
-        yield f"{FLEETS[name]:,} sidecars. Harm", sections.harm(found[name])
+        yield f"{FLEETS[name]:,} sidecars. Other harm", sections.harm(found[name])
     if found.keys() >= FLEETS.keys():
         small, large = (found[it]["deploy"]["grpc_bytes"] for it in FLEETS)
         yield "Deploy: bytes of the large fleet to the small one's", f"{large / small:.1f}×"

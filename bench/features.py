@@ -29,7 +29,7 @@ from .workloads import WORKLOADS, Protocol, Workload
 
 Json = dict[str, Any]
 
-REQUESTS = 2000  # per sample
+REQUESTS = 2000  # per sample of gRPC; one of REST has half as many, and takes about as long
 _USERS = 1000
 _WARM_REQUESTS_PER_USER = 4  # then 98 % of the users have been seen, as on a site that has run for a while
 TRAFFIC = {"rest": "REST", "grpc": "gRPC"}
@@ -175,7 +175,7 @@ def measure(
         if not chosen:
             continue
         with ExitStack() as stack:
-            rig = _Rig(stack, workload, requests, weft)
+            rig = _Rig(stack, workload, requests if workload.protocol == "grpc" else requests // 2, weft)
             for title, feature in chosen.items():
                 prices[title] = rig.price(feature, rounds, guard or Guard())
                 progress(f"{name}, {title}: {prices[title]['share']:+.0%}")

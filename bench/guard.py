@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 ATTEMPTS = 3
 PAUSE_S = 2.0  # before another attempt
-SPARE_S = 150.0  # for the repeated rounds of a whole run, so that its length has a bound
+SPARE_S = 90.0  # for the repeated rounds of a whole run, so that its length has a bound
 _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 _BUSY_FIELDS = (0, 1, 2, 5, 6, 7)  # of /proc/stat's "cpu" line: user nice system irq softirq steal
 _KERNEL_THREAD = 0x200000  # PF_KTHREAD, among the flags of /proc/<pid>/stat

@@ -185,8 +185,8 @@ PARTS: dict[str, Part] = {
     "features": Part(
         _features,
         features.markdown,
-        3.5,
-        lambda it: f"{_pairs(it)} rounds of {features.REQUESTS:,} requests",
+        3.7,
+        lambda it: f"{_pairs(it)} rounds of {features.REQUESTS // 2:,} or {features.REQUESTS:,} requests",
         (real.version,),
         "instead",
     ),
@@ -205,7 +205,7 @@ PARTS: dict[str, Part] = {
     "agent": Part(
         _agent, agent.markdown, 1.8, lambda it: f"{it.count} rounds", (lambda: _consul()[1],), "beside"
     ),
-    "catalog": Part(_catalog, _listed, 1.8),
+    "catalog": Part(_catalog, _listed, 2.2),
     "gateways": Part(lambda it: gateways.measure(it.rounds()), report.in_detail),
     "streams": Part(lambda it: streams.measure(it.count, it.progress), streams.markdown),
     "start": Part(lambda it: start.measure(it.count), start.markdown),

@@ -181,6 +181,8 @@ _FLEET_DRAWN = (
 
 
 def harm(events: Json) -> str:
+    """All but the leases of the cold start, which have their own row."""
+    events = events | {"cold_start": events.get("cold_start", {}) | {"leases_lost": 0}}
     counts = {key: sum(it.get(key, 0) for it in events.values()) for key in HARMS}
     return ", ".join(f"{count} {key.replace('_', ' ')}" for key, count in counts.items() if count) or "none"
 
@@ -197,7 +199,7 @@ def _fleet(found: Json) -> Shown:
         for title, figure in FLEET.items()
         if title in _FLEET_DRAWN
     }
-    text = table(("One server", *fleets), [*rows, ("Harm", *map(harm, fleets.values()))])
+    text = table(("One server", *fleets), [*rows, ("Other harm", *map(harm, fleets.values()))])
     return Shown(text, Chart("One server and its fleet", _LOWER, bars))
 
 

@@ -42,7 +42,7 @@ class Fleets:
         return {
             "idle": {"cpu_s": 5, "s": 20, "rss_mb": 1234},
             "deploy": {"grpc_bytes": 3e6, "times": {"deny": 0.1, "revocation": 0.2}, "locks_lost": 2},
-            "cold_start": {"times": {"reconnected": 9}},
+            "cold_start": {"times": {"reconnected": 9}, "leases_lost": 7},
         }
 
 
@@ -56,7 +56,7 @@ def test_a_table_gets_its_figures_picture_and_origin_and_the_rest_stays(fleets, 
     assert recording.record(tmp_path, ABOUT, QUIET) == {}
     new, old = (block(root / page.PAGE, "fleet") for root in (tmp_path, PROJECT))
     assert "| Idle: CPU | 25 % of a core | 25 % of a core |" in new
-    assert "| Harm | 2 locks lost |" in new
+    assert "| Other harm | 2 locks lost |" in new
     assert "Some CPU, 2 cores; commit 0123abcd" in new
     assert "1,234 MB" in (tmp_path / page.IMAGES / "bench-fleet.svg").read_text()
     assert (tmp_path / page.PAGE).read_text().replace(new, old) == (PROJECT / page.PAGE).read_text()
