@@ -91,7 +91,8 @@ _pools: WeakSet[Threads] = WeakSet()
 
 
 @atexit.register
-def _wait_for_calls() -> None:
+def wait_for_calls() -> None:
+    """Waits up to EXIT_S. Call it before the process ends other than by `sys.exit`."""
     for _ in range(100):
         if not any(it.is_busy for it in list(_pools)):
             return

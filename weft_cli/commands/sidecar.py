@@ -12,7 +12,7 @@ from weft.kernel import linux
 
 from ..client.api import lazy_api_options
 from ..options.basic import GroupedCommand
-from ..options.sidecar import SUPERVISOR_VARIABLE, linger_option, sidecar_options
+from ..options.sidecar import SUPERVISOR_VARIABLE, linger_option, sidecar_options, silence_grpc
 from ..supervisor.options import INSTANCE_OPTIONS, instance_options, run_instance
 
 if TYPE_CHECKING:
@@ -100,8 +100,7 @@ def command(
         )
     assert credential is not None
     config = _build_config(credential, takeover, params)
-    # Silence gRPC's C core, which prints failed connections to stderr. Weft logs them itself.
-    os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+    silence_grpc()
     if reload:
         _reload(config.state_dir)
     else:

@@ -1,5 +1,6 @@
 """The sidecar options that `weft sidecar` and `weft run` share."""
 
+import os
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
@@ -84,6 +85,11 @@ def sidecar_options(function: FC) -> FC:
     for option in reversed(_OPTIONS):
         function = option(function)
     return function
+
+
+def silence_grpc() -> None:
+    """Call it before gRPC loads. Its C core prints failed connections to stderr, which Weft logs itself."""
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
 
 def sidecar_flags(params: Mapping[str, Any]) -> Iterator[str]:

@@ -4,6 +4,7 @@ import contextlib
 import os
 import signal
 import subprocess
+from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
@@ -13,37 +14,52 @@ from weft.kernel.programs import wait_for_exit
 
 SIGNALLED = 128  # shells report death by signal N as 128 + N
 
-_running: "dict[int, Child]" = {}
+_running: "dict[int, OwnProcess]" = {}
 
 
-class Child:
+class OwnProcess(ABC):
     """A child process in its own process group, so that the terminal's Ctrl-C does not reach it directly."""
 
+    def __init__(self, pid: int) -> None:
+        self.pid = pid
+        self._code: int | None = None
+        _running[pid] = self
+
+    async def wait(self) -> int:
+        """Waits for the process, kills the rest of its group, and returns the exit code."""
+        if self._code is None:
+            await wait_for_exit(self.pid)
+        return self.kill()
+
+    def kill(self) -> int:
+        if self._code is None:
+            _running.pop(self.pid, None)
+            signal_group(self.pid, signal.SIGKILL)
+            self._code = _shell_exit_code(self._collect())
+        return self._code
+
+    def signal(self, number: int) -> None:
+        if self._code is None:
+            os.kill(self.pid, number)
+
+    @abstractmethod
+    def _collect(self) -> int:
+        """Reaps the process. Returns its exit code, or -N after signal N."""
+
+
+class Child(OwnProcess):
     def __init__(self, command: Sequence[str], environment: Mapping[str, str], **how: Any) -> None:
         """Starts `command`. `how` holds further arguments for Popen. Raises EnvironmentProblem."""
         try:
             self._process = start(command, environment, **{"stdin": subprocess.DEVNULL, **how})
         except OSError as error:
             raise EnvironmentProblem(f"failed to start {command[0]} ({error.strerror})") from error
-        self.pid = self._process.pid
-        _running[self.pid] = self
+        super().__init__(self._process.pid)
 
-    async def wait(self) -> int:
-        """Waits for the process, kills the rest of its group, and returns the exit code."""
-        if self._process.returncode is None:
-            await wait_for_exit(self.pid)
-        return self.kill()
-
-    def kill(self) -> int:
-        if _running.pop(self.pid, None):
-            signal_group(self.pid, signal.SIGKILL)
+    def _collect(self) -> int:
         if self._process.stdin is not None:
             self._process.stdin.close()
-        return _shell_exit_code(self._process.wait())
-
-    def signal(self, number: int) -> None:
-        if self._process.returncode is None:
-            os.kill(self.pid, number)
+        return self._process.wait()
 
 
 def start(command: Sequence[str], environment: Mapping[str, str], **how: Any) -> "subprocess.Popen[bytes]":
@@ -81,7 +97,7 @@ def own_groups() -> set[int]:
 
 
 def reap() -> dict[int, int]:
-    """Reaps all children that have exited. Returns exit codes by pid, except those of `Child` objects."""
+    """Reaps all children that have exited. Returns exit codes by pid, except those of an `OwnProcess`."""
     codes = {}
     with contextlib.suppress(ChildProcessError):
         while exited := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):

@@ -129,11 +129,13 @@ def supervise(
     from ..options.sidecar import sidecar_flags
     from .application import Program
     from .child_process import exit_with_signal
+    from .fork import fork_sidecar
     from .hot_restart import SUCCESSOR_VARIABLE
     from .instance import Registration
     from .supervisor import InstanceSupervisor, SupervisorSettings
 
     checks = build_checks(params)
+    fork = fork_sidecar()
     logs.configure(params["log_level"], style=params["log_format"])
     ours = {f"WEFT_{name.upper()}" for name in ("service", "ready_file", "state_dir", *INSTANCE_OPTIONS)}
     is_successor = bool(os.environ.pop(SUCCESSOR_VARIABLE, ""))
@@ -161,8 +163,13 @@ def supervise(
         checks=checks,
         reread=partial(_reparse_options, api, params),
         is_successor=is_successor,
+        fork=fork,
     )
-    code = asyncio.run(InstanceSupervisor(Registration(api, instance), plan, holder).run())
+    try:
+        code = asyncio.run(InstanceSupervisor(Registration(api, instance), plan, holder).run())
+    finally:
+        if fork is not None:
+            fork.kill()  # it may still wait to become the sidecar
     if code >= 0:
         return code
     # Remove the redirect now, because `exit_with_signal` kills us before the caller can, except in PID 1.

@@ -48,9 +48,10 @@ from .application_check import (
     foreign_listeners,
     listeners_at,
 )
-from .child_process import SIGNALLED, Child, reap
+from .child_process import SIGNALLED, Child, OwnProcess, reap
 from .claim import Claim
 from .credential import CredentialFile
+from .fork import Fork
 from .instance import TTL_S, Instance, Registration
 from .process_tree import catches_signal, is_stopped
 from .scratch import Scratch
@@ -102,6 +103,7 @@ class SupervisorSettings:
     checks: Checks
     reread: Callable[[Instance, Mapping[str, str]], tuple[Instance, Checks] | None]
     is_successor: bool = False  # it replaces the supervisor that runs in `state_dir`
+    fork: Fork | None = None  # becomes the first sidecar
 
 
 class InstanceSupervisor:
@@ -115,7 +117,7 @@ class InstanceSupervisor:
         self._claim = Claim(registration)
         self._scratch = Scratch()
         self._credential: CredentialFile | None = None  # set once the id and the state directory are locked
-        self._sidecar: Child | None = None
+        self._sidecar: OwnProcess | None = None
         self._application = Application(plan.application) if plan.application else None
         self._skip_wait = asyncio.Event()
         self._announced = False
@@ -294,10 +296,13 @@ class InstanceSupervisor:
                 flags.append(f"--state-dir={self._plan.state_dir}")
             if not self._is_owner:
                 flags.append("--takeover")
-            self._sidecar = Child(
-                (*own_command(), "sidecar", *self._plan.sidecar, *flags),
-                {**self._plan.environment, SUPERVISOR_VARIABLE: str(os.getpid())},
-            )
+            arguments = ("sidecar", *self._plan.sidecar, *flags)
+            environment = {**self._plan.environment, SUPERVISOR_VARIABLE: str(os.getpid())}
+            if starts == 1 and (fork := self._plan.fork):
+                self._sidecar = fork
+                await fork.run(arguments, environment)
+            else:
+                self._sidecar = Child((*own_command(), *arguments), environment)
             begun = time.monotonic()
             if await self._sidecar.wait() == 2:
                 raise EnvironmentProblem("the sidecar rejected its settings; see the line above")
@@ -739,7 +744,7 @@ class InstanceSupervisor:
         hurried.cancel()
         drain.kill()
 
-    async def _stop_sidecar(self, sidecar: Child) -> None:
+    async def _stop_sidecar(self, sidecar: OwnProcess) -> None:
         sidecar.signal(signal.SIGTERM)
         ending = self._tasks.spawn(sidecar.wait(), "end")
         hurried = self._tasks.spawn(self._skip_wait.wait(), "hurried")
