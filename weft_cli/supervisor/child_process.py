@@ -25,6 +25,11 @@ class OwnProcess(ABC):
         self._code: int | None = None
         _running[pid] = self
 
+    @property
+    def has_ended(self) -> bool:
+        """Whether `wait` or `kill` has seen its end."""
+        return self._code is not None
+
     async def wait(self) -> int:
         """Waits for the process, kills the rest of its group, and returns the exit code."""
         if self._code is None:

@@ -18,6 +18,8 @@ from weft.kernel.aio import run_until_first
 from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.programs import installed_command
 
+from .credential import CredentialFile
+from .drain import Drain
 from .instance import Registration
 from .updates import Inheritance, Request, Step, ask
 
@@ -55,8 +57,27 @@ class Replacement:
         self._taken_over.set()
 
 
-async def inherit(state_dir: Path, registration: Registration) -> Inheritance:
-    """Continues the running supervisor's registration in `registration`. Raises EnvironmentProblem."""
+def inheritance(registration: Registration, credential: CredentialFile, drain: Drain) -> Inheritance:
+    """The old supervisor's answer to `inherit`."""
+    instance, api = registration.instance, registration.api
+    return Inheritance(
+        registry=api.registry,
+        token=api.token,
+        credential=credential.text,
+        is_credential_old=credential.is_old,
+        instance_id=instance.id,
+        port=instance.port,
+        address=instance.address,
+        sidecar_port=instance.sidecar_port,
+        local_address=instance.local_address,
+        is_drained=drain.is_drained,
+        is_outage=drain.is_outage,
+        own_maintenance=drain.own_maintenance,
+    )
+
+
+async def inherit(state_dir: Path, registration: Registration, drain: Drain) -> Inheritance:
+    """Continues the running supervisor's registration and drain. Raises EnvironmentProblem."""
     reply = await asyncio.to_thread(ask, state_dir, Request(Step.INHERIT))
     if reply is None or (old := reply.inheritance) is None:
         raise EnvironmentProblem(f"no supervisor in {state_dir} waits for a successor")
@@ -67,6 +88,8 @@ async def inherit(state_dir: Path, registration: Registration) -> Inheritance:
         instance, address=old.address, sidecar_port=old.sidecar_port, local_address=old.local_address
     )
     registration.adopt(kept, old.token)
+    drain.is_drained, drain.is_outage = old.is_drained, old.is_outage
+    drain.own_maintenance = old.own_maintenance
     return old
 
 

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.weft_cli.supervisor.test_supervisor import PLAN
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import Unavailable
 from weft_cli.client.api import ApiClient
@@ -19,9 +20,9 @@ from weft_cli.supervisor.supervisor import InstanceSupervisor
 async def running(virtual_clock):
     registration = Registration(ApiClient("127.0.0.1:1"), Instance("web", "web-1", port=1))
     registration.detect_outage = lambda: Unavailable("no answer")
-    made = InstanceSupervisor(registration, SimpleNamespace(application=None, is_successor=False))
+    made = InstanceSupervisor(registration, PLAN)
     made._is_ready, made.signals = True, []
-    made._sidecar = SimpleNamespace(pid=os.getpid(), signal=made.signals.append)
+    made._sidecar._process = SimpleNamespace(pid=os.getpid(), signal=made.signals.append)
     before = signal.signal(signal.SIGUSR1, lambda *_: None)
     yield made
     signal.signal(signal.SIGUSR1, before)
@@ -30,7 +31,7 @@ async def running(virtual_clock):
 @pytest.mark.parametrize("is_healthy", [True, False])
 @pytest.mark.parametrize("error", ["", "no answer"])
 async def test_callers_are_warned_of_a_failing_check_that_cannot_be_reported(running, is_healthy, error):
-    running._verdict, running._report_error, tasks = HealthResult(is_healthy), error, Tasks()
+    running._verdict, running._health.report_error, tasks = HealthResult(is_healthy), error, Tasks()
     tasks.spawn(running._warn_callers_loop(), "callers")
     await asyncio.sleep(3)
     await tasks.close()
@@ -39,10 +40,10 @@ async def test_callers_are_warned_of_a_failing_check_that_cannot_be_reported(run
 
 async def test_sidecar_without_a_handler_gets_no_signal(running):
     signal.signal(signal.SIGUSR1, signal.SIG_DFL)
-    running._turn_callers_away()
+    running._sidecar.turn_callers_away()
     assert not running.signals
 
 
 async def test_callers_are_warned_before_the_application_stops(running):
-    await running._drain(stops_application=True)
+    await running._drain.before_end(stops_application=True)
     assert running.signals == [signal.SIGUSR1]

@@ -5,7 +5,6 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
@@ -13,30 +12,30 @@ from tests.support.waiting import eventually
 from weft.kernel.aio import Tasks
 from weft.kernel.readiness import APP_FROZEN, healthy_marker
 from weft_cli.client.api import ApiClient
-from weft_cli.supervisor import process_tree, supervisor, tether
-from weft_cli.supervisor.application_check import HealthResult
+from weft_cli.supervisor import process_tree, sidecar_process, supervisor, tether
+from weft_cli.supervisor.application_check import Checks, HealthResult
 from weft_cli.supervisor.instance import Instance, Registration
+
+PLAN = supervisor.SupervisorSettings((), None, {}, 30.0, None, None, Checks(), lambda *_: None)
 
 
 async def test_sidecar_is_polled_only_while_health_marker_is_missing(tmp_path, monkeypatch):
     asked, tasks, well = [], Tasks(), healthy_marker(tmp_path / "ready")
     frozen = {"reason": APP_FROZEN, "registry_connected": True}
-    monkeypatch.setattr(supervisor, "get_admin_json", lambda *_: asked.append(1) or frozen)
+    monkeypatch.setattr(sidecar_process, "get_admin_json", lambda *_: asked.append(1) or frozen)
     registration = Registration(ApiClient("127.0.0.1:1"), Instance("web", "web-1", port=1))
-    running = supervisor.InstanceSupervisor(
-        registration, SimpleNamespace(application=None, is_successor=False)
-    )
-    running._folder = tmp_path
+    running = supervisor.InstanceSupervisor(registration, PLAN)
+    running._sidecar._folder = tmp_path
     well.touch()
     tasks.spawn(running._watch_connection(None), "servers")
     await asyncio.sleep(60.1)
     assert not asked
     well.unlink()
     await asyncio.sleep(1.4)
-    assert (await running._check_health()).note == APP_FROZEN
+    assert (await running._health.check()).note == APP_FROZEN
     well.touch()
     await asyncio.sleep(3)
-    assert not running._is_frozen
+    assert not running._sidecar.is_app_frozen
     await tasks.close()
 
 
@@ -69,13 +68,11 @@ async def test_status_line_follows_the_application_and_the_sidecar(monkeypatch):
     registration = Registration(ApiClient("127.0.0.1:1"), Instance("web", "web-1", port=1))
     monkeypatch.setattr(supervisor.systemd, "notify", lines.append)
     monkeypatch.setattr(registration, "report_health", lambda *_: None)
-    running = supervisor.InstanceSupervisor(
-        registration, SimpleNamespace(application=None, is_successor=False)
-    )
+    running = supervisor.InstanceSupervisor(registration, PLAN)
     running._exit, running._announced, running._is_ready = asyncio.Future(), True, True
-    monkeypatch.setattr(running, "_check_health", lambda: asyncio.sleep(0, verdict[0]))
+    monkeypatch.setattr(running._health, "check", lambda: asyncio.sleep(0, verdict[0]))
     tasks.spawn(running._report_health_loop(), "health")
-    for verdict[0], running._sidecar_state in (
+    for verdict[0], running._sidecar.state in (
         (HealthResult(True), None),
         (HealthResult(False, "nothing listens"), None),
         (HealthResult(True), {}),

@@ -1,0 +1,126 @@
+"""Checks a supervised instance, and tells the registry the result."""
+
+import asyncio
+import signal
+
+import structlog
+
+from weft.kernel.errors import Unavailable
+from weft.kernel.probe_results import ProbeResult
+from weft.kernel.readiness import APP_BUSY, APP_FROZEN
+
+from ..client.api import ApiError
+from . import exposure
+from .application_check import (
+    HealthResult,
+    check,
+    check_listening,
+    exposed_addresses,
+    foreign_listeners,
+    listeners_at,
+)
+from .drain import Drain
+from .instance import Registration
+from .live_settings import LiveSettings
+from .sidecar_process import SidecarProcess
+from .upstream_readiness import get_admin_json, public_port
+
+STOP_S = 1.0  # the pause after stopping a sidecar whose instance the registry has forgotten
+
+log = structlog.get_logger(__name__)
+
+
+class Health:
+    """`changing` is held for an update, a drain or a hot restart."""
+
+    def __init__(
+        self,
+        registration: Registration,
+        sidecar: SidecarProcess,
+        settings: LiveSettings,
+        drain: Drain,
+        changing: asyncio.Lock,
+    ) -> None:
+        self._registration = registration
+        self._sidecar = sidecar
+        self._settings = settings
+        self._drain = drain
+        self._changing = changing
+        self._foreign_listeners: frozenset[int] = frozenset()
+        self._refusal = ""  # why the registry refused the last report
+        self.report_error = ""  # why the last report failed
+        self.must_resume = False  # re-register, because the registry's record may be missing or outdated
+
+    def note_foreign_listeners(self) -> None:
+        """Call it before the application starts. What listens on its ports by then is not the application."""
+        if port := self._registration.instance.port:
+            others = map(foreign_listeners, self._settings.checks.other_ports)
+            self._foreign_listeners = foreign_listeners(port).union(*others)
+
+    async def is_listening(self) -> bool:
+        return (await check_listening(self._registration.instance.port, self._foreign_listeners)).is_healthy
+
+    async def check(self) -> HealthResult:
+        instance = self._registration.instance
+        if instance.kind:
+            return HealthResult(self._sidecar.ready_file.exists())
+        if not instance.port:
+            return HealthResult(is_healthy=True)
+        if self._sidecar.is_app_frozen:
+            return HealthResult(is_healthy=False, note=APP_FROZEN)
+        of_sidecar = (listeners_at(it.host, it.port) for it in instance.upstreams_on_own_ports)
+        checks, foreign = self._settings.checks, self._foreign_listeners.union(*of_sidecar)
+        verdict = await check(instance.port, checks, foreign)
+        # The sidecar may listen at the machine's address, with the number of an application's port.
+        private = set(instance.ports) - checks.public_ports - {instance.sidecar_port}
+        return (
+            verdict._replace(exposed=exposed_addresses(private, foreign)) if verdict.is_healthy else verdict
+        )
+
+    async def is_due_to_load(self, failure: ProbeResult) -> bool:
+        """Whether the check has failed only because the application is busy, which the sidecar can see."""
+        if failure is ProbeResult.FAILED:
+            return False
+        state = await asyncio.to_thread(get_admin_json, self._sidecar.ready_file, "/ready")
+        return failure.is_due_to_load(is_busy=bool(state.get(APP_BUSY)))
+
+    async def report(self, verdict: HealthResult) -> bool:
+        """Returns whether the registry has the result."""
+        registration = self._registration
+        try:
+            if self.must_resume:
+                port = await asyncio.to_thread(public_port, self._sidecar.ready_file)
+                await asyncio.to_thread(registration.resume, port)
+                self.must_resume = False
+            if verdict.host:
+                await self._settings.follow_application(verdict.host)
+            output = exposure.check_output(verdict.note, verdict.exposed)
+            await asyncio.to_thread(registration.report_health, verdict.is_healthy, output)
+            if self._drain.must_end_maintenance:  # only now: the last report may be of the old application
+                await self._end_maintenance()
+        except ApiError as error:
+            if str(error) != self._refusal:
+                log.warning("failed to report the instance's health", error=str(error))
+            self._refusal = self.report_error = str(error)
+            if error.status == 404:
+                await self._register_again()
+            return False
+        except Unavailable:
+            self.report_error = f"no answer from {registration.api.registry}"
+            return False
+        self._refusal = self.report_error = ""
+        return True
+
+    async def _end_maintenance(self) -> None:
+        if not self._changing.locked():  # or else at the next report
+            async with self._changing:
+                await self._drain.end_maintenance()
+
+    async def _register_again(self) -> None:
+        """Stops the sidecar, so that the supervisor registers the instance again and starts a new one.
+        During an outage, leaves the sidecar running, and lets a later report re-register."""
+        if await asyncio.to_thread(self._registration.detect_outage):
+            self.must_resume = True
+        elif await self._sidecar.is_serving():
+            self._sidecar.signal(signal.SIGTERM)
+            await asyncio.sleep(STOP_S)

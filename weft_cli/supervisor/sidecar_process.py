@@ -1,0 +1,154 @@
+"""The sidecar of a supervised instance: its current process, and what that process says of its state."""
+
+import asyncio
+import contextlib
+import math
+import os
+import signal
+import time
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import structlog
+
+from weft.kernel.aio import next_tick, run_until_first
+from weft.kernel.blocking import on_disk
+from weft.kernel.programs import own_command
+from weft.kernel.readiness import APP_FROZEN, CERTIFICATE_EXPIRED, healthy_marker
+
+from ..options.sidecar import SUPERVISOR_VARIABLE
+from .child_process import Child, OwnProcess
+from .credential import CredentialFile
+from .fork import Fork
+from .instance import Registration
+from .process_tree import catches_signal, is_stopped
+from .scratch import Scratch
+from .upstream_readiness import get_admin_json
+
+POLL_S = 0.05  # for the ready file
+WATCH_S = 1.0  # how often to look whether the sidecar is well
+CONNECTED_S = 2.0  # how often to ask a sidecar that is not well for its state
+RECONNECT_TIMEOUT_S = 30.0  # the time a sidecar gets to reach live servers; it dials at least every 10 s
+END_S = 1.0  # the time to exit after the second SIGTERM
+
+log = structlog.get_logger(__name__)
+
+
+class SidecarProcess:
+    """Runs one sidecar at a time. `fork` becomes the first. Until then, signals have no effect."""
+
+    def __init__(self, fork: Fork | None = None) -> None:
+        self._fork = fork
+        self._scratch = Scratch()
+        self._process: OwnProcess | None = None
+        self.has_served = False
+        self.is_app_frozen = False  # according to the sidecar's probes
+        self.state: Mapping[str, Any] | None = None  # its `/ready`, or None while it is well
+
+    def open(self) -> None:
+        """Makes the folder for the sidecar's files. Raises EnvironmentProblem."""
+        self._folder = self._scratch.folder_with_room()
+
+    def close(self) -> None:
+        self._scratch.close()
+
+    @property
+    def ready_file(self) -> Path:
+        return self._folder / "ready"
+
+    @property
+    def is_started(self) -> bool:
+        return self._process is not None
+
+    @property
+    def is_frozen(self) -> bool:
+        return self._process is not None and is_stopped(self._process.pid)
+
+    async def is_serving(self) -> bool:
+        return await asyncio.to_thread(self.ready_file.exists)
+
+    async def wait_until_serving(self) -> None:
+        while not await self.is_serving():  # noqa: ASYNC110 - another process makes the file
+            await asyncio.sleep(POLL_S)
+
+    async def start(
+        self, credential: CredentialFile, flags: Sequence[str], environment: Mapping[str, str]
+    ) -> None:
+        """Raises EnvironmentProblem."""
+        self._folder = await on_disk(self._folder, self._scratch.folder_with_room)
+        copy = await credential.copy_into(self._folder)
+        arguments = ("sidecar", *flags, "--credential", str(copy), "--ready-file", str(self.ready_file))
+        environment = {**environment, SUPERVISOR_VARIABLE: str(os.getpid())}
+        if self._process is None and self._fork is not None:
+            self._process = self._fork
+            await self._fork.run(arguments, environment)
+        else:
+            self._process = Child((*own_command(), *arguments), environment)
+
+    async def wait(self) -> int:
+        assert self._process is not None
+        return await self._process.wait()
+
+    def remove_markers(self) -> None:
+        self.ready_file.unlink(missing_ok=True)
+        healthy_marker(self.ready_file).unlink(missing_ok=True)
+
+    def signal(self, number: int) -> None:
+        if self._process is not None:
+            self._process.signal(number)
+
+    def kill(self) -> None:
+        if self._process is not None:
+            self._process.kill()
+
+    def turn_callers_away(self) -> None:
+        """The signal would kill a sidecar that is still starting, or is of an older version."""
+        if self._process is not None and catches_signal(self._process.pid, signal.SIGUSR1):
+            self.signal(signal.SIGUSR1)
+
+    async def stop(self, drain_s: float, skip_wait: asyncio.Event) -> None:
+        """Lets the sidecar drain for `drain_s`, or until `skip_wait` is set. Kills it if it does not exit."""
+        if (process := self._process) is None:
+            return
+        process.signal(signal.SIGTERM)
+        try:
+            await asyncio.wait_for(run_until_first(process.wait(), skip_wait.wait()), drain_s)
+        except TimeoutError:
+            process.signal(signal.SIGTERM)  # ends its drain
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(process.wait(), END_S)
+        if not process.has_ended:
+            log.warning("process failed to stop in time; killing it", program="sidecar")
+            process.kill()
+
+    async def watch_connection(
+        self, registration: Registration, credential: CredentialFile, is_announced: Callable[[], bool]
+    ) -> None:
+        """Watches the sidecar's registry connection. While it is down, updates the saved server addresses.
+        Restarts a sidecar that stays disconnected and has no valid certificate, because the servers may now
+        have another root CA."""
+        replace_at = math.inf
+        while True:
+            await next_tick(CONNECTED_S)
+            while healthy_marker(self.ready_file).exists():
+                self.is_app_frozen, self.state, replace_at = False, None, math.inf
+                await next_tick(WATCH_S)
+            state = await asyncio.to_thread(get_admin_json, self.ready_file, "/ready")
+            self.is_app_frozen = state.get("reason") == APP_FROZEN
+            self.state = state if is_announced() else None
+            is_serving = await self.is_serving()
+            if state.get("registry_connected", is_serving):
+                replace_at = math.inf
+                continue
+            await credential.refresh_server_addresses()
+            has_expired = state.get("reason") == CERTIFICATE_EXPIRED
+            is_lost = has_expired or (not is_serving and (credential.is_old or self.has_served))
+            if not is_lost or await asyncio.to_thread(registration.detect_outage) is not None:
+                replace_at = math.inf
+                continue
+            replace_at = min(replace_at, time.monotonic() + RECONNECT_TIMEOUT_S)
+            if time.monotonic() >= replace_at and self.is_started:
+                log.warning("sidecar failed to connect although the registry is up; restarting it")
+                self.kill()
+                replace_at = math.inf
