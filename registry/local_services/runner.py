@@ -1,6 +1,7 @@
 """Runs this node's interval, TTL and alias checks, and deregisters services that stay critical."""
 
 import asyncio
+import itertools
 import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
@@ -27,6 +28,7 @@ from .alias_permissions import PermissionLookup
 from .errors import UnknownService
 from .probes import Prober
 from .registrations import OUTPUT_CHARS_MAX, LocalServices
+from .sidecar_listening import CONNECT_EVERY, is_sidecar_listening
 from .status import CheckResult, Tracker
 
 log = structlog.get_logger(__name__)
@@ -218,18 +220,26 @@ class CheckRunner:
         interval_s = running.check.definition.interval_ms / 1000
         pause_s = 0.0 if running.is_changed else self._random() * min(interval_s, FIRST_PROBE_WITHIN_S)
         spread_s = self._random() * interval_s
-        while True:
+        outcome = CheckResult(CRITICAL, "")
+        for turn in itertools.count():
             await asyncio.sleep(pause_s)
-            hosts = registered_hosts(self._log.view(), running.check) if running.check.from_elsewhere else ()
-            lost_s = self._lag.total_lag_s()
-            outcome = await self._prober.probe(running.check, hosts)
-            if outcome.status == CRITICAL and self._lag.total_lag_s() - lost_s > LATE_PROBE_S:
-                outcome = await self._prober.probe(running.check, hosts)
+            if not (
+                turn % CONNECT_EVERY and outcome.status == PASSING and is_sidecar_listening(running.check)
+            ):
+                outcome = await self._probe(running.check)
             await self._record_and_write(running, outcome)
             pause_s, spread_s = spread_s or interval_s, 0.0
             is_frequent = running.check.type == "tcp" and interval_s <= TOGETHER_INTERVAL_S_MAX
             if is_frequent and outcome.status == PASSING and len(self._running) <= TOGETHER_CHECKS_MAX:
                 pause_s = time_to_next_tick(interval_s)
+
+    async def _probe(self, check: Check) -> CheckResult:
+        hosts = registered_hosts(self._log.view(), check) if check.from_elsewhere else ()
+        lost_s = self._lag.total_lag_s()
+        outcome = await self._prober.probe(check, hosts)
+        if outcome.status == CRITICAL and self._lag.total_lag_s() - lost_s > LATE_PROBE_S:
+            return await self._prober.probe(check, hosts)
+        return outcome
 
     async def _run_ttl_check(self, running: _Running) -> None:
         ttl_s = running.check.definition.ttl_ms / 1000

@@ -28,6 +28,7 @@ SERVER_ONLY = {
         "test_alias_permissions.py::test_server_runs_alias_check_with_registration_token",
         "test_remote_check_policy.py::test_remotely_registered_sidecar_is_probed_at_node_address",
         "test_runner.py::test_a_changed_check_is_probed",
+        "test_runner.py::test_sidecar_check_seldom_connects",
         "test_runner.py::test_service_is_deregistered_after_staying_critical_past_timeout",
         "test_runner.py::test_check_runner_corrects_stale_status_written_by_reregistration",
         "test_runner.py::test_ttl_that_expired_during_downtime_is_critical_on_start",

@@ -38,6 +38,16 @@ def listeners(port: int) -> list[Listener]:
         return []
 
 
+def has_listener(host: str, port: int) -> bool:
+    """Whether a listener of the host's own address family has room for a connection to `host`, an address of
+    this machine. It takes half the time of `listeners`."""
+    try:
+        found = list(_listeners(socket.AF_INET6 if ":" in host else socket.AF_INET, port))
+    except OSError:
+        return False
+    return any(it.accepts_host(host) and not it.is_full for it in found)
+
+
 def _listeners(family: int, port: int) -> Iterator[Listener]:
     for reply in _query_sock_diag(family, port):
         bound_port, address, waiting, backlog, inode = _SOCKET.unpack_from(reply)

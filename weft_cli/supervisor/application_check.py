@@ -5,14 +5,14 @@ import contextlib
 import os
 import re
 import socket
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
 from weft.kernel import dialling
 from weft.kernel.addresses import is_loopback, join_host_port
-from weft.kernel.listening import listeners
+from weft.kernel.listening import Listener, listeners
 from weft.kernel.own_address import address_family
 from weft.kernel.probe_results import ProbeResult, failure_of
 
@@ -20,6 +20,9 @@ LOOPBACK = ("127.0.0.1", "::1")
 CONNECT_S = 1.0
 CHECK_TIMEOUT_S = 4.0  # the timeout of each check; HTTP and gRPC together must fit well within the TTL
 BODY_BYTES_MAX = 1024 * 1024
+
+Find = Callable[[int], list[Listener]]
+"""Replaces `listeners`, so that the steps of one check can share a look-up."""
 
 
 class HealthResult(NamedTuple):
@@ -59,16 +62,20 @@ def listeners_at(host: str, port: int) -> frozenset[int]:
     return frozenset(it.inode for it in listeners(port) if it.host == host)
 
 
-def exposed_addresses(ports: Iterable[int], foreign: frozenset[int] = frozenset()) -> tuple[str, ...]:
+def exposed_addresses(
+    ports: Iterable[int], foreign: frozenset[int] = frozenset(), find: Find | None = None
+) -> tuple[str, ...]:
     """Returns the addresses beyond loopback at which these ports listen."""
-    own = ((it.host, port) for port in ports for it in listeners(port) if it.inode not in foreign)
+    own = ((it.host, port) for port in ports for it in (find or listeners)(port) if it.inode not in foreign)
     return tuple(sorted({join_host_port(host, port) for host, port in own if not is_loopback(host)}))
 
 
-async def check(port: int, checks: Checks, foreign: frozenset[int] = frozenset()) -> HealthResult:
-    verdict = await check_listening(port, foreign)
+async def check(
+    port: int, checks: Checks, foreign: frozenset[int] = frozenset(), find: Find | None = None
+) -> HealthResult:
+    verdict = await check_listening(port, foreign, find)
     for other in checks.other_ports if verdict.is_healthy else ():
-        if not (there := await check_listening(other, foreign)).is_healthy:
+        if not (there := await check_listening(other, foreign, find)).is_healthy:
             return there._replace(host=verdict.host)
     if verdict.is_healthy and checks.http_path:
         at = await check_listening(checks.http_port) if checks.http_port else verdict
@@ -81,11 +88,13 @@ async def check(port: int, checks: Checks, foreign: frozenset[int] = frozenset()
     return verdict
 
 
-async def check_listening(port: int, foreign: frozenset[int] = frozenset()) -> HealthResult:
+async def check_listening(
+    port: int, foreign: frozenset[int] = frozenset(), find: Find | None = None
+) -> HealthResult:
     """Looks for a listener. If none is visible, tries to connect, since a firewall may forward the port."""
-    is_taken = False
+    is_taken, found = False, (find or listeners)(port)
     for host in LOOPBACK:
-        taking = [it for it in listeners(port) if it.accepts_host(host)]
+        taking = [it for it in found if it.accepts_host(host)]
         if taking and all(it.inode in foreign for it in taking):
             is_taken = True
             continue
@@ -94,7 +103,7 @@ async def check_listening(port: int, foreign: frozenset[int] = frozenset()) -> H
     if is_taken:
         note = f"port {port} was taken before the application started; end that process, or change --port"
         return HealthResult(False, note, is_misconfigured=True)
-    own = (it for it in listeners(port) if it.inode not in foreign)
+    own = (it for it in found if it.inode not in foreign)
     if elsewhere := [it.host for it in own if not any(map(it.accepts_host, LOOPBACK))]:
         address = join_host_port(elsewhere[0], port)
         note = f"the application listens on {address} only; bind it to 127.0.0.1 or ::1"

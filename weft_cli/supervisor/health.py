@@ -2,10 +2,12 @@
 
 import asyncio
 import signal
+from functools import cache
 
 import structlog
 
 from weft.kernel.errors import Unavailable
+from weft.kernel.listening import listeners
 from weft.kernel.probe_results import ProbeResult
 from weft.kernel.readiness import APP_BUSY, APP_FROZEN
 
@@ -70,12 +72,12 @@ class Health:
             return HealthResult(is_healthy=False, note=APP_FROZEN)
         of_sidecar = (listeners_at(it.host, it.port) for it in instance.upstreams_on_own_ports)
         checks, foreign = self._settings.checks, self._foreign_listeners.union(*of_sidecar)
-        verdict = await check(instance.port, checks, foreign)
+        verdict = await check(instance.port, checks, foreign, find := cache(listeners))
+        if not verdict.is_healthy:
+            return verdict
         # The sidecar may listen at the machine's address, with the number of an application's port.
         private = set(instance.ports) - checks.public_ports - {instance.sidecar_port}
-        return (
-            verdict._replace(exposed=exposed_addresses(private, foreign)) if verdict.is_healthy else verdict
-        )
+        return verdict._replace(exposed=exposed_addresses(private, foreign, find))
 
     async def is_due_to_load(self, failure: ProbeResult) -> bool:
         """Whether the check has failed only because the application is busy, which the sidecar can see."""

@@ -162,3 +162,21 @@ async def test_check_probes_run_together_when_few_and_are_staggered_when_many(
         await runner.close()
     assert len(probed) == pytest.approx(2 * checks, abs=1)
     assert (probed[checks - 1] - probed[0] < 0.2) == are_together
+
+
+async def test_sidecar_check_seldom_connects_and_still_notices_a_closed_port_at_once(
+    client: Client, virtual_clock
+) -> None:
+    connections, agent, check = [], client.registry.agent, "service:web-sidecar-proxy:1"
+
+    def accept(_reader, writer):
+        connections.append(writer.close())
+
+    async with await asyncio.start_server(accept, "127.0.0.1", port := free_port()):
+        await client.register({"Name": "web", "Port": 1, "Connect": {"SidecarService": {"Port": port}}})
+        await until(lambda: agent.check(check).status == PASSING, "the check passes")
+        await asyncio.sleep(32)
+        assert len(connections) == 4
+        assert agent.check(check).status == PASSING
+    with virtual_clock.within(2):
+        await until(lambda: agent.check(check).status == CRITICAL, "the check fails")

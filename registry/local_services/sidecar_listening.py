@@ -1,0 +1,21 @@
+"""Confirms a sidecar's default TCP check without a connection, which would wake the sidecar every second."""
+
+from weft.kernel.addresses import is_ip, is_loopback, split_host_port
+from weft.kernel.listening import has_listener
+from weft.kernel.own_address import is_local_address
+
+from ..catalog.tables.checks import Check
+from .sidecar_service import LISTEN_CHECK_INTERVAL_MS, LISTEN_CHECK_NAME
+
+CONNECT_EVERY = 10
+"""Every tenth probe does connect, because only a connection meets the firewall. That is Consul's interval."""
+
+
+def is_sidecar_listening(check: Check) -> bool:
+    """Whether the kernel would accept the check's connection. False if unsure, and for other checks."""
+    it = check.definition
+    is_default = (check.name, it.interval_ms) == (LISTEN_CHECK_NAME, LISTEN_CHECK_INTERVAL_MS)
+    if not (is_default and it.tcp) or it.tcp_use_tls or check.from_elsewhere:
+        return False
+    host, port = split_host_port(it.tcp)
+    return is_ip(host) and (is_loopback(host) or is_local_address(host)) and has_listener(host, port)
