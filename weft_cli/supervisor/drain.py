@@ -70,8 +70,11 @@ class Drain:
             return
         self.is_drained = True
         # A maintenance of the operator must outlast the application's restart.
-        self.own_maintenance += await asyncio.to_thread(self._registration.ids_in_use)
+        before = self.own_maintenance
+        self.own_maintenance = before + await asyncio.to_thread(self._registration.ids_in_use)
         await self._drain(stops_application=True)
+        if self.is_outage:  # no maintenance has begun
+            self.own_maintenance = before
 
     def admit(self) -> None:
         self.is_drained = self.is_outage = False

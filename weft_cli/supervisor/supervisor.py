@@ -328,10 +328,12 @@ class InstanceSupervisor:
             self._verdict = verdict
             self._update_status()
             now = time.monotonic()
+            if self._drain.is_drained:  # the application stops on purpose, and then starts anew
+                complain_at = now + SILENT_S
             is_starting = (
                 not (verdict.host or verdict.is_misconfigured or verdict.is_healthy) and now < complain_at
             )
-            if verdict != seen and not is_starting:
+            if verdict != seen and not (is_starting or self._drain.is_drained):
                 seen = verdict
                 if not (verdict.is_healthy or self._exit.done() or self._registration.instance.kind):
                     log.warning("the application is not ready", error=verdict.note)
@@ -418,8 +420,9 @@ class InstanceSupervisor:
         """Ends the drain. Returns why the instance gets no calls yet, or ""."""
         async with self._changing:
             self._drain.admit()
-        if self._drain.must_end_maintenance and not self._health.report_error:
-            return "it is in maintenance"
+        if self._drain.must_end_maintenance:
+            error = self._health.report_error
+            return f"it is in maintenance ({error})" if error else "it is in maintenance"
         return "" if self._status.state in (status.IN_SERVICE, status.CUT_OFF) else str(self._status)
 
     async def _reload(self, environment: Mapping[str, str]) -> None:

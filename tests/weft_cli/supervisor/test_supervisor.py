@@ -5,14 +5,16 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from tests.support.waiting import eventually
 from weft.kernel.aio import Tasks
+from weft.kernel.errors import Unavailable
 from weft.kernel.readiness import APP_FROZEN, healthy_marker
 from weft_cli.client.api import ApiClient
-from weft_cli.supervisor import process_tree, sidecar_process, supervisor, tether
+from weft_cli.supervisor import drain, process_tree, sidecar_process, supervisor, tether
 from weft_cli.supervisor.application_check import Checks, HealthResult
 from weft_cli.supervisor.instance import Instance, Registration
 
@@ -88,3 +90,45 @@ async def test_status_line_follows_the_application_and_the_sidecar(monkeypatch):
         "serving, but cut off: its sidecar reaches no server, and gets no changes",
         "in service",
     ]
+
+
+@pytest.fixture
+async def serving(monkeypatch, virtual_clock):
+    """A supervisor whose application listens, and whose registry takes its reports."""
+    registration = Registration(ApiClient("127.0.0.1:1"), Instance("web", "web-1", port=1))
+    made, tasks = supervisor.InstanceSupervisor(registration, PLAN), Tasks()
+    made._exit, made._announced, made._is_ready = asyncio.Future(), True, True
+    made.verdict, made.warnings = HealthResult(True), []
+    monkeypatch.setattr(made._health, "check", lambda: asyncio.sleep(0, made.verdict))
+    monkeypatch.setattr(made._health, "report", lambda _: asyncio.sleep(0, True))
+    monkeypatch.setattr(supervisor, "log", SimpleNamespace(warning=lambda it, **_: made.warnings.append(it)))
+    tasks.spawn(made._report_health_loop(), "health")
+    await asyncio.sleep(60)
+    yield made
+    await tasks.close()
+
+
+async def test_planned_stop_logs_no_warning_until_the_new_start_is_late(serving):
+    serving._drain.is_drained, serving.verdict = True, HealthResult(False, "nothing listens")
+    await asyncio.sleep(60)
+    await serving._admit()
+    await asyncio.sleep(supervisor.SILENT_S - 1)
+    assert not serving.warnings
+    await asyncio.sleep(2)
+    assert serving.warnings == ["the application is not ready"]
+
+
+async def test_admission_is_not_done_while_a_lost_agent_keeps_the_maintenance(serving):
+    serving._drain.own_maintenance, serving._health.report_error = ["web-1"], "no answer"
+    await asyncio.sleep(2)
+    assert await serving._admit() == "it is in maintenance (no answer)"
+
+
+async def test_drain_in_an_outage_leaves_no_maintenance_to_wait_for(serving, monkeypatch):
+    monkeypatch.setattr(drain, "check_listening", lambda _: asyncio.sleep(0, HealthResult(True)))
+    serving._registration.ids_in_use = lambda: ["web-1"]
+    serving._registration.detect_outage = lambda: Unavailable("no answer")
+    serving._sidecar.turn_callers_away = serving._drain.skip_wait.set
+    await serving._drain.for_unit()
+    assert serving._drain.is_drained
+    assert await serving._admit() == ""
