@@ -1,9 +1,11 @@
 """What holds for every test: its tier, its clock, and the programs that it needs."""
 
+import fcntl
 import os
 import signal
 import sys
 from collections.abc import Generator, Iterator
+from contextlib import suppress
 from ipaddress import ip_address
 from unittest.mock import patch
 
@@ -100,6 +102,17 @@ def door(request: pytest.FixtureRequest) -> Iterator[None]:
         patch("registry.agent_sync.callers.FRESH_S", 0.0),  # tests end a token, and use it at once
     ):
         yield
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, object, object]:
+    """Workers import a file in turn. So only the first compiles it, which costs more than the collecting."""
+    if not isinstance(collector, pytest.Module):
+        return (yield)
+    with collector.path.open() as file:
+        with suppress(OSError):  # NFS locks only a file that is open for writing
+            fcntl.flock(file, fcntl.LOCK_EX)
+        return (yield)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
