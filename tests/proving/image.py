@@ -88,11 +88,6 @@ def make_fresh(tree: Path) -> None:
     _equip(with_packages(base_tree(13), ["curl"]), on_debian_13(tree))
 
 
-def with_compiler() -> Path:
-    """A kept tree of Debian that can compile the hot path."""
-    return with_packages(base_tree(), ["gcc", "libc6-dev", "python3-dev"])
-
-
 def _equip(kept: Path, tree: Path, scenes: Sequence[Scene] = ()) -> None:
     link_tree(kept, tree)
     for venv in (_venv(_debian(scenes), it) for it in scenes if it.requirements):
@@ -146,4 +141,5 @@ def _go_program(sources: Path) -> Path:
 
 if __name__ == "__main__":  # fills the cache, so that no test waits for it
     with ThreadPoolExecutor(2) as pool:
-        list(pool.map(call, (lambda: with_weft(_debian()), _debian_13, go_programs, with_compiler)))
+        trees = (lambda: with_weft(_debian()), _debian_13, lambda: with_weft(base_tree(13), 13))
+        list(pool.map(call, (*trees, go_programs)))

@@ -13,10 +13,7 @@ from pathlib import Path
 import pytest
 
 from release import wheels
-from sidecar.compiled.build import CACHE_VARIABLE
-from tests.proving.image import with_compiler
 from tests.support import external_programs
-from tests.support.cache import CACHE
 from tests.support.debian import base_tree, with_packages
 from tests.support.own_network import outside
 from tests.support.sources import PROJECT
@@ -25,7 +22,6 @@ from tests.support.waiting import eventually
 BASE, BUILD_BASE = "python:3.11-slim", "python:3.11"
 PYTHON = (3, 11)
 PATIENCE_S = 60.0
-EXTENSIONS = CACHE / "image-extensions"  # from earlier builds, by the digests of their inputs
 
 
 def require() -> None:
@@ -133,13 +129,9 @@ def add_application_images(engine: Engine) -> None:
     engine.build(plain + 'CMD ["redis-server", "--protected-mode", "no"]', "redis:7-alpine")
 
 
-def add_bases(engine: Engine, tree: Path) -> None:
-    """Debian's Python stands for the two official images. The compiler saves time by not optimising."""
-    _import(engine, tree, BASE)
-    _import(engine, with_compiler(), BUILD_BASE, "--change=ENV CFLAGS=-O0", "--change=ENV PATH=/usr/bin")
-    EXTENSIONS.mkdir(exist_ok=True)
-    (EXTENSIONS / "Dockerfile").write_text(f"FROM {BUILD_BASE}\nCOPY . /kept\nENV {CACHE_VARIABLE}=/kept\n")
-    engine.ask("build", "-q", "--pull=false", "-t", BUILD_BASE, str(EXTENSIONS), DOCKER_BUILDKIT="0")
+def add_base(engine: Engine) -> None:
+    """Debian's Python stands for the official image."""
+    _import(engine, base_tree(), BASE)
 
 
 def _import(engine: Engine, tree: Path, name: str, *flags: str) -> None:
@@ -152,15 +144,19 @@ def _import(engine: Engine, tree: Path, name: str, *flags: str) -> None:
     assert tar.wait() == 0
 
 
-def build(engine: Engine, folder: Path) -> None:
-    """The image `weft`, from the context of `make dist`: a build has no network here."""
+def build(engine: Engine, folder: Path, tag: str, *, with_compiler: bool) -> None:
+    """Weft's image, from the context of `make dist`: a build has no network here.
+
+    The compiler takes minutes, although it does not optimise. Without it, the image runs as plain Python.
+    """
+    if with_compiler:
+        tree = with_packages(base_tree(), ["gcc", "libc6-dev", "python3-dev"])
+        _import(engine, tree, BUILD_BASE, "--change=ENV CFLAGS=-O0", "--change=ENV PATH=/usr/bin")
+    else:
+        engine.ask("tag", BASE, BUILD_BASE)
     with outside():
         context = wheels.image_context(wheels.build(folder, "sdist"))
-    engine.build(context.read_bytes(), "weft")
-    (stage,) = engine.ask("images", "-q", "--filter=dangling=true").split()
-    container = engine.ask("create", stage, "true")
-    engine.ask("cp", f"{container}:/kept/.", str(EXTENSIONS))
-    engine.ask("rm", container)
+    engine.build(context.read_bytes(), tag)
 
 
 def add_prometheus(engine: Engine) -> None:

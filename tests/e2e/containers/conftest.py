@@ -4,13 +4,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.debian import base_tree
-from tests.support.docker_daemon import Engine, add_bases, build, own_engine
+from tests.support.docker_daemon import Engine, add_base, build, own_engine
 
 
 @pytest.fixture(scope="session")
 def engine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Engine]:
     with own_engine() as running:
-        add_bases(running, base_tree())
-        build(running, tmp_path_factory.mktemp("context"))
+        add_base(running)
+        build(running, tmp_path_factory.mktemp("context"), "weft", with_compiler=False)
         yield running

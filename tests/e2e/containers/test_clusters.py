@@ -6,7 +6,7 @@ from tests.support import external_programs
 from tests.support.clusters_demo import DEMO, tell
 from tests.support.docker_daemon import Engine, add_prometheus
 
-pytestmark = [*map(pytest.mark.peer, ("dockerd", "docker-compose", "prometheus", "curl"))]
+pytestmark = [pytest.mark.long, *map(pytest.mark.peer, ("dockerd", "docker-compose", "prometheus", "curl"))]
 WHOLE, SHORT = ((), 60), (("--cut", "1"), 1)  # the options, and the seconds for which they cut the link
 
 
@@ -15,14 +15,11 @@ def held_by(engine: Engine) -> list[set[str]]:
     return [set(engine.ask(*words).split()) for words in lists]
 
 
-@pytest.mark.parametrize(
-    "runs", [pytest.param([WHOLE, SHORT], marks=pytest.mark.long), [SHORT]], ids=["twice", "short"]
-)
-def test_demo_passes_and_leaves_no_docker_resources(engine: Engine, tmp_path_factory, runs) -> None:
+def test_demo_passes_twice_and_leaves_no_docker_resources(engine: Engine, tmp_path_factory) -> None:
     external_programs.require("docker-compose")
     add_prometheus(engine)
     before = held_by(engine)
-    for options, cut_s in runs:
+    for options, cut_s in WHOLE, SHORT:
         said = tell(engine.beside(DEMO, "--once", *options), tmp_path_factory.mktemp("demo"), steps=9)
         assert f"Cut the link for {cut_s} s" in said
         assert "✓ a server of east does not" in said

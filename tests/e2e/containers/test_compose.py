@@ -123,6 +123,7 @@ def test_service_recovers_after_application_crash(shop: Shop) -> None:
 
 
 @pytest.mark.alone  # calls wait 10 s for the replacement, which takes 6 s on idle cores
+@pytest.mark.long
 def test_image_update_of_only_instance_fails_no_request(shop: Shop) -> None:
     shop.compose("up", "-d", "--scale", "orders=1")
     eventually(lambda: shop.answers(1), "one answers", SOON_S)

@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 
-from tests.support.docker_daemon import Engine
+from tests.support.docker_daemon import Engine, build
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.peer("dockerd"), pytest.mark.peer("debootstrap")]
@@ -27,9 +27,11 @@ def test_image_runs_as_non_root_and_omits_dev_packages(engine: Engine) -> None:
     assert not {"tests", "bench", "pytest"} & set(within.split())
 
 
-def test_image_contains_compiled_proxy_extension(engine: Engine) -> None:
+@pytest.mark.long
+def test_image_contains_compiled_proxy_extension(engine: Engine, tmp_path) -> None:
+    build(engine, tmp_path, "compiled", with_compiler=True)
     ask = "import sidecar.proxy.tcp as it; print(it.__file__)"
-    assert engine.ask("run", "--rm", *LOCKED, "--entrypoint", "python", "weft", "-c", ask).endswith(".so")
+    assert engine.ask("run", "--rm", *LOCKED, "--entrypoint", "python", "compiled", "-c", ask).endswith(".so")
 
 
 def test_image_ships_precompiled_bytecode(engine: Engine) -> None:
