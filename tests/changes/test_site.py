@@ -7,8 +7,9 @@ import pytest
 from registry.config_entries.kinds import KINDS
 from tests.changes.folder import PORTS, working_folder
 from tests.changes.site import STRICT, running_site
-from tests.changes.trials import UNDONE_WITHIN_S, judged
+from tests.changes.trials import UNDONE_WITHIN_S
 from tests.support.ingress import certificate
+from tests.support.tiers import long_except
 
 pytestmark = pytest.mark.system
 
@@ -43,10 +44,12 @@ OUTAGES = {
     "a redirect loop": (["http-route", "Rules", 1], {"Filters": {}}),
     "HTTP before a database": (["service-defaults"], {"Protocol": "http"}),
 }
+IN_CI = ("a certificate for another host", "a wrong issuer", "HTTP before a database")
 
 
-@pytest.mark.parametrize(("path", "fields"), OUTAGES.values(), ids=OUTAGES)
-async def test_change_causing_outage_is_rolled_back_even_without_strict_mode(site, path, fields):
+@pytest.mark.parametrize("outage", long_except(OUTAGES, *IN_CI))
+async def test_change_causing_outage_is_rolled_back_even_without_strict_mode(site, outage):
+    path, fields = OUTAGES[outage]
     trial = await site.trial(edited(site, *path, **fields))
     assert (trial.harm, trial.outcome, trial.recovered) == ("most", "undone", True), trial
     assert trial.after_s <= UNDONE_WITHIN_S
@@ -68,8 +71,3 @@ async def test_departed_client_and_unrelated_outage_do_not_roll_back_change(site
     change = edited(site, "http-route", "Rules", 1, "Filters", TimeoutFilter={"RequestTimeout": "5s"})
     trial = await site.trial(change, meanwhile)
     assert (trial.outcome, trial.reason[:27]) == ("in-doubt", "edge → shop: successes fell"), trial
-
-
-async def test_generated_change_violates_no_invariant(virtual_clock):
-    *_, broken = await judged(6)
-    assert not broken

@@ -168,9 +168,18 @@ INBOUND = (
     "hpack_bomb",
     "huge_headers",
 )
-CASES = [
+
+
+def marks_of(name: str, who: str) -> Iterator[pytest.MarkDecorator]:
     # A throttled sidecar needs thousands of turns to read a burst of resets, and each turn waits for a core.
-    pytest.param(name, who, id=f"{name} by {who}", marks=[pytest.mark.alone] if name == "rapid_reset" else [])
+    if name == "rapid_reset":
+        yield pytest.mark.alone
+    if who == "application" and name in INBOUND:  # CI has the same by a peer
+        yield pytest.mark.long
+
+
+CASES = [
+    pytest.param(name, who, id=f"{name} by {who}", marks=list(marks_of(name, who)))
     for who, names in (("application", ATTACKS), ("peer", INBOUND))
     for name in names
 ]

@@ -98,8 +98,8 @@ async def test_demo_once_passes_with_default_ports_taken_and_cleans_up() -> None
     [
         (signal.SIGINT, "1. "),
         (signal.SIGKILL, "2. "),
-        (signal.SIGTERM, "3. "),
-        (signal.SIGINT, "Ctrl-C ends it"),
+        pytest.param(signal.SIGTERM, "3. ", marks=pytest.mark.long),
+        pytest.param(signal.SIGINT, "Ctrl-C ends it", marks=pytest.mark.long),
     ],
     ids=["SIGINT early", "SIGKILL", "SIGTERM", "SIGINT at the end"],
 )

@@ -30,6 +30,7 @@ from tests.guards.draws import Draws, headers_of, play
 from tests.guards.model import CALLS, VISITS, place_of
 from tests.registry.mesh.clusters import joined
 from tests.support.catalog import proxy, service, stamp
+from tests.support.tiers import first_seeds
 from weft.kernel.spiffe import SpiffeId
 from weft.pb.catalog.v1.change_pb2 import Author
 
@@ -129,8 +130,6 @@ def forwarded(visit, snapshot, router):
     return place_of(target.service, target.port)
 
 
-@pytest.mark.parametrize(
-    "seed", [*range(12), *(pytest.param(it, marks=pytest.mark.long) for it in range(12, 400))]
-)
+@pytest.mark.parametrize("seed", first_seeds(4, of=400))
 def test_random_entries_edits_and_undos_match_model(seed):
     play(Draws(seed, PORTS), CompiledMesh(), steps=8)

@@ -134,7 +134,7 @@ class RunningMesh:
         return "no answer"
 
 
-@pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 20), marks=pytest.mark.long)], ids=str)
+@pytest.mark.parametrize("seeds", [range(1), pytest.param(range(1, 20), marks=pytest.mark.long)], ids=str)
 def test_real_processes_match_model_on_random_entries(tmp_path, seeds):
     with ExitStack() as stack:
         mesh = RunningMesh(tmp_path, stack)

@@ -58,6 +58,7 @@ def test_each_injected_bug_can_be_enabled_and_disabled(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", KILLED_QUICKLY)
+@pytest.mark.system
 def test_selected_injected_bugs_are_detected_within_40_seeds(name: str) -> None:
     assert hunt(name, first=1, runs=40, processes=1), f"{name} survived"
 

@@ -27,9 +27,9 @@ SECOND_RELEASE = "9ff5510fd12b367b823861df45ffb78a7f374b06"
 THIRD_RELEASE = "db217b375903224da1d413a9da5c3e85a6a15924"  # an early 0.3.0
 FOURTH_RELEASE = "c371018b4878d23f5e824e71a28a8373ba67752a"  # 0.3.0
 RELEASES = (FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE)
-# The system tier has the two oldest releases and the newest, so that a new one does not make CI slower.
+# The system tier has the oldest release and the newest, so that a new one does not make CI slower.
 EACH_RELEASE = [
-    pytest.param(it, id=it[:7], marks=[pytest.mark.long] if it in RELEASES[2:-1] else []) for it in RELEASES
+    pytest.param(it, id=it[:7], marks=[pytest.mark.long] if it in RELEASES[1:-1] else []) for it in RELEASES
 ]
 VERSION_0_2 = "abaa7955e2c42859da8e9d0c28d93356083b4ad0"  # older-releases.md has steps for it
 ROOTS = ("weft*", "registry", "sidecar", "ca")

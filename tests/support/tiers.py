@@ -1,6 +1,7 @@
 """A pytest plugin that sorts tests into the tiers of CONTRIBUTING.md. Without `--tier`, all of them run."""
 
 import random
+from collections.abc import Collection
 from itertools import groupby
 from pathlib import Path
 
@@ -23,6 +24,16 @@ HEAVY = tuple(
         "states/",
     )
 )
+
+
+def long_except(cases: Collection[object], *kept: object) -> list[object]:
+    """Parameters of a test. Those that are not `kept` in its own tier are in the long one."""
+    assert set(kept) <= set(cases)
+    return [pytest.param(it, marks=() if it in kept else pytest.mark.long) for it in cases]
+
+
+def first_seeds(kept: int, *, of: int) -> list[object]:
+    return long_except(range(of), *range(kept))
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -1,4 +1,4 @@
-"""Which tests run twice: at a server, and through an agent (`-k through_agent`, in the system tier).
+"""Which tests run twice: at a server, and through an agent (`-k through_agent`, in the system or long tier).
 
 Every asynchronous test below FOLDERS does, unless it is below UI or SERVER_ONLY gives a reason.
 In the second pass, the client of `running_registry` calls an agent whose node is n1.
@@ -6,12 +6,16 @@ The server's node is then `client.registry.node`.
 """
 
 import inspect
+import re
 
 import pytest
 
 FOLDERS = ("tests/registry/api/", "tests/registry/local_services/", "tests/interop/test_consul_api.py")
 UI = "tests/registry/api/ui/"
 THROUGH_AGENT = "through_agent"
+FORWARDED = tuple(f"tests/registry/api/{it}/" for it in ("changes", "connect", "mesh"))
+"""An agent only passes most of these calls on. So their second pass is long, unless the id is GUARDING."""
+GUARDING = re.compile("trap_|acl|right|token|permission|denied|test_apply.py|test_tap.py")
 
 SERVER_ONLY = {
     "it calls the prober, and no registry": ("test_several_addresses.py",),
@@ -79,7 +83,10 @@ _LEFT_OUT = tuple(it for names in SERVER_ONLY.values() for it in names)
 def parametrize(metafunc: pytest.Metafunc) -> None:
     test, is_async = metafunc.definition.nodeid, inspect.iscoroutinefunction(metafunc.function)
     if test.startswith(FOLDERS) and not test.startswith(UI) and is_async:
-        second = pytest.param(True, id=THROUGH_AGENT, marks=pytest.mark.system)
+        is_long = test.startswith(FORWARDED) and not GUARDING.search(test)
+        second = pytest.param(
+            True, id=THROUGH_AGENT, marks=pytest.mark.long if is_long else pytest.mark.system
+        )
         metafunc.parametrize("door", [pytest.param(False, id="at_server"), second], indirect=True)
 
 

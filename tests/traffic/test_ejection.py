@@ -16,6 +16,7 @@ async def set_passing(mesh, name, is_passing):
 
 
 @pytest.mark.parametrize("status", [500, 503])
+@pytest.mark.system
 async def test_broken_instance_is_ejected_and_returns_at_its_first_good_trial(mesh, status):
     a, _ = await mesh.instances("ab")
     await mesh.caller()
@@ -104,6 +105,7 @@ async def test_injected_fault_ejects_nobody(mesh, fault):
     assert not mesh.ejections
 
 
+@pytest.mark.system
 async def test_retries_add_under_a_third_to_the_load_of_a_failing_service(mesh):
     apps = await mesh.instances("ab")
     routes = [{"Destination": {"NumRetries": 3, "RetryOn": ["5xx"]}}]

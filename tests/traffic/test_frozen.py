@@ -12,7 +12,12 @@ from weft.kernel.readiness import APP_FROZEN
 
 
 @pytest.mark.parametrize(
-    ("speaks", "within_s"), [("1", 0.3), ("1", 1), ("1", 3), ("2", 0.1), ("2", 1), ("2", 3)]
+    ("speaks", "within_s"),
+    [
+        ("1", 0.3),
+        ("2", 0.1),
+        *(pytest.param(speaks, it, marks=pytest.mark.long) for speaks in "12" for it in (1, 3)),
+    ],
 )
 async def test_frozen_instance_is_avoided_within_ten_seconds_and_reused_after_recovery(
     mesh, speaks, within_s
@@ -37,6 +42,7 @@ async def test_deadlocked_instance_is_ejected_even_if_it_answers_probes(mesh):
 
 
 @pytest.mark.parametrize("quiet_s", [0, 60, 62, 64])
+@pytest.mark.system
 async def test_a_stream_to_a_frozen_instance_ends_within_thirty_seconds(mesh, quiet_s):
     (a,) = await mesh.instances("a", "2")
     await mesh.caller()
@@ -76,6 +82,7 @@ async def test_short_pause_and_tiny_deadlines_cause_no_ejection(mesh, speaks):
 
 @pytest.mark.parametrize("speaks", "12")
 @pytest.mark.parametrize("minutes", [3, pytest.param(60, marks=pytest.mark.long)])
+@pytest.mark.system
 async def test_long_polls_cause_no_ejection(mesh, monkeypatch, speaks, minutes):
     monkeypatch.setattr("tests.support.virtual_time.JUMPS_MAX", 1_000_000)
     await mesh.instances("ab", speaks)

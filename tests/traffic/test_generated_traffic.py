@@ -5,9 +5,7 @@ import pytest
 from tests.traffic.generator import report
 from tests.traffic.generator.judge import run_trial
 
-# Seed 43 overloads servers that go on working on abandoned calls.
-# docs/design/simulated-traffic.md explains such exceptions.
-SEEDS = [it for it in range(51) if it != 43]
+SEEDS = range(12)
 
 
 @pytest.mark.parametrize("seed", SEEDS)

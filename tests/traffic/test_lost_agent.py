@@ -100,6 +100,7 @@ async def test_new_caller_dials_only_once_it_has_calls(mesh, fleet, passing):
 
 @pytest.mark.parametrize("how", ["silently", "with resets"])
 @pytest.mark.parametrize("lost", ["with its machine", "before"])
+@pytest.mark.system
 async def test_dead_machine_costs_no_call_that_begins_four_seconds_later(mesh, fleet, how, lost):
     await fleet.start("ab", LoadBalancer={"Policy": "round_robin"})
     await mesh.caller()

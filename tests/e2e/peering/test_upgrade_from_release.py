@@ -19,7 +19,7 @@ def stay_peered(clusters, news):
         eventually(lambda it=it: get(it.upstream) == (200, it.peer.encode()), "a call crosses", WITHIN_S)
 
 
-@pytest.mark.parametrize("upgraded", ["inviter", "dialler"])
+@pytest.mark.parametrize("upgraded", ["inviter", pytest.param("dialler", marks=pytest.mark.long)])
 def test_peering_survives_upgrade_and_stream_moves_to_new_gateways(tmp_path, upgraded):
     east, west = both = Cluster(tmp_path, "east", "west"), Cluster(tmp_path, "west", "east")
     with east.processes, west.processes:

@@ -1,6 +1,6 @@
 """The access matrix of an agent, which answers for its own node, and from memory."""
 
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -53,17 +53,10 @@ def at_the_agent(ask: Ask) -> Ask:
 
 
 @pytest.mark.parametrize(
-    ("default_allow", "tokens"),
-    [
-        pytest.param(False, ("management", "nothing", "reads amber", "owns amber"), id="some"),
-        pytest.param(False, TOKENS, id="deny", marks=pytest.mark.system),
-        pytest.param(True, TOKENS, id="allow", marks=pytest.mark.system),
-    ],
+    "default_allow", [False, pytest.param(True, marks=pytest.mark.long)], ids=["deny", "allow"]
 )
 @pytest.mark.system
-async def test_agent_grants_no_more_access_than_servers(
-    tmp_path: Path, default_allow: bool, tokens: Collection[str]
-) -> None:
+async def test_agent_grants_no_more_access_than_servers(tmp_path: Path, default_allow: bool) -> None:
     """Whoever may do everything asks first: what an agent remembers of that is for nobody else."""
     async with (
         filled(tmp_path, default_allow=default_allow) as world,
@@ -74,7 +67,7 @@ async def test_agent_grants_no_more_access_than_servers(
             path = ask.path.partition("?")[0]
             if not path.startswith("/v1/agent/") and (ask.writes or not is_discovery_path(path)):
                 continue  # is a server's alone
-            for token in (*tokens, *GONE):
+            for token in (*TOKENS, *GONE):
                 if not (ask.writes and judge.may(token, ask.needs)):
                     judge.judge(token, ask, await answer(seen, token, ask), world.state, world.state)
     assert not judge.verdict, judge.verdict

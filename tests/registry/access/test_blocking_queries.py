@@ -3,6 +3,8 @@
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from tests.registry.access.requests import Ask, requests
 from tests.registry.access.world import MANAGEMENT, World, filled
 from tests.support.waiting import until
@@ -18,6 +20,7 @@ async def waiting(world: World, ask: Ask) -> str:
     return f"{ask.path}{'&' if '?' in ask.path else '?'}{newest[0]}&wait=60s" if newest else ""
 
 
+@pytest.mark.system
 async def test_trap_26_blocking_queries_fail_after_token_deletion(tmp_path: Path) -> None:
     async with filled(tmp_path, default_allow=False) as world:
         wish = {"SecretID": SECRET, "Policies": [{"Name": "global-management"}]}

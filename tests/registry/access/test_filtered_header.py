@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from tests.registry.access.judge import Heard
 from tests.registry.access.requests import Ask, requests
 from tests.registry.access.world import World, filled
@@ -18,6 +20,7 @@ SILENT = (
 each token is itself."""
 
 
+@pytest.mark.system
 async def test_acl_filtered_lists_set_results_filtered_header(tmp_path: Path) -> None:
     async with filled(tmp_path, default_allow=False) as world:
         wrong, sifted = [], 0

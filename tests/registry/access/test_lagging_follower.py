@@ -83,6 +83,7 @@ def stale(ask: Ask) -> Ask:
     return replace(ask, path=ask.path + ("&stale" if "?" in ask.path else "?stale"))
 
 
+@pytest.mark.system
 async def test_trap_44_a_paused_follower_refuses_a_deleted_token_on_every_route(tmp_path):
     async with behind(tmp_path, is_cut_off=False) as follower:
         world, faults = follower.world, []
@@ -110,6 +111,7 @@ async def test_trap_44_partitioned_follower_accepts_deleted_token_only_for_diagn
         assert (faults, world.state.index) == ([], index)
 
 
+@pytest.mark.system
 async def test_stale_reads_at_partitioned_follower_leak_no_secret(tmp_path):
     async with behind(tmp_path, is_cut_off=True) as follower:
         world = follower.world

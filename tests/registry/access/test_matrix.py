@@ -27,8 +27,9 @@ def test_access_matrix_covers_every_route() -> None:
 
 
 @pytest.mark.parametrize(
-    "default_allow", [False, pytest.param(True, marks=pytest.mark.system)], ids=["deny", "allow"]
+    "default_allow", [False, pytest.param(True, marks=pytest.mark.long)], ids=["deny", "allow"]
 )
+@pytest.mark.system
 async def test_every_route_enforces_token_permissions(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], default_allow: bool
 ) -> None:
@@ -50,7 +51,9 @@ async def test_every_route_enforces_token_permissions(
     assert not judge.verdict, judge.verdict
 
 
-@pytest.mark.parametrize("default_allow", [False, True], ids=["deny", "allow"])
+@pytest.mark.parametrize(
+    "default_allow", [False, pytest.param(True, marks=pytest.mark.long)], ids=["deny", "allow"]
+)
 @pytest.mark.system
 async def test_data_hidden_by_acls_does_not_influence_responses(tmp_path: Path, default_allow: bool) -> None:
     """Not by a count, an order or a status either."""

@@ -149,6 +149,7 @@ async def test_xds_cpu_use_beyond_burst_allowance_is_throttled(monkeypatch):
         assert not waited
 
 
+@pytest.mark.system
 async def test_log_lines_caused_by_xds_client_are_limited(site, token):
     with capture_logs() as lines:
         for first in (0, 1000):

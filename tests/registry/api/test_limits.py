@@ -195,6 +195,7 @@ async def fill(client: Client, mib: int) -> None:
 
 
 @pytest.mark.parametrize("path", ["/v1/kv/big?recurse", "/v1/snapshot"])
+@pytest.mark.system
 async def test_client_that_does_not_read_is_disconnected(client: Client, path: str) -> None:
     await fill(client, 16)
     async with raw(client.registry.http, limit=1024) as slow:
@@ -215,6 +216,7 @@ def test_slow_reader_deadline_uses_average_rate_despite_tcp_bursts(step_s: int, 
     assert (min(spare_s) > 0) == is_served
 
 
+@pytest.mark.system
 async def test_steady_reader_gets_full_response(client: Client) -> None:
     await fill(client, 8)
     async with raw(client.registry.http, limit=4096) as steady:

@@ -189,6 +189,7 @@ _steps = st.lists(st.tuples(st.booleans(), st.integers(0, 3), st.sampled_from("a
 
 @settings(max_examples=200)
 @given(_steps, st.integers(0, 20), st.integers(0, 30))
+@pytest.mark.system
 def test_every_mesh_service_has_stable_unique_address(
     steps: list[tuple[bool, int, str]], began: int, rests: int
 ) -> None:

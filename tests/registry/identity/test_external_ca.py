@@ -96,6 +96,7 @@ async def test_requests_share_one_key_until_it_is_replaced_or_certified():
         assert key_of(await request(client)) not in (key_of(first), key_of(second))
 
 
+@pytest.mark.system
 async def test_every_leaf_verifies_under_every_later_and_earlier_bundle():
     """Nothing waits for a root to retire, and the company gives each certificate the same subject."""
     async with running_registry() as client:

@@ -11,6 +11,7 @@ import os
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 
+import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -145,6 +146,7 @@ async def live(attempts: list[tuple[int, str, int, bool]]) -> None:
 
 @settings(max_examples=30, deadline=None)
 @given(st.lists(ATTEMPTS, max_size=12))
+@pytest.mark.system
 def test_trap_25_rotation_completes_despite_leader_failures(
     attempts: list[tuple[int, str, int, bool]],
 ) -> None:

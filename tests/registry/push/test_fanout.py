@@ -27,6 +27,7 @@ from tests.support.catalog import (
 )
 from tests.support.delta_subscribers import Followers
 from tests.support.proxy_world import add_instance, put
+from tests.support.tiers import first_seeds
 from weft.mesh_client import ON_DEMAND, PATCHES
 from weft.proxy_rules.budget import Cost
 
@@ -89,7 +90,7 @@ def change(world, chance):
             )
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", first_seeds(4, of=12))
 def test_incremental_deltas_match_full_recompilation(world, monkeypatch, seed):
     if seed % 3 == 0:  # upstreams stop fitting, and fit again
         monkeypatch.setattr(outbound, "PROXY_BUDGET", Cost(1900, 100, 100))

@@ -113,6 +113,7 @@ def uncached(edge, path, headers):
 
 
 @pytest.mark.parametrize("proxies", [[], ["127.0.0.1"], ["10.9.9.9"]], ids=["direct", "trusted", "untrusted"])
+@pytest.mark.system
 async def test_trap_11_cached_routing_matches_uncached_routing(edge, proxies):
     await edge.write(gateway(listener(edge.port), TrustedProxies=proxies))
     for seed in range(SEEDS):

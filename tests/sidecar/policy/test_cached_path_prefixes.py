@@ -74,6 +74,7 @@ def judged(rules, matchers, head, rest):
 
 
 @pytest.mark.parametrize("over", [over_http1, over_http2])
+@pytest.mark.system
 def test_trap_11_rules_decide_same_on_cached_prefix_and_full_path(over):
     draw, stems = random.Random(0), 0
     for _ in range(400):

@@ -8,6 +8,7 @@ import pytest
 from sidecar.config.snapshot import EjectionPolicy
 from sidecar.policy.outlier import Rate, rate_outliers
 from tests.sidecar.policy.hosts import Hosts
+from tests.support.tiers import first_seeds
 
 
 @pytest.mark.parametrize("limit", [1, 3, 5])
@@ -89,7 +90,7 @@ def test_instance_that_lets_calls_expire_is_ejected_after_seven_seconds():
     assert hosts.ejected == "a"
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", first_seeds(5, of=20))
 def test_hour_of_random_long_polls_ejects_nobody(seed):
     chance = random.Random(seed)
     limit_s, names = chance.choice((2, 10, 30)), "abcde"[: chance.choice((2, 2, 5))]

@@ -137,6 +137,7 @@ def with_tcp_idle(engine, seconds):
     )
 
 
+@pytest.mark.system
 async def test_tcp_idle_timeout_is_off_by_default_and_counts_both_directions():
     accepted = asyncio.Queue()
 

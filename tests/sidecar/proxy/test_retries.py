@@ -218,6 +218,7 @@ async def test_all_attempts_timing_out_gives_deadline_exceeded(world: World) -> 
     world.check_nothing_left()
 
 
+@pytest.mark.system
 async def test_retry_budget_caps_load_in_total_outage(world: World) -> None:
     """Load on instances that all fail grows by a fifth at most."""
     policy = RetryPolicy(5, frozenset((RetryOn.UNAVAILABLE,)), budget_percent=20, budget_min=0)

@@ -201,6 +201,6 @@ def large_mesh(count):
         yield policy({"from": [{"source": source}]}, name=name, selector={"matchLabels": {"app": name}})
 
 
-@pytest.mark.system
+@pytest.mark.long
 def test_mesh_with_maximum_overrides_is_translated():
     assert len(planned(list(large_mesh(256))).items) == 3 * 256

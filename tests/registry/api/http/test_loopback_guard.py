@@ -62,6 +62,7 @@ def test_trap_1_same_origin_request_is_served() -> None:
 
 
 @given(st.text(max_size=40) | st.from_regex(r"\A[\[\]0-9a-f.:lochst%]{1,30}\Z"))
+@pytest.mark.system
 def test_trap_1_host_check_accepts_only_loopback_names(host: str) -> None:
     if is_loopback_host(host):
         name = host[1:].partition("]")[0] if host.startswith("[") else host.partition(":")[0]
