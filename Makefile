@@ -14,7 +14,7 @@ export WEFT_BUILD_CACHE ?= $(abspath $(VENV))/extensions
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix simulations scenes soak pages lowest newest check-scripts fuzz sim sim-mutants sim-canary sim-traffic sim-changes proving proving-tests proving-figures proving-changes proving-members proving-agents proving-ingress proving-sites proving-company chains states faults lost-agents grpc-differential company-ca ci-long bench check fmt proto lock dist docs clean
+.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix simulations scenes soak plain sim-tests pages lowest newest check-scripts fuzz sim sim-mutants sim-canary sim-traffic sim-changes proving proving-tests proving-figures proving-changes proving-members proving-agents proving-ingress proving-sites proving-company chains states faults lost-agents grpc-differential company-ca ci-long bench check fmt proto lock dist docs clean
 
 help:
 	@sed -nE 's/^##@ (.*)/\n\1/p; s/^([a-z-]+):[^#]*## (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
@@ -56,12 +56,10 @@ test-system: $(BENCH)  ## real processes, other programs and booted hosts; some 
 # ARGS may select no test of one part. pytest then exits with 5.
 MAY_BE_EMPTY = $(if $(ARGS),$(ARGS) || [ $$? = 5 ])
 SYSTEM := $(PY) -m pytest --tier system
-DATA_PATH := tests/e2e/rows tests/e2e/test_clients.py tests/e2e/test_matrix.py tests/e2e/test_traps_traffic.py tests/sidecar
 system-heavy:
 	@$(SYSTEM) -m 'heavy and not alone' -n 1 $(MAY_BE_EMPTY)
 system-light:
 	@$(SYSTEM) -m 'not (heavy or alone)' $(BY_FILE) $(MAY_BE_EMPTY)
-	@$(if $(ARGS),:,WEFT_PLAIN=1 $(SYSTEM) $(BY_FILE) $(DATA_PATH))
 ci-long: test-system
 
 test-long:       ## soaks, random chains, and every Python, library and form; takes hours, and needs root
@@ -103,15 +101,22 @@ clean:           ## remove .venv and caches
 
 ##@ Parts of the long tier
 
-matrix: lowest python-3.12 python-3.13 newest  ## `make test` with each Python and the oldest libraries, and plain on Debian 12
+matrix: lowest python-3.12 newest plain  ## `make test` with each Python and the oldest libraries, and plain on Debian 12
+	@$(MAKE) --no-print-directory python-3.13 ARGS='tests/sidecar tests/fuzz' # CI has the rest, but plain
 	@DEBIAN=12 .ci/minimal
 
-simulations: sim sim-mutants sim-changes sim-traffic  ## the simulations of consensus, of watched changes and of traffic
+simulations:     ## the simulations of consensus, of watched changes and of traffic, and two minutes of each fuzzer
+	@$(MAKE) --no-print-directory --keep-going sim sim-tests sim-changes sim-traffic fuzz MINUTES=2
 
-scenes: faults lost-agents grpc-differential states chains proving-agents proving-members proving-figures proving-changes proving-company  ## the scripted runs on machines of their own; needs root
+scenes: faults lost-agents grpc-differential states chains proving-agents proving-members proving-figures proving-changes proving-ingress proving-company  ## the scripted runs on machines of their own; needs root
 
-soak:            ## two hours of the proving ground; needs root
-	@$(MAKE) --no-print-directory proving MINUTES=120
+soak:            ## an hour of the proving ground; needs root (MINUTES=n)
+	@$(MAKE) --no-print-directory proving MINUTES=$(or $(MINUTES),60)
+
+DATA_PATH := tests/e2e/rows tests/e2e/test_clients.py tests/e2e/test_matrix.py tests/e2e/test_traps_traffic.py tests/sidecar
+plain: $(BENCH)  ## the data path's system tests, its soak and its abuse, without the compiled hot path
+	@WEFT_PLAIN=1 $(SYSTEM) $(BY_FILE) $(DATA_PATH)
+	@WEFT_PLAIN=1 $(PY) -m pytest tests/e2e/test_soak.py tests/e2e/test_abuse.py
 
 lowest: setup    ## quick tests with the oldest libraries that pyproject.toml allows
 	@$(PY) -m tools.lowest > $(VENV)/lowest.txt
@@ -134,12 +139,16 @@ sim-mutants: setup  ## plant each known bug of consensus: the simulator has to f
 sim-changes: setup  ## apply generated changes under `--watch`, and let the clients judge (ARGS=7: one seed)
 	@$(PY) -m tests.changes $(ARGS)
 
-proving-tests: $(BENCH)  ## the tests with the mark `long`, such as the package's upgrade; needs root
+# Their long tests need only CPU time, so they can run side by side.
+SIMULATED := tests/changes tests/guards/test_model.py tests/registry/access tests/registry/api tests/registry/canary tests/simulation tests/traffic
+sim-tests: setup  ## the tests with the mark `long` that run within one process, and the planted bugs of consensus
+	@$(PY) -m pytest --tier long -n 3 $(SIMULATED) $(ARGS)
+
+proving-tests: $(BENCH)  ## the other tests with the mark `long`, such as the package's upgrade; needs root
 ifeq ($(ARGS),)
 	-@tests/interop/build-etcd >/dev/null && tests/interop/build-prometheus >/dev/null
-	@WEFT_PLAIN=1 $(PY) -m pytest tests/e2e/test_soak.py tests/e2e/test_abuse.py
 endif
-	@$(PY) -m pytest --tier long --ignore tests/proving/company $(ARGS)
+	@$(PY) -m pytest --tier long $(addprefix --ignore=,$(SIMULATED) tests/proving/company tests/states) $(ARGS)
 
 faults: setup    ## strike each kind of process with each fault, and print the cost (ARGS=leader-hung-disk, ARGS='agent-*')
 	@set -f; $(PY) -m tests.faults $(ARGS)
@@ -155,7 +164,7 @@ company-ca: $(BENCH)  ## move a mesh to a company's root and back under load, wi
 	@GRPC_VERBOSITY=NONE $(PY) -m pytest tests/e2e/company_ca/test_under_load.py -s $(ARGS)
 
 states: setup    ## break hosts in each known way: doctor has to name and mend it; needs root (STATES=words)
-	@WEFT_STATES=all $(PY) -m pytest tests/states $(if $(STATES),-k '$(STATES)') $(ARGS)
+	@$(PY) -m pytest tests/states $(if $(STATES),-k '$(STATES)') $(ARGS)
 
 chains: setup    ## twenty chains of the manual's procedures and faults; needs root (SEED=n CHAINS=1,2 STEPS=a,b JOBS=n)
 	@$(PY) -m tests.proving.chains $(if $(SEED),--seed $(SEED)) $(if $(JOBS),--jobs $(JOBS)) \

@@ -1,7 +1,6 @@
-"""Runs the table of broken states. CI runs a part of it, and `make states` runs all."""
+"""Runs the table of broken states: `make states`."""
 
 import contextlib
-import os
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,16 +12,7 @@ from tests.states.table import STATES
 from tests.states.ward import Ward
 from tests.support import hosts, nspawn_container
 
-pytestmark = [pytest.mark.peer("go")]
-IN_CI = (
-    "stopped_agent",
-    "misspelt_setting",
-    "deleted_service_token",
-    "fast_clock_on_the_leader",
-    "full_disk_on_the_leader",
-    "removed_agent",
-    "rebuilt_first_server_without_keys",
-)
+pytestmark = [pytest.mark.long, pytest.mark.peer("go")]
 
 
 class Wards:
@@ -63,7 +53,7 @@ def wards() -> Iterator[Wards]:
             yield made
 
 
-@pytest.mark.parametrize("name", list(STATES) if os.environ.get("WEFT_STATES") == "all" else IN_CI)
+@pytest.mark.parametrize("name", STATES)
 def test_doctor_finds_cause_and_its_suggested_fix_works(wards: Wards, name: str, tmp_path: Path) -> None:
     with wards.whole(tmp_path) as ward:
         STATES[name](ward)

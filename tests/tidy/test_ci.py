@@ -29,15 +29,15 @@ class Runner:
         self._write(".ci/run", script)
         for name in re.findall(r"^  \[([\w-]+)\]=", script, re.M):
             self._program(f"bin/{name}", "exit 0")
-        for name in re.findall(r"^tests/\S+", script, re.M):
-            self._program(name, "exit 0")
+        for name in re.findall(r"^ *(tests/\S+)", script, re.M):
+            self._program(name, f'[ "{name}" != "$FAILING" ] || exit 2')
         self._program(".venv/bin/python", "exit 0")
 
     def run(self, *arguments: str, failing: str = "") -> int:
         step = f'echo "$1 peers=$WEFT_REQUIRE_PEERS" >> {self.asked}; [ "$1" != "{failing}" ] || exit 2'
         self._program("bin/make", step)
         self._program(".ci/minimal", f"set minimal; {step}")
-        env = {"PATH": f"{self.folder / 'bin'}:{os.environ['PATH']}", "PYTHON": "true"}
+        env = {"PATH": f"{self.folder / 'bin'}:{os.environ['PATH']}", "PYTHON": "true", "FAILING": failing}
         return subprocess.run([self.folder / ".ci" / "run", *arguments], env=env, cwd="/").returncode
 
     def _program(self, name: str, does: str) -> None:
@@ -63,7 +63,7 @@ def test_minimal_debian_installs_only_packages_in_readme() -> None:
     assert {it for it in packages.split(",") if f"`{it}`" not in readme} <= {"python3", "ca-certificates"}
 
 
-@pytest.mark.parametrize("step", ["check", "docs", FIRST])
+@pytest.mark.parametrize("step", ["check", "docs", FIRST, "tests/interop/install-honcho"])
 def test_failing_step_stops_ci_with_its_exit_code(ci: Runner, step: str) -> None:
     assert ci.run(failing=step) == 2
     assert "test-system" not in ci.asked.read_text()
