@@ -19,10 +19,10 @@ _BY_PACKAGE = {
     "h2": "octets primitives block codec fields placement table decoder encoder varying "
     "abuse outbox stream windows flow connection",
     "http1": "message decoder encoder reader",
-    "policy": "timeouts hashing hedging split",
+    "policy": "timeouts hashing hedging split tokens verdicts",
     "telemetry": "stats",
     "proxy": "exchange tracing upstream pool start request_state route_action "
-    "downstream unframed http1_downstream http1_upstream tcp",
+    "inbound_filters downstream unframed http1_downstream http1_upstream tcp",
 }
 MODULES = tuple(f"sidecar.{package}.{it}" for package, names in _BY_PACKAGE.items() for it in names.split())
 

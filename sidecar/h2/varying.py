@@ -1,5 +1,5 @@
 # Hot path: bench/switch.py
-"""Gives rules the values that stay beside a head, such as a user's token or the end of a path.
+"""Gives rules the values that stay beside a head, such as a header or the end of a path.
 
 Such a value makes no new head. The rule runs again whenever the value differs from that of the last request.
 """
@@ -12,11 +12,11 @@ from .placement import WHOLE_PATH
 class Varying:
     """The parts `reads` of the requests that share one head. `reads` names fields, and WHOLE_PATH."""
 
-    __slots__ = ("_fields", "_head", "_is_known", "_path", "_reads_path", "names")
+    __slots__ = ("_fields", "_head", "_is_known", "_names", "_path", "_reads_path")
 
     def __init__(self, head: Head, reads: frozenset[bytes]) -> None:
         self._head: Head = head.copy_with((), b"")  # the head itself will refer to us, by its plan
-        self.names: frozenset[bytes] = reads - {WHOLE_PATH}
+        self._names: frozenset[bytes] = reads - {WHOLE_PATH}
         self._reads_path: bool = WHOLE_PATH in reads
         self._fields: tuple[Field, ...] = ()
         self._path = b""
@@ -24,7 +24,7 @@ class Varying:
 
     def head_if_changed(self, extra: Extra) -> Head | None:
         """Returns the head with the parts of this request, or None if they equal those of the last."""
-        fields: tuple[Field, ...] = extra.get_fields(self.names) if self.names else ()
+        fields: tuple[Field, ...] = extra.get_fields(self._names) if self._names else ()
         path: bytes = extra.path if self._reads_path else b""
         if self._is_known and path == self._path and fields == self._fields:
             return None
@@ -34,4 +34,4 @@ class Varying:
         return whole
 
     def full_head(self, extra: Extra) -> Head:
-        return self._head.copy_with(extra.get_fields(self.names), extra.path if self._reads_path else b"")
+        return self._head.copy_with(extra.get_fields(self._names), extra.path if self._reads_path else b"")

@@ -7,7 +7,7 @@ from typing import NamedTuple, TypeVar
 from weft.proxy_rules.headers import CALLER, header_spellings
 
 from ..config.admission import Admission, PathPolicy, UnderscoreAction
-from ..h2.block import Head
+from ..h2.block import Block, Head
 from ..h2.fields import request_head
 from .authorize import Verdict
 from .match import Matcher
@@ -26,7 +26,7 @@ class RefusalKind(Enum):
 
 class AdmissionResult(NamedTuple):
     """The decision about an inbound request. `refused` is None if the request is allowed.
-    `head` is normalised, and goes to the application. `request_verdict` may expire."""
+    `head` is normalised, and goes to the application."""
 
     head: Head
     refused: RefusalKind | None = None
@@ -54,11 +54,18 @@ def clean_head(head: Head, names: frozenset[bytes], caller: bytes) -> Head:
 
 
 def admit_request(
-    verdict: Verdict, head: Head, source: str, wall: float, paths: PathPolicy, strict: bool
+    verdict: Verdict,
+    head: Head,
+    source: str,
+    wall: float,
+    paths: PathPolicy,
+    strict: bool,
+    sent: Block | None = None,
 ) -> AdmissionResult:
     """Normalises the request, and decides whether the intentions allow it.
     `source` is the caller's authenticated service, and `verdict` the decision about that caller. `wall` is
-    Unix seconds. Set `strict` if a rate limit or an injected fault matches on the path."""
+    Unix seconds. Set `strict` if a rate limit or an injected fault matches on the path. The request's tokens
+    are in `sent`, or else in `head`."""
     try:
         read = normalize_request(verdict, head, paths, strict)
     except AmbiguousPath as error:
@@ -69,7 +76,7 @@ def admit_request(
         return AdmissionResult(read, RefusalKind.DENIED, verdict.reason)
     if verdict.per_request is None:
         return AdmissionResult(read, None, verdict.reason)
-    request_verdict = verdict.per_request.authorize(read, source, wall)
+    request_verdict = verdict.per_request.authorize(read, source, wall, sent)
     return AdmissionResult(read, refusal_kind(request_verdict), request_verdict.reason, request_verdict)
 
 

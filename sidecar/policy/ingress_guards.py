@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 from dataclasses import replace
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import NamedTuple
 
 from weft.guards.kinds import INVALID_ROUTE, Authorizer, Guards, Jwt, missing_guards
@@ -11,14 +11,14 @@ from weft.kernel.regex import InvalidPattern
 from ..config.admission import ExtAuthz
 from ..config.traffic import HttpMatch, TextKind
 from ..errors import CallerDenied, NotParsed, TokenRefused
-from ..h2.block import Field, Head
-from ..h2.varying import Varying
+from ..h2.block import Block, Field, Head
 from .decisions import RequestValues
 from .inbound import parse_ext_authz, parse_requirement
 from .local_replies import LOCAL_REPLIES, LocalReply
 from .match import Matcher
 from .multi_value import OnAmbiguity
-from .permissions import RequestAuthorizer, RequestVerdict, Verifiers, token_edits
+from .permissions import RequestAuthorizer, Verifiers
+from .verdicts import Findings, VerdictCache, withheld_headers
 
 _DENIED = LOCAL_REPLIES[CallerDenied]._replace(grpc_message="weft: denied by the gateway")
 _NO_TOKEN = LOCAL_REPLIES[TokenRefused]
@@ -32,32 +32,30 @@ class GuardResult(NamedTuple):
 
 
 class _TokenCheck:
-    """Checks the JWTs of the requests that share a head. It remembers the last verdict."""
+    """Checks the JWTs of the requests that share a head."""
 
-    __slots__ = ("_authorizer", "_last", "_varying", "_verifiers")
+    __slots__ = ("_head", "_verdicts")
 
-    def __init__(self, authorizer: RequestAuthorizer, head: Head, verifiers: Verifiers) -> None:
-        self._authorizer = authorizer
-        self._verifiers = verifiers
-        self._varying = Varying(head, authorizer.reads)
-        self._last: tuple[RequestVerdict, GuardResult, tuple[Field, ...]] | None = None
+    def __init__(self, authorizer: RequestAuthorizer, head: Head) -> None:
+        self._head = head.copy_with((), b"")  # the head itself may refer to us, by its plan
+        self._verdicts = VerdictCache(head, authorizer.matcher_reads, partial(_judge_tokens, authorizer))
 
     def __call__(self, values: RequestValues) -> GuardResult:
-        whole = self._varying.head_if_changed(values.extra)
-        if whole or self._last is None or not self._last[0].is_valid_at(values.wall):
-            self._last = None  # also if judging fails
-            full_head = whole or self._varying.full_head(values.extra)
-            verdict = self._authorizer.authorize(full_head, "", values.wall)
-            tokens, claims = token_edits(verdict, self._verifiers)
-            if not verdict.allowed:
-                self._last = verdict, GuardResult(_NO_TOKEN.with_detail(verdict.reason)), ()
-            elif values.per_user.issuperset(dict(claims)):
-                self._last = verdict, GuardResult(None, tokens), claims
-            else:
-                self._last = verdict, GuardResult(None, tokens, claims), ()
-        _, result, values.claims = self._last
-        values.tokens = result.tokens
+        result: GuardResult = self._verdicts.result_for(Block(self._head, values.extra), values.wall)
+        claims = () if result.refusal else self._verdicts.claims
+        if claims and not values.per_user.issuperset(dict(claims)):
+            result, claims = result._replace(claims=claims), ()
+        values.tokens, values.claims = result.tokens, claims
         return result
+
+
+def _judge_tokens(
+    authorizer: RequestAuthorizer, head: Head, sent: Block, wall: float
+) -> tuple[Findings, GuardResult]:
+    verdict = authorizer.authorize(head, "", wall, sent)
+    if not verdict.allowed:
+        return verdict.findings, GuardResult(_NO_TOKEN.with_detail(verdict.reason))
+    return verdict.findings, GuardResult(None, withheld_headers(verdict.findings))
 
 
 def evaluate_guards(
@@ -84,7 +82,7 @@ def evaluate_guards(
         authorizer = RequestAuthorizer(
             f"route {' and '.join(sorted(routes))}", True, (), requirements, verifiers
         )
-        result = values.check(_TokenCheck(authorizer, head, verifiers))
+        result = values.check(_TokenCheck(authorizer, head))
     if result.refusal or not authorizers:
         return result
     if head.method == b"CONNECT":

@@ -1,78 +1,64 @@
 """Sans-IO. Checks each request against an intention's permissions and JWT requirements.
 
-A verdict is a pure function of the head, the caller and the time. Time matters only for tokens, and a verdict
-carries its period of validity. So it holds for each request that agrees in the parts `reads`.
+A verdict is a pure function of the head, the caller and the findings in the request's tokens. So it holds for
+each request that agrees in the parts `matcher_reads`, and for whose tokens the findings hold.
 """
 
-import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from ..config.admission import Permission, Requirement, TokenSource
+from ..config.admission import Permission, Requirement
 from ..config.traffic import HttpMatch
-from ..h2.block import Field, Head
+from ..h2.block import NO_EXTRA, Block, Head
 from .match import Matcher, matcher_inputs
 from .multi_value import OnAmbiguity
 from .normalize import path_variants
 from .tokens import TokenResult, Verifier
+from .verdicts import Finding, Findings
 
 Verifiers = Mapping[str, Verifier]
 
 
 class RequestVerdict(NamedTuple):
-    """The decision about one request, valid from `since` to `until` (Unix seconds).
-    `unproven` is True if the request was denied for lack of a suitable JWT."""
+    """The decision about one request. `unproven` is True if it was denied for lack of a suitable JWT."""
 
     allowed: bool
     reason: str
     unproven: bool = False
-    proofs: tuple[TokenResult, ...] = ()  # the valid tokens that were checked
-    since: float = -math.inf
-    until: float = math.inf
-
-    def is_valid_at(self, now: float) -> bool:
-        return self.since <= now < self.until
-
-    @property
-    def never_expires(self) -> bool:
-        return self.since == -math.inf and self.until == math.inf
+    findings: Findings = ()
 
 
-@dataclass(slots=True)
 class _RequestCheck:
-    """Checks one request's JWTs. Verifies each token once, and tracks how long the result is valid."""
+    """Checks one request's JWTs. Verifies each token once, and records what it finds."""
 
-    head: Head
-    now: float
-    verifiers: Verifiers
-    proofs: dict[str, TokenResult] = field(default_factory=dict)
+    __slots__ = ("_found", "_now", "_request", "_verifiers")
+
+    def __init__(self, request: Block, now: float, verifiers: Verifiers) -> None:
+        self._request = request
+        self._now = now
+        self._verifiers = verifiers
+        self._found: dict[str, tuple[TokenResult, Finding]] = {}
 
     def jwt_error(self, requirement: Requirement) -> str:
         errors = []
         for option in requirement:
-            proof = self.proofs.get(option.provider)
-            if proof is None:
-                proof = self.proofs[option.provider] = self.verifiers[option.provider].verify(self.head)
-            error = proof.error_at(self.now)
-            if not error and not all(map(proof.has_claim, option.claims)):
+            token, finding = self._found.get(option.provider) or self._verify(option.provider)
+            error = finding.error
+            if not error and not all(finding.test_claim(token, it) for it in option.claims):
                 error = f"the token of {option.provider} lacks a claim"
             if not error:
                 return ""
             errors.append(error)
         return errors[0] if errors else ""
 
+    def _verify(self, provider: str) -> tuple[TokenResult, Finding]:
+        verifier = self._verifiers[provider]
+        token = verifier.verify(self._request.head, self._request.extra)
+        found = self._found[provider] = token, Finding(verifier, token, self._now)
+        return found
+
     def make_verdict(self, allowed: bool, reason: str, *, unproven: bool = False) -> RequestVerdict:
-        since, until, valid = -math.inf, math.inf, []
-        for proof in self.proofs.values():
-            for moment in proof.since, proof.until:
-                if since < moment <= self.now:
-                    since = moment
-                elif self.now < moment < until:
-                    until = moment
-            if not proof.error_at(self.now):
-                valid.append(proof)
-        return RequestVerdict(allowed, reason, unproven, tuple(valid), since, until)
+        return RequestVerdict(allowed, reason, unproven, tuple([it for _, it in self._found.values()]))
 
 
 class RequestAuthorizer:
@@ -86,6 +72,7 @@ class RequestAuthorizer:
         "_required",
         "_verifiers",
         "can_allow",
+        "matcher_reads",
         "reads",
         "strict",
     )
@@ -114,13 +101,15 @@ class RequestAuthorizer:
         self.can_allow = any(it.allow for it in permissions) if permissions else allow
         self.strict = any(matches_on_path(it.match) for it in permissions)
         every = [*self._required, *(it.jwt for it in permissions)]
-        self.reads = matcher_inputs(matcher for _, matcher in (*self._permissions, *self._excepted)).union(
+        self.matcher_reads = matcher_inputs(matcher for _, matcher in (*self._permissions, *self._excepted))
+        self.reads = self.matcher_reads.union(
             *(verifiers[it.provider].reads for requirement in every for it in requirement)
         )
 
-    def authorize(self, head: Head, source: str, now: float) -> RequestVerdict:
-        """Allows or denies a request from the authenticated service `source`. `head` must be normalised."""
-        check = _RequestCheck(head, now, self._verifiers)
+    def authorize(self, head: Head, source: str, now: float, sent: Block | None = None) -> RequestVerdict:
+        """Allows or denies a request from the authenticated service `source`. `head` must be normalised.
+        The tokens are in `sent`, or else in `head`."""
+        check = _RequestCheck(sent or Block(head, NO_EXTRA), now, self._verifiers)
         for requirement in self._required:
             if error := check.jwt_error(requirement):
                 return check.make_verdict(False, f"{self._name}: {error}", unproven=True)
@@ -151,19 +140,6 @@ class RequestAuthorizer:
         if lacking:
             return False, f"{self._name}: {lacking}", True
         return False, f"no permission of {self._name} matches", False
-
-
-def token_edits(
-    verdict: RequestVerdict | None, verifiers: Verifiers
-) -> tuple[frozenset[bytes], tuple[Field, ...]]:
-    """The headers with a verified JWT that is not forwarded, and the fields that pass its claims on."""
-    tokens: list[bytes] = []
-    claims: tuple[Field, ...] = ()
-    for proof in verdict.proofs if verdict else ():
-        if (at := proof.location) and at.place is TokenSource.HEADER and not at.forward:
-            tokens.append(at.name.encode())
-        claims += verifiers[proof.provider].payload_header(proof)
-    return frozenset(tokens), claims
 
 
 def matches_on_path(match: HttpMatch | None) -> bool:

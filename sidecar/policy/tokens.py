@@ -1,3 +1,4 @@
+# Hot path: bench/features.py
 """Sans-IO. Finds and verifies the JSON Web Tokens (RFC 7519) of a request.
 
 Following RFC 8725, only public-key algorithms are accepted, each key only for its own algorithms, and never
@@ -7,33 +8,36 @@ Following RFC 8725, only public-key algorithms are accepted, each key only for i
 import math
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from typing import Any, Final
 from urllib.parse import parse_qsl
 
 from weft.kernel.jose import unverified_header, verified_claims
 from weft.proxy_rules.key_sets import Key, parse_jwks
 
 from ..config.admission import Claim, JwtProvider, TokenLocation, TokenSource
-from ..h2.block import Field, Head
+from ..h2.block import NO_EXTRA, Extra, Field, Head
 from ..h2.placement import WHOLE_PATH
 
-TOKEN_BYTES_MAX = 16 * 1024  # a longer token is not cached
 MEMO_BYTES_MAX = 16 * 1024 * 1024  # cached tokens per provider: 10,000 users with tokens of 1.4 kB
 _ENTRY_BYTES = 256  # charged on top of each token
 KEYS_NOT_FETCHED = "are fetched only by sidecars, so the token cannot be checked here"
+_HEADER: Final = TokenSource.HEADER
 
 
-class TokenResult(NamedTuple):
+class TokenResult:
     """The result of verifying a token.
     `claims` are valid from `since` to `until` (Unix seconds). An invalid token has an `error` instead."""
 
-    provider: str
-    error: str = ""
-    claims: Mapping[str, Any] | None = None
-    payload: str = ""  # as in the token: base64url without padding
-    since: float = -math.inf
-    until: float = math.inf
-    location: TokenLocation | None = None
+    __slots__ = ("claims", "error", "forwarded", "location", "provider", "since", "until")
+
+    def __init__(self, provider: str, error: str = "") -> None:
+        self.provider = provider
+        self.error = error
+        self.claims: dict[str, Any] | None = None
+        self.forwarded: tuple[Field, ...] = ()  # the field that gives the claims to the application, if any
+        self.since: float = -math.inf
+        self.until: float = math.inf
+        self.location: TokenLocation | None = None
 
     def error_at(self, now: float) -> str:
         if self.claims is None:
@@ -50,7 +54,7 @@ class TokenResult(NamedTuple):
             return value is claim.value  # 1 equals True
         if claim.is_word and isinstance(value, str):
             value = value.split(" ")
-        return claim.value in value if isinstance(value, list) else value == claim.value
+        return claim.value in value if isinstance(value, list) else bool(value == claim.value)
 
 
 def _noop() -> None:
@@ -80,43 +84,80 @@ class KeySet:
         self.missing = False
 
 
-class Verifier:
-    """Verifies one provider's tokens. `reads` lists the parts of a head that may carry a token."""
+class TokenReader:
+    """Finds the token at one location. `reads` is the part of a request that holds it."""
 
-    __slots__ = ("_keys", "_memo", "_memo_bytes", "_set", "provider", "reads")
+    __slots__ = ("_names", "_prefix", "location", "reads")
+
+    def __init__(self, location: TokenLocation) -> None:
+        self.location = location
+        parts = {TokenSource.COOKIE: b"cookie", TokenSource.QUERY: WHOLE_PATH}
+        self.reads: bytes = parts.get(location.place, location.name.encode())
+        self._names: frozenset[bytes] = frozenset((self.reads,))
+        self._prefix: str = location.value_prefix.lower()
+
+    def read(self, head: Head, extra: Extra) -> str | None:
+        """Returns the token, or None. Duplicates are joined, so they fail verification."""
+        if self.location.place is not _HEADER:
+            return self._read_parameter(head, extra)
+        value = self._read_header(head, extra, b", ")
+        if value is None or value[: len(self._prefix)].lower() != self._prefix:
+            return None
+        return value[len(self._prefix) :].strip()
+
+    def _read_header(self, head: Head, extra: Extra, separator: bytes) -> str | None:
+        values = [it[1] for it in head.fields + extra.get_fields(self._names) if it[0] == self.reads]
+        return separator.join(values).decode("latin-1") if values else None
+
+    def _read_parameter(self, head: Head, extra: Extra) -> str | None:
+        wanted = self.location.name
+        if self.location.place is TokenSource.QUERY:
+            query = (head.path + extra.path).partition(b"?")[2].decode("latin-1")
+            pairs = parse_qsl(query, keep_blank_values=True) if wanted in query or "%" in query else []
+        else:
+            cookies = [it.partition("=") for it in (self._read_header(head, extra, b"; ") or "").split(";")]
+            pairs = [(it[0].strip(), it[2].strip()) for it in cookies]
+        tokens = [value for name, value in pairs if name == wanted]
+        return ",".join(tokens) if tokens else None
+
+
+class Verifier:
+    """Verifies one provider's tokens. `reads` lists the parts of a request that may carry a token."""
+
+    __slots__ = ("_keys", "_memo", "_memo_bytes", "_no_token", "_readers", "_set", "provider", "reads")
 
     def __init__(self, provider: JwtProvider, key_set: KeySet) -> None:
         self.provider = provider
         self._set = key_set
-        self._keys = key_set.keys  # the keys for which `_memo` is valid
-        self._memo = OrderedDict[tuple[int, str], TokenResult]()
+        self._keys: tuple[Key, ...] = key_set.keys  # the keys for which `_memo` is valid
+        self._memo: OrderedDict[tuple[TokenReader, str], TokenResult] = OrderedDict()
         self._memo_bytes = 0
-        parts = {TokenSource.COOKIE: b"cookie", TokenSource.QUERY: WHOLE_PATH}
-        self.reads = frozenset(parts.get(it.place, it.name.encode()) for it in provider.locations)
+        self._readers: list[TokenReader] = [TokenReader(it) for it in provider.locations]
+        self._no_token = TokenResult(provider.name, f"the request has no token of {provider.name}")
+        self.reads = frozenset([it.reads for it in self._readers])
 
-    def verify(self, head: Head) -> TokenResult:
-        """Verifies the request's token. The result depends only on the head and the keys."""
-        name = self.provider.name
+    def verify(self, head: Head, extra: Extra = NO_EXTRA) -> TokenResult:
+        """Verifies the request's token. The result depends only on the request and the keys."""
         if self._keys is not self._set.keys:
             self._keys = self._set.keys
             self._memo, self._memo_bytes = OrderedDict(), 0
-        for at, location in enumerate(self.provider.locations):
-            token = extract_token(head, location)
+        reader: TokenReader
+        for reader in self._readers:
+            token = reader.read(head, extra)
             if token is not None:
-                if not self._keys:
-                    self._set.miss()
-                    return TokenResult(name, f"the keys of {name} {self._set.absent}")
-                return self._memo.get((at, token)) or self._verify_and_cache(at, token)
-        return TokenResult(name, f"the request has no token of {name}")
+                return self._memo.get((reader, token)) or self._verify_and_cache(reader, token)
+        return self._no_token
 
-    def _verify_and_cache(self, at: int, token: str) -> TokenResult:
-        result = self._validate_token(token)._replace(location=self.provider.locations[at])
-        if len(token) <= TOKEN_BYTES_MAX:
-            self._memo[at, token] = result
-            self._memo_bytes += len(token) + _ENTRY_BYTES
-            while self._memo_bytes > MEMO_BYTES_MAX:
-                (_, oldest), _ = self._memo.popitem(last=False)
-                self._memo_bytes -= len(oldest) + _ENTRY_BYTES
+    def _verify_and_cache(self, reader: TokenReader, token: str) -> TokenResult:
+        if not self._keys:
+            self._set.miss()
+            return TokenResult(self.provider.name, f"the keys of {self.provider.name} {self._set.absent}")
+        result = self._memo[reader, token] = self._validate_token(token)
+        result.location = reader.location
+        self._memo_bytes += len(token) + _ENTRY_BYTES
+        while self._memo_bytes > MEMO_BYTES_MAX:
+            (_, oldest), _ = self._memo.popitem(last=False)
+            self._memo_bytes -= len(oldest) + _ENTRY_BYTES
         return result
 
     def _validate_token(self, token: str) -> TokenResult:
@@ -133,8 +174,10 @@ class Verifier:
         expires, begins = _time_claim(claims, "exp", math.inf), _time_claim(claims, "nbf", -math.inf)
         if expires is None or begins is None:
             return TokenResult(name, f"the token of {name} has an invalid exp or nbf claim")
-        skew = self.provider.clock_skew_s
-        return TokenResult(name, "", claims, token.split(".")[1], begins - skew, expires + skew)
+        result, skew = TokenResult(name), self.provider.clock_skew_s
+        result.claims, result.since, result.until = claims, begins - skew, expires + skew
+        result.forwarded = self._payload_header(token)
+        return result
 
     def _verify_signature(self, token: str) -> dict[str, Any] | None:
         """Returns the token's claims if a known key signed it, else None.
@@ -148,10 +191,10 @@ class Verifier:
             self._set.miss()
         return claims
 
-    def payload_header(self, proof: TokenResult) -> tuple[Field, ...]:
+    def _payload_header(self, token: str) -> tuple[Field, ...]:
         if not self.provider.forward_header:
             return ()
-        value = proof.payload.rstrip("=")
+        value = token.split(".")[1].rstrip("=")
         if self.provider.pad_forward_header:
             value += "=" * (-len(value) % 4)
         return ((self.provider.forward_header.encode(), value.encode()),)
@@ -172,21 +215,3 @@ def _time_claim(claims: Mapping[str, Any], name: str, absent: float) -> float | 
     if name in claims and not (-1e15 < value < 1e15):  # rejects NaN, infinity and huge integers
         return None
     return float(value)
-
-
-def extract_token(head: Head, location: TokenLocation) -> str | None:
-    """Returns the token at this location, or None. Duplicates are joined, so they fail verification."""
-    if location.place is TokenSource.HEADER:
-        value = head.value(location.name.encode())
-        prefix = location.value_prefix
-        if value is None or value[: len(prefix)].decode("latin-1").lower() != prefix.lower():
-            return None
-        return value[len(prefix) :].decode("latin-1").strip()
-    if location.place is TokenSource.QUERY:
-        query = head.path.partition(b"?")[2].decode("latin-1")
-        pairs = parse_qsl(query, keep_blank_values=True) if location.name in query or "%" in query else []
-    else:
-        cookies = (head.value(b"cookie") or b"").decode("latin-1")
-        pairs = [(it.partition("=")[0].strip(), it.partition("=")[2].strip()) for it in cookies.split(";")]
-    tokens = [value for name, value in pairs if name == location.name]
-    return ",".join(tokens) if tokens else None

@@ -23,10 +23,9 @@ from ..config.snapshot import Inbound, Protocol
 from ..control_plane.identity import TlsContexts
 from ..errors import AmbiguousRequest, AppUnhealthy, CallerDenied, NotParsed, TokenRefused
 from ..h2 import frames
-from ..h2.block import Block, Field, Head
+from ..h2.block import NO_EXTRA, Block, Field, Head
 from ..h2.outbox import Outbox
 from ..h2.placement import missing_from_head, path_prefix_keys
-from ..h2.varying import Varying
 from ..policy.admit import (
     AdmissionResult,
     RefusalKind,
@@ -46,10 +45,11 @@ from ..policy.match import Matcher, matcher_inputs
 from ..policy.multi_value import OnAmbiguity
 from ..policy.normalize import full_head
 from ..policy.paths import AmbiguousPath
-from ..policy.permissions import matches_on_path, token_edits
+from ..policy.permissions import matches_on_path
 from ..policy.rate_limit import Limiter
 from ..policy.tokens import KeySet
 from ..policy.tunnels import TunnelCleaner
+from ..policy.verdicts import Findings, VerdictCache, withheld_headers
 from ..telemetry.stats import Direction, Telemetry
 from . import reports
 from .app_liveness import AppLiveness
@@ -107,6 +107,7 @@ class InboundManager(ConnectionManager):
         self.own = own
         self._tls = tls
         self._clock = clock
+        self.wall_time = clock.wall
         self._keys = keys
         self.authorizers = authorizers
         self._ext_authz: ExtAuthz | None = None
@@ -216,32 +217,40 @@ class InboundManager(ConnectionManager):
         timeout_s = 0.0 if head.method == b"CONNECT" else self._timeout_s
         identity = str(caller.identity)
         checked = CheckContext(self._ext_authz, fields, identity, str(self.own)) if self._ext_authz else None
-        reads = self._filters_read | (verdict.per_request.reads if verdict.per_request else frozenset())
+        matched = reads = self._filters_read
+        if verdict.per_request is not None:
+            matched, reads = reads | verdict.per_request.matcher_reads, reads | verdict.per_request.reads
         varying = missing_from_head(reads, self.head_fields)
-        if not varying and (result := evaluate(clean)).never_expires:
-            plan.refusal = result.refusal
-            needs_filters = result.needs_filters or timeout_s or checked or self._bans_underscore()
-            if result.refusal or not (needs_filters or self.limit is not None):
-                return plan
-        filters = InboundFilters(self, identity, Varying(clean, varying), evaluate, timeout_s, checked)
-        plan.on_request = filters.on_request
+        if not varying:
+            findings, result = evaluate(clean, Block(head, NO_EXTRA), self.wall_time())
+            if not findings:  # a token may expire
+                plan.refusal = result.refusal
+                needs_filters = (
+                    result.limiters or result.faults or timeout_s or checked or self.bans_underscore()
+                )
+                if result.refusal or not (needs_filters or self.limit is not None):
+                    return plan
+        verdicts = VerdictCache(clean, varying & matched, evaluate)
+        plan.on_request = InboundFilters(self, identity, verdicts, varying, timeout_s, checked).on_request
         return plan
 
-    def _evaluate_request(self, verdict: Verdict, source: str, head: Head) -> FilterResult:
-        """Judges a request from the service `source`. `head` has all that the rules read."""
-        arrived = admit_request(verdict, head, source, self._clock.wall(), self._path_policy(), self._strict)
-        request_verdict, refusal = arrived.request_verdict, _refusal_reply(arrived)
+    def _evaluate_request(
+        self, verdict: Verdict, source: str, head: Head, sent: Block, wall: float
+    ) -> tuple[Findings, FilterResult]:
+        """Judges a request from the service `source`. `head` has all that matchers read."""
+        arrived = admit_request(verdict, head, source, wall, self._path_policy(), self._strict, sent)
+        findings = arrived.request_verdict.findings if arrived.request_verdict else ()
+        refusal = _refusal_reply(arrived)
         if verdict.allowed and head.method == b"CONNECT" and self._http_only:
             # This replaces any denial, because it makes the caller's sidecar wait for an HTTP request.
             refusal = _NOT_PARSED
         if refusal is None and self._unhealthy and not self._is_dialed_directly():
             refusal = _UNHEALTHY
-        dropped, claims = token_edits(request_verdict, self._authorizer.verifiers)
         limiters = matching_rules(self._limiters, arrived.head, source) if self._limiters else ()
         faults = matching_rules(self._faults, arrived.head, source) if self._faults else ()
         if faults and arrived.head.path == WATCH:  # one fault would stop all calls of its client
             faults = [it for it in faults if matches_on_path(it.match)]
-        return FilterResult(refusal, request_verdict, limiters, faults, dropped, claims)
+        return findings, FilterResult(refusal, limiters, faults, withheld_headers(findings))
 
     def tunnel_cleaner(self, conn: Downstream) -> TunnelCleaner | None:
         """Only this side's declaration lets bytes pass unread. Any caller can choose to send a TCP stream."""
@@ -274,12 +283,8 @@ class InboundManager(ConnectionManager):
         exchange.block = Block(exchange.block.head, extra.without(lambda name: b"_" in name))
         return None
 
-    def _bans_underscore(self) -> bool:
+    def bans_underscore(self) -> bool:
         return self._path_policy().underscored is not UnderscoreAction.ALLOW
-
-    def wall_time(self) -> float:
-        """Unix seconds."""
-        return self._clock.wall()
 
     # --- configuration -------------------------------------------------------------------------------
 

@@ -1,24 +1,25 @@
+# Hot path: bench/features.py
 """Inbound checks for each request: rules on varying values, JWTs, limits, authorisers, timeouts, faults."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from math import ceil
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from ..config.admission import Fault
 from ..errors import FaultInjected, RateLimited
-from ..h2.block import Block, Extra, Field, Head
+from ..h2.block import Block, Field
 from ..h2.errors import ErrorCode
-from ..h2.varying import Varying
 from ..policy.ext_authz import Allowed
 from ..policy.faults import NOTHING, Injection, sample_faults
 from ..policy.local_replies import LOCAL_REPLIES, LocalReply
 from ..policy.normalize import move_to_head
-from ..policy.permissions import RequestVerdict
 from ..policy.rate_limit import Limiter, check_limits
+from ..policy.verdicts import VerdictCache
 from ..telemetry.counters import INJECTED, RATE_LIMITED
 from .exchange import Exchange, Plan, count_call, reply_locally
 from .ext_authz import CheckContext
+from .pool import Pool
 from .request_state import delay_request, send_injected_reply, set_deadline, throttle_response
 
 if TYPE_CHECKING:
@@ -28,75 +29,71 @@ _LIMITED = LOCAL_REPLIES[RateLimited]
 _FAULT = LOCAL_REPLIES[FaultInjected]
 
 
-class FilterResult(NamedTuple):
-    refusal: LocalReply | None
-    verdict: RequestVerdict | None = None  # it may expire
-    limiters: Sequence[Limiter] = ()
-    faults: Sequence[Fault] = ()
-    tokens: frozenset[bytes] = frozenset()  # the headers with a verified JWT that is not forwarded
-    claims: tuple[Field, ...] = ()
+class FilterResult:
+    """What the rules decide for a request. `tokens` are the headers with a JWT that is not forwarded."""
 
-    @property
-    def never_expires(self) -> bool:
-        return self.verdict is None or self.verdict.never_expires
+    __slots__ = ("faults", "limiters", "refusal", "tokens")
 
-    @property
-    def needs_filters(self) -> bool:
-        return bool(self.limiters or self.faults or self.tokens or self.claims)
+    def __init__(
+        self,
+        refusal: LocalReply | None,
+        limiters: Sequence[Limiter],
+        faults: Sequence[Fault],
+        tokens: frozenset[bytes],
+    ) -> None:
+        self.refusal = refusal
+        self.limiters = limiters
+        self.faults = faults
+        self.tokens = tokens
 
 
 class InboundFilters:
     """The filters for the requests that share a head on one connection. `on_request` runs for each."""
 
-    __slots__ = ("_caller", "_checked", "_evaluate", "_last_result", "_manager", "_timeout_s", "_varying")
+    __slots__ = ("_bans_underscore", "_caller", "_checked", "_manager", "_reads", "_timeout_s", "_verdicts")
 
     def __init__(
         self,
         manager: "InboundManager",
         caller: str,
-        varying: Varying,
-        evaluate: Callable[[Head], FilterResult],
+        verdicts: VerdictCache,
+        reads: frozenset[bytes],
         timeout_s: float,
         checked: CheckContext | None,
     ) -> None:
-        """`caller` is the proven identity. `timeout_s` limits the response, unless it is 0."""
+        """`caller` is the proven identity. The rules read the parts `reads` beside the head.
+        `timeout_s` limits the response, unless it is 0."""
         self._manager = manager
         self._caller = caller
-        self._varying = varying
-        self._evaluate = evaluate
+        self._verdicts = verdicts
+        self._reads = reads
         self._timeout_s = timeout_s
         self._checked = checked
-        self._last_result: FilterResult | None = None
+        self._bans_underscore: bool = manager.bans_underscore()
 
     def on_request(self, exchange: Exchange) -> None:
-        result = self._evaluate_cached(exchange.block.extra)
-        reply = (
-            result.refusal
-            or self._manager.check_underscores(exchange)
-            or self._check_rate_limits(exchange, result)
-        )
+        result: FilterResult = self._verdicts.result_for(exchange.block, self._manager.wall_time())
+        claims, reply = self._verdicts.claims, result.refusal
+        if reply is None and self._bans_underscore:
+            reply = self._manager.check_underscores(exchange)
+        if reply is None and result.limiters:
+            reply = self._check_rate_limits(exchange, result)
         if reply is not None:
             count_call(exchange)
             reply_locally(exchange, reply)
         elif self._checked is not None:
-            self._manager.authorizers.check(exchange, self._checked, partial(self._on_authorized, result))
+            proceed = partial(self._on_authorized, result, claims)
+            self._manager.authorizers.check(exchange, self._checked, proceed)
         else:
-            _replace_tokens(exchange, result)
+            _replace_tokens(exchange, result.tokens, claims)
             self._send(exchange, result)
 
-    def _evaluate_cached(self, extra: Extra) -> FilterResult:
-        whole = self._varying.head_if_changed(extra)
-        last = self._last_result if whole is None else None
-        if last and (last.verdict is None or last.verdict.is_valid_at(self._manager.wall_time())):
-            return last
-        self._last_result = None  # also if judging fails
-        self._last_result = self._evaluate(whole or self._varying.full_head(extra))
-        return self._last_result
-
-    def _on_authorized(self, result: FilterResult, exchange: Exchange, verdict: Allowed) -> None:
-        _replace_tokens(exchange, result)
+    def _on_authorized(
+        self, result: FilterResult, claims: tuple[Field, ...], exchange: Exchange, verdict: Allowed
+    ) -> None:
+        _replace_tokens(exchange, result.tokens, claims)
         old, block = exchange.plan, exchange.block
-        block = _withhold_headers(block, frozenset(filter(verdict.drops_header, self._varying.names)))
+        block = _withhold_headers(block, frozenset(filter(verdict.drops_header, self._reads)))
         rewrites_path = b":path" in dict(verdict.target)
         exchange.block = verdict.apply_to_block(move_to_head(block) if rewrites_path else block)
         if (fields := verdict.with_target(verdict.filter_headers(old.fields))) != old.fields:
@@ -117,12 +114,13 @@ class InboundFilters:
     def _send_or_inject(self, result: FilterResult, exchange: Exchange) -> None:
         injection = self._sample_faults(exchange, result.faults) if result.faults else NOTHING
         if injection is NOTHING:
-            exchange.plan.pool.send(exchange)
+            pool: Pool = exchange.plan.pool
+            pool.send(exchange)
         else:
             inject_fault(exchange, injection)
 
     def _check_rate_limits(self, exchange: Exchange, result: FilterResult) -> LocalReply | None:
-        refused = check_limits(result.limiters, self._caller, exchange.started) if result.limiters else None
+        refused = check_limits(result.limiters, self._caller, exchange.started)
         if refused is None:
             return None
         limiter, seconds = refused
@@ -140,11 +138,11 @@ class InboundFilters:
         return injection
 
 
-def _replace_tokens(exchange: Exchange, result: FilterResult) -> None:
-    if result.tokens:
-        exchange.block = _withhold_headers(exchange.block, result.tokens)
-    if result.claims:
-        exchange.block = Block(exchange.block.head, exchange.block.extra.with_never_indexed(result.claims))
+def _replace_tokens(exchange: Exchange, tokens: frozenset[bytes], claims: tuple[Field, ...]) -> None:
+    if tokens:
+        exchange.block = _withhold_headers(exchange.block, tokens)
+    if claims:
+        exchange.block = Block(exchange.block.head, exchange.block.extra.with_never_indexed(claims))
 
 
 def _withhold_headers(block: Block, names: frozenset[bytes]) -> Block:

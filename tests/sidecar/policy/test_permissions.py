@@ -1,7 +1,5 @@
 """Permissions and tokens of a rule, against a plain reading of what Consul says of them."""
 
-import math
-
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -42,7 +40,7 @@ def test_first_matching_permission_wins_and_no_match_denies() -> None:
     none = per_request(Permission(True, HttpMatch(TextKind.EXACT, "/b"))).authorize(asked("/a"), "web", NOW)
     assert (none.allowed, none.unproven) == (False, False)
     assert none.reason == "no permission of intention x matches"
-    assert none.never_expires
+    assert not none.findings
 
 
 def test_permissions_declare_fields_that_cache_key_must_include() -> None:
@@ -72,15 +70,10 @@ def test_denial_reports_missing_jwt_or_claim() -> None:
     assert lacking.reason.endswith("the token of a lacks a claim")
 
 
-def test_decision_validity_follows_jwt_nbf_and_exp() -> None:
+def test_decision_follows_jwt_nbf_and_exp() -> None:
     it = per_request(allow=True, jwt=asks("a", "b"))
-    fine = it.authorize(asked(bearer="a"), "web", NOW)
-    assert (fine.since, fine.until) == (-math.inf, NOW + 130)
-    assert fine.is_valid_at(NOW) and not fine.is_valid_at(NOW + 130)
-    late = it.authorize(asked(bearer="a"), "web", NOW + 130)
-    assert not late.allowed and (late.since, late.until) == (NOW + 130, math.inf)
-    early = it.authorize(asked(bearer="b"), "web", NOW - 200)
-    assert not early.allowed and early.until == NOW - 80
+    assert [it.authorize(asked(bearer="a"), "web", NOW + at).allowed for at in (129, 130)] == [True, False]
+    assert [it.authorize(asked(bearer="b"), "web", NOW - at).allowed for at in (81, 80)] == [False, True]
 
 
 requirements = st.sampled_from(
@@ -132,12 +125,3 @@ def test_decisions_match_reference_implementation(
     it = per_request(*said, allow=allow, jwt=jwt)
     judged = it.authorize(asked(path, bearer), source, now)
     assert judged.allowed is expected
-    assert judged.is_valid_at(now)
-    for other in (
-        judged.since,
-        judged.until - 1,
-        (max(judged.since, NOW - 999) + min(judged.until, NOW + 999)) / 2,
-    ):
-        if math.isfinite(other) and judged.is_valid_at(other):
-            again = it.authorize(asked(path, bearer), source, other)
-            assert (again.allowed, again.reason) == (judged.allowed, judged.reason)

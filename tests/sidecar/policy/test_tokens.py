@@ -11,7 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sidecar.config.admission import BEARER, Claim, RemoteKeys, TokenLocation, TokenSource
-from sidecar.policy.tokens import MEMO_BYTES_MAX, TOKEN_BYTES_MAX, TokenResult
+from sidecar.h2.decoder import Decoder
+from sidecar.h2.encoder import Encoder
+from sidecar.policy.tokens import MEMO_BYTES_MAX, TokenResult
 from tests.support.request_heads import NOW, head
 from tests.support.tokens import jwk, jwks, key, provider, token, verifier_of
 from weft.proxy_rules.key_sets import parse_jwks
@@ -94,7 +96,7 @@ def test_arbitrary_bytes_are_rejected_without_crash(first: bytes, second: bytes,
 
 
 def test_very_long_token_is_accepted() -> None:
-    assert not trouble(token({"roles": "y" * TOKEN_BYTES_MAX}))
+    assert not trouble(token({"roles": "y" * 40_000}))
 
 
 def test_issuer_and_audience_are_checked() -> None:
@@ -162,6 +164,8 @@ def test_token_is_read_from_header_query_or_cookie() -> None:
     ):
         proof = verifier.verify(request)
         assert not proof.error_at(NOW) and proof.location is place
+        beside = Decoder(requests=True).decode(Encoder().encode(request.fields))
+        assert verifier.verify(beside.head, beside.extra) is proof
     assert "the request has no token" in verifier.verify(head(path="/t=1")).error
     for twice in (head(path=f"/?t={said}&t={said}"), head(("cookie", f"c={said}; c={said}"))):
         assert "not signed" in verifier.verify(twice).error
@@ -171,7 +175,7 @@ def test_jwt_payload_is_forwarded_unchanged() -> None:
     said = token({"x": "?"})
     for padded in (False, True):
         verifier = verifier_of(provider(forward_header="x-claims", pad_forward_header=padded))
-        ((name, value),) = verifier.payload_header(verifier.verify(head(("authorization", f"Bearer {said}"))))
+        ((name, value),) = verifier.verify(head(("authorization", f"Bearer {said}"))).forwarded
         assert name == b"x-claims" and value.rstrip(b"=").decode() == said.split(".")[1]
         assert not padded or len(value) % 4 == 0
 

@@ -120,7 +120,7 @@ async def test_trap_11_cached_authorization_matches_uncached(service, seed):
         if expected == "0":
             seen, sent = service.app.heads[-1], dict(fields) | {":path": result.head.path.decode()}
             del seen["x-forwarded-client-cert"]
-            if result.request_verdict.proofs:
+            if any(not it.error for it in result.request_verdict.findings):
                 sent["x-claims"] = (sent.get if at.forward else sent.pop)("authorization").split(".")[1]
             assert seen == sent
 

@@ -1,0 +1,91 @@
+# Hot path: bench/features.py
+"""Sans-IO. Caches verdicts by what the rules found in a request's JWTs, instead of by the JWTs.
+
+Users differ in their tokens, but rules tell only a few kinds of them apart. So a request costs a lookup of
+its token and a test of its time and claims, and the rules run once for each kind.
+"""
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from ..config.admission import Claim, TokenSource
+from ..h2.block import Block, Field, Head
+from ..h2.varying import Varying
+from .tokens import TokenResult, Verifier
+
+VERDICTS_MAX: Final = 16  # for one head; a request tries them in turn, and a full cache is emptied
+
+
+class Finding:
+    """All that the rules have learnt of one provider's token. It holds nothing of the user."""
+
+    __slots__ = ("_claims", "error", "location", "verifier")
+
+    def __init__(self, verifier: Verifier, token: TokenResult, now: float) -> None:
+        self.verifier = verifier
+        self.error: str = token.error_at(now)
+        self.location = token.location
+        self._claims: list[tuple[Claim, bool]] = []
+
+    def test_claim(self, token: TokenResult, claim: Claim) -> bool:
+        is_met = token.has_claim(claim)
+        self._claims.append((claim, is_met))
+        return is_met
+
+    def holds_for(self, token: TokenResult, now: float) -> bool:
+        if token.location is not self.location or token.error_at(now) != self.error:
+            return False
+        for claim, is_met in self._claims:  # noqa: SIM110 - a generator would keep this from being compiled
+            if token.has_claim(claim) != is_met:
+                return False
+        return True
+
+
+Findings = tuple[Finding, ...]  # in the order in which the rules asked for the tokens
+Judge = Callable[[Head, Block, float], tuple[Findings, Any]]
+"""Takes the head with all that matchers read, the request with its tokens, and the time in Unix seconds."""
+
+
+def withheld_headers(findings: Findings) -> frozenset[bytes]:
+    """The headers with a valid JWT that is not forwarded."""
+    places = [it.location for it in findings if not it.error]
+    return frozenset(
+        [it.name.encode() for it in places if it and it.place is TokenSource.HEADER and not it.forward]
+    )
+
+
+class VerdictCache:
+    """The results of `judge` for the requests of one head. Matchers read the parts `reads` beside it."""
+
+    __slots__ = ("_judge", "_known", "_varying", "claims")
+
+    def __init__(self, head: Head, reads: frozenset[bytes], judge: Judge) -> None:
+        self._varying = Varying(head, reads)
+        self._judge = judge
+        self._known: list[tuple[Findings, Any]] = []  # for the values that `_varying` saw last
+        self.claims: tuple[Field, ...] = ()  # the fields that pass on the claims of the last request
+
+    def result_for(self, request: Block, now: float) -> Any:
+        whole = self._varying.head_if_changed(request.extra)
+        if whole is None:
+            for findings, result in self._known:
+                if self._check_tokens(findings, request, now):
+                    return result
+        if whole is not None or len(self._known) >= VERDICTS_MAX:
+            self._known.clear()
+        findings, result = self._judge(whole or self._varying.full_head(request.extra), request, now)
+        self._known.append((findings, result))
+        self._check_tokens(findings, request, now)
+        return result
+
+    def _check_tokens(self, findings: Findings, request: Block, now: float) -> bool:
+        """Whether the rules would find the same in this request. If so, `claims` are the request's."""
+        self.claims = ()
+        finding: Finding
+        for finding in findings:
+            token = finding.verifier.verify(request.head, request.extra)
+            if not finding.holds_for(token, now):
+                return False
+            if not finding.error:
+                self.claims += token.forwarded
+        return True
