@@ -23,6 +23,7 @@ from ..policy.rate_limit import Limiter, check_limits
 from ..policy.response_filter import LENGTH, ResponseFilter, edit_extra
 from ..proxy.exchange import Exchange, Plan, count_call, reply_locally, respond
 from ..proxy.ext_authz import CheckContext
+from ..proxy.holding import hold_for_keys
 from ..proxy.route_action import RouteAction
 from ..proxy.start import start_request
 from ..telemetry.counters import FILTERED, RATE_LIMITED
@@ -39,6 +40,7 @@ class _Request(NamedTuple):
     client: Client
     values: RequestValues
     granted: Allowed = UNCHECKED
+    has_waited: bool = False  # for a JWT provider's keys
 
 
 class IngressFilters:
@@ -78,7 +80,7 @@ class IngressFilters:
             self.only_plan = local if routed.refusal else plans[0]
 
     def on_request(self, exchange: Exchange, client: Client, values: RequestValues) -> None:
-        if self.only_plan:
+        if self.only_plan and not values.lacking:
             self._start(client, values, exchange)
             return
         exchange.plan = self._local
@@ -93,6 +95,9 @@ class IngressFilters:
 
     def _authorize_and_send(self, exchange: Exchange, refusal: LocalReply | None, request: _Request) -> None:
         manager, routed, client = self._manager, self._routed, request.client
+        lacking = () if request.has_waited else request.values.lacking
+        if lacking and hold_for_keys(exchange, lacking, partial(self._on_keys_fetched, request)):
+            return
         if refusal:
             count_call(exchange)
             reply_locally(exchange, refusal)
@@ -103,6 +108,9 @@ class IngressFilters:
             manager.engine.authorizers.check(exchange, checked, partial(self._on_authorized, request))
         else:
             self._send(exchange, request)
+
+    def _on_keys_fetched(self, request: _Request, exchange: Exchange) -> None:
+        self._reroute(exchange, request._replace(has_waited=True), limiters=self._limiters)
 
     def _on_authorized(self, request: _Request, exchange: Exchange, verdict: Allowed) -> None:
         """Uses the cached plans, unless the verdict changes something that they hold or depend on."""
@@ -121,8 +129,11 @@ class IngressFilters:
             exchange.block = verdict.apply_to_block(exchange.block)
             self._send(exchange, request)
 
-    def _reroute(self, exchange: Exchange, request: _Request, ago_s: float = 0.0) -> None:
-        """Routes the whole request without a cache. Judges tokens as of `ago_s` seconds ago."""
+    def _reroute(
+        self, exchange: Exchange, request: _Request, ago_s: float = 0.0, limiters: Sequence[Limiter] = ()
+    ) -> None:
+        """Routes the whole request without a cache. Judges tokens as of `ago_s` seconds ago.
+        The request has yet to pass `limiters`."""
         manager, client, granted = self._manager, request.client, request.granted
         # The rules may have changed during the check.
         reads = manager.head_fields | manager.router.reads | manager.reserved_headers
@@ -131,14 +142,14 @@ class IngressFilters:
         values = RequestValues(manager.engine.wall() - ago_s, exchange.block.extra)
         routed = manager.router.route(block.head, values, client, granted if granted.by else None)
         plans = manager.build_plans(exchange.conn, routed, values, client)
-        again = IngressFilters(manager, block.head, routed, plans, ())
+        again = IngressFilters(manager, block.head, routed, plans, limiters)
         if again._cors != self._cors:
             exchange.response_filter = exchange.response_filter or ResponseFilter()
             exchange.response_filter.cors = again._cors
         is_misread = routed.onward and again.dialect != self.dialect
-        again._authorize_and_send(
-            exchange, _OTHER_DIALECT if is_misread else routed.refusal, request._replace(values=values)
-        )
+        refusal = _OTHER_DIALECT if is_misread else routed.refusal
+        refusal = refusal or again._check_rate_limits(client, exchange.conn.outbox.now)
+        again._authorize_and_send(exchange, refusal, request._replace(values=values))
 
     def _send(self, exchange: Exchange, request: _Request) -> None:
         routed = self._routed

@@ -1,7 +1,7 @@
-"""Caches the remote key sets of JWT providers. One task refreshes each set, so no request waits for a fetch.
+"""Caches the remote key sets of JWT providers. One task refreshes each set.
 
-Without keys, the provider's tokens are rejected. While a provider is unreachable, its keys stay valid for a
-bounded time.
+A request waits for a fetch only if it would be refused for lack of a key. While a provider is unreachable,
+its keys stay valid for a bounded time.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
 from weft.kernel.outgoing.outside import get
 from weft.kernel.troubles import TROUBLES, Fault, Part, Trouble
-from weft.proxy_rules.key_sets import JWKS_BYTES_MAX, Key, parse_jwks
+from weft.proxy_rules.key_sets import JWKS_BYTES_MAX, parse_jwks
 
 from ..config.admission import JwtProvider, RemoteKeys
 from ..policy.jwks_refresh import RefreshSchedule
@@ -24,30 +24,47 @@ from ..telemetry.counters import KEY_FETCHES
 from ..telemetry.stats import Telemetry
 
 Fetch = Callable[[str, float, int], Awaitable[bytes]]
+WAITING_MAX = 1024  # requests that wait for one fetch; more are refused at once
 
 log = structlog.get_logger(__name__)
 
 
 class _CacheEntry:
-    def __init__(self, provider: str, remote: RemoteKeys) -> None:
+    def __init__(self, provider: str, remote: RemoteKeys, clock: Clock) -> None:
         self.provider = provider  # for logs and metrics: the first provider with this URI
         self.remote = remote
         self.schedule = RefreshSchedule()
         self.wakeup = asyncio.Event()
-        self.keys = KeySet((), self.on_unknown_key)
+        self.keys = KeySet((), self._refetch)
         self.last_error = ""
         self.task: asyncio.Task[None] | None = None
+        self._clock = clock
+        self._waiting: list[Callable[[], None]] = []
 
-    def on_unknown_key(self) -> None:
-        if not self.keys.missing:
-            self.keys.missing = True
-            self.schedule.on_unknown_key()
+    def _refetch(self, on_ended: Callable[[], None]) -> bool:
+        now = self._clock.monotonic()
+        if self.schedule.on_unknown_key(now):
             self.wakeup.set()
+        is_coming = self.task is not None and self.schedule.expects_keys(now)
+        if not is_coming or len(self._waiting) >= WAITING_MAX:
+            return False
+        self._waiting.append(on_ended)
+        return True
+
+    def release_waiting(self) -> None:
+        for on_ended in self._waiting:
+            asyncio.get_running_loop().call_soon(on_ended)
+        self._waiting.clear()
+
+    def close(self) -> None:
+        if self.task is not None:
+            self.task.cancel()
+        self.task = None
+        self.release_waiting()
 
 
 class KeySets:
-    """The key sets of all JWT providers. `changed` is called when cached token checks become invalid. `fetch`
-    takes a URI, time-out and size limit."""
+    """The key sets of all JWT providers. `fetch` takes a URI, time-out and size limit."""
 
     def __init__(
         self,
@@ -55,14 +72,12 @@ class KeySets:
         clock: Clock,
         draw: Callable[[], float],
         telemetry: Telemetry,
-        changed: Callable[[], None],
         fetch: Fetch = get,
     ) -> None:
         self._tasks = tasks
         self._clock = clock
         self._random = draw
         self._telemetry = telemetry
-        self._changed = changed
         self._fetch = fetch
         self._entries: dict[str, _CacheEntry] = {}  # by URI
 
@@ -70,12 +85,11 @@ class KeySets:
         """Runs one refresh task per remote key set of `providers`. Sets already known keep their keys."""
         wanted = {it.remote.uri: (it.name, it.remote) for it in providers if it.remote is not None}
         for uri in self._entries.keys() - wanted.keys():
-            if task := self._entries.pop(uri).task:
-                task.cancel()
+            self._entries.pop(uri).close()
         for uri, (name, remote) in wanted.items():
             entry = self._entries.get(uri)
             if entry is None:
-                entry = self._entries[uri] = _CacheEntry(name, remote)
+                entry = self._entries[uri] = _CacheEntry(name, remote, self._clock)
                 entry.task = self._tasks.spawn(self._refresh_loop(entry), f"key set of {name}")
             entry.remote = remote
 
@@ -100,6 +114,7 @@ class KeySets:
             while True:
                 await self._wait_until_due(entry)
                 await self._refresh(entry)
+                entry.release_waiting()
                 TROUBLES.set_for(entry, [failing] if entry.last_error else [])
         finally:
             TROUBLES.set_for(entry, ())
@@ -124,7 +139,8 @@ class KeySets:
             log.info("JWKS fetch recovered", provider=entry.provider)
         entry.last_error = ""
         entry.schedule.on_success(self._clock.monotonic(), remote.cache_s, self._random())
-        self._store_keys(entry, keys)
+        if keys != entry.keys.keys:  # a new object empties the caches of verified tokens
+            entry.keys.keys = keys
 
     def _on_fetch_failed(self, entry: _CacheEntry, error_text: str) -> None:
         self._telemetry.count(KEY_FETCHES, entry.provider, "failed").value += 1
@@ -133,14 +149,6 @@ class KeySets:
         if error_text != entry.last_error:
             log.warning("failed to fetch JWKS", provider=entry.provider, error=error_text[:300])
         entry.last_error = error_text
-        stale = entry.schedule.is_stale(now)
-        if stale and entry.keys.keys:
+        if entry.schedule.is_stale(now) and entry.keys.keys:
             log.error("cached JWKS expired", provider=entry.provider)
-        self._store_keys(entry, () if stale else entry.keys.keys)
-
-    def _store_keys(self, entry: _CacheEntry, keys: tuple[Key, ...]) -> None:
-        """Stores the keys, and invalidates the cached token checks if the keys changed. Also invalidates them
-        after a token named an unknown key, so that the token can trigger another fetch."""
-        if entry.keys.missing or keys != entry.keys.keys:
-            entry.keys.replace_keys(keys)
-            self._changed()
+            entry.keys.keys = ()

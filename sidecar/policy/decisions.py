@@ -11,6 +11,7 @@ from typing import Generic, TypeVar
 from ..h2.block import NO_EXTRA, Extra, Field, Head
 from ..h2.decoder import HEAD_BYTES_MAX
 from .match import Matcher
+from .tokens import KeySet
 
 T = TypeVar("T")
 Result = TypeVar("Result", bound=Hashable)
@@ -22,7 +23,7 @@ _NO_NAMES = frozenset[bytes]()
 class RequestValues:
     """What one request has beside its head, and the edits that its checks make there."""
 
-    __slots__ = ("checks", "claims", "extra", "keeps_path", "per_user", "tokens", "wall")
+    __slots__ = ("checks", "claims", "extra", "keeps_path", "lacking", "per_user", "tokens", "wall")
 
     def __init__(self, wall: float, extra: Extra = NO_EXTRA, per_user: frozenset[bytes] = _NO_NAMES) -> None:
         """`wall` is Unix seconds. The gateway puts its own headers `per_user` beside the head too."""
@@ -32,6 +33,7 @@ class RequestValues:
         self.checks: list[tuple[Check, Hashable]] = []
         self.tokens = _NO_NAMES  # the headers with a verified JWT that is not forwarded
         self.claims: tuple[Field, ...] = ()
+        self.lacking: tuple[KeySet, ...] = ()  # the request is refused, but newer keys might admit it
         self.keeps_path = True  # otherwise only the query stays
 
     def check(self, check: Callable[["RequestValues"], Result]) -> Result:

@@ -18,7 +18,8 @@ from .local_replies import LOCAL_REPLIES, LocalReply
 from .match import Matcher
 from .multi_value import OnAmbiguity
 from .permissions import RequestAuthorizer, Verifiers
-from .verdicts import Findings, VerdictCache, withheld_headers
+from .tokens import KeySet
+from .verdicts import Findings, VerdictCache, lacking_key_sets, withheld_headers
 
 _DENIED = LOCAL_REPLIES[CallerDenied]._replace(grpc_message="weft: denied by the gateway")
 _NO_TOKEN = LOCAL_REPLIES[TokenRefused]
@@ -41,7 +42,8 @@ class _TokenCheck:
         self._verdicts = VerdictCache(head, authorizer.matcher_reads, partial(_judge_tokens, authorizer))
 
     def __call__(self, values: RequestValues) -> GuardResult:
-        result: GuardResult = self._verdicts.result_for(Block(self._head, values.extra), values.wall)
+        result: GuardResult
+        result, values.lacking = self._verdicts.result_for(Block(self._head, values.extra), values.wall)
         claims = () if result.refusal else self._verdicts.claims
         if claims and not values.per_user.issuperset(dict(claims)):
             result, claims = result._replace(claims=claims), ()
@@ -51,11 +53,11 @@ class _TokenCheck:
 
 def _judge_tokens(
     authorizer: RequestAuthorizer, head: Head, sent: Block, wall: float
-) -> tuple[Findings, GuardResult]:
-    verdict = authorizer.authorize(head, "", wall, sent)
-    if not verdict.allowed:
-        return verdict.findings, GuardResult(_NO_TOKEN.with_detail(verdict.reason))
-    return verdict.findings, GuardResult(None, withheld_headers(verdict.findings))
+) -> tuple[Findings, tuple[GuardResult, tuple[KeySet, ...]]]:
+    allowed, reason, _, findings = authorizer.authorize(head, "", wall, sent)
+    if not allowed:
+        return findings, (GuardResult(_NO_TOKEN.with_detail(reason)), lacking_key_sets(findings))
+    return findings, (GuardResult(None, withheld_headers(findings)), ())
 
 
 def evaluate_guards(

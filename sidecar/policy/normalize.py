@@ -3,7 +3,7 @@
 from collections.abc import Container, Iterable
 
 from ..config.admission import PathPolicy
-from ..h2.block import Block, Field, Head
+from ..h2.block import Block, Field, Head, NeverIndexed
 from ..h2.fields import request_head, trailers_head
 from .header_edits import with_path
 from .paths import normalize_path, without_parameters
@@ -36,7 +36,8 @@ def full_head(block: Block) -> Head:
 
 
 def move_to_head(block: Block, names: Container[bytes] = ()) -> Block:
-    moved = (it.to_field() for it in block.extra if it.name in names)
+    """The moved fields still enter no dynamic table, since one may hold a token."""
+    moved = (NeverIndexed((it.name, it.value())) for it in block.extra if it.name in names)
     extra = block.extra.without(names.__contains__)
     extra.path = b""
     return Block(request_head((*with_path(block.head.fields, block.path()), *moved)), extra)

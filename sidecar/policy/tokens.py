@@ -15,7 +15,7 @@ from weft.kernel.jose import unverified_header, verified_claims
 from weft.proxy_rules.key_sets import Key, parse_jwks
 
 from ..config.admission import Claim, JwtProvider, TokenLocation, TokenSource
-from ..h2.block import NO_EXTRA, Extra, Field, Head
+from ..h2.block import NO_EXTRA, Extra, Field, Head, NeverIndexed
 from ..h2.placement import WHOLE_PATH
 
 MEMO_BYTES_MAX = 16 * 1024 * 1024  # cached tokens per provider: 10,000 users with tokens of 1.4 kB
@@ -28,11 +28,12 @@ class TokenResult:
     """The result of verifying a token.
     `claims` are valid from `since` to `until` (Unix seconds). An invalid token has an `error` instead."""
 
-    __slots__ = ("claims", "error", "forwarded", "location", "provider", "since", "until")
+    __slots__ = ("claims", "error", "forwarded", "lacks_key", "location", "provider", "since", "until")
 
-    def __init__(self, provider: str, error: str = "") -> None:
+    def __init__(self, provider: str, error: str = "", lacks_key: bool = False) -> None:
         self.provider = provider
         self.error = error
+        self.lacks_key = lacks_key  # newer keys might verify the token
         self.claims: dict[str, Any] | None = None
         self.forwarded: tuple[Field, ...] = ()  # the field that gives the claims to the application, if any
         self.since: float = -math.inf
@@ -57,31 +58,25 @@ class TokenResult:
         return claim.value in value if isinstance(value, list) else bool(value == claim.value)
 
 
-def _noop() -> None:
-    """Does nothing. The default `miss` callback, since static keys cannot be fetched again."""
+Refetch = Callable[[Callable[[], None]], bool]
+"""Asks for new keys. Returns whether it will call its argument, later, when a fetch has ended."""
+
+
+def _never_refetch(on_ended: Callable[[], None]) -> bool:
+    return False
 
 
 class KeySet:
-    """A JWT provider's current keys.
-    The callback `miss` runs if a token names an unknown key. `missing` is True while that key is being
-    fetched. `absent` is the reason that error messages give if there are no keys."""
+    """A JWT provider's current keys. `absent` is the reason that error messages give if there are none."""
 
-    __slots__ = ("absent", "keys", "miss", "missing")
+    __slots__ = ("absent", "keys", "refetch")
 
     def __init__(
-        self,
-        keys: tuple[Key, ...],
-        miss: Callable[[], None] = _noop,
-        absent: str = "have not been fetched",
+        self, keys: tuple[Key, ...], refetch: Refetch = _never_refetch, absent: str = "have not been fetched"
     ) -> None:
         self.keys = keys
-        self.miss = miss
-        self.missing = False
+        self.refetch = refetch
         self.absent = absent
-
-    def replace_keys(self, keys: tuple[Key, ...]) -> None:
-        self.keys = (*keys,)  # a new object, so that verifiers clear their caches
-        self.missing = False
 
 
 class TokenReader:
@@ -124,11 +119,11 @@ class TokenReader:
 class Verifier:
     """Verifies one provider's tokens. `reads` lists the parts of a request that may carry a token."""
 
-    __slots__ = ("_keys", "_memo", "_memo_bytes", "_no_token", "_readers", "_set", "provider", "reads")
+    __slots__ = ("_keys", "_memo", "_memo_bytes", "_no_token", "_readers", "key_set", "provider", "reads")
 
     def __init__(self, provider: JwtProvider, key_set: KeySet) -> None:
         self.provider = provider
-        self._set = key_set
+        self.key_set = key_set
         self._keys: tuple[Key, ...] = key_set.keys  # the keys for which `_memo` is valid
         self._memo: OrderedDict[tuple[TokenReader, str], TokenResult] = OrderedDict()
         self._memo_bytes = 0
@@ -138,8 +133,8 @@ class Verifier:
 
     def verify(self, head: Head, extra: Extra = NO_EXTRA) -> TokenResult:
         """Verifies the request's token. The result depends only on the request and the keys."""
-        if self._keys is not self._set.keys:
-            self._keys = self._set.keys
+        if self._keys is not self.key_set.keys:
+            self._keys = self.key_set.keys
             self._memo, self._memo_bytes = OrderedDict(), 0
         reader: TokenReader
         for reader in self._readers:
@@ -150,8 +145,8 @@ class Verifier:
 
     def _verify_and_cache(self, reader: TokenReader, token: str) -> TokenResult:
         if not self._keys:
-            self._set.miss()
-            return TokenResult(self.provider.name, f"the keys of {self.provider.name} {self._set.absent}")
+            name = self.provider.name
+            return TokenResult(name, f"the keys of {name} {self.key_set.absent}", lacks_key=True)
         result = self._memo[reader, token] = self._validate_token(token)
         result.location = reader.location
         self._memo_bytes += len(token) + _ENTRY_BYTES
@@ -162,9 +157,14 @@ class Verifier:
 
     def _validate_token(self, token: str) -> TokenResult:
         name = self.provider.name
-        claims = self._verify_signature(token)
+        # PyJWT would decode all three parts here too: a third of the time for an RS256 token of 1 kB.
+        header = unverified_header(token.partition(".")[0] + "..")
+        key_id = str(header.get("kid") or "") if header else ""
+        keys = [it for it in self._keys if not key_id or it.key_id in ("", key_id)]
+        claims = verified_claims(token, [(it.key, it.algorithms) for it in keys]) if header else None
         if claims is None:
-            return TokenResult(name, f"the token is not signed by a key of {name}")
+            is_new_key = bool(header) and not (key_id and any(it.key_id == key_id for it in keys))
+            return TokenResult(name, f"the token is not signed by a key of {name}", is_new_key)
         if self.provider.issuer and claims.get("iss") != self.provider.issuer:
             return TokenResult(name, f"the token's issuer does not match {name}")
         audiences = claims.get("aud")
@@ -179,25 +179,13 @@ class Verifier:
         result.forwarded = self._payload_header(token)
         return result
 
-    def _verify_signature(self, token: str) -> dict[str, Any] | None:
-        """Returns the token's claims if a known key signed it, else None.
-        Requests a refresh of the key set if the signing key may be a new one."""
-        if (header := unverified_header(token)) is None:
-            return None
-        key_id = str(header.get("kid") or "")
-        keys = ((it.key, it.algorithms) for it in self._keys if not key_id or it.key_id in ("", key_id))
-        claims = verified_claims(token, keys)
-        if claims is None and not (key_id and any(it.key_id == key_id for it in self._keys)):
-            self._set.miss()
-        return claims
-
     def _payload_header(self, token: str) -> tuple[Field, ...]:
         if not self.provider.forward_header:
             return ()
         value = token.split(".")[1].rstrip("=")
         if self.provider.pad_forward_header:
             value += "=" * (-len(value) % 4)
-        return ((self.provider.forward_header.encode(), value.encode()),)
+        return (NeverIndexed((self.provider.forward_header.encode(), value.encode())),)
 
 
 def inline_keys(provider: JwtProvider) -> KeySet:

@@ -11,7 +11,7 @@ from typing import Any, Final
 from ..config.admission import Claim, TokenSource
 from ..h2.block import Block, Field, Head
 from ..h2.varying import Varying
-from .tokens import TokenResult, Verifier
+from .tokens import KeySet, TokenResult, Verifier
 
 VERDICTS_MAX: Final = 16  # for one head; a request tries them in turn, and a full cache is emptied
 
@@ -19,11 +19,12 @@ VERDICTS_MAX: Final = 16  # for one head; a request tries them in turn, and a fu
 class Finding:
     """All that the rules have learnt of one provider's token. It holds nothing of the user."""
 
-    __slots__ = ("_claims", "error", "location", "verifier")
+    __slots__ = ("_claims", "error", "lacks_key", "location", "verifier")
 
     def __init__(self, verifier: Verifier, token: TokenResult, now: float) -> None:
         self.verifier = verifier
         self.error: str = token.error_at(now)
+        self.lacks_key: bool = token.lacks_key
         self.location = token.location
         self._claims: list[tuple[Claim, bool]] = []
 
@@ -33,7 +34,9 @@ class Finding:
         return is_met
 
     def holds_for(self, token: TokenResult, now: float) -> bool:
-        if token.location is not self.location or token.error_at(now) != self.error:
+        if token.location is not self.location or token.lacks_key != self.lacks_key:
+            return False
+        if token.error_at(now) != self.error:
             return False
         for claim, is_met in self._claims:  # noqa: SIM110 - a generator would keep this from being compiled
             if token.has_claim(claim) != is_met:
@@ -52,6 +55,11 @@ def withheld_headers(findings: Findings) -> frozenset[bytes]:
     return frozenset(
         [it.name.encode() for it in places if it and it.place is TokenSource.HEADER and not it.forward]
     )
+
+
+def lacking_key_sets(findings: Findings) -> tuple[KeySet, ...]:
+    """The key sets whose next version might verify a token."""
+    return tuple([it.verifier.key_set for it in findings if it.lacks_key])
 
 
 class VerdictCache:

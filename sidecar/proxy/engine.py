@@ -87,7 +87,7 @@ class Engine:
         self._tasks = Tasks()
         self.outbox = Outbox(clock.monotonic, asyncio.get_running_loop().call_soon)
         self.outbox.free_buffers = self._free_buffers
-        self._key_sets = KeySets(self._tasks, clock, rng.random, telemetry, self._clear_plan_caches)
+        self._key_sets = KeySets(self._tasks, clock, rng.random, telemetry)
         self.egress = EgressManager(
             self.outbox,
             self._make_egress_pool,

@@ -34,7 +34,8 @@ from ..telemetry.counters import AUTHORIZATIONS
 from .connection_manager import ConnectionManager
 from .cuts import log_throttled
 from .downstream import Downstream
-from .exchange import Exchange, attach_placeholder, count_call, needs_placeholder, reply_locally, respond
+from .exchange import Exchange, count_call, reply_locally, respond
+from .holding import hold_request
 from .http1_downstream import Http1Downstream
 from .internal_downstream import FieldRecorder
 from .outbound import OutboundManager
@@ -148,16 +149,21 @@ class Authorizers:
     def __init__(
         self, manager: ConnectionManager, upstreams: Mapping[str, OutboundManager], wall: Callable[[], float]
     ) -> None:
-        self._outbox, self._telemetry = manager.outbox, manager.telemetry
+        self._telemetry = manager.telemetry
         self._upstreams = upstreams
         self._wall = wall
         self.downstream = CheckingDownstream(manager.outbox, manager)
 
     def check(self, exchange: Exchange, checked: CheckContext, proceed: Proceed) -> None:
         """Takes a request that is not counted yet. Its body waits, within its window."""
-        if needs_placeholder(exchange):
-            attach_placeholder(exchange)
-        self._start_check(exchange, self._build_request(exchange, checked), checked.authorizer, proceed)
+        authorizer, request = checked.authorizer, self._build_request(exchange, checked)
+        release = hold_request(exchange)
+
+        def apply(verdict: CheckResult) -> None:
+            if granted := self._apply_result(exchange, authorizer, verdict):
+                proceed(exchange, granted)
+
+        self._start_check(_Check(authorizer, request, lambda verdict: release(partial(apply, verdict))))
 
     def _build_request(self, exchange: Exchange, checked: CheckContext) -> CheckInput:
         extra, ends = exchange.block.extra, socket_addresses(exchange.conn)
@@ -171,29 +177,13 @@ class Authorizers:
             self._wall(),
         )
 
-    def _start_check(
-        self, exchange: Exchange, request: CheckInput, authorizer: ExtAuthz, proceed: Proceed
-    ) -> None:
-        series = exchange.plan.series
-
-        def done(verdict: CheckResult) -> None:
-            if exchange.state == CLOSED:  # its end was counted meanwhile
-                series.requests += 1
-                return
-            series.active -= 1
-            self._outbox.now = self._outbox.clock()
-            if granted := self._apply_result(exchange, authorizer, verdict):
-                proceed(exchange, granted)
-            self._outbox.flush()
-
-        series.active += 1
-        if authorizer.upstream not in self._upstreams:
-            done(Failed("it is not an upstream of this proxy; see `weft proxies`"))
+    def _start_check(self, check: _Check) -> None:
+        if check.authorizer.upstream not in self._upstreams:
+            check.done(Failed("it is not an upstream of this proxy; see `weft proxies`"))
         elif len(self.downstream.streams) >= CHECKS_MAX:
-            done(Failed(f"{CHECKS_MAX} checks are already in progress"))
+            check.done(Failed(f"{CHECKS_MAX} checks are already in progress"))
         else:
-            upstream = self._upstreams[authorizer.upstream]
-            self.downstream.send_check(upstream, _Check(authorizer, request, done))
+            self.downstream.send_check(self._upstreams[check.authorizer.upstream], check)
 
     def _apply_result(self, exchange: Exchange, authorizer: ExtAuthz, verdict: CheckResult) -> Allowed | None:
         name, result = authorizer.upstream, "allowed" if isinstance(verdict, Allowed) else "denied"

@@ -49,7 +49,7 @@ from ..policy.permissions import matches_on_path
 from ..policy.rate_limit import Limiter
 from ..policy.tokens import KeySet
 from ..policy.tunnels import TunnelCleaner
-from ..policy.verdicts import Findings, VerdictCache, withheld_headers
+from ..policy.verdicts import Findings, VerdictCache
 from ..telemetry.stats import Direction, Telemetry
 from . import reports
 from .app_liveness import AppLiveness
@@ -250,7 +250,7 @@ class InboundManager(ConnectionManager):
         faults = matching_rules(self._faults, arrived.head, source) if self._faults else ()
         if faults and arrived.head.path == WATCH:  # one fault would stop all calls of its client
             faults = [it for it in faults if matches_on_path(it.match)]
-        return findings, FilterResult(refusal, limiters, faults, withheld_headers(findings))
+        return findings, FilterResult(refusal, limiters, faults, findings)
 
     def tunnel_cleaner(self, conn: Downstream) -> TunnelCleaner | None:
         """Only this side's declaration lets bytes pass unread. Any caller can choose to send a TCP stream."""

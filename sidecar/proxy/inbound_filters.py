@@ -15,10 +15,11 @@ from ..policy.faults import NOTHING, Injection, sample_faults
 from ..policy.local_replies import LOCAL_REPLIES, LocalReply
 from ..policy.normalize import move_to_head
 from ..policy.rate_limit import Limiter, check_limits
-from ..policy.verdicts import VerdictCache
+from ..policy.verdicts import Findings, VerdictCache, lacking_key_sets, withheld_headers
 from ..telemetry.counters import INJECTED, RATE_LIMITED
 from .exchange import Exchange, Plan, count_call, reply_locally
 from .ext_authz import CheckContext
+from .holding import hold_for_keys
 from .pool import Pool
 from .request_state import delay_request, send_injected_reply, set_deadline, throttle_response
 
@@ -30,21 +31,22 @@ _FAULT = LOCAL_REPLIES[FaultInjected]
 
 
 class FilterResult:
-    """What the rules decide for a request. `tokens` are the headers with a JWT that is not forwarded."""
+    """What the rules decide for a request."""
 
-    __slots__ = ("faults", "limiters", "refusal", "tokens")
+    __slots__ = ("faults", "lacking", "limiters", "refusal", "tokens")
 
     def __init__(
         self,
         refusal: LocalReply | None,
         limiters: Sequence[Limiter],
         faults: Sequence[Fault],
-        tokens: frozenset[bytes],
+        findings: Findings,
     ) -> None:
         self.refusal = refusal
         self.limiters = limiters
         self.faults = faults
-        self.tokens = tokens
+        self.tokens: frozenset[bytes] = withheld_headers(findings)  # these are not forwarded
+        self.lacking = lacking_key_sets(findings)
 
 
 class InboundFilters:
@@ -72,7 +74,20 @@ class InboundFilters:
         self._bans_underscore: bool = manager.bans_underscore()
 
     def on_request(self, exchange: Exchange) -> None:
+        result = self._judge(exchange)
+        if result.refusal is None or not (
+            result.lacking and hold_for_keys(exchange, result.lacking, self._resume)
+        ):
+            self._apply(exchange, result)
+
+    def _resume(self, exchange: Exchange) -> None:
+        self._apply(exchange, self._judge(exchange))
+
+    def _judge(self, exchange: Exchange) -> FilterResult:
         result: FilterResult = self._verdicts.result_for(exchange.block, self._manager.wall_time())
+        return result
+
+    def _apply(self, exchange: Exchange, result: FilterResult) -> None:
         claims, reply = self._verdicts.claims, result.refusal
         if reply is None and self._bans_underscore:
             reply = self._manager.check_underscores(exchange)
@@ -120,7 +135,7 @@ class InboundFilters:
             inject_fault(exchange, injection)
 
     def _check_rate_limits(self, exchange: Exchange, result: FilterResult) -> LocalReply | None:
-        refused = check_limits(result.limiters, self._caller, exchange.started)
+        refused = check_limits(result.limiters, self._caller, exchange.conn.outbox.now)
         if refused is None:
             return None
         limiter, seconds = refused

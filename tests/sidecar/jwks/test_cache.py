@@ -1,7 +1,6 @@
 """Keys that a sidecar fetches: what requests see of it, with a real HTTPS server and the real listener."""
 
 import asyncio
-import json
 import subprocess
 import sys
 from collections.abc import AsyncIterator
@@ -10,13 +9,16 @@ from pathlib import Path
 import pytest
 
 from sidecar.config.admission import JwtProvider, RemoteKeys
+from sidecar.h2.errors import ErrorCode
+from sidecar.jwks import cache
 from sidecar.policy import jwks_refresh
 from sidecar.telemetry.counters import KEY_FETCHES
+from sidecar.telemetry.stats import Direction
 from tests.support.key_server import KeyServer, answer
 from tests.support.proxy_engines import Mesh
-from tests.support.scripted import Calls, Peer, get, serves
+from tests.support.scripted import Calls, Peer, get, serves, status_of
 from tests.support.service import Service, rule
-from tests.support.tokens import asks, jwk, jwks, token
+from tests.support.tokens import asks, jwks, provider, token
 from tests.support.waiting import until
 from weft.kernel.troubles import TROUBLES, Trouble
 
@@ -97,43 +99,95 @@ async def test_cached_keys_are_used_during_outage_until_max_stale(
     assert await status(calls) == UNAUTHENTICATED
 
 
-async def test_unknown_key_id_triggers_refetch(service: Service, server: KeyServer) -> None:
-    """As a provider rotates."""
+async def with_first_keys(service: Service, server: KeyServer) -> Calls:
     server.says = answer(jwks("p256").encode())
     asked_for(service, server)
-    calls = await service.caller()
     await until(lambda: keys(service), "the keys")
-    server.says = answer(json.dumps({"keys": [jwk("p256"), jwk("other", kid="new")]}).encode())
-    new = get(authorization=f"Bearer {token(by='other', headers={'kid': 'new'})}")
-    assert await calls.status(new) == UNAUTHENTICATED
-    await until(lambda: keys(service) == ["p256", "new"], "the new key", REFETCH_S)
-    assert await calls.status(new) == "0"
+    return await service.caller()
+
+
+def begin(calls: Calls, by: str) -> int:
+    return calls.begin(get(authorization=f"Bearer {token(by=by)}"))
+
+
+def counted_calls(service: Service) -> tuple[int, int]:
+    """All, and the open ones."""
+    series = service.engine.telemetry.series(Direction.INBOUND, "web", "orders", "")
+    return series.requests, series.active
+
+
+async def test_first_request_waits_for_first_fetch(service: Service, server: KeyServer) -> None:
+    calls = await service.caller()
+    server.says = answer(jwks("p256").encode())
+    asked_for(service, server)
     assert await status(calls) == "0"
+    assert len(server.asked) == 1
 
 
-async def test_still_unknown_key_id_triggers_another_refetch(service: Service, server: KeyServer) -> None:
-    """The refusal of a token is remembered with its request, and must not outlive its fetch."""
-    server.says = answer(jwks("p256").encode())
-    asked_for(service, server)
-    calls = await service.caller()
-    await until(lambda: keys(service), "the keys")
-    new = get(authorization=f"Bearer {token(by='other', headers={'kid': 'new'})}")
+async def test_first_calls_with_new_key_share_one_fetch_and_pass(service: Service, server: KeyServer) -> None:
+    calls = await with_first_keys(service, server)
+    server.says = answer(jwks("p256", "rsa").encode())
+    begun = [begin(calls, by) for by in ("rsa", "other", "rsa", "p256")]
+    assert [status_of(await calls.wire.over(it)) for it in begun] == ["0", UNAUTHENTICATED, "0", "0"]
+    assert len(server.asked) == 2
+    assert [it.data for it in service.app.wires[0].streams.values() if it.blocks] == [b"body"] * 3
+    assert not any("authorization" in it for it in service.app.heads)
+    assert counted_calls(service) == (4, 0)
+
+
+async def test_unknown_keys_trigger_one_fetch_for_each_pause(service: Service, server: KeyServer) -> None:
+    calls = await with_first_keys(service, server)
+    floods = [get(authorization=f"Bearer {token(by='other', headers={'kid': f'x{n}'})}") for n in range(50)]
+    began = service.mesh.clock.monotonic()
+    assert {await calls.status(fields) for fields in floods} == {UNAUTHENTICATED}
+    assert (
+        2 <= len(server.asked) <= 2 + (service.mesh.clock.monotonic() - began) / jwks_refresh.MISSED_PAUSE_S
+    )
+
+
+async def test_key_named_during_pause_is_fetched_after_it(service: Service, server: KeyServer) -> None:
+    """The token's failure is cached, and must still trigger the fetch."""
+    calls = await with_first_keys(service, server)
     for fetches in (2, 3):
-        assert await calls.status(new) == UNAUTHENTICATED
+        assert await status(calls, "rsa") == UNAUTHENTICATED
         await until(lambda it=fetches: counted(service, "fetched") >= it, "it is asked", REFETCH_S)
 
 
-async def test_refetches_for_unknown_key_ids_are_rate_limited(service: Service, server: KeyServer) -> None:
-    server.says = answer(jwks("p256").encode())
-    asked_for(service, server)
-    calls = await service.caller()
-    await until(lambda: keys(service), "the keys")
-    floods = [get(authorization=f"Bearer {token(by='other', headers={'kid': f'x{n}'})}") for n in range(50)]
-    assert {await calls.status(fields) for fields in floods} == {UNAUTHENTICATED}
-    (one,) = service.engine._key_sets._entries.values()
-    begun = one.schedule.due - jwks_refresh.MISSED_PAUSE_S
-    assert begun <= service.mesh.clock.monotonic()  # as after one: so long after the last fetch
-    assert len(server.asked) <= 1 + (service.mesh.clock.monotonic() - begun) / jwks_refresh.MISSED_PAUSE_S + 1
+async def test_waiting_requests_are_bounded_and_refused_if_fetch_fails(
+    service: Service, server: KeyServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cache, "WAITING_MAX", 2)
+    calls = await with_first_keys(service, server)
+    server.says = None
+    leaving, staying = begin(calls, "rsa"), begin(calls, "rsa")
+    assert [await status(calls, by) for by in ("rsa", "p256")] == [UNAUTHENTICATED, "0"]
+    calls.wire.reset(leaving, ErrorCode.CANCEL)
+    await calls.wire.pinged()
+    await until(lambda: len(server.asked) == 2, "it is asked")
+    assert not calls.wire.heard(staying).blocks
+    server.hang_up()
+    assert status_of(await calls.wire.over(staying)) == UNAUTHENTICATED
+    assert counted_calls(service) == (4, 0) and service.engine.outbox.buffered == 0
+
+
+async def test_waiting_request_ends_when_its_provider_is_removed(service: Service, server: KeyServer) -> None:
+    calls = await with_first_keys(service, server)
+    server.says = None
+    waiting = begin(calls, "rsa")
+    await until(lambda: len(server.asked) == 2, "it is asked")
+    service.configure(rule())
+    assert status_of(await calls.wire.over(waiting)) == UNAUTHENTICATED
+    assert counted_calls(service) == (1, 0)
+
+
+async def test_token_of_another_provider_triggers_no_fetch(service: Service, server: KeyServer) -> None:
+    calls = await with_first_keys(service, server)
+    providers = {**service.engine.snapshot.inbound.admission.providers, "b": provider("b", jwks=jwks("rsa"))}
+    service.configure(rule(jwt=asks("okta", "b")), providers=providers)
+    assert await status(calls, "rsa") == "0"
+    server.says = answer(jwks("ed25519").encode())
+    assert await status(calls, "ed25519") == "0", "no pause has begun"
+    assert len(server.asked) == 2
 
 
 async def test_forged_token_with_known_key_id_triggers_no_refetch(

@@ -30,14 +30,31 @@ def test_failures_are_retried_quickly_then_slowly() -> None:
     assert it.failures == 0
 
 
-def test_unknown_key_schedules_early_rate_limited_refresh() -> None:
+def test_unknown_key_triggers_fetch_at_once_and_then_after_a_pause() -> None:
     it = RefreshSchedule()
     it.on_success(100.0, 300.0, 0.0)
-    it.on_unknown_key()
-    assert it.due == 100.0 + MISSED_PAUSE_S
+    assert not it.expects_keys(101.0)
+    it.on_unknown_key(101.0)
+    assert it.expects_keys(101.0)
+    it.on_success(102.0, 300.0, 0.0)
+    it.on_unknown_key(103.0)
+    assert it.due == 102.0 + MISSED_PAUSE_S
+    assert not it.expects_keys(it.due - 1) and it.expects_keys(it.due)
+
+
+def test_unknown_key_during_a_planned_fetch_begins_no_pause() -> None:
+    it = RefreshSchedule()
+    it.on_unknown_key(100.0)
+    it.on_success(101.0, 300.0, 0.0)
+    it.on_unknown_key(102.0)
+    assert it.expects_keys(102.0)
+
+
+def test_unknown_key_neither_hurries_nor_awaits_a_failing_provider() -> None:
+    it = RefreshSchedule()
     it.on_failure(110.0, 0, 300.0, 0.0)
-    it.on_unknown_key()
-    assert it.due == 110.0 + MISSED_PAUSE_S
+    it.on_unknown_key(111.0)
+    assert it.due == 110.0 + MISSED_PAUSE_S and not it.expects_keys(it.due)
 
 
 def test_keys_stay_valid_during_outage_until_max_stale() -> None:

@@ -85,7 +85,7 @@ def test_rules_run_once_for_each_kind_of_user():
         role = ("admin", "guest", "clerk")[number % 3]
         own = token({"sub": str(number), "role": role, "exp": NOW + number})
         assert rules.verdict(head(("authorization", f"Bearer {own}"))).allowed is (role == "admin")
-        assert rules.cache.claims == ((b"x-a", own.split(".")[1].encode()),)
+        assert dict(rules.cache.claims) == {b"x-a": own.split(".")[1].encode()}
     assert rules.runs == 2
 
 

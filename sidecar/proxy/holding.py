@@ -1,0 +1,46 @@
+"""Holds a request that is not counted yet, until an authoriser or a JWT provider has answered."""
+
+from collections.abc import Callable, Iterable
+from functools import partial
+
+from ..h2.stream import CLOSED
+from ..policy.tokens import KeySet
+from .exchange import Exchange, attach_placeholder, needs_placeholder
+
+Step = Callable[[], None]
+
+
+def hold_request(exchange: Exchange) -> Callable[[Step], None]:
+    """Lets the request's body wait, within its window. Returns the function that ends the wait.
+    That takes the next step, and runs it unless the request has ended."""
+    series, outbox = exchange.plan.series, exchange.conn.outbox
+
+    def release(proceed: Step) -> None:
+        if exchange.state == CLOSED:  # its end was counted meanwhile
+            series.requests += 1
+            return
+        series.active -= 1
+        outbox.now = outbox.clock()
+        proceed()
+        outbox.flush()
+
+    if needs_placeholder(exchange):
+        attach_placeholder(exchange)
+    series.active += 1
+    return release
+
+
+def hold_for_keys(exchange: Exchange, key_sets: Iterable[KeySet], resume: Callable[[Exchange], None]) -> bool:
+    """Asks for new keys, and holds the request while they are fetched. Returns False if none are."""
+    fetches = 0
+
+    def on_fetch_ended() -> None:
+        nonlocal fetches
+        fetches -= 1
+        if not fetches:
+            release(partial(resume, exchange))
+
+    fetches = sum(it.refetch(on_fetch_ended) for it in key_sets)
+    if fetches:
+        release = hold_request(exchange)
+    return fetches > 0
