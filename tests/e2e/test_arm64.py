@@ -34,7 +34,13 @@ LIBRARIES = f"lib/python{standalone.PYTHON}/site-packages"
 GLIBC = "/usr/aarch64-linux-gnu"  # of Debian's libc6-arm64-cross
 START_S = 300  # emulated Python takes many times as long to import
 COMPILED_TEST_TOOLS = ("hypothesis", "jsonschema-rs", "markupsafe")
-NEEDS_PROC_STAT = "process_metrics_are_exposed"  # qemu-user makes up /proc/self/stat, with zeros for memory
+NOT_EMULATED = (
+    "process_metrics_are_exposed",  # qemu-user makes up /proc/self/stat, with zeros for memory
+    # These need sock_diag(7), a netlink protocol that qemu-user refuses.
+    "test_http1_half_closed",
+    "tcp_check_is_supported",
+    "tcp_reset_is_a_failure_only",
+)
 ORDERS = """
 import concurrent.futures, sys, grpc
 
@@ -186,7 +192,7 @@ sys.exit(pytest.main())
 """
     paths = [f"tests/sidecar/{it}" for it in tests.split()]
     command = [home / "bin/python", "-Ic", code, "--tier=quick", "--quiet", "--tb=short", *paths]
-    command += ["-k", f"not {NEEDS_PROC_STAT}"]
+    command += ["-k", " and ".join(f"not {it}" for it in NOT_EMULATED)]
     environment = {
         name: it for name, it in os.environ.items() if not name.startswith(("PYTEST_", "WEFT_PLAIN"))
     }
