@@ -10,6 +10,7 @@ from .fleet import POPULAR, Fleet, Json, each, until
 from .sidecar import Sidecar
 
 IDLE_S, OVERLOAD_S = 20.0, 40.0
+_DENIED = "svc-0000"
 _TARGET = f"target/{POPULAR}.default.default.dc1"
 
 
@@ -46,11 +47,11 @@ async def deploy(fleet: Fleet) -> Json:
 async def _deny_and_revoke(fleet: Fleet, away: list[Sidecar]) -> Json:
     """Both at once. A revocation matters to those that the instance calls, and to those that call it."""
     victim, steady = fleet.callers[-1], [it for it in fleet.sidecars[:-1] if it not in away]
-    own, deny = victim.service, fleet.intentions(POPULAR, denied="svc-0000")
+    own, deny = victim.service, fleet.intentions(POPULAR, denied=_DENIED)
     partners = [it for it in steady if it.service.name in own.calls or own.name in it.service.calls]
     called = [it for it in steady if it.service.name == POPULAR]
     deny_s, revocation_s = await asyncio.gather(
-        until(called, lambda it: it.denies, fleet.cluster.ask("config", deny)),
+        until(called, lambda it: it.has("intentions", _DENIED), fleet.cluster.ask("config", deny)),
         until(partners, lambda it: it.has("revocations", victim.serial), victim.stop()),
     )
     await fleet.cluster.ask("config", fleet.intentions(POPULAR))

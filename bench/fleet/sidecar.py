@@ -17,7 +17,7 @@ from weft.kernel.aio import Tasks, run_until_first
 from weft.kernel.credential import Credential
 from weft.mesh_client import HEARTBEATS, ON_DEMAND
 from weft.mesh_client.heartbeats import GRACE_S, OPENING_S
-from weft.mesh_client.patches import LISTS, apply_patch
+from weft.mesh_client.patches import apply_patch, patched_names
 from weft.mesh_client.renewal import ROTATION_SPREAD_S, backoff_s
 from weft.mesh_client.session import SIGN_TIMEOUT_S, shuffled
 from weft.pb.mesh.v1 import mesh_pb2 as pb
@@ -28,6 +28,7 @@ from .channel import Channel
 from .cluster import Cluster
 
 SIGN_ATTEMPTS = 60
+_LISTS = patched_names(FEATURES)
 
 
 @dataclass(slots=True)
@@ -40,7 +41,8 @@ class Service:
 
 
 class Content(NamedTuple):
-    """A version of a list. `members` are the ids of its healthy instances, or its revoked serial numbers."""
+    """A version of a list. `members` are the ids of its healthy instances, its revoked serial numbers, or
+    the callers that it denies."""
 
     resource: pb.Resource
     members: frozenset[object]
@@ -58,7 +60,7 @@ class Sidecar:
         self.versions: dict[str, str] = {}
         self.server = ""
         self.root = self.signed_by = b""
-        self.serial, self.denies = 0, False
+        self.serial = 0
 
     def has(self, name: str, member: object) -> bool:
         return name in self.versions and member in self._lists[self.versions[name]].members
@@ -208,10 +210,8 @@ class Sidecar:
             self.versions[name] = version
         for it in delta.upserts:
             self.versions[it.name] = it.version
-            if it.name.startswith(LISTS) and it.version not in self._lists:
+            if it.name.startswith(_LISTS) and it.version not in self._lists:
                 self._lists[it.version] = _content(pb.Resource.FromString(it.SerializeToString()))
-            elif it.name == "intentions":
-                self.denies = any(not rule.allow for rule in it.intentions.rules)
             elif it.HasField("bundle"):
                 if self.root not in (b"", it.bundle.signing_key_id):
                     self._tasks.spawn(self._sign(random.random() * ROTATION_SPREAD_S), "renewal")
@@ -221,7 +221,9 @@ class Sidecar:
 
 def _content(it: pb.Resource) -> Content:
     healthy = (one.service_id for one in it.endpoints.endpoints if one.healthy)
-    return Content(it, frozenset((*healthy, *(int.from_bytes(one.serial) for one in it.revocations.leaves))))
+    revoked = (int.from_bytes(one.serial) for one in it.revocations.leaves)
+    denied = (one.source for one in it.intentions.rules if not one.allow)
+    return Content(it, frozenset((*healthy, *revoked, *denied)))
 
 
 def _check(of: str, status: str, prefix: str = "service:") -> dict[str, str]:

@@ -13,7 +13,7 @@ from weft import __version__
 from weft.kernel.aio import Tasks, run_until_first
 from weft.kernel.clock import Clock
 from weft.kernel.peers import CLEAN_TUNNELS
-from weft.mesh_client import PATCHES
+from weft.mesh_client import PATCHES, RULE_PATCHES
 from weft.mesh_client.errors import CallBroken, CredentialRejected, RegistryUnreachable
 from weft.mesh_client.identity import Identity, Svid
 from weft.mesh_client.renewal import backoff_s
@@ -156,7 +156,7 @@ class Feed:
             hello = pb.Hello(
                 versions={name: it.version for name, it in self._view.items()},
                 sidecar_version=__version__,
-                features=sorted({*XDS_FEATURES, PATCHES, CLEAN_TUNNELS}),
+                features=sorted({*XDS_FEATURES, PATCHES, RULE_PATCHES, CLEAN_TUNNELS}),
                 data_plane=self._reported,
             )
             try:

@@ -12,7 +12,7 @@ import structlog
 from weft.kernel.errors import WeftError
 from weft.kernel.logs import without_secrets
 from weft.kernel.pacing import PUSHES, SLICE_S, Pacer, Peak
-from weft.mesh_client import CALLED_MAX, ON_DEMAND, PATCHES
+from weft.mesh_client import CALLED_MAX, ON_DEMAND
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ..catalog.state import State, WatchKey
@@ -45,7 +45,7 @@ class Stream:
     def __init__(self, record: CredentialRecord, hello: pb.Hello, status: ProxyStatus) -> None:
         self.record, self.status = record, status
         self.proxy = Subscriber(record.instance_key, status.features, _upstream_names(hello.called))
-        self.session = Session(hello.versions, takes_patches=PATCHES in status.features)
+        self.session = Session(hello.versions, status.features)
         self.outbox = asyncio.Queue[OutgoingDelta | Exception]()
         self.deferred: Ticket | None = None  # a push waits for the last one's Ack
         self.timer: asyncio.TimerHandle | None = None

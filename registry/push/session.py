@@ -5,11 +5,11 @@ again until the configuration changes. Its intentions, roots and revocations fol
 because a sidecar of 0.1.0 refuses a whole delta for one bad route.
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from weft.kernel.errors import UsageError, WeftError
 from weft.mesh_client import PROBLEMS_MAX
-from weft.mesh_client.patches import LISTS
+from weft.mesh_client.patches import patched_names
 from weft.pb.mesh.v1.mesh_pb2 import Ack, Resource
 
 from .deltas import OutgoingDelta
@@ -31,14 +31,14 @@ class TooManyStreams(WeftError):
 
 
 class Session:
-    def __init__(self, versions: Mapping[str, str], *, takes_patches: bool = False) -> None:
+    def __init__(self, versions: Mapping[str, str], features: Collection[str] = ()) -> None:
         if len(versions) > HELD_MAX:
             raise ProtocolViolation(f"Hello.versions has more than {HELD_MAX} entries")
         self._acked_versions = dict(versions)
         self._target: dict[str, str] = {}
         # The versions that the sidecar refused: first the whole configuration, then each partial retry.
         self._refused: list[dict[str, str]] = []
-        self._takes_patches = takes_patches
+        self._patched = patched_names(features)
         self._last: Mapping[str, Resource] = {}  # the resources of the last call, and their versions
         self._versions: dict[str, str] = {}
         self._called: int | None = None
@@ -66,7 +66,7 @@ class Session:
         elif not (target := self._security_only_versions(target)):
             return None
         changed = [name for name, it in target.items() if self._acked_versions.get(name) != it]
-        lists = [it for it in changed if self._takes_patches and it.startswith(LISTS) and it in last]
+        lists = [it for it in changed if it.startswith(self._patched) and it in last]
         bases = {it: last[it] for it in lists if versions[it] == self._acked_versions.get(it)}
         removed = sorted(self._acked_versions.keys() - target.keys())
         self._nonce += 1

@@ -15,7 +15,7 @@ from weft.kernel.lineage import METADATA_KEY as LINEAGE_KEY
 from weft.kernel.pacing import FIGURES, READS, LoopLag, Pacer
 from weft.kernel.peers import CLEAN_TUNNELS, METHOD_REPORTS
 from weft.kernel.scraping import METRICS
-from weft.mesh_client import DATA_PLANE_KEY, HEARTBEATS, ON_DEMAND, PATCHES
+from weft.mesh_client import DATA_PLANE_KEY, HEARTBEATS, ON_DEMAND, PATCHES, RULE_PATCHES
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.mesh.v1 import mesh_pb2_grpc
 
@@ -46,6 +46,7 @@ log = structlog.get_logger(__name__)
 HELLO_TIMEOUT_S = 10.0  # how long a sidecar may take to send Hello after it opens the stream
 STREAMS_PER_INSTANCE_MAX = 4  # one in use, one left by a dead connection, and headroom
 VERSION_CHARS_MAX = 64  # the version text in a sidecar's Hello is cut to this length
+_FEATURES = ALL_FEATURES | {METRICS, PATCHES, RULE_PATCHES, ON_DEMAND, CLEAN_TUNNELS, METHOD_REPORTS}
 Context = grpc.aio.ServicerContext[Any, Any]
 
 
@@ -118,8 +119,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
                 self._stream_slot("subscriptions", record, is_serving=bool(hello.versions)),
                 self._proxies.track_subscription(key, service, version) as status,
             ):
-                known = ALL_FEATURES | {METRICS, PATCHES, ON_DEMAND, CLEAN_TUNNELS, METHOD_REPORTS}
-                status.features = known.intersection(hello.features)
+                status.features = _FEATURES.intersection(hello.features)
                 if hello.HasField("data_plane"):
                     status.set_data_plane(hello.data_plane)
                 headers = [(DATA_PLANE_KEY, "1")] if hello.HasField("data_plane") else []

@@ -22,7 +22,7 @@ from weft.kernel.peers import (
 from weft.kernel.ports import PORTS
 from weft.kernel.scraping import METRICS
 from weft.kernel.transparent import TRANSPARENT
-from weft.mesh_client import ON_DEMAND, PATCHES, PROBLEMS_MAX
+from weft.mesh_client import ON_DEMAND, PATCHES, PROBLEMS_MAX, RULE_PATCHES
 from weft.mesh_client.errors import RegistryUnreachable
 from weft.mesh_client.renewal import backoff_s
 from weft.mesh_client.session import Resources, Session, apply_delta, build_ack
@@ -43,6 +43,7 @@ FEATURES = (
     FILTERS,
     BUFFERING,
     PATCHES,
+    RULE_PATCHES,
     CLEAN_TUNNELS,
     METHOD_REPORTS,
     REQUEST_LIMIT,

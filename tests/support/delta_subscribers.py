@@ -19,7 +19,7 @@ class Followers:
 
     def add(self, key, features):
         proxy = Subscriber(key, frozenset(features))
-        self._sessions[proxy], self.held[proxy] = Session({}, takes_patches=PATCHES in features), {}
+        self._sessions[proxy], self.held[proxy] = Session({}, features), {}
         self.fanout.queue.put(proxy, new_ticket(0, 1, is_urgent=False))
         return proxy
 

@@ -1,14 +1,23 @@
-"""Sans-IO. Patches turn one version of a list of endpoints or revocations into another."""
+"""Sans-IO. Patches turn one version of a list of endpoints, revocations or intentions into another."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any
 
 from weft.pb.mesh.v1.mesh_pb2 import Patch, Resource
 
-LISTS = ("endpoints/", "revocations")  # the names of the resources that have patches begin with these
+from . import PATCHES, RULE_PATCHES
+
+_LISTS = {PATCHES: ("endpoints/", "revocations"), RULE_PATCHES: ("intentions",)}
+
+
+def patched_names(features: Collection[str]) -> tuple[str, ...]:
+    """A proxy with these features takes patches of the resources whose names begin with one of these."""
+    return tuple(name for feature, names in _LISTS.items() if feature in features for name in names)
 
 
 def items_of(resource: Resource) -> Any:
+    if resource.HasField("intentions"):
+        return resource.intentions.rules
     return resource.endpoints.endpoints if resource.HasField("endpoints") else resource.revocations.leaves
 
 

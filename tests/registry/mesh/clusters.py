@@ -20,7 +20,7 @@ from sidecar.policy.compile import compile_snapshot
 from tests.support.catalog import CLUSTER, World, check, node, proxy, root, service, set_roots, stamp
 from tests.support.delta_subscribers import Followers
 from tests.support.proxy_world import KEY, add_instance, put, self_signed
-from weft.mesh_client import PATCHES
+from weft.mesh_client import PATCHES, RULE_PATCHES
 from weft.pb.peering.v1.exports_pb2 import ExportedTrust
 
 ROOT = self_signed()
@@ -95,7 +95,7 @@ class Site:
         state = self.world.state
         if features not in self._followers:
             self._followers[features] = Followers(state, SETTINGS)
-            self._followers[features].add(KEY, features | {PATCHES})
+            self._followers[features].add(KEY, features | {PATCHES, RULE_PATCHES})
         self._followers[features].check(state)
         (found,) = self._followers[features].held.values()
         snapshot = compile_snapshot(found, state.index)

@@ -28,10 +28,10 @@ from tests.support.catalog import (
 from tests.support.delta_subscribers import Followers
 from tests.support.proxy_world import add_instance, put
 from tests.support.tiers import first_seeds
-from weft.mesh_client import ON_DEMAND, PATCHES
+from weft.mesh_client import ON_DEMAND, PATCHES, RULE_PATCHES
 from weft.proxy_rules.budget import Cost
 
-NEW = ALL_FEATURES | {PATCHES}
+NEW = ALL_FEATURES | {PATCHES, RULE_PATCHES}
 NAMES = ("orders", "stock", "mail")
 UPSTREAMS = tuple(Upstream(it, port) for port, it in enumerate(NAMES, 9000))
 SUBSETS = {it: {"Filter": f"Service.Meta.version == {it}"} for it in ("v1", "v2")}
@@ -120,6 +120,20 @@ def test_health_change_and_stop_send_small_deltas_without_recompiling(world):
     sent = followers.push()
     assert sent[new].ByteSize() < 350 < 5000 < sent[released].ByteSize()
     assert followers.fanout.compilations == 2
+
+
+def test_deny_sends_only_the_caller_that_changed_to_proxies_that_announce_it(world):
+    for number in range(100):
+        world.do(set_intention(stamp(), intention(f"caller-{number}", "web", True)))
+    followers = Followers(world.state, Settings(True))
+    new, released = (followers.add("dc1/n1/web-1", it) for it in (NEW, NEW - {RULE_PATCHES}))
+    followers.push()
+    world.do(set_intention(stamp(), intention("caller-7", "web", False)))
+    followers.advance(world.state)
+    sent = followers.push()
+    assert sent[new].ByteSize() < 250 < 5000 < sent[released].ByteSize()
+    assert not sent[released].patches
+    followers.check(world.state)
 
 
 def test_transparent_proxy_gets_updates_only_for_upstreams_it_called(world):

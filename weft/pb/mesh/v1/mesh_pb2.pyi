@@ -308,7 +308,7 @@ class Hello(_message.Message):
     @_builtins.property
     def features(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The features that the sidecar supports beyond 0.1.0: "peering", "gateways", "transparent", "ports",
-        "filters", "patches", "on-demand".
+        "filters", "patches", "rule-patches", "on-demand".
         A sidecar of 0.1.0 refuses a whole delta for one resource that it cannot obey.
         """
 
@@ -418,7 +418,9 @@ Global___Delta: _TypeAlias = Delta  # noqa: Y015
 
 @_typing.final
 class Patch(_message.Message):
-    """Turns the endpoints or revocations that a proxy has acknowledged into their next version."""
+    """Turns the endpoints or revocations that a proxy has acknowledged into their next version. With the feature
+    "rule-patches", it does the same for `Intentions.rules`.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
