@@ -4,13 +4,14 @@ does."""
 import asyncio
 import contextlib
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from cryptography import x509
 
 from registry.measurements.report_interval import PERIODS_S
 from sidecar.control_plane.load_reports import next_report_time
+from sidecar.control_plane.measurements import pack_successes
 from sidecar.control_plane.subscription import FEATURES
 from weft import __version__
 from weft.kernel.aio import Tasks, run_until_first
@@ -37,7 +38,12 @@ class Service:
     calls: list[str]
     is_transparent: bool
     report: Observation
+    packed_report: Observation = field(init=False)  # for a server that takes successes
     token: str = ""
+
+    def __post_init__(self) -> None:
+        self.packed_report = Observation(measurements=self.report.measurements)
+        pack_successes(self.packed_report.measurements)
 
 
 class Content(NamedTuple):
@@ -191,7 +197,8 @@ class Sidecar:
             await asyncio.sleep(random.random() * PERIODS_S[-1])
             while True:
                 if stream not in self._channel.unsent:
-                    self._channel.send(stream, self.service.report)
+                    own = self.service
+                    self._channel.send(stream, own.packed_report if pace.takes_successes else own.report)
                 sent = now()
                 while (left_s := next_report_time(sent, pace.period_ms / 1000) - now()) > 0.01:  # noqa: ASYNC110
                     await asyncio.sleep(left_s)

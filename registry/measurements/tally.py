@@ -22,7 +22,8 @@ BUCKETS = len(BOUNDS_S) + 1
 COARSE, FINE = Packing("Q", BUCKETS), Packing("I", FINE_BUCKETS)
 
 Row = tuple[Any, ...]
-"""The counters of a Tally as an immutable tuple."""
+"""The counters of a Tally as an immutable tuple. A row of successful calls lacks the zeroes at its end."""
+_ZEROES = (0,) * 17
 
 PERMISSION_DENIED, RESOURCE_EXHAUSTED, UNAUTHENTICATED = 7, 8, 16
 
@@ -175,20 +176,23 @@ class Tally:
 
     @property
     def row(self) -> Row:
-        return (self.ended, self.failed, self.refused, self.injected, self.unanswered, self.given_up,
-                self.client_errors, self.waiting, self.request_bytes, self.response_bytes, self.retries,
-                self.failed_mirrors, self.ejections, self.redirected, self.refused_connections,
-                self.handed_back, self.sum_s, self.coarse, self.fine, self.reasons)  # fmt: skip
+        usual = self.ended, self.sum_s, self.fine
+        rare = (self.failed, self.refused, self.injected, self.unanswered, self.given_up, self.client_errors,
+                self.waiting, self.request_bytes, self.response_bytes, self.retries, self.failed_mirrors,
+                self.ejections, self.redirected, self.refused_connections, self.handed_back, self.coarse,
+                self.reasons)  # fmt: skip
+        return usual if rare == _ZEROES else usual + rare
 
     @classmethod
     def from_rows(cls, rows: Sequence[Row]) -> Self:
         """Sums the rows. `rows` must not be empty."""
-        total: Iterable[Any] = rows[0] if len(rows) == 1 else map(sum, zip(*rows, strict=True))
+        total: Row = rows[0] if len(rows) == 1 else tuple(map(sum, zip_longest(*rows, fillvalue=0)))
         tally = cls.__new__(cls)
-        (tally.ended, tally.failed, tally.refused, tally.injected, tally.unanswered, tally.given_up,
-         tally.client_errors, tally.waiting, tally.request_bytes, tally.response_bytes, tally.retries,
-         tally.failed_mirrors, tally.ejections, tally.redirected, tally.refused_connections,
-         tally.handed_back, tally.sum_s, tally.coarse, tally.fine, tally.reasons) = total  # fmt: skip
+        tally.ended, tally.sum_s, tally.fine = total[:3]
+        (tally.failed, tally.refused, tally.injected, tally.unanswered, tally.given_up, tally.client_errors,
+         tally.waiting, tally.request_bytes, tally.response_bytes, tally.retries, tally.failed_mirrors,
+         tally.ejections, tally.redirected, tally.refused_connections, tally.handed_back, tally.coarse,
+         tally.reasons) = total[3:] or _ZEROES  # fmt: skip
         tally.open = tally.stalled = tally.queued = tally.statuses = 0
         return tally
 

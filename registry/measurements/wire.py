@@ -2,14 +2,22 @@
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from functools import lru_cache
-from itertools import islice, product
+from itertools import chain, islice, product
 
 from google.protobuf.message import DecodeError
 
 from weft.kernel.histogram import FINE_BUCKETS
-from weft.kernel.outcomes import GIVEN_UP_S, NO_GRPC_STATUS, OK, REDIRECTS, Outcome, is_unanswered, outcome
+from weft.kernel.outcomes import (
+    GIVEN_UP_S,
+    NO_GRPC_STATUS,
+    REDIRECTS,
+    SUCCESSES,
+    Outcome,
+    is_unanswered,
+    outcome,
+)
 from weft.kernel.ports import without_port
-from weft.pb.mesh.v1.observe_pb2 import Measurement, Measurements
+from weft.pb.mesh.v1.observe_pb2 import Measurement, Measurements, Successes
 from weft.pb.server.v1.server_pb2 import CallTally, OpenCalls, PartTally, ReportRequest
 
 from .errors import InvalidMeasurement
@@ -40,6 +48,7 @@ NAME_CHARS_MAX = 512  # a target id has up to four names of 128 characters
 REASONS_MAX = 64  # the most failure reasons per measurement; sidecars have about twenty
 EDGES_CACHED = 32_768  # the size of the caches that let each Edge be validated and stored only once
 _FINE_BYTES = FINE.bits // 8
+_EDGE_BYTES_MAX = 3 * (4 * NAME_CHARS_MAX + 4)  # three names in UTF-8, with their tags and lengths
 COUNT_MAX = 10**12
 SECONDS_MAX = 10.0**12
 STATUS_CLASS_MAX, GRPC_STATUS_MIN, GRPC_STATUS_MAX = 6, -1, 16
@@ -54,7 +63,6 @@ Counted = Iterator[tuple[Edge, Tally]]
 Parts = Iterator[tuple[Part, Tally]]
 Credit = Callable[[Edge], Edge | None]
 
-_SUCCESSES = frozenset(((2, NO_GRPC_STATUS), (2, OK)))  # nearly all calls, so they take a short cut
 _OUTCOMES = {
     status: (outcome(*status), is_unanswered(*status), may_be_refused(*status))
     for status in product(range(STATUS_CLASS_MAX + 1), range(GRPC_STATUS_MIN, GRPC_STATUS_MAX + 1))
@@ -76,10 +84,12 @@ def parse_sidecar_calls(
     calls count if the edge `leads_nowhere`, because no sidecar exists there to deny them.
     The calls that an egress gateway receives count for the service that they were for, if that is `linked`.
     """
-    _require(len(message.calls) <= CALLS_MAX, f"more than {CALLS_MAX} calls in one message")
-    for call in message.calls:
-        tally = _parse_tally(call)
-        edge = _sidecar_edge(service, call.side, call.peer, call.route, call.target)
+    _require(count_calls(message) <= CALLS_MAX, f"more than {CALLS_MAX} calls in one message")
+    others = (
+        (_sidecar_edge(service, it.side, it.peer, it.route, it.target), it, _parse_tally(it))
+        for it in message.calls
+    )
+    for edge, call, tally in chain(others, _parse_successes(message.successes, service)):
         if linked and edge.inbound and linked(call.target):
             edge = edge._replace(destination=call.target)
         if (credited := credit(edge)) is not None:
@@ -88,6 +98,35 @@ def parse_sidecar_calls(
             yield edge, tally
         else:
             yield from _denied_tallies(call, edge, tally, was_allowed(edge))
+
+
+def count_calls(message: Measurements) -> int:
+    return len(message.calls) + len(message.successes.edges)
+
+
+def _parse_successes(columns: Successes, service: str) -> Iterator[tuple[Edge, Measurement, Tally]]:
+    """Yields what a measurement in `calls` would give. Each Measurement has only its `target`."""
+    edges, counts, sums_s = columns.edges[:], columns.requests[:], columns.latency_sum_s[:]
+    fines, firsts = columns.fine_latency[:], columns.fine_first[:]
+    are_equal = len(edges) == len(counts) == len(sums_s) == len(fines) == len(firsts)
+    _require(are_equal, "the columns differ in length")
+    for names, count, sum_s, fine, first in zip(edges, counts, sums_s, fines, firsts, strict=True):
+        if count > COUNT_MAX or not 0.0 <= sum_s <= SECONDS_MAX:  # also refuses NaN
+            raise _invalid_error("call counts or the latency sum are out of range")
+        tally = Tally(count, 0, (), sum_s)
+        tally.fine = _parse_fine(fine, first)
+        edge, call = _encoded_edge(service, names)
+        yield edge, call, tally
+
+
+@lru_cache(maxsize=EDGES_CACHED)
+def _encoded_edge(service: str, names: bytes) -> tuple[Edge, Measurement]:
+    _require(len(names) <= _EDGE_BYTES_MAX, "a name is too long")
+    try:
+        it = Measurement.FromString(names)
+    except DecodeError:
+        raise _invalid_error("the names of an edge are malformed") from None
+    return _sidecar_edge(service, it.side, it.peer, it.route, it.target), Measurement(target=it.target)
 
 
 def _denied_tallies(call: Measurement, edge: Edge, tally: Tally, was_allowed: bool) -> Counted:
@@ -165,7 +204,7 @@ def _parse_tally(call: Measurement) -> Tally:
     for ended in call.ended[:]:  # copying to a list is faster than iterating the protobuf field
         status_class, grpc_status, requests = ended.status_class, ended.grpc_status, ended.requests
         tally.ended += requests
-        if (status_class, grpc_status) in _SUCCESSES:
+        if (status_class, grpc_status) in SUCCESSES:  # nearly all calls, so they take a short cut
             continue
         kind = _OUTCOMES.get((status_class, grpc_status))
         if kind is None:
@@ -313,12 +352,7 @@ def _parse_common_fields(tally: Tally, call: Measurement | CallTally) -> Tally:
     if not 0.0 <= tally.sum_s <= SECONDS_MAX:  # also refuses NaN
         raise _invalid_error("the latency sum is out of range")
     if fine := call.fine_latency:
-        first = call.fine_first
-        if len(fine) % _FINE_BYTES or first + len(fine) // _FINE_BYTES > FINE_BUCKETS:
-            raise _invalid_error(
-                f"the fine-grained latency histogram is malformed or has over {FINE_BUCKETS} buckets"
-            )
-        tally.fine = int.from_bytes(fine, "little") << first * FINE.bits
+        tally.fine = _parse_fine(fine, call.fine_first)
     else:
         _require(len(call.latency) <= BUCKETS, f"the histogram has over {BUCKETS} buckets")
         _require(sum(call.latency) <= COUNT_MAX, "call counts are out of range")
@@ -340,6 +374,14 @@ def _parse_common_fields(tally: Tally, call: Measurement | CallTally) -> Tally:
         _require(len(reasons) <= REASONS_MAX, f"more than {REASONS_MAX} reasons")
         tally.reasons = pack_reasons({it: min(reasons[it], tally.ended) for it in reasons})
     return tally
+
+
+def _parse_fine(fine: bytes, first: int) -> int:
+    if len(fine) % _FINE_BYTES or first + len(fine) // _FINE_BYTES > FINE_BUCKETS:
+        raise _invalid_error(
+            f"the fine-grained latency histogram is malformed or has over {FINE_BUCKETS} buckets"
+        )
+    return int.from_bytes(fine, "little") << first * FINE.bits
 
 
 def _check_names(*names: str) -> None:

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import accumulate, islice
+from operator import is_
 
 import structlog
 
@@ -19,11 +20,12 @@ from weft.pb.catalog.v1.change_pb2 import NoteCalls
 
 from ..catalog.feature_level import all_servers_support
 from ..catalog.state import State
+from ..catalog.tables.last_restore import LAST_RESTORE
 from ..catalog.tables.seen_calls import COUNT_MAX, PAIRS_MAX, SEEN_CALLS, can_add_caller, record_calls
 from ..config_entries.checks import NAME
 from ..config_entries.service_intentions import AUDIT
 from ..errors import OutcomeUnknown
-from ..intentions.match import default_action
+from ..intentions.match import default_action, policy_tables
 from ..levels import FeatureLevel
 from ..measurements.flows import Pair, Steps
 from ..measurements.graph import routed_service
@@ -43,6 +45,7 @@ REFRESH_MS = 60 * 60 * 1000  # the time of a pair's last call is exact to this
 AUDITED_PAIRS_PER_S = 10  # a server writes the counts of known pairs at this pace
 AUDITED_S_MIN = 5.0  # and at most this often
 LOG_S = 60.0  # a server logs each audited pair at most this often
+SETTLED_S = 60.0  # an edge that the log knows is looked up again after this long
 BATCH_PAIRS = 500
 BATCH_METHODS = 1000  # at up to 200 bytes each
 
@@ -53,6 +56,9 @@ class SeenCalls:
         self._aggregator = aggregator
         self._reported: dict[Edge, int] = {}  # the calls since the last turn
         self._unnamed: set[Edge] = set()  # those of them with calls that have no method
+        self._settled: set[tuple[Edge, bool]] = set()  # (edge, has unnamed calls) that needed no write
+        self._settled_for: tuple[object, ...] = ()
+        self._settled_s = -math.inf
         self._due: dict[Pair, None] = {}  # to write at once, oldest first
         self._audited: dict[Pair, list[int]] = {}  # [sent, received] that the log lacks
         self._audited_s = self._logged_s = -math.inf
@@ -121,7 +127,10 @@ class SeenCalls:
         reported, self._reported = self._reported, {}
         unnamed, self._unnamed = self._unnamed, set()
         now_ms = self._writer.now_ms()
+        self._expire_settled(state)
         for edge, calls in reported.items():
+            if (key := (edge, edge in unnamed)) in self._settled:
+                continue
             pair = source, destination = edge.source, routed_service(edge)
             row = state[SEEN_CALLS].get((destination, source))
             ruling = self._aggregator.rules.decide(state, *pair)
@@ -133,7 +142,16 @@ class SeenCalls:
                     self._methods.due.add(pair, (), has_unnamed=True)
                 if ruling.intention is None and default_action(state, destination, True) == AUDIT:
                     self._record_audited(pair, edge, calls)
+                elif pair not in self._due and pair not in self._methods.due.pairs:
+                    self._settled.add(key)
             yield
+
+    def _expire_settled(self, state: State) -> None:
+        """A fresh row lasts for days, unless a restore takes it. A new policy may begin an audit."""
+        now, inputs = self._aggregator.now(), (*policy_tables(state), state[LAST_RESTORE])
+        is_old = now - self._settled_s >= SETTLED_S or len(self._settled) >= PAIRS_MAX
+        if is_old or not all(map(is_, inputs, self._settled_for)):
+            self._settled, self._settled_for, self._settled_s = set(), inputs, now
 
     def _record_audited(self, pair: Pair, edge: Edge, calls: int) -> None:
         if calls:

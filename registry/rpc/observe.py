@@ -25,6 +25,7 @@ from ..identity.errors import Unauthenticated
 from ..measurements.gauges import Sample, build_sample
 from ..measurements.report_interval import PERIODS_S, POPULAR_PERIOD_S, SERVICE_SERIES_MAX, period_s
 from ..measurements.reporter import CatalogCache, Report, Reporter
+from ..measurements.wire import count_calls
 from ..observe.scrapes import StreamScraper
 from ..observe.taps import TapHub
 from ..replica.port import Log
@@ -115,9 +116,10 @@ class ObserveStream:
                     self._tap_hub.on_tapped(self, message.tapped)
                 case "scraped":
                     self.scraper.on_response(message.scraped)
+            del message  # it would stay until the next one, and a popular service's take half a megabyte
 
     async def _record_measurements(self, batch: pb.Measurements) -> None:
-        count = len(batch.calls) + len(batch.methods) + len(batch.instances) + len(batch.refused_hosts)
+        count = count_calls(batch) + len(batch.methods) + len(batch.instances) + len(batch.refused_hosts)
         await self._throttle(count)
         state = self._log.view()
         report = self._reporter.read(state, batch)
@@ -142,7 +144,9 @@ class ObserveStream:
             )
         if wanted_s != self._period_s and not self._requests.full():
             self._period_s = wanted_s
-            self.send_request(pb.ObservationRequest(pace=pb.Pace(period_ms=wanted_s * 1000)))
+            self.send_request(
+                pb.ObservationRequest(pace=pb.Pace(period_ms=wanted_s * 1000, takes_successes=True))
+            )
 
     async def _throttle(self, calls: int) -> None:
         now = asyncio.get_running_loop().time()

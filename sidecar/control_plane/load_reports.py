@@ -21,7 +21,7 @@ from weft.pb.mesh.v1.observe_pb2 import Observation, ObservationRequest, Scrape,
 
 from ..telemetry.stats import Telemetry
 from ..telemetry.tap_feed import OpenTap
-from .measurements import LoadMeter
+from .measurements import LoadMeter, pack_successes
 from .remote_taps import RemoteTaps
 
 PERIOD_S = 1.0  # the reporting interval, until the registry sets another
@@ -113,6 +113,7 @@ class _Stream:
         self._taps = RemoteTaps(open_tap, self._queue.put)
         self._tasks = Tasks()
         self._period_s = PERIOD_S
+        self._takes_successes = False
         self._period_changed = asyncio.Event()
         self._tasks.spawn(self._report_loop(), "measurements")
         self._scrapes: asyncio.Queue[Scrape] = asyncio.Queue(QUEUE_MAX)
@@ -145,6 +146,8 @@ class _Stream:
 
     async def _report(self) -> None:
         if (gained := self._meter.collect()) is not None:
+            if self._takes_successes:
+                pack_successes(gained)
             await self._queue.put(Observation(measurements=gained))
 
     async def _wait_until_due(self, start: float) -> float:
@@ -168,6 +171,7 @@ class _Stream:
         match request.WhichOneof("kind"):
             case "pace":
                 self._period_s = min(PERIOD_MAX_S, max(PERIOD_MIN_S, request.pace.period_ms / 1000))
+                self._takes_successes = request.pace.takes_successes
                 self._period_changed.set()
             case "tap":
                 self._taps.start(request.tap.id, request.tap.query)

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from itertools import islice
 
 from weft.kernel.instance_states import Rank, State
-from weft.kernel.outcomes import OUTSIDE
+from weft.kernel.outcomes import OUTSIDE, SUCCESSES
 from weft.pb.mesh.v1.observe_pb2 import Ended, InstanceTrouble, Measurement, Measurements
 
 from ..telemetry.counters import INJECTED
@@ -34,6 +34,10 @@ _SIDES = {
     Direction.OUTBOUND: Measurement.SIDE_OUTBOUND,
     Direction.INBOUND: Measurement.SIDE_INBOUND,
 }
+_SUCCESS_FIELDS = frozenset((
+    "side", "peer", "route", "target", "ended", "latency", "latency_sum_s", "fine_latency", "fine_first",
+    "given_up",
+))  # fmt: skip
 _CLASS_NUMBERS = {name: number for number, name in enumerate(CLASSES)}
 
 
@@ -103,6 +107,28 @@ class LoadMeter:
             message.peer, message.queued = source, max(0, series.queued)
             message.target = destination  # an egress gateway answers for several services
         return message
+
+
+def pack_successes(message: Measurements) -> None:
+    """Moves the measurements that count nothing but successful calls from `calls` to `successes`."""
+    columns = message.successes
+    for at, call in reversed(list(enumerate(message.calls))):
+        if _has_only_successes(call):
+            edge = Measurement(side=call.side, peer=call.peer, route=call.route, target=call.target)
+            columns.edges.append(edge.SerializeToString())
+            columns.requests.append(sum(it.requests for it in call.ended))
+            columns.latency_sum_s.append(call.latency_sum_s)
+            columns.fine_latency.append(call.fine_latency)
+            columns.fine_first.append(call.fine_first)
+            del message.calls[at]
+
+
+def _has_only_successes(call: Measurement) -> bool:
+    return (
+        bool(call.fine_latency)
+        and all((it.status_class, it.grpc_status) in SUCCESSES for it in call.ended)
+        and _SUCCESS_FIELDS.issuperset(field.name for field, _ in call.ListFields())
+    )
 
 
 def _reported_counters(series: Series) -> tuple[object, ...]:

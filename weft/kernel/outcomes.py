@@ -11,6 +11,7 @@ from .grpc_status import FAILED
 
 NO_GRPC_STATUS, OK, CANCELLED = -1, 0, 1
 NO_STATUS_CLASS, REDIRECTS, CLIENT_ERRORS, SERVER_ERRORS, OTHER_STATUS_CLASS = 0, 3, 4, 5, 6
+SUCCESSES = frozenset(((2, NO_GRPC_STATUS), (2, OK)))  # as (status class, gRPC status)
 
 OUTSIDE = "(outside)"
 """The source of what a proxy answers itself before it enters the mesh. No service can have this name."""

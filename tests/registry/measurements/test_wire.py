@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from bench import reporting_mesh
 from registry.measurements.errors import InvalidMeasurement
 from registry.measurements.tally import BUCKETS, Edge, Tally
 from registry.measurements.wire import (
@@ -15,8 +16,9 @@ from registry.measurements.wire import (
     parse_server_calls,
     parse_sidecar_calls,
 )
+from sidecar.control_plane.measurements import pack_successes
 from weft.kernel.outcomes import Outcome, outcome
-from weft.pb.mesh.v1.observe_pb2 import Ended, Measurement, Measurements
+from weft.pb.mesh.v1.observe_pb2 import Ended, Measurement, Measurements, Successes
 from weft.pb.server.v1.server_pb2 import CallTally, ReportRequest
 
 OUTBOUND, INBOUND = Measurement.SIDE_OUTBOUND, Measurement.SIDE_INBOUND
@@ -90,6 +92,56 @@ def test_sidecar_reports_are_attributed_to_its_own_service() -> None:
 def test_malformed_measurement_is_rejected(wrong: dict[str, object]) -> None:
     with pytest.raises(InvalidMeasurement):
         list(parse_sidecar_calls(measurement(**wrong), "web"))
+
+
+@pytest.mark.parametrize("credit", [lambda it: it, lambda _: None], ids=["allowed", "denied"])
+def test_successes_in_columns_count_like_single_measurements(credit) -> None:
+    edges = [reporting_mesh.Edge(f"caller-{it}", "web", "ok") for it in range(20)]
+    edges += [reporting_mesh.Edge("web", it, it) for it in ("ok", "failing", "denied")]
+    edges.append(reporting_mesh.Edge("web", "feed", "ok", streams=1))
+    message = reporting_mesh.observation("web", edges, 1, "dc1/n1").measurements
+
+    def counted() -> list[object]:
+        return sorted((edge, it.row, it.open) for edge, it in parse_sidecar_calls(message, "web", credit))
+
+    singly, size = counted(), message.ByteSize()
+    pack_successes(message)
+    assert [it.peer for it in message.calls] == ["failing", "denied", "feed"]
+    assert counted() == singly
+    assert message.ByteSize() < size
+
+
+def test_row_of_successful_calls_is_short_and_adds_up_with_long_ones() -> None:
+    good, bad = Tally(5, sum_s=1.0).row, Tally(3, 2, sum_s=0.5).row
+    total = Tally.from_rows([good, bad, good])
+    assert (len(good), total.ended, total.failed, total.sum_s) == (3, 13, 2, 2.5)
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        {"edges": [b"\xff"]},
+        {"edges": [b""]},
+        {"edges": [Measurement(side=INBOUND, peer="a\nb").SerializeToString()]},
+        {"edges": [Measurement(side=INBOUND, peer="a", method="x" * 10_000).SerializeToString()]},
+        {"requests": [1, 1]},
+        {"requests": [2**63]},
+        {"latency_sum_s": [math.nan]},
+        {"fine_latency": [b"\1"]},
+        {"fine_first": [2**31]},
+    ],
+)
+def test_malformed_successes_are_rejected(wrong: dict[str, list[object]]) -> None:
+    columns = {
+        "edges": [Measurement(side=INBOUND, peer="shop").SerializeToString()],
+        "requests": [1],
+        "latency_sum_s": [0.1],
+        "fine_latency": [b"\1\0\0\0"],
+        "fine_first": [3],
+    }
+    assert len(list(parse_sidecar_calls(Measurements(successes=Successes(**columns)), "web"))) == 1
+    with pytest.raises(InvalidMeasurement):
+        list(parse_sidecar_calls(Measurements(successes=Successes(**columns | wrong)), "web"))
 
 
 def test_oversized_or_inconsistent_report_is_rejected() -> None:

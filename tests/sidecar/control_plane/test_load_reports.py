@@ -119,3 +119,16 @@ async def test_shorter_reporting_interval_takes_effect_immediately() -> None:
     async with asyncio.timeout(30), aclosing(stream.messages()) as told:
         assert (await anext(told)).measurements.calls
     await stream.close()
+
+
+@pytest.mark.parametrize("takes_successes", [False, True])
+async def test_successes_go_as_columns_only_to_a_server_that_takes_them(takes_successes: bool) -> None:
+    telemetry = Telemetry()
+    stream = _Stream(LoadMeter(telemetry), None, None)
+    series = telemetry.series(Direction.OUTBOUND, "web", "orders")
+    series.ended[OUTCOME[200] - 1] = series.fine[10] = 1
+    stream.handle(ObservationRequest(pace=Pace(period_ms=1000, takes_successes=takes_successes)))
+    async with asyncio.timeout(30), aclosing(stream.messages()) as told:
+        report = (await anext(told)).measurements
+    await stream.close()
+    assert (len(report.calls), report.successes.requests) == ((0, [1]) if takes_successes else (1, []))

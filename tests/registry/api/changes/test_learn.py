@@ -7,6 +7,7 @@ from structlog.testing import capture_logs
 
 from registry.errors import OutcomeUnknown
 from registry.mesh.compile import ProxyCompiler, Settings
+from registry.observe import seen_calls
 from tests.support.changes import default, entry, intentions
 
 
@@ -40,6 +41,16 @@ async def test_learned_intentions_support_switch_to_default_deny(shop):
         "gone",
     ]
     assert (await shop.get("learned-intentions"))["Entries"] == [default("deny")]
+
+
+async def test_recorded_calls_are_not_looked_up_again_until_the_policy_changes(shop):
+    await shop.run(3, lambda: shop.both({200: 10}))
+    with patch.object(seen_calls, "routed_service", wraps=seen_calls.routed_service) as look_up:
+        await shop.run(5, lambda: shop.both({200: 10}))
+    assert not look_up.called
+    await shop.apply(default("audit"))
+    await shop.run(1, lambda: shop.both({200: 10}))
+    assert shop.registry.seen_calls.audited == 10
 
 
 @pytest.mark.parametrize("destination", ["orders", "*"])

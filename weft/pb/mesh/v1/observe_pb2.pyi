@@ -94,15 +94,19 @@ class Pace(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PERIOD_MS_FIELD_NUMBER: _builtins.int
+    TAKES_SUCCESSES_FIELD_NUMBER: _builtins.int
     period_ms: _builtins.int
+    takes_successes: _builtins.bool
+    """the server reads `Measurements.successes`"""
     def __init__(
         self,
         *,
         period_ms: _builtins.int = ...,
+        takes_successes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["period_ms", b"period_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["period_ms", b"period_ms", "takes_successes", b"takes_successes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -287,6 +291,7 @@ class Measurements(_message.Message):
     REFUSED_HOSTS_FIELD_NUMBER: _builtins.int
     GRPC_ONLY_CALLERS_FIELD_NUMBER: _builtins.int
     FAULTS_FIELD_NUMBER: _builtins.int
+    SUCCESSES_FIELD_NUMBER: _builtins.int
     grpc_only_callers: _builtins.str
     """The callers whose admitted calls are all in `methods`, one per line. Older sidecars name none."""
     @_builtins.property
@@ -307,6 +312,10 @@ class Measurements(_message.Message):
     def faults(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """Requests into which a fault was injected, by the fault's name."""
 
+    @_builtins.property
+    def successes(self) -> Global___Successes:
+        """Further `calls`. Only for a server whose Pace has `takes_successes`."""
+
     def __init__(
         self,
         *,
@@ -316,14 +325,57 @@ class Measurements(_message.Message):
         refused_hosts: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         grpc_only_callers: _builtins.str = ...,
         faults: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        successes: Global___Successes | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["successes", b"successes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "faults", b"faults", "grpc_only_callers", b"grpc_only_callers", "instances", b"instances", "methods", b"methods", "refused_hosts", b"refused_hosts"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "faults", b"faults", "grpc_only_callers", b"grpc_only_callers", "instances", b"instances", "methods", b"methods", "refused_hosts", b"refused_hosts", "successes", b"successes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Measurements: _TypeAlias = Measurements  # noqa: Y015
+
+@_typing.final
+class Successes(_message.Message):
+    """The measurements that count nothing but successful calls, as columns of equal length. Nearly all are of
+    this kind, and a server reads a column far faster than a field of each message.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    EDGES_FIELD_NUMBER: _builtins.int
+    REQUESTS_FIELD_NUMBER: _builtins.int
+    LATENCY_SUM_S_FIELD_NUMBER: _builtins.int
+    FINE_LATENCY_FIELD_NUMBER: _builtins.int
+    FINE_FIRST_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def edges(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """each a Measurement with only `side`, `peer`, `route` and `target`"""
+
+    @_builtins.property
+    def requests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def latency_sum_s(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]: ...
+    @_builtins.property
+    def fine_latency(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+    @_builtins.property
+    def fine_first(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    def __init__(
+        self,
+        *,
+        edges: _abc.Iterable[_builtins.bytes] | None = ...,
+        requests: _abc.Iterable[_builtins.int] | None = ...,
+        latency_sum_s: _abc.Iterable[_builtins.float] | None = ...,
+        fine_latency: _abc.Iterable[_builtins.bytes] | None = ...,
+        fine_first: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["edges", b"edges", "fine_first", b"fine_first", "fine_latency", b"fine_latency", "latency_sum_s", b"latency_sum_s", "requests", b"requests"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Successes: _TypeAlias = Successes  # noqa: Y015
 
 @_typing.final
 class InstanceTrouble(_message.Message):
