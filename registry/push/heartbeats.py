@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Sized
 from typing import NoReturn
 
-from weft.kernel.pacing import LoopLag
+from weft.kernel.pacing import LoopLag, in_step
 from weft.kernel.troubles import HUNG_S
 from weft.pb.mesh.v1.mesh_pb2 import Heartbeat
 
@@ -40,7 +40,7 @@ class Heartbeats:
             except TimeoutError:
                 self._stream.status.is_silent = True
                 await self._answered.wait()
-            await asyncio.sleep(pause_s)
+            await asyncio.sleep(in_step(pause_s))
 
     def on_answer(self, answer: Heartbeat) -> None:
         status = self._stream.status

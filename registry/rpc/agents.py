@@ -7,7 +7,7 @@ import grpc
 import structlog
 
 from weft.kernel.clock import Clock
-from weft.kernel.pacing import LoopLag
+from weft.kernel.pacing import LoopLag, in_step
 from weft.kernel.svid import AgentPeer
 from weft.pb.agent.v1 import agent_pb2 as pb
 from weft.pb.agent.v1 import agent_pb2_grpc
@@ -26,6 +26,7 @@ from ..identity.lease_holders import Candidate, LeaseHolders
 from ..levels import FeatureLevel
 from ..liveness.leases import Lease as Held
 from ..liveness.leases import LeaseTable
+from ..liveness.limits import KEEPALIVE_S_MAX, KEEPALIVE_S_MIN
 from ..observe.troubles import read_troubles
 from ..push.session import ProtocolViolation
 from ..replica.port import Log
@@ -121,15 +122,21 @@ class Agents(agent_pb2_grpc.AgentsServicer):
         """Renews the lease until the agent disconnects. Raises LeaseEnded, Superseded, Unauthenticated."""
         lease = self._lease_table.grant(peer.identity.node, hello, self._monotonic())
         last_sent: tuple[str, ...] = ()
+        reply, reply_index = pb.LeaseReply(), -1
         try:
             while True:
-                addresses = self._cluster_info.agent_addresses()
+                if reply.agent_addresses or reply_index != self._log.view().index:
+                    addresses, reply_index = self._cluster_info.agent_addresses(), self._log.view().index
+                    reply = self._build_reply(lease, () if addresses is last_sent else addresses)
+                    last_sent = addresses
                 # Read this before replying. Only a heartbeat that answers the reply proves that the agent
                 # was still alive after another machine claimed its node.
                 was_challenged = self._holders.is_challenged(lease.node)
-                lease.keepalive_s = self._lease_table.keepalive_s
-                await context.write(self._build_reply(lease, () if addresses is last_sent else addresses))
-                last_sent = addresses
+                lease.keepalive_s = self._next_keepalive_s()
+                reply.keepalive_ms = round(lease.keepalive_s * 1000)
+                reply.is_leaderless = not self._log.leader_contact()[0]
+                reply.now_unix_ms = int(self._clock.wall() * 1000)
+                await context.write(reply)
                 if not await self._await_keepalive(lease, context):
                     return
                 self._admission.refuse_if_behind()
@@ -139,19 +146,23 @@ class Agents(agent_pb2_grpc.AgentsServicer):
         finally:
             self._lease_table.end(lease)
 
+    def _next_keepalive_s(self) -> float:
+        pause_s = self._lease_table.keepalive_s
+        if pause_s == KEEPALIVE_S_MIN:
+            return pause_s
+        return min(KEEPALIVE_S_MAX, max(KEEPALIVE_S_MIN, in_step(pause_s)))
+
     def _build_reply(self, lease: Held, addresses: tuple[str, ...]) -> pb.LeaseReply:
+        """The part of a reply that changes only with the catalog."""
         cluster = self._cluster_info.to_pb() if addresses else pb.Cluster()
         alive = self._log.view()[CHECKS].get((lease.node, NODE_ALIVE_ID))
         return pb.LeaseReply(
-            keepalive_ms=round(lease.keepalive_s * 1000),
             signing_key_id=self._cluster_info.signing_key_id(),
             agent_addresses=addresses,
             grpc_addresses=cluster.grpc_addresses,
             https_addresses=cluster.https_addresses,
             is_seated=self._holders.has_holder(lease.node),
             is_failed=alive is None or alive.status != PASSING,
-            is_leaderless=not self._log.status().leader,
-            now_unix_ms=int(self._clock.wall() * 1000),
             is_ephemeral=lease.hello.is_ephemeral
             and all_servers_support(self._log.view(), FeatureLevel.EPHEMERAL),
             restored_index=self._cluster_info.restored_index(),

@@ -34,6 +34,7 @@ _OPTIONS = (
     ("grpc.http2.ping_timeout_ms", 10_000),  # newer gRPC's name for the option above; defaults to 60 s
     ("grpc.http2.min_ping_interval_without_data_ms", 5_000),
     ("grpc.http2.bdp_probe", 0),  # it would answer most small messages with a PING
+    ("grpc.tsi.max_frame_size", 4096),  # smaller TLS buffers: 25 kB less for each connection
     ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.max_concurrent_streams", GRPC_STREAMS_PER_CONNECTION_MAX),
     ("grpc.max_allowed_incoming_connections", GRPC_CONNECTIONS_MAX),

@@ -16,6 +16,7 @@ TICK_S = 0.1
 JITTER_S = 0.02  # a timer that is no later than this was on time
 STALL_S = 1.0  # clients begin to time out at twice this
 PEAK_WINDOW_S = 30.0
+STEP_S = 0.25
 
 
 class Pacer:
@@ -69,6 +70,13 @@ class Pacer:
             if not (woken := self._waiting.popleft()).done():
                 woken.set_result(None)
         call_soon(self._end_slice)
+
+
+def in_step(pause_s: float) -> float:
+    """Changes the pause of a periodic message by up to half of STEP_S, so that the messages of many streams
+    come in groups. A group wakes the loop and gRPC's threads once, and finds the processor's caches warm."""
+    now = time.monotonic()
+    return round((now + pause_s) / STEP_S) * STEP_S - now
 
 
 async def collect_in_slices(items: Iterable[T]) -> list[T]:

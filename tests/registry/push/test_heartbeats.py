@@ -1,6 +1,7 @@
 """`synced` needs evidence, and a server passes on the troubles of its proxies and agents."""
 
 import asyncio
+import time
 
 import pytest
 
@@ -10,6 +11,7 @@ from tests.support.enrolment import hello
 from tests.support.mesh_streams import ORDERS, WEB, Sidecar
 from tests.support.registry import running_registry
 from tests.support.waiting import until
+from weft.kernel.pacing import STEP_S, in_step
 from weft.kernel.troubles import Trouble
 from weft.mesh_client import HEARTBEATS
 from weft.pb.mesh.v1 import mesh_pb2 as pb
@@ -51,6 +53,16 @@ async def troubles(client):
 
 def test_heartbeats_of_a_large_fleet_cost_no_more_than_those_of_a_small_one():
     assert [interval_s(it) for it in (1, 600, 2000, 5000, 10**6)] == [3, 3, 10, 25, 30]
+
+
+async def test_heartbeats_of_many_streams_come_in_groups():
+    due = set()
+    for _ in range(100):
+        await asyncio.sleep(0.01)
+        pause_s = in_step(3.1)
+        assert abs(pause_s - 3.1) <= STEP_S / 2 + 1e-6
+        due.add(round(time.monotonic() + pause_s, 2))
+    assert len(due) <= 5
 
 
 async def test_sidecar_that_answers_no_heartbeat_is_stale_until_it_does(client, channel, monkeypatch):

@@ -23,6 +23,7 @@ from registry.catalog.tables.nodes import NODES
 from registry.errors import NotReady
 from registry.liveness import detector, machines
 from registry.liveness.limits import AgentTimeouts
+from registry.rpc.agents import Agents
 from tests.support.enrolment import KEEPALIVE, agents, channel, hello, join_text, joined
 from tests.support.grpc_eof import EOF
 from tests.support.registry import Client, running_registry
@@ -111,6 +112,34 @@ async def test_trap_4_a_removed_agent_is_refused_and_loses_its_lease(
             await stream.read()
         assert refusal.value.code() is Code.UNAUTHENTICATED
         assert await refused(line) == [Code.UNAUTHENTICATED] * 2
+
+
+async def test_reply_to_a_heartbeat_is_built_again_only_after_a_write(
+    client: Client, member: Membership, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    built_at, build = [], Agents._build_reply
+
+    def noting(*arguments):
+        built_at.append(client.registry.log.view().index)
+        return build(*arguments)
+
+    monkeypatch.setattr(Agents, "_build_reply", noting)
+    async with of(client, member) as line:
+        stream = agents(line).Lease()
+        await stream.write(hello())
+        assert (await stream.read()).agent_addresses
+
+        async def is_passing() -> bool:
+            await stream.write(KEEPALIVE)
+            reply = await stream.read()
+            assert reply.now_unix_ms
+            return not reply.is_failed
+
+        await until(is_passing, "a reply shows the leader's verdict")
+        built_at.clear()
+        for _ in range(10):
+            assert await is_passing()
+        assert len(built_at) - len(set(built_at)) <= 1  # the second reply leaves out the addresses
 
 
 async def test_renewal_uses_new_key_and_both_certificates_are_accepted(
