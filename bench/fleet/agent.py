@@ -67,12 +67,17 @@ class Agent:
     async def _keep_lease(self) -> None:
         cluster, failures = self._cluster, 0
         for server in itertools.cycle(shuffled(cluster.told["agents"])):
+            number = cluster.told["agents"].index(server)
             with contextlib.suppress(OSError):
-                async with cluster.agent_handshakes, cluster.lag.timeout(CONNECT_TIMEOUT_S):
-                    channel = await Channel.to(server, self._tls, self.address, cluster.counts)
+                async with cluster.agent_handshakes:
+                    await cluster.wait_to_dial()
+                    async with cluster.lag.timeout(CONNECT_TIMEOUT_S):
+                        channel = await Channel.to(server, self._tls, self.address, cluster.counts)
+                process = cluster.servers[number]
                 with contextlib.closing(channel):
                     await self._hold(channel)
-            cluster.counts["leases_lost"] += self.leased.is_set()
+            if self.leased.is_set() and process not in cluster.killed:
+                cluster.counts["leases_lost"] += 1
             failures = 1 if self.leased.is_set() else failures + 1
             self.leased.clear()
             await asyncio.sleep(failover_delay_s(failures, random.uniform(0.5, 1)))

@@ -35,20 +35,28 @@ class Cluster:
         etcd = registry_servers.etcd(stack, folder, 1)[1]["servers"][0] if on_etcd else ""
         self.servers, self.told = registry_servers.weft(stack, folder, size, weft, etcd)
         self.alive = set(range(size))
+        self.killed: list[Child] = []
         self.has_traffic = asyncio.Event()  # until then, the sidecars have nothing to report
         self.lag = LoopLag()  # of the simulator, whose delay real agents would not share
         self.sidecar_handshakes = asyncio.Semaphore(HANDSHAKES_MAX)
         self.agent_handshakes = asyncio.Semaphore(HANDSHAKES_MAX)
+        self._dialling = asyncio.Lock()
         self.counts = Counter[str]()
         self.roots = (folder / "weft-server-ca.pem").read_bytes()
         self.tls = ssl.create_default_context(cadata=self.roots.decode())
         self.tls.set_alpn_protocols(["h2"])
+
+    async def wait_to_dial(self) -> None:
+        """One handshake begins in each turn. A long turn would make the simulated agents miss heartbeats."""
+        async with self._dialling:
+            await asyncio.sleep(0)
 
     def start(self, name: str, *command: str) -> Child:
         return self._stack.enter_context(Child(name, command, self.folder))
 
     def kill(self, number: int) -> None:
         self.servers[number].kill()
+        self.killed.append(self.servers[number])
         self.alive.discard(number)
 
     def revive(self) -> None:

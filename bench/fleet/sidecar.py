@@ -152,6 +152,7 @@ class Sidecar:
         while True:
             with contextlib.suppress(OSError):
                 async with cluster.sidecar_handshakes:
+                    await cluster.wait_to_dial()
                     self._channel = await Channel.to(
                         addresses[0], cluster.tls, self.agent.address, cluster.counts
                     )
