@@ -84,6 +84,10 @@ class NotReady(RegistryError, Unavailable):
     """Expected. This server cannot take writes now."""
 
 
+class NodeMayBeAlive(NotReady):
+    """Expected. An ephemeral node keeps its name until it counts as dead; retry later."""
+
+
 class NoServers(RegistryError, Unavailable):
     """Expected. None of the servers that this agent knows answers; retry later. The text is Consul's."""
 

@@ -38,7 +38,7 @@ from ..catalog.tables.members import (
     refuse_removed,
 )
 from ..catalog.tables.nodes import NODES
-from ..errors import Conflict, CredentialRefused, InvalidCommand, NotReady
+from ..errors import Conflict, CredentialRefused, InvalidCommand, NodeMayBeAlive, NotReady
 from ..levels import FeatureLevel
 from ..replica.port import Log
 from ..replica.writer import Entropy, Writer
@@ -271,12 +271,12 @@ def _check_name(state: State, token_id: str, node: str) -> None:
 
 
 def _refuse_until_dead(state: State, token_id: str, node: str, csr_der: bytes) -> None:
-    """Raises NotReady, so that a replacement that boots before its predecessor counts as dead tries again."""
+    """Raises NodeMayBeAlive, so that a replacement that boots before its predecessor is dead tries again."""
     member, row = state[MEMBERS].get((node,)), state[JOIN_TOKENS].get((token_id,))
     if member is None or row is None or member.is_dead or not is_successor(member, row):
         return
     if (row.redeemed_by, row.key_digest) != (node, _digest(csr_public_key(csr_der))):
-        raise NotReady(
+        raise NodeMayBeAlive(
             f"the ephemeral node {node} may still be alive: wait until it has stopped, or use another name"
         )
 

@@ -17,6 +17,7 @@ from ca.authority import issue_leaf_for_key, new_root
 from ca.bundle import chain_to_pem, der_to_pem
 from ca.provider import private_pem
 from registry.agent_join.files import Membership
+from registry.api.http.respond import error_reply
 from registry.catalog.tables.checks import CHECKS
 from registry.catalog.tables.members import MEMBERS, remove_agent
 from registry.catalog.tables.nodes import NODES
@@ -281,7 +282,7 @@ async def test_ephemeral_node_leaves_and_its_waiting_replacement_joins(tmp_path:
     for module in detector, machines:
         monkeypatch.setattr(module, "RESTART_S", 0)
     timeouts = AgentTimeouts(lost_after_s=0.01, leader_grace_s=0, ephemeral_gone_after_s=3600)
-    monkeypatch.setattr(machines, "DEAD_AFTER_S", 0)
+    monkeypatch.setattr("registry.liveness.limits.DEAD_AFTER_S", 0)
     async with running_registry(agent_timeouts=timeouts) as client:
         text, view = (
             await join_text(client, {"NodePrefix": "vm-", "Reusable": True}),
@@ -294,8 +295,9 @@ async def test_ephemeral_node_leaves_and_its_waiting_replacement_joins(tmp_path:
             await stream.write(hello(is_ephemeral=True))
             assert (await stream.read()).is_ephemeral
             await until(lambda: view()[MEMBERS].get(("vm-1",)).is_ephemeral)
-            with pytest.raises(NotReady, match="vm-1 may still be alive"):
+            with pytest.raises(NotReady) as refusal:
                 await client.registry._agents_port.enroller.join(text.id, text.secret, "vm-1", csr())
+            assert b"vm-1 may still be alive" in error_reply(refusal.value).body
             await stream.write(pb.LeaseRequest(ending=pb.Ending(is_leaving=True)))
             await until(lambda: ("vm-1",) not in view()[NODES])
             assert "vm-1" not in [it["Name"] for it in await client.get("/v1/agent/members")]
