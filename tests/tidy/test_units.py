@@ -79,6 +79,15 @@ def test_application_waits_for_no_unit_that_waits_for_the_registry() -> None:
     assert "weft-upstreams@" not in "".join(wants)
 
 
+@pytest.mark.parametrize("unit", DAEMONS, ids=lambda unit: str(unit.name))
+def test_boot_waits_for_no_unit_that_waits_without_a_limit(unit: Path) -> None:
+    said = settings(unit)
+    if said.get("TimeoutStartSec") == "infinity":
+        assert said["DefaultDependencies"] == "no"
+        assert said["Conflicts"] == said["Before"] == "shutdown.target"
+        assert "basic.target" in said["After"].split()
+
+
 RUN = [(unit, when) for unit in UNITS for when, it in settings(unit).items() if it.startswith(PROGRAM)]
 
 
