@@ -28,6 +28,8 @@ def app(environ, start_response):
 """
 # Its own ExecStop= fails every open request, unless the drain has come first.
 ORDERS_UNIT = """
+[Unit]
+After=multi-user.target
 [Service]
 Type=notify
 ExecStart=/usr/bin/gunicorn --chdir /srv --bind 127.0.0.1:9001 --threads 8 orders:app
@@ -154,7 +156,7 @@ def restart_applications(shop):
     before = shop.pids(PROXIES)
     for vm in shop.vms:
         for unit, service in (("orders", "orders"), ("nginx", "web")):
-            vm.run(f"systemctl restart {unit} && systemctl start weft-traffic@{service}", timeout_s=STEP_S)
+            vm.run(f"systemctl restart {unit} && weft unit await-service {service}", timeout_s=STEP_S)
     shop.judge("systemctl restart", may_refuse=True)
     assert shop.pids(PROXIES) == before
 

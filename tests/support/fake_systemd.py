@@ -8,14 +8,19 @@ from weft_cli.units.state import UnitState
 class FakeSystemd:
     def __init__(self, monkeypatch):
         self.jobs, self.running, self.enabled = [], set(), set()
+        self.properties = {}  # by unit and name
         self.on_start = lambda: None  # may raise, as a unit that does not start
         for module in (systemd, enable, join, join_server):
             monkeypatch.setattr(module, "state_of", self._state_of)
         monkeypatch.setattr(systemd, "require", lambda: None)
-        monkeypatch.setattr(systemd, "show", lambda unit, _: self._state_of(unit).active)
+        monkeypatch.setattr(systemd, "show", self._show)
         monkeypatch.setattr(systemd, "stop", lambda *units: self.running.difference_update(units))
         monkeypatch.setattr(systemd, "_systemctl", lambda *words: self.enabled.update(words[2:]))
         monkeypatch.setattr(systemd, "_run_job", self._run_job)
+
+    def _show(self, unit, name):
+        usual = {"Id": unit, "ConsistsOf": ""}.get(name, self._state_of(unit).active)
+        return self.properties.get((unit, name), usual)
 
     def _state_of(self, unit):
         return UnitState(unit, True, unit in self.enabled, "active" if unit in self.running else "inactive")

@@ -103,6 +103,7 @@ def command(
     systemd.require()
     systemd.require_runnable(systemd.SIDECAR)
     if unit:
+        unit = application.real_name(unit)
         application.check(unit)
     _require_registry(api)
     require_member(api)
@@ -164,8 +165,8 @@ def _set_application(service: str, unit: str | None) -> bool:
     from ..supervisor.updates import Request, Step, ask
 
     if unit:
-        if not state_of(unit).is_installed:
-            say(f"warning: there is no unit {unit} yet; the drop-in applies once it is installed", err=True)
+        if warning := application.warning(unit):
+            say(f"warning: {warning}", err=True)
         return application.attach(service, unit)
     if has_changed := application.detach(service):
         ask(systemd.SIDECAR_STATE / service, Request(Step.ADMIT))  # nothing else would end a drain now

@@ -9,8 +9,10 @@ import click
 
 from weft.kernel.errors import EnvironmentProblem, UsageError
 
+from ..options.redirect import validate_service_name
 from ..supervisor.updates import Request, Step, UpdateOutcome, ask
 from ..supervisor.upstream_readiness import UPSTREAMS_S
+from ..units import systemd
 from ..views.output import say
 
 POLL_S = 0.1
@@ -24,7 +26,9 @@ _state_dir = click.argument("state_dir", type=click.Path(path_type=Path))
 
 @click.group()
 def command() -> None:
-    """Run a step of Weft's systemd units. You need not call these yourself.
+    """Wait for a service of `weft enable`, or run a step of Weft's systemd units.
+
+    Only await-service is meant for your own scripts. The units call the other commands.
 
     STATE_DIR is the --state-dir of a running `weft sidecar --service` or `weft gateway`.
     """
@@ -44,6 +48,20 @@ def admit(state_dir: Path) -> None:
     """End a drain, and wait 60 seconds at most until the instance is in service."""
     if problem := _repeat(state_dir, Step.ADMIT, HAND_OVER_S, ADMIT_S):
         say(f"warning: the instance gets no calls yet: {problem}", err=True)
+
+
+@command.command("await-service")
+@click.argument("service", metavar="NAME")
+def await_service(service: str) -> None:
+    """Wait 60 seconds at most until the service NAME of `weft enable` passes its checks and its drain has
+    ended. Otherwise exit with 1. Needs root."""
+    # weft-traffic@ cannot report this: if its start failed, systemd would not drain at the next stop.
+    validate_service_name(service, "NAME")
+    systemd.require()
+    if not systemd.sidecar_files(service)[0].exists():
+        raise EnvironmentProblem(f"{service} is not enabled on this machine; pass the NAME of `weft enable`")
+    if problem := _repeat(systemd.SIDECAR_STATE / service, Step.ADMIT, START_S, ADMIT_S):
+        raise EnvironmentProblem(f"{service} gets no calls: {problem}")
 
 
 @command.command()

@@ -28,6 +28,25 @@ def render_drop_ins(service: str, unit: str) -> dict[Path, str]:
     return {_drop_in(name, service): "\n".join([head, *lines, ""]) for name, lines in contents.items()}
 
 
+def real_name(unit: str) -> str:
+    """Resolves an alias. `systemctl disable` removes aliases, and their drop-ins then apply no longer."""
+    return systemd.show(unit, "Id") or unit
+
+
+def warning(unit: str) -> str:
+    """Returns why the drop-in may not have the intended effect, or ""."""
+    match systemd.show(unit, "LoadState"):
+        case "not-found":
+            return f"there is no unit {unit} yet; the drop-in applies once it is installed"
+        case "masked":
+            return f"{unit} is masked; the drop-in applies once it is unmasked"
+    parts = [it for it in systemd.show(unit, "ConsistsOf").split() if not it.startswith(systemd.OWN_UNITS)]
+    services = sorted(it for it in parts if it.endswith(".service"))
+    if services and systemd.show(unit, "Type") == "oneshot":
+        return f"{unit} only groups other units; pass the one that runs the program, such as {services[0]}"
+    return ""
+
+
 def check(unit: str) -> None:
     """A dry run of `attach`."""
     if unit.startswith(systemd.OWN_UNITS):

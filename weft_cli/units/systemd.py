@@ -37,7 +37,7 @@ def require() -> None:
             "under its own service manager"
         )
     if os.geteuid() != 0:
-        raise EnvironmentProblem("only root may install units: run this with sudo")
+        raise EnvironmentProblem("only root may manage units: run this with sudo")
     linux.check_kernel()
 
 

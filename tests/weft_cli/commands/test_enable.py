@@ -19,6 +19,7 @@ from weft_cli.client.api import ApiClient
 from weft_cli.client.permissions import is_management_token, may_write
 from weft_cli.commands import disable, join, leave
 from weft_cli.program import run
+from weft_cli.supervisor.updates import Reply, UpdateOutcome
 from weft_cli.units import program, systemd
 
 __all__ = ["guarded"]
@@ -285,6 +286,50 @@ def test_drop_ins_follow_the_flag_and_spare_other_files(machine, units, monkeypa
     assert run(words) == 0
     assert drop_ins(machine) == {"till.service.d": []}
     assert "till.service" in units.running and "weft-traffic@web.service" not in units.running
+
+
+def test_drop_ins_name_the_unit_behind_an_alias(machine, units):
+    units.properties["redis.service", "Id"] = "redis-server.service"
+    assert run(["enable", "web", "--unit", "redis"]) == 0
+    assert drop_ins(machine).keys() == {"redis-server.service.d", "weft-traffic@web.service.d"}
+    assert "PartOf=redis-server.service" in drop_ins(machine)["weft-traffic@web.service.d"]
+
+
+@pytest.mark.parametrize(
+    ("shown", "warning"),
+    [
+        ({"LoadState": "not-found"}, "there is no unit db.service yet"),
+        ({"LoadState": "masked"}, "db.service is masked"),
+        ({"Type": "oneshot", "ConsistsOf": "weft-traffic@web.service db@1.service"}, "such as db@1.service"),
+        ({"Type": "oneshot", "ConsistsOf": "weft-traffic@web.service"}, ""),
+        ({"Type": "notify", "ConsistsOf": "db-exporter.service"}, ""),
+    ],
+)
+def test_enable_warns_of_unit_that_runs_no_program(machine, units, capsys, shown, warning):
+    units.properties = {("db.service", name): value for name, value in shown.items()}
+    assert run(["enable", "web", "--unit", "db"]) == 0
+    said = capsys.readouterr().err
+    assert warning in said and ("warning" in said) == bool(warning)
+
+
+@pytest.mark.parametrize(
+    ("reply", "problem"),
+    [
+        (Reply(UpdateOutcome.APPLIED), ""),
+        (Reply(UpdateOutcome.APPLIED, waits_for="nothing listens"), "web gets no calls: nothing listens"),
+        (Reply(), "the sidecar runs an older version"),
+        (None, "the sidecar does not answer"),
+    ],
+)
+def test_await_service_succeeds_only_for_instance_in_service(machine, monkeypatch, capsys, reply, problem):
+    monkeypatch.setattr("weft_cli.commands.unit.ask", lambda *_: reply)
+    for limit in ("START_S", "ADMIT_S"):
+        monkeypatch.setattr(f"weft_cli.commands.unit.{limit}", 0)
+    assert run(["unit", "await-service", "web"]) == 1
+    assert "web is not enabled" in capsys.readouterr().err
+    assert run(["enable", "web"]) == 0
+    assert run(["unit", "await-service", "web"]) == (1 if problem else 0)
+    assert problem in capsys.readouterr().err
 
 
 def test_own_unit_is_no_application(machine, capsys):
