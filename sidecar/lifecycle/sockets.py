@@ -17,7 +17,8 @@ from weft.kernel.own_address import address_family
 from ..config.traffic import Address
 
 BACKLOG = 4096  # the listen backlog; large enough for many callers that reconnect at once
-
+LOOPBACK = "127.0.0.1"
+PROBE_S = 0.01  # the kernel refuses at once; only a full backlog makes the probe wait
 
 UNIX = "unix:"  # the prefix of a Unix socket's Address as text
 
@@ -102,7 +103,7 @@ def bind(address: Address, copies: int = 1) -> list[socket.socket]:
     try:
         if address.path:
             return [_bind_unix(address)]
-        first = _bind_tcp(address)  # without SO_REUSEPORT, so this fails if another process has the port
+        first = _bind_first(address)
         if copies == 1:
             return [first]
         bound_address = address_of(first, address)
@@ -114,6 +115,25 @@ def bind(address: Address, copies: int = 1) -> list[socket.socket]:
                 f"{address} is taken by another process; stop it, or register another port"
             ) from error
         raise EnvironmentProblem(f"failed to listen on {address}: {error.strerror or error}") from error
+
+
+def _bind_first(address: Address) -> socket.socket:
+    """Shares a port with no other listener. But `weft run` holds the ports that it has picked with a socket
+    that does not listen, and binding beside that needs SO_REUSEPORT."""
+    try:
+        return _bind_tcp(address)
+    except OSError as error:
+        if error.errno != errno.EADDRINUSE or not _is_held_without_listener(address):
+            raise
+    return _bind_tcp(address, shared=True)
+
+
+def _is_held_without_listener(address: Address) -> bool:
+    if address.host != LOOPBACK:
+        return False
+    with socket.socket() as probe:
+        probe.settimeout(PROBE_S)
+        return probe.connect_ex((address.host, address.port)) == errno.ECONNREFUSED
 
 
 def _bind_tcp(address: Address, *, shared: bool = False) -> socket.socket:

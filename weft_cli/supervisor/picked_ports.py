@@ -25,7 +25,7 @@ from .options import parse_upstream
 from .scratch import write_scratch
 
 # Above the ports that Linux gives to outgoing connections by default. So none of those takes a picked port
-# before the application listens, or while the sidecar restarts.
+# before the application listens.
 PORTS = range(61_000, 65_536)
 FILE_NAME = "ports.json"
 FILE_BYTES_MAX = 1024 * 1024
@@ -61,6 +61,8 @@ def assign_ports(service: str, params: Mapping[str, Any], environment: Mapping[s
     given |= {parse_http_target(params["check_http"])[1]} if params["check_http"] else set()
     if missing := [it for it in names if it not in ports]:
         ports |= _pick_all(service, missing, given, params["state_dir"])
+    for name in of_upstreams:
+        _hold_for_sidecar(ports[name]).detach()
     resolved = {
         "port": ports.get(params["port"], params["port"]),
         "named_ports": {name: ports.get(it, it) for name, it in params["named_ports"].items()},
@@ -135,6 +137,22 @@ def _hold(name: str, condition: Callable[[], bool] = lambda: True) -> bool:
         if is_kept := condition():
             held.detach()
     return is_kept
+
+
+def _hold_for_sidecar(port: int) -> socket.socket:
+    """Keeps other programs from an upstream's port while the sidecar restarts. They would get the
+    application's calls. The socket does not listen, and only this user's sockets with SO_REUSEPORT may share
+    its port. Raises EnvironmentProblem."""
+    holder = socket.socket()
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # ignores closed connections
+    try:
+        holder.bind((UPSTREAM_HOST, port))
+    except OSError as error:
+        holder.close()
+        raise EnvironmentProblem(f"failed to reserve port {port} ({error.strerror}); try again") from None
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)  # or any such socket could listen beside it
+    return holder
 
 
 def _is_free(port: int) -> bool:

@@ -1,10 +1,14 @@
 """`env:VARIABLE` in place of a port, and upstreams on other loopback addresses."""
 
 import socket
+from contextlib import closing
 
 import pytest
 
+from sidecar.config.traffic import Address
+from sidecar.lifecycle import sockets
 from tests.support.processes import free_port
+from weft.kernel.errors import PortTaken
 from weft_cli import program
 from weft_cli.client.api import ApiClient
 from weft_cli.commands import run
@@ -28,11 +32,15 @@ def end_runs(monkeypatch):
         taken = local_lock.lock(name)
         return taken and Kept(fileno=taken.detach())
 
+    def hold(port, hold=picked_ports._hold_for_sidecar):
+        return Kept(fileno=hold(port).detach())
+
     def end():
         while held:
             held.pop().close()
 
     monkeypatch.setattr(picked_ports, "lock", lock)
+    monkeypatch.setattr(picked_ports, "_hold_for_sidecar", hold)
     monkeypatch.setattr(picked_ports, "PORTS", [free_port() for _ in range(16)])
     yield end
     end()
@@ -75,6 +83,22 @@ def test_port_in_use_or_given_by_number_is_not_picked(end_runs):
         assert assigned("--port env:PORT").params["port"] != usual
     end_runs()
     assert assigned("--port env:PORT").params["port"] == usual
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+def test_only_one_sidecar_at_a_time_can_listen_on_an_upstreams_port(workers):
+    port = instance_of(assigned(SHOP)).upstreams[0].port
+    for _restart in range(2):
+        for host in "127.0.0.1", "0.0.0.0":
+            with pytest.raises(OSError, match="in use"):
+                socket.create_server((host, port))
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection(("127.0.0.1", port))
+        with closing(sockets.Sockets(workers)) as sidecar:
+            sidecar.get_or_bind(Address("127.0.0.1", port))
+            socket.create_connection(("127.0.0.1", port)).close()
+            with pytest.raises(PortTaken):
+                sockets.bind(Address("127.0.0.1", port), workers)
 
 
 def test_port_of_process_manager_stays_but_inherited_upstream_address_is_replaced():
