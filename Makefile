@@ -113,7 +113,7 @@ scenes: faults lost-agents grpc-differential states chains proving-agents provin
 soak:            ## an hour of the proving ground; needs root (MINUTES=n)
 	@$(MAKE) --no-print-directory proving MINUTES=$(or $(MINUTES),60)
 
-DATA_PATH := tests/e2e/rows tests/e2e/test_clients.py tests/e2e/test_matrix.py tests/e2e/test_traps_traffic.py tests/sidecar
+DATA_PATH := tests/e2e/rows tests/e2e/test_clients.py tests/e2e/test_matrix.py tests/e2e/test_traffic_invariants.py tests/sidecar
 plain: $(BENCH)  ## the data path's system tests, its soak and its abuse, without the compiled hot path
 	@WEFT_PLAIN=1 $(SYSTEM) $(BY_FILE) $(DATA_PATH)
 	@WEFT_PLAIN=1 $(PY) -m pytest tests/e2e/test_soak.py tests/e2e/test_abuse.py

@@ -59,7 +59,8 @@ def test_an_expired_root_issues_nothing() -> None:
         issue(now=NOW + timedelta(days=4000))
 
 
-def test_trap_08_a_root_issues_for_its_own_trust_domain_only() -> None:
+@pytest.mark.invariant("trust-domain")
+def test_a_root_issues_for_its_own_trust_domain_only() -> None:
     with pytest.raises(IssueRefused, match="own root"):
         issue(identity=SpiffeId("dc2.weft", "dc1", "web"))
 

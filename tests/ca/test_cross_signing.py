@@ -21,8 +21,9 @@ CHAIN = [LEAF.issued.leaf_der, CROSSED.public_bytes(DER)]
 BUNDLES = {"old": [OLD.root_der], "both": [OLD.root_der, NEW.root_der], "new": [NEW.root_der]}
 
 
+@pytest.mark.invariant("rotation")
 @pytest.mark.parametrize("known", BUNDLES)
-def test_trap_25_a_leaf_of_the_new_root_verifies_with_either_bundle(known: str) -> None:
+def test_a_leaf_of_the_new_root_verifies_with_either_bundle(known: str) -> None:
     identity = Verifier({"dc1.weft": BUNDLES[known]}).verify(CHAIN, NOW)
     assert identity.uri == "spiffe://dc1.weft/ns/default/dc/dc1/svc/web"
 
@@ -32,8 +33,9 @@ def test_old_bundle_rejects_new_leaf_without_cross_signature() -> None:
         Verifier({"dc1.weft": BUNDLES["old"]}).verify(CHAIN[:1], NOW)
 
 
+@pytest.mark.invariant("rotation")
 @pytest.mark.parametrize("known", BUNDLES)
-def test_trap_25_openssl_accepts_cross_signed_chain_with_old_or_new_root(known: str) -> None:
+def test_openssl_accepts_cross_signed_chain_with_old_or_new_root(known: str) -> None:
     old, new = (Domain(now=_now()) for _ in range(2))
     crossed = cross_sign(new.root, old.root, old.key, 99, _now())
     leaf = new.leaf()

@@ -22,7 +22,8 @@ def test_file_backed_ca_key_is_same_after_reopening(tmp_path: Path) -> None:
     assert public(FileKey(tmp_path / "ca.pem")) == public(FileKey(tmp_path / "ca.pem"))
 
 
-def test_trap_02_ca_key_file_must_have_owner_only_permissions(tmp_path: Path) -> None:
+@pytest.mark.invariant("secrets")
+def test_ca_key_file_must_have_owner_only_permissions(tmp_path: Path) -> None:
     path = tmp_path / "ca.pem"
     FileKey(path).key()
     assert path.stat().st_mode & 0o777 == 0o600

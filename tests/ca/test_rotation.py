@@ -53,8 +53,9 @@ def test_root_rotation_starts_two_leaf_ttls_before_root_expiry() -> None:
     assert next_step(steady, early) is Step.REQUEST
 
 
+@pytest.mark.invariant("rotation")
 @given(switched=times, ttl=st.integers(10_000, 366 * 24 * HOUR_MS), last=times)
-def test_trap_25_old_root_outlives_every_leaf_despite_clock_skew(switched: int, ttl: int, last: int) -> None:
+def test_old_root_outlives_every_leaf_despite_clock_skew(switched: int, ttl: int, last: int) -> None:
     at = retire_at_ms(switched, ttl, last)
     assert at >= switched + ttl + SKEW_MS
     assert at >= last + SKEW_MS

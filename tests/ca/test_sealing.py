@@ -21,13 +21,15 @@ def test_seal_and_open_round_trip() -> None:
     assert Keyring([OLD]).open(sealed(), "cluster").private_numbers() == KEY.private_numbers()
 
 
-def test_trap_25_wrong_operator_key_error_shows_both_fingerprints() -> None:
+@pytest.mark.invariant("secrets")
+def test_wrong_operator_key_error_shows_both_fingerprints() -> None:
     with pytest.raises(
         KeyUnusable, match=f"encrypted by {OLD.fingerprint}, but this server has {NEW.fingerprint}"
     ):
         Keyring([NEW]).open(sealed(), "cluster")
 
 
+@pytest.mark.invariant("secrets")
 @pytest.mark.parametrize(
     "changes",
     [
@@ -37,17 +39,19 @@ def test_trap_25_wrong_operator_key_error_shows_both_fingerprints() -> None:
         {"ciphertext": b""},
     ],
 )
-def test_trap_25_sealed_ca_key_fails_to_decrypt_with_altered_key_id(changes: dict[str, object]) -> None:
+def test_sealed_ca_key_fails_to_decrypt_with_altered_key_id(changes: dict[str, object]) -> None:
     with pytest.raises(KeyUnusable, match="damaged or from another cluster"):
         Keyring([OLD]).open(dataclasses.replace(sealed(), **changes), "cluster")  # type: ignore[arg-type]
 
 
-def test_trap_25_sealed_ca_key_fails_to_decrypt_in_other_cluster() -> None:
+@pytest.mark.invariant("secrets")
+def test_sealed_ca_key_fails_to_decrypt_in_other_cluster() -> None:
     with pytest.raises(KeyUnusable, match="from another cluster"):
         Keyring([OLD]).open(sealed(), "other")
 
 
-def test_trap_25_keyring_opens_with_old_key_and_reseals_with_new() -> None:
+@pytest.mark.invariant("secrets")
+def test_keyring_opens_with_old_key_and_reseals_with_new() -> None:
     both = Keyring([NEW, OLD])
     before = sealed()
     assert not both.is_current(before)

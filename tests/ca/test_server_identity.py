@@ -1,4 +1,4 @@
-"""Trap 3: servers have a root of their own, and neither side's certificates open the other's doors."""
+"""Servers have a root of their own, and neither side's certificates open the other's doors."""
 
 from datetime import UTC, datetime
 from ipaddress import ip_address
@@ -39,19 +39,22 @@ def test_bad_host_names_are_refused(hosts: tuple[str, ...]) -> None:
         server_leaf(*hosts)
 
 
-def test_trap_03_the_server_root_issues_no_svid() -> None:
+@pytest.mark.invariant("server-identity")
+def test_the_server_root_issues_no_svid() -> None:
     with pytest.raises(IssueRefused):
         issue_leaf(ROOT, KEY, csr(), SpiffeId("dc1.weft", "dc1", "web"), 5, NOW)
 
 
-def test_trap_03_server_certificate_is_rejected_as_service_identity() -> None:
+@pytest.mark.invariant("server-identity")
+def test_server_certificate_is_rejected_as_service_identity() -> None:
     # Even where an operator put the server root into a bundle by mistake.
     verifier = Verifier({"dc1.weft": [ROOT.public_bytes(DER)]})
     with pytest.raises(UntrustedPeer, match="0 URI names"):
         verifier.verify([server_leaf("localhost").leaf_der], NOW)
 
 
-def test_trap_03_server_rejects_service_certificate() -> None:
+@pytest.mark.invariant("server-identity")
+def test_server_rejects_service_certificate() -> None:
     now = datetime.now(UTC)
     key = ec.generate_private_key(ec.SECP256R1())
     root = new_server_root("dc1", key, 1, now)

@@ -68,6 +68,7 @@ def test_section_5_issued_leaf_verifies_to_its_identity(service: str, datacenter
 REQUEST = csr()
 
 
+@pytest.mark.invariant("credentials")
 @pytest.mark.parametrize(
     ("claimed", "subject"),
     [
@@ -75,7 +76,7 @@ REQUEST = csr()
         (("spiffe://dc1.weft", "spiffe://dc2.weft/ns/default/dc/dc2/svc/web"), ""),
     ],
 )
-def test_trap_01_names_in_a_csr_are_ignored(claimed: tuple[str, ...], subject: str) -> None:
+def test_names_in_a_csr_are_ignored(claimed: tuple[str, ...], subject: str) -> None:
     request = csr(subject=subject, uris=claimed)
     issued = issue_leaf(ROOT, DOMAIN.key, request, SpiffeId("dc1.weft", "dc1", "web"), 9, NOW)
     leaf = x509.load_der_x509_certificate(issued.leaf_der)

@@ -28,11 +28,13 @@ async def test_slow_application_scenario_passes_without_sidecars(matrix_app: str
     await slow_application(matrix_app)
 
 
-async def test_trap_15_sidecar_memory_stays_bounded_with_slow_reader(pair: Pair) -> None:
+@pytest.mark.invariant("backpressure")
+async def test_sidecar_memory_stays_bounded_with_slow_reader(pair: Pair) -> None:
     await slow_reader(pair.target, _RssIsBounded(pair))
 
 
-async def test_trap_15_sidecar_memory_stays_bounded_with_slow_application(pair: Pair) -> None:
+@pytest.mark.invariant("backpressure")
+async def test_sidecar_memory_stays_bounded_with_slow_application(pair: Pair) -> None:
     await slow_application(pair.target, _RssIsBounded(pair))
 
 

@@ -83,7 +83,8 @@ async def renewed(members: list[Member], key_id: str) -> None:
     )
 
 
-async def test_trap_25_root_rotation_renews_sidecar_leaves_without_failed_calls(tmp_path: Path) -> None:
+@pytest.mark.invariant("rotation")
+async def test_root_rotation_renews_sidecar_leaves_without_failed_calls(tmp_path: Path) -> None:
     async with loaded(tmp_path) as (mesh, members, load):
         (before,) = await roots(mesh)
         assert "The old root" in await weft(mesh, "ca", "rotate")
@@ -97,8 +98,9 @@ async def test_trap_25_root_rotation_renews_sidecar_leaves_without_failed_calls(
         assert load.failed == [], load.summary()
 
 
+@pytest.mark.invariant("rotation")
 @pytest.mark.long
-async def test_trap_25_root_rotation_completes_after_registry_crash(tmp_path: Path) -> None:
+async def test_root_rotation_completes_after_registry_crash(tmp_path: Path) -> None:
     async with loaded(tmp_path) as (mesh, members, load):
         (before,) = await roots(mesh)
         await weft(mesh, "ca", "rotate")

@@ -1,4 +1,4 @@
-"""Trap 52. Every field of every kind, at every role of proxy: it has an effect, or the write names it."""
+"""Every field of every kind, at every role of proxy: it has an effect, or the write names it."""
 
 import re
 from dataclasses import replace

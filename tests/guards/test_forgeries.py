@@ -23,9 +23,10 @@ async def start(site, mesh):
         await mesh.start(definition("web", 1, upstreams) | {"ID": f"web-{way}"})
 
 
+@pytest.mark.invariant("caller")
 @pytest.mark.parametrize("protocol", ["", "tcp", "http"])
 @pytest.mark.parametrize("admin", [{}, CHECK, {"Protocol": "tcp"}], ids=["plain", "authorizer", "tcp"])
-async def test_trap_64_only_the_called_side_lets_forged_headers_pass(tmp_path, protocol, admin):
+async def test_caller_cannot_make_forged_headers_pass(tmp_path, protocol, admin):
     defaults = {"Protocol": protocol, "Ports": [{"Name": "admin", **admin}]}
     model, site = Model(OPEN | {("service-defaults", "orders"): defaults}), Site()
     forgeries = [it for it in FORGERIES if it.call.caller == "web" and it.call.place in PLACES]

@@ -227,7 +227,8 @@ async def test_startup_waits_for_registry(start: Callable[..., Any], registry: F
         await running.ready()
 
 
-async def test_trap_04_revoked_credential_stops_sidecar_and_clears_state(
+@pytest.mark.invariant("revocation")
+async def test_revoked_credential_stops_sidecar_and_clears_state(
     start: Callable[..., Any], registry: FakeRegistry, tmp_path: Path
 ) -> None:
     """Nothing stays on disk that could serve again."""

@@ -36,14 +36,16 @@ async def ended(reader):
         assert await asyncio.wait_for(reader.read(), 1) == b""
 
 
-async def test_trap_18_a_deny_ends_an_open_connection_within_a_second(tmp_path, virtual_clock):
+@pytest.mark.invariant("deny")
+async def test_a_deny_ends_an_open_connection_within_a_second(tmp_path, virtual_clock):
     async with open_connection(tmp_path) as (client, reader):
         with virtual_clock.within(1):
             await client.put("/v1/connect/intentions/exact?source=web&destination=orders", {"Action": "deny"})
             await ended(reader)
 
 
-async def test_trap_04_a_deregistered_instance_is_cut_off_within_a_second(tmp_path, virtual_clock):
+@pytest.mark.invariant("revocation")
+async def test_a_deregistered_instance_is_cut_off_within_a_second(tmp_path, virtual_clock):
     is_cut_off = False
     with pytest.raises(CredentialRejected):  # its sidecar's exit, which would hide a failure in the block
         async with open_connection(tmp_path) as (client, reader):

@@ -26,8 +26,9 @@ def test_seeds_cover_every_fault_category() -> None:
     assert {draw_theme(seed) for seed in SEEDS} == {"", *THEMES}
 
 
+@pytest.mark.invariant("determinism")
 @pytest.mark.system
-def test_trap_19_trap_22_simulation_is_deterministic_under_any_pythonhashseed() -> None:
+def test_simulation_is_deterministic_under_any_pythonhashseed() -> None:
     command = [sys.executable, "-m", "tests.simulation", "--seed", "2"]
     traces = [
         subprocess.run(

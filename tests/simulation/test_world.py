@@ -4,6 +4,8 @@ import random
 from collections import Counter
 from functools import partial
 
+import pytest
+
 from tests.simulation.clock import LocalClock, Scheduler
 from tests.simulation.disk import Disk
 from tests.simulation.network import Network, Weather, between
@@ -106,7 +108,8 @@ def crashes(count: int = 200) -> list[Disk]:
     return found
 
 
-def test_trap_19_a_crash_loses_or_tears_only_unsynced_records() -> None:
+@pytest.mark.invariant("durability")
+def test_a_crash_loses_or_tears_only_unsynced_records() -> None:
     lengths: Counter[tuple[int, bool]] = Counter()
     for disk in crashes():
         records = disk.files["log"].records

@@ -14,8 +14,11 @@ FOLDERS = ("tests/registry/api/", "tests/registry/local_services/", "tests/inter
 UI = "tests/registry/api/ui/"
 THROUGH_AGENT = "through_agent"
 FORWARDED = tuple(f"tests/registry/api/{it}/" for it in ("changes", "connect", "mesh"))
-"""An agent only passes most of these calls on. So their second pass is long, unless the id is GUARDING."""
-GUARDING = re.compile("trap_|acl|right|token|permission|denied|test_apply.py|test_tap.py")
+"""An agent only passes most of these calls on.
+
+So their second pass is long, unless the test guards an invariant or its id is GUARDING.
+"""
+GUARDING = re.compile("acl|right|token|permission|denied|test_apply.py|test_tap.py")
 
 SERVER_ONLY = {
     "it calls the prober, and no registry": ("test_several_addresses.py",),
@@ -83,7 +86,8 @@ _LEFT_OUT = tuple(it for names in SERVER_ONLY.values() for it in names)
 def parametrize(metafunc: pytest.Metafunc) -> None:
     test, is_async = metafunc.definition.nodeid, inspect.iscoroutinefunction(metafunc.function)
     if test.startswith(FOLDERS) and not test.startswith(UI) and is_async:
-        is_long = test.startswith(FORWARDED) and not GUARDING.search(test)
+        is_guarding = metafunc.definition.get_closest_marker("invariant") or GUARDING.search(test)
+        is_long = test.startswith(FORWARDED) and not is_guarding
         second = pytest.param(
             True, id=THROUGH_AGENT, marks=pytest.mark.long if is_long else pytest.mark.system
         )

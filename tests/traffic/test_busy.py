@@ -31,13 +31,15 @@ def steady(per_second, from_s, to_s, cost_s):
     return [(from_s + n / per_second, cost_s) for n in range(int((to_s - from_s) * per_second))]
 
 
-def test_trap_60_instances_that_shed_a_burst_serve_all_calls_after_it():
+@pytest.mark.invariant("ejection")
+def test_instances_that_shed_a_burst_serve_all_calls_after_it():
     calls = steady(8, 0, 4, 2) + steady(48, 4, 10, 2) + steady(8, 10, 30, 2)
     failed = failed_calls(ServerKind.SHEDDING, Protocol.HTTP, calls, instances=4, workers=8)
     assert failed[0] > 4 and failed[-1] < 12
 
 
-def test_trap_60_calls_wait_for_room_in_a_full_backlog():
+@pytest.mark.invariant("ejection")
+def test_calls_wait_for_room_in_a_full_backlog():
     calls = [(0, 0.1), *[(1, 6.0)] * 4, *steady(10, 1.1, 4, 0.1)]
     assert not failed_calls(ServerKind.POOL, Protocol.HTTP, calls, instances=2, workers=2, backlog=5)
 
@@ -48,7 +50,8 @@ def test_new_calls_are_served_while_old_ones_expire_before_a_full_backlog():
     assert len(failed) < 0.55 * len(calls), "the server can serve half of them"
 
 
-def test_trap_60_event_loop_may_work_off_a_burst_in_silence():
+@pytest.mark.invariant("ejection")
+def test_server_that_is_silent_during_a_burst_fails_no_call():
     assert not failed_calls(ServerKind.LOOP, Protocol.GRPC, [(0, 0.1), *[(1, 0.2)] * 160])
 
 

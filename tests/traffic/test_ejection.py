@@ -37,7 +37,8 @@ async def test_trial_is_one_call_even_in_a_burst(mesh):
     assert (await asyncio.gather(*(mesh.call() for _ in range(30)))).count("error") == 1
 
 
-async def test_trap_59_rolling_deploy_finds_the_ejected_instance(mesh):
+@pytest.mark.invariant("ejection")
+async def test_ejected_instance_gets_calls_when_the_last_other_one_fails_its_check(mesh):
     a, _ = await mesh.instances("ab")
     await mesh.caller()
     a.status = 500
@@ -47,7 +48,8 @@ async def test_trap_59_rolling_deploy_finds_the_ejected_instance(mesh):
     assert mesh.states() == ["ejected"] and {*await mesh.calls(1)} == {"a"}
 
 
-async def test_trap_59_last_passing_instance_is_not_ejected(mesh):
+@pytest.mark.invariant("ejection")
+async def test_last_passing_instance_is_not_ejected(mesh):
     await mesh.instances("ab")
     await mesh.caller()
     await set_passing(mesh, "b", False)
@@ -68,8 +70,9 @@ async def test_application_that_restarts_behind_its_sidecar_starts_anew(mesh):
     assert "a" in await mesh.calls(7)
 
 
+@pytest.mark.invariant("ejection")
 @pytest.mark.parametrize("balancer", [{}, BY_CALLER])
-async def test_trap_59_broken_page_ejects_nobody(mesh, balancer):
+async def test_path_that_fails_at_every_instance_ejects_nobody(mesh, balancer):
     await mesh.instances("ab")
     await mesh.write(entry("resolver", "api", LoadBalancer=balancer))
     await mesh.caller()

@@ -11,8 +11,9 @@ from weft_cli.supervisor.instance import Instance
 DRAIN = "/v1/agent/service/maintenance/a-sidecar-proxy?enable=true&reason=draining"
 
 
+@pytest.mark.invariant("liveness")
 @pytest.mark.system
-async def test_trap_55_unready_instance_stays_registered_while_supervisor_sends_heartbeats(mesh):
+async def test_unready_instance_stays_registered_while_supervisor_sends_heartbeats(mesh):
     for name in "alive", "plain":
         await mesh.client.put("/v1/agent/service/register", Instance("api", name).definition())
     for _ in range(30):

@@ -172,7 +172,8 @@ def test_a_peer_with_a_foreign_certificate_is_refused(cluster: Cluster) -> None:
     assert "without-it" in names(cluster, server)
 
 
-def test_trap_20_a_full_disk_makes_a_server_step_down_and_refuse_writes(cluster: Cluster) -> None:
+@pytest.mark.invariant("durability")
+def test_a_full_disk_makes_a_server_step_down_and_refuse_writes(cluster: Cluster) -> None:
     """RLIMIT_FSIZE stands for the disk: a write that would make a file larger fails with EFBIG."""
     leader = cluster.leader()
     others = [server for server in cluster.servers if server is not leader]

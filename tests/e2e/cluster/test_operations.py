@@ -88,7 +88,8 @@ def test_reads_report_effective_consistency(cluster: Cluster) -> None:
     assert cluster.leader().call("GET", "/v1/catalog/nodes")[1]["X-Consul-LastContact"] == "0"
 
 
-def test_trap_01_only_roots_and_status_are_served_without_token(cluster: Cluster) -> None:
+@pytest.mark.invariant("rights")
+def test_only_roots_and_status_are_served_without_token(cluster: Cluster) -> None:
     server = cluster.servers[0]
     for path in ("/v1/connect/ca/roots", "/v1/status/leader"):
         assert server.call("GET", path, token="")[0] == 200, path
@@ -326,7 +327,8 @@ def test_cluster_awaiting_restore_does_not_reject_old_credentials(tmp_path: Path
         assert refusal.value.code() is grpc.StatusCode.UNAUTHENTICATED
 
 
-def test_trap_01_registration_over_grpc_needs_the_token(cluster: Cluster) -> None:
+@pytest.mark.invariant("rights")
+def test_registration_over_grpc_needs_the_token(cluster: Cluster) -> None:
     server = cluster.servers[0]
     request = registration_pb2.RegisterRequest(definition_json=b'{"Name": "by-grpc"}')
     root = grpc.ssl_channel_credentials(server.told["registry_ca_pem"].encode())

@@ -1,4 +1,4 @@
-"""The life cycle of a cluster's secrets: rotate, then replace, then restore (trap 49)."""
+"""The life cycle of a cluster's secrets: rotate, then replace, then restore."""
 
 import base64
 import json

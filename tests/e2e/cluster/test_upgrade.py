@@ -3,6 +3,8 @@
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from tests.e2e.cluster.network import Loopback
 from tests.e2e.cluster.servers import Cluster, Server
 from tests.e2e.cluster.writers import stored, writing
@@ -36,7 +38,8 @@ def led_by(cluster: Cluster, server: Server) -> None:
     eventually(leads, f"{server.name} leads")
 
 
-async def test_trap_21_rolling_upgrade_halts_no_server_and_loses_no_write(tmp_path: Path) -> None:
+@pytest.mark.invariant("versions")
+async def test_rolling_upgrade_halts_no_server_and_loses_no_write(tmp_path: Path) -> None:
     with Cluster(tmp_path, Loopback(), 3) as cluster:
         await asyncio.to_thread(cluster.start_all)
         first, second, third = cluster.servers

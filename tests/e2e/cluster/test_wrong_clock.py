@@ -47,10 +47,11 @@ def signs(server: Server, service: str) -> bool:
     return status == 200 and datetime.fromisoformat(json.loads(body)["ValidAfter"]) <= utc_now()
 
 
+@pytest.mark.invariant("clocks")
 @pytest.mark.parametrize(
     "engine", ["raft", pytest.param("etcd", marks=[pytest.mark.peer("etcd"), pytest.mark.long])]
 )
-def test_trap_23_cluster_recovers_from_wrong_clocks(tmp_path: Path, engine: str) -> None:
+def test_cluster_recovers_from_wrong_clocks(tmp_path: Path, engine: str) -> None:
     with ExitStack() as stack:
         flags: tuple[str, ...] = ("--bootstrap-expect=3",)
         if engine == "etcd":

@@ -107,7 +107,8 @@ def test_envoy_can_restart_during_server_outage(machine, pair):
         eventually(lambda: machine.agent.call("GET", "/v1/agent/services", token=token)[0] == 200, "it asks")
 
 
-def test_trap_04_envoy_refuses_a_revoked_leaf_on_an_open_connection(machine, pair):
+@pytest.mark.invariant("revocation")
+def test_envoy_refuses_a_revoked_leaf_on_an_open_connection(machine, pair):
     web, _ = pair
     assert web.call("/caller")[1].endswith("/svc/web")
     machine.agent.ok("PUT", "/v1/agent/service/deregister/web")

@@ -54,7 +54,8 @@ async def settled(differences):
     return found
 
 
-async def test_trap_64_only_the_called_side_lets_forged_headers_pass_envoy(machine):
+@pytest.mark.invariant("caller")
+async def test_caller_cannot_make_forged_headers_pass_envoy(machine):
     site, calls = Site(), product(["web"], PLACES, [False], ["", "guest"])
     forgeries = [Forgery(Call(*call), way) for call, way in product(calls, WAYS)]
 

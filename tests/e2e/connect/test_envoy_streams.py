@@ -133,7 +133,8 @@ async def test_tcp_idle_timeout_ends_a_silent_connection(started):
             assert await reader.read() == b""
 
 
-async def test_trap_14_preserved_slashes_do_not_bypass_deny_rules(started):
+@pytest.mark.invariant("bypass")
+async def test_preserved_slashes_do_not_bypass_deny_rules(started):
     kept = ["/api/a%2Fb", "/api/%2F//publish", "/api/@scope%2fname", "/api/a%5Cb", "/api/a%2Fb%2Erb"]
     denied = [
         *("//admin/x", "/%2Fadmin/x", "/admin%2fx", "/admin%5Cx", "//host/admin/x", "/;//admin/x"),

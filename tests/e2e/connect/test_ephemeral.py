@@ -14,8 +14,9 @@ from tests.support.servers import running_servers
 from tests.support.waiting import eventually
 
 
+@pytest.mark.invariant("liveness")
 @pytest.mark.long
-def test_trap_62_node_stays_while_its_own_envoy_or_grpc_server_answers(tmp_path_factory):
+def test_node_stays_while_its_own_envoy_or_grpc_server_answers(tmp_path_factory):
     folder = tmp_path_factory.mktemp("vm")  # short, for Unix sockets
     with running_servers(folder, 1) as cluster, ExitStack() as stack:
         (server,) = cluster.servers

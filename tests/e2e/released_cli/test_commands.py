@@ -158,9 +158,10 @@ def test_data_uses_every_level(site):
         assert not unused, "add data of these levels to data.py"
 
 
+@pytest.mark.invariant("versions")
 @pytest.mark.long
 @pytest.mark.parametrize("release", RELEASES, ids=lambda it: it[:7])
-def test_trap_66_released_commands_work_on_data_of_every_level(site, tmp_path, release):
+def test_released_commands_work_on_data_of_every_level(site, tmp_path, release):
     with closing(CommandLine(tmp_path, release, site.agent.told["http"])) as weft:
         assert "intention list" in weft.commands
         cases = [it for it in CASES if it.command in weft.commands and release in it.releases]
@@ -169,11 +170,12 @@ def test_trap_66_released_commands_work_on_data_of_every_level(site, tmp_path, r
     assert not failures, "\n".join(failures)
 
 
+@pytest.mark.invariant("versions")
 @pytest.mark.parametrize(
     "release",
     [pytest.param(it, id=it[:7], marks=[] if it == THIRD_RELEASE else pytest.mark.long) for it in RELEASES],
 )
-def test_trap_66_release_backs_up_describes_and_explains_without_a_peering(tmp_path, release):
+def test_released_cli_backs_up_and_explains_a_cluster_without_peering(tmp_path, release):
     with running_servers(tmp_path, 1) as cluster:
         server = cluster.leader()
         sources = [{"Name": "web", "Action": "allow"}]
@@ -193,10 +195,11 @@ def test_trap_66_release_backs_up_describes_and_explains_without_a_peering(tmp_p
                 assert case.command not in weft.commands or not weft.failure_of(case, {})
 
 
+@pytest.mark.invariant("versions")
 @pytest.mark.parametrize(
     "release", [THIRD_RELEASE, pytest.param(FOURTH_RELEASE, marks=pytest.mark.long)], ids=lambda it: it[:7]
 )
-def test_trap_66_release_backs_up_a_ca_whose_key_id_an_external_ca_chose(tmp_path, release):
+def test_release_backs_up_a_ca_whose_key_id_an_external_ca_chose(tmp_path, release):
     with running_servers(tmp_path, 1) as cluster:
         server, company = cluster.leader(), ExternalAuthority.root()
         signed = company.sign(server.ok("POST", "/v1/connect/ca/csr")["CSR"], key_id=b"\x01" * 20)
@@ -206,9 +209,10 @@ def test_trap_66_release_backs_up_a_ca_whose_key_id_an_external_ca_chose(tmp_pat
                 assert not weft.failure_of(Case.parse(row), {})
 
 
+@pytest.mark.invariant("versions")
 @pytest.mark.long
 @pytest.mark.parametrize("release", RELEASES, ids=lambda it: it[:7])
-def test_trap_37_released_server_refuses_a_backup_with_newer_data(tmp_path, release):
+def test_released_server_refuses_a_backup_with_newer_data(tmp_path, release):
     with running_servers(tmp_path, 1) as cluster:
         new = cluster.leader()
         new.ok("PUT", "/v1/config", entry("proxy-defaults", "global", AccessLogs={"GRPCMessage": True}))

@@ -20,8 +20,9 @@ async def waiting(world: World, ask: Ask) -> str:
     return f"{ask.path}{'&' if '?' in ask.path else '?'}{newest[0]}&wait=60s" if newest else ""
 
 
+@pytest.mark.invariant("rights")
 @pytest.mark.system
-async def test_trap_26_blocking_queries_fail_after_token_deletion(tmp_path: Path) -> None:
+async def test_blocking_queries_fail_after_token_deletion(tmp_path: Path) -> None:
     async with filled(tmp_path, default_allow=False) as world:
         wish = {"SecretID": SECRET, "Policies": [{"Name": "global-management"}]}
         token = await world.write("PUT", "/v1/acl/token", wish)

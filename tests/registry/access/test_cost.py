@@ -108,8 +108,9 @@ async def cost(request: Callable[[], Awaitable[object]]) -> tuple[int, float]:
     return calls, cpu_s
 
 
+@pytest.mark.invariant("rights")
 @pytest.mark.system
-async def test_trap_44_denying_maximum_size_request_uses_little_cpu(tmp_path, capsys):
+async def test_denying_maximum_size_request_uses_little_cpu(tmp_path, capsys):
     parts, queries, costs = heavy_parts(), long_queries(), []
     async with filled(tmp_path, default_allow=False) as world, world.client.channel() as line:
         judge, before = Judge(world), world.state

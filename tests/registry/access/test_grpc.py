@@ -74,9 +74,10 @@ STATUS = {Code.OK: 200, Code.PERMISSION_DENIED: 403, Code.UNAUTHENTICATED: 401, 
 """As the judge has it. What is not served on a port is out of reach there."""
 
 
+@pytest.mark.invariant("rights")
 @pytest.mark.parametrize("default_allow", [False, True], ids=["deny", "allow"])
 @pytest.mark.system
-async def test_trap_01_every_grpc_method_enforces_caller_permissions(
+async def test_every_grpc_method_enforces_caller_permissions(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], default_allow: bool
 ) -> None:
     async with filled(tmp_path, default_allow=default_allow) as world, callers(world) as who:

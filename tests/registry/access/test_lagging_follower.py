@@ -83,8 +83,9 @@ def stale(ask: Ask) -> Ask:
     return replace(ask, path=ask.path + ("&stale" if "?" in ask.path else "?stale"))
 
 
+@pytest.mark.invariant("rights")
 @pytest.mark.system
-async def test_trap_44_a_paused_follower_refuses_a_deleted_token_on_every_route(tmp_path):
+async def test_a_paused_follower_refuses_a_deleted_token_on_every_route(tmp_path):
     async with behind(tmp_path, is_cut_off=False) as follower:
         world, faults = follower.world, []
         asks = guarded(world)
@@ -99,7 +100,8 @@ async def test_trap_44_a_paused_follower_refuses_a_deleted_token_on_every_route(
     assert faults == []
 
 
-async def test_trap_44_partitioned_follower_accepts_deleted_token_only_for_diagnostics(tmp_path):
+@pytest.mark.invariant("rights")
+async def test_partitioned_follower_accepts_deleted_token_only_for_diagnostics(tmp_path):
     async with behind(tmp_path, is_cut_off=True) as follower:
         world, faults = follower.world, []
         index = follower.fall_behind()

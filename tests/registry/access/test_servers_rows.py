@@ -48,7 +48,8 @@ def rows(client):
     return [list(state[it].values()) for it in (NODES, SERVICES, CHECKS)]
 
 
-async def test_trap_45_no_api_can_modify_server_catalog_entries(client):
+@pytest.mark.invariant("rights")
+async def test_no_api_can_modify_server_catalog_entries(client):
     before = rows(client)
     for token, requests in ((TOKEN, WRITES), (WIDE, WRITES + DELETIONS)):
         for path, body in requests:

@@ -68,8 +68,9 @@ def standing(state):
     return found
 
 
+@pytest.mark.invariant("isolation")
 @pytest.mark.system
-async def test_trap_43_team_writes_do_not_affect_other_teams_services(tmp_path):
+async def test_team_writes_do_not_affect_other_teams_services(tmp_path):
     async with filled(tmp_path, default_allow=False) as world, world.client.channel() as line:
         await credential(world.client, "cobalt")
         await world.write("PUT", "/v1/mesh/canary/abort/amber-svc")

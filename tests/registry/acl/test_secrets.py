@@ -1,4 +1,4 @@
-"""Trap 28: what the log knows of a token's secret, and what it takes to read it."""
+"""What the log knows of a token's secret, and what it takes to read it."""
 
 import pytest
 
@@ -11,7 +11,8 @@ NONCE = b"\1" * 12
 SECRET, ACCESSOR = "5f1d3c3a-secret", "a" * 36
 
 
-def test_trap_28_secret_is_indexed_by_mac_and_stored_encrypted() -> None:
+@pytest.mark.invariant("secrets")
+def test_secret_is_indexed_by_mac_and_stored_encrypted() -> None:
     box = SecretBox((NEW,), "cluster")
     sealed = box.seal(SECRET, ACCESSOR, NONCE)
     assert sealed.code in box.lookup_hmacs(SECRET)

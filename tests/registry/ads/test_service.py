@@ -100,7 +100,8 @@ async def test_nack_appears_in_proxy_status(site, token):
     assert row["Refused"] == "secret leaf: weak key"
 
 
-async def test_trap_43_client_that_nacks_regex_still_receives_new_deny_intention(site, token):
+@pytest.mark.invariant("isolation")
+async def test_client_that_nacks_regex_still_receives_new_deny_intention(site, token):
     async def intend(*sources):
         entry = {"Kind": "service-intentions", "Name": "web", "Sources": sources}
         await site.told("PUT", "/v1/config", entry)
@@ -146,7 +147,8 @@ async def test_unsupported_feature_list_requires_intention_read(site, token):
         assert await gaps(await site.secret(rules)) == []
 
 
-def test_trap_08_each_root_is_trusted_only_for_its_trust_domain():
+@pytest.mark.invariant("trust-domain")
+def test_each_root_is_trusted_only_for_its_trust_domain():
     roots = {name: Domain(name).root_der for name in ("east", "west")}
     bundles = [TrustBundle(trust_domain=name, roots_der=[der]) for name, der in roots.items()]
     made = {

@@ -34,7 +34,8 @@ async def client() -> AsyncIterator[Client]:
         yield found
 
 
-async def test_trap_3_join_secret_is_not_sent_to_server_with_other_root(tmp_path: Path) -> None:
+@pytest.mark.invariant("server-identity")
+async def test_join_secret_is_not_sent_to_server_with_other_root(tmp_path: Path) -> None:
     async with Stranger().running() as stranger:
         text = JoinText("0" * 16, "s" * 43, PIN)
         joiner = Joiner((stranger.address,), text, "vm-1", "dc1", MembershipFiles(tmp_path), lambda: 0.5)
@@ -43,7 +44,8 @@ async def test_trap_3_join_secret_is_not_sent_to_server_with_other_root(tmp_path
         assert stranger.heard == b""
 
 
-async def test_trap_3_impostor_presenting_copy_of_pinned_root_is_rejected(tmp_path: Path) -> None:
+@pytest.mark.invariant("server-identity")
+async def test_impostor_presenting_copy_of_pinned_root_is_rejected(tmp_path: Path) -> None:
     """Anybody can: it is public. So the second connection is verified by it, before a word is said."""
     root = new_server_root("dc1", ec.generate_private_key(ec.SECP256R1()), 1, datetime.now(UTC))
     async with Stranger(root).running() as stranger:
@@ -92,7 +94,8 @@ async def test_unreachable_server_error_suggests_https_port() -> None:
         await pinned_endpoint(f"127.0.0.1:{free_port()}", PIN, "")
 
 
-async def test_trap_2_membership_files_are_owner_only(client: Client, tmp_path: Path) -> None:
+@pytest.mark.invariant("secrets")
+async def test_membership_files_are_owner_only(client: Client, tmp_path: Path) -> None:
     files = MembershipFiles(tmp_path)
     files.pending_key()
     assert stat.S_IMODE((tmp_path / PENDING_KEY).stat().st_mode) == 0o600
@@ -119,7 +122,8 @@ async def test_membership_file_of_other_node_is_rejected(client: Client, tmp_pat
         MembershipFiles(tmp_path).load("vm-2")
 
 
-async def test_trap_1_join_can_be_retried_only_with_same_key(client: Client, tmp_path: Path) -> None:
+@pytest.mark.invariant("credentials")
+async def test_join_can_be_retried_only_with_same_key(client: Client, tmp_path: Path) -> None:
     one, other = tmp_path / "one", tmp_path / "other"
     one.mkdir()
     other.mkdir()

@@ -28,7 +28,8 @@ def key(target: str = HEALTH, secret: str = "s", fingerprint: str = "f", encodin
     return make_cache_key(target, secret, fingerprint, encoding)
 
 
-def test_trap_26_cache_key_includes_everything_that_affects_response() -> None:
+@pytest.mark.invariant("caches")
+def test_cache_key_includes_everything_that_affects_response() -> None:
     others = [
         key(target="/v1/health/service/api"),
         key(target=f"{HEALTH}?passing"),

@@ -47,11 +47,12 @@ class Tokens:
         return CachedToken(UNRESTRICTED, self.fingerprint, NEVER, 0.0, 0.0)
 
 
+@pytest.mark.invariant("rights")
 @pytest.mark.parametrize(
     ("fingerprint", "refusal"), [("rules", None), ("others", NoServers), (None, TokenUnknown)]
 )
 @pytest.mark.parametrize("while_it", ["waits", "is paced"])
-async def test_trap_26_cached_blocking_query_rechecks_acls_after_waiting(
+async def test_cached_blocking_query_rechecks_acls_after_waiting(
     monkeypatch: pytest.MonkeyPatch, while_it: str, fingerprint: str | None, refusal: type[Exception] | None
 ) -> None:
     servers, tokens = Answers(), Tokens()

@@ -84,7 +84,8 @@ async def test_policy_change_applies_when_token_cache_expires(clock: Clock, serv
     assert FRESH_S <= 0.05  # and the way to a server: within 100 ms
 
 
-async def test_trap_44_write_re_resolves_token_instead_of_using_cache(clock: Clock, servers: Servers) -> None:
+@pytest.mark.invariant("rights")
+async def test_write_re_resolves_token_instead_of_using_cache(clock: Clock, servers: Servers) -> None:
     callers = RemoteCallers(servers, "dc1", clock)
     await callers.refresh("s")
     servers.rules, clock.now = {}, FRESH_S / 2

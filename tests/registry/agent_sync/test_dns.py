@@ -97,7 +97,8 @@ async def test_idle_missing_and_service_names_wait_for_the_server(name, rcode, p
     assert address(await agent.ask(name)) == "10.0.0.2"
 
 
-async def test_trap_26_cache_is_keyed_by_token_transport_and_query_options() -> None:
+@pytest.mark.invariant("caches")
+async def test_cache_is_keyed_by_token_transport_and_query_options() -> None:
     servers = FakeServers(ttl_s=1000)
     agent = Agent(servers)
     seen = [address(await agent.ask("web.service.consul"))]
@@ -114,7 +115,8 @@ async def test_deleted_token_gets_refused_rcode() -> None:
     assert (await Agent(FakeServers(status=403)).ask("web.service.consul")).rcode() == dns.rcode.REFUSED
 
 
-async def test_trap_26_rejected_token_gets_no_cached_answer_during_outage() -> None:
+@pytest.mark.invariant("rights")
+async def test_rejected_token_gets_no_cached_answer_during_outage() -> None:
     servers = FakeServers()
     agent = Agent(servers)
     await agent.ask("web.service.consul")

@@ -99,7 +99,8 @@ async def test_client_joining_shared_watch_never_gets_stale_in_flight_response(t
         assert ((await early)[2], (await late)[2]) == (b"second", b"third")
 
 
-async def test_trap_11_26_watches_are_per_token_and_end_on_revocation(tmp_path: Path) -> None:
+@pytest.mark.invariant("caches")
+async def test_watches_are_per_token_and_end_on_revocation(tmp_path: Path) -> None:
     async with site(tmp_path, acl=AclSettings()) as it:
         rules = {"Name": "it", "Rules": 'key_prefix "" { policy = "read" }'}
         policy = await make(it.server, it.management, "/v1/acl/policy", rules)

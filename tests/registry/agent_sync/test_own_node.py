@@ -62,7 +62,8 @@ def test_session_node_defaults_to_agent_node(given, sent):
     assert add_node_to_session("vm1", given, has_lease=True) == sent
 
 
-async def test_trap_46_session_is_invalidated_when_agent_leaves(server, tmp_path):
+@pytest.mark.invariant("origin")
+async def test_session_is_invalidated_when_agent_leaves(server, tmp_path):
     async with joined_agent(server.registry, tmp_path / "vm1", "vm1") as process:
         agent = replace(server, registry=process)
         row = await session(agent)

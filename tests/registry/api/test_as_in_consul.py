@@ -167,7 +167,8 @@ async def test_acl_reads_support_blocking_queries(path):
         assert int(headers["X-Consul-Index"]) > index
 
 
-async def test_trap_26_blocking_token_list_rechecks_permissions():
+@pytest.mark.invariant("rights")
+async def test_blocking_token_list_rechecks_permissions():
     async with guarded_registry() as it:
         secret = await it.secret('acl = "write"')
         path = f"/v1/acl/tokens?token={secret}"

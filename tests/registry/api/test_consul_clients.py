@@ -104,7 +104,8 @@ async def test_transaction_accepts_up_to_128_operations(client):
         assert len(await client.get("/v1/kv/k?keys")) == count
 
 
-def test_trap_21_older_feature_level_keeps_stricter_validation():
+@pytest.mark.invariant("versions")
+def test_older_feature_level_keeps_stricter_validation():
     stamp, node = Stamp(1, os.urandom(16)), Node("n", "10.0.0.1", "dc1")
     write = txn_pb2.TxnOp(kv=kv_pb2.KvOp(verb=kv_pb2.KvOp.SET, key="k"))
     assert build_txn(stamp, txn_pb2.Txn(ops=[write] * 64)).version == FeatureLevel.TXN

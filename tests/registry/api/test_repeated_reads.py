@@ -72,7 +72,8 @@ async def test_repeated_read_gets_same_response(registry, wire):
             assert others == [first] * 49
 
 
-async def test_trap_26_repeated_read_sees_new_data_and_token_deletion(registry, wire):
+@pytest.mark.invariant("caches")
+async def test_repeated_read_sees_new_data_and_token_deletion(registry, wire):
     token = await registry.token('key "a" { policy = "read" }')
     request = get("/v1/kv/a?raw", token["SecretID"])
     assert (await wire.ask(request))[2] == b"1"
@@ -82,7 +83,8 @@ async def test_trap_26_repeated_read_sees_new_data_and_token_deletion(registry, 
     assert (await wire.ask(request))[0] == "403 Forbidden"
 
 
-async def test_trap_11_request_cache_distinguishes_token_host_and_method(registry, wire):
+@pytest.mark.invariant("caches")
+async def test_request_cache_distinguishes_token_host_and_method(registry, wire):
     assert (await wire.ask(get("/v1/kv/a")))[0] == "200 OK"
     assert (await wire.ask(get("/v1/kv/a", host="other.example")))[0] == "403 Forbidden"
     for default, status in (("", "403 Forbidden"), (MANAGEMENT, "200 OK"), ("", "403 Forbidden")):

@@ -58,7 +58,8 @@ OPEN = {
 }
 
 
-def test_trap_01_only_listed_routes_skip_acl_checks() -> None:
+@pytest.mark.invariant("rights")
+def test_only_listed_routes_skip_acl_checks() -> None:
     assert {route.path for route in ROUTES if route.guard.kind is GuardKind.OPEN} == OPEN
 
 

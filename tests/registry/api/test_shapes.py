@@ -190,7 +190,8 @@ async def test_ca_roots_endpoint_supports_pem_format(client: Client) -> None:
     assert x509.load_pem_x509_certificate(body)
 
 
-async def test_trap_2_leaf_response_has_private_key_and_no_store_header(client: Client) -> None:
+@pytest.mark.invariant("secrets")
+async def test_leaf_response_has_private_key_and_no_store_header(client: Client) -> None:
     _, headers, _ = await client.call("GET", "/v1/agent/connect/ca/leaf/web")
     assert headers["Cache-Control"] == "no-store"
     found = await client.get("/v1/agent/connect/ca/leaf/web")

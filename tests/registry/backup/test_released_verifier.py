@@ -136,7 +136,8 @@ def test_older_server_may_restore_without_a_pending_key_but_not_without_a_chain(
     assert seen == {(False, False), (True, True)}
 
 
-def test_trap_37_older_server_must_refuse_a_newer_entry_or_intention():
+@pytest.mark.invariant("versions")
+def test_older_server_must_refuse_a_newer_entry_or_intention():
     assert is_refused(state_after(written(Kind="service-defaults", MaxInboundRequests=1)))
     keys = {"Remote": {"URI": "https://idp.example/keys"}}
     provider = written(Kind="jwt-provider", Name="idp", JSONWebKeySet=keys)
@@ -145,9 +146,10 @@ def test_trap_37_older_server_must_refuse_a_newer_entry_or_intention():
     assert is_refused(state_after(provider, jwt_only))
 
 
+@pytest.mark.invariant("versions")
 @pytest.mark.system
 @pytest.mark.parametrize("release", [THIRD_RELEASE, FOURTH_RELEASE], ids=lambda it: it[:7])
-def test_trap_66_release_decodes_backups_of_every_level(tmp_path, release):
+def test_release_decodes_backups_of_every_level(tmp_path, release):
     backups = [list(wrap(snapshot.decode(it), it)) for it in snapshots_of_every_level()]
     python(DECODE, released_source(tmp_path, release), msgspec.msgpack.encode(backups))
 

@@ -162,12 +162,14 @@ def test_exhausted_pool_does_not_reuse_quarantined_address(
     assert come(resting, "db", 5000 + REUSE_DELAY_MS) == "240.0.0.1"
 
 
-def test_trap_21_address_quarantine_requires_feature_level(resting: World) -> None:
+@pytest.mark.invariant("versions")
+def test_address_quarantine_requires_feature_level(resting: World) -> None:
     assert enable_reuse_delay(stamp()).version == FeatureLevel.REUSE_DELAY
     assert resting.do(enable_reuse_delay(stamp())) == frozenset()
 
 
-def test_trap_37_address_quarantine_adds_snapshot_table_that_old_versions_reject(resting: World) -> None:
+@pytest.mark.invariant("versions")
+def test_address_quarantine_adds_snapshot_table_that_old_versions_reject(resting: World) -> None:
     """It would give them to others at once. It refuses tables that it does not know."""
     tables = {decode_batch(record).table for record in list(snapshot.encode(resting.state))[1:]}
     assert "address_head" in tables

@@ -338,9 +338,10 @@ _wild = st.builds(
 )
 
 
+@pytest.mark.invariant("determinism")
 @settings(max_examples=400, deadline=None)
 @given(_wild)
-def test_trap_21_a_known_command_never_raises(wild: tuple[int, bytes]) -> None:
+def test_a_known_command_with_any_content_never_raises(wild: tuple[int, bytes]) -> None:
     """Any bytes that parse as a known command have an outcome, or are unknown and say so."""
     kind, data = wild
     head = expire(stamp())
@@ -356,6 +357,7 @@ def test_trap_21_a_known_command_never_raises(wild: tuple[int, bytes]) -> None:
     assert apply(World.set_up().state, command, 3).state.index == 3
 
 
+@pytest.mark.invariant("versions")
 @pytest.mark.parametrize(
     "encoded",
     [
@@ -365,7 +367,7 @@ def test_trap_21_a_known_command_never_raises(wild: tuple[int, bytes]) -> None:
         pb.Command(version=1, expire=pb.Expire()).SerializeToString() + b"\xf8\x06\x01",
     ],
 )
-def test_trap_21_unknown_command_halts_state_machine(encoded: bytes) -> None:
+def test_unknown_command_halts_state_machine(encoded: bytes) -> None:
     with pytest.raises(UnknownCommand):
         apply(State(), pb.Command.FromString(encoded), 1)
 
@@ -456,8 +458,9 @@ def _replay() -> str:
     return hashlib.sha256(b"".join(snapshot.encode(world.state))).hexdigest()
 
 
+@pytest.mark.invariant("determinism")
 @pytest.mark.system
-def test_trap_22_snapshot_is_independent_of_python_hash_seed() -> None:
+def test_snapshot_is_independent_of_python_hash_seed() -> None:
     script = "from tests.registry.catalog.test_apply import _replay; print(_replay())"
     digests = {
         subprocess.run(

@@ -70,7 +70,8 @@ def test_the_first_root_is_installed_once(world: World) -> None:
         activate(world, "r2", "bb")
 
 
-def test_trap_25_rotation_keeps_old_root_until_its_last_leaf_expires(world: World) -> None:
+@pytest.mark.invariant("rotation")
+def test_rotation_keeps_old_root_until_its_last_leaf_expires(world: World) -> None:
     epoch = world.state.roots_epoch
     ask(world)
     assert world.state.roots_epoch == epoch
@@ -87,14 +88,16 @@ def test_trap_25_rotation_keeps_old_root_until_its_last_leaf_expires(world: Worl
     assert read_roots(world.state).rows[0].intermediates_der == ()
 
 
-def test_trap_25_old_root_retires_after_longest_lived_leaf(world: World) -> None:
+@pytest.mark.invariant("rotation")
+def test_old_root_retires_after_longest_lived_leaf(world: World) -> None:
     world.do(record_service_leaf(stamp(), "web", 7, 50 * HOUR_MS, world.state.roots_epoch))
     ask(world)
     activate(world, "r2", "bb")
     assert authority(world).retire_at_ms == 50 * HOUR_MS + SKEW_MS
 
 
-def test_trap_25_ca_step_with_stale_index_is_rejected(world: World) -> None:
+@pytest.mark.invariant("rotation")
+def test_ca_step_with_stale_index_is_rejected(world: World) -> None:
     old = index(world)
     ask(world)
     with pytest.raises(Conflict, match="read it again"):
@@ -178,12 +181,14 @@ def test_ca_state_survives_snapshot(world: World) -> None:
     assert list(snapshot.encode(again)) == records
 
 
-def test_trap_21_ca_commands_require_newer_feature_level() -> None:
+@pytest.mark.invariant("versions")
+def test_ca_commands_require_newer_feature_level() -> None:
     assert configure_ca(stamp(), SETTINGS).version == 2
     assert expire(stamp()).version == 1
 
 
-def test_trap_4_service_leaf_is_revoked_with_last_instance(world: World) -> None:
+@pytest.mark.invariant("revocation")
+def test_service_leaf_is_revoked_with_last_instance(world: World) -> None:
     world.register(service("web-1", "web"), service("web-2", "web"))
     world.do(record_service_leaf(stamp(), "web", 7, 100_000, world.state.roots_epoch))
     world.do(deregister_services(stamp(), "n1", ["web-1"]))
@@ -196,6 +201,7 @@ def test_trap_4_service_leaf_is_revoked_with_last_instance(world: World) -> None
     assert leaves_of(world.state, service_leaf_key("web")) == ()
 
 
-def test_trap_25_service_leaf_with_wrong_roots_epoch_is_rejected(world: World) -> None:
+@pytest.mark.invariant("rotation")
+def test_service_leaf_with_wrong_roots_epoch_is_rejected(world: World) -> None:
     with pytest.raises(Conflict, match="sign again"):
         world.do(record_service_leaf(stamp(), "web", 7, 100_000, world.state.roots_epoch + 1))

@@ -202,6 +202,7 @@ def test_history_keeps_newest_64_events() -> None:
     assert canary(world).state.history[-1].event == "resume"
 
 
+@pytest.mark.invariant("determinism")
 @pytest.mark.parametrize(
     "wrong",
     [
@@ -213,7 +214,7 @@ def test_history_keeps_newest_64_events() -> None:
         {"splitter": b"["},
     ],
 )
-def test_trap_21_invalid_transition_is_rejected_without_halting(wrong: dict[str, Any]) -> None:
+def test_invalid_canary_transition_is_rejected_without_halting(wrong: dict[str, Any]) -> None:
     world = started()
     good: dict[str, Any] = {"body": row(world).body, "expected_index": row(world).indexes.modify}
     entries = world.state[CONFIG_ENTRIES]
@@ -222,7 +223,8 @@ def test_trap_21_invalid_transition_is_rejected_without_halting(wrong: dict[str,
     assert world.state[CONFIG_ENTRIES] is entries
 
 
-def test_trap_21_canary_commands_require_feature_level() -> None:
+@pytest.mark.invariant("versions")
+def test_canary_commands_require_feature_level() -> None:
     assert set_config_entry(stamp(), encode_entry(entry_from_json(CANARY))).version == FeatureLevel.CANARIES
     assert set_config_entry(stamp(), encode_entry(entry_from_json(V1))).version == FeatureLevel.ENTRIES
     assert update_canary(stamp(), b"", 1).version == FeatureLevel.CANARIES

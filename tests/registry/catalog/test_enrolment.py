@@ -92,7 +92,8 @@ def test_join_token_is_single_use(world: World) -> None:
         redeem(world, key_digest=OTHER_KEY)
 
 
-def test_trap_1_only_same_key_can_redeem_token_again(world: World) -> None:
+@pytest.mark.invariant("credentials")
+def test_only_same_key_can_redeem_token_again(world: World) -> None:
     redeem(world, acl_token=acl_token())
     assert redeem(world, leaf=leaf(8), acl_token=acl_token(2)) == AGAIN
     assert serials(world) == [7, 8]
@@ -102,7 +103,8 @@ def test_trap_1_only_same_key_can_redeem_token_again(world: World) -> None:
             redeem(world, **given)
 
 
-def test_trap_1_join_fails_on_wrong_node_wrong_secret_or_expired_token(world: World) -> None:
+@pytest.mark.invariant("credentials")
+def test_join_fails_on_wrong_node_wrong_secret_or_expired_token(world: World) -> None:
     refused: list[dict[str, Any]] = [
         {"node": "vm-2"},
         {"node": "vm-10"},
@@ -116,7 +118,8 @@ def test_trap_1_join_fails_on_wrong_node_wrong_secret_or_expired_token(world: Wo
     assert len(world.state[MEMBERS]) == 0
 
 
-def test_trap_1_unknown_token_and_wrong_secret_give_same_error(world: World) -> None:
+@pytest.mark.invariant("credentials")
+def test_unknown_token_and_wrong_secret_give_same_error(world: World) -> None:
     said = set()
     for given in ({"token_id": "ffffffffffffffff"}, {"code": b"x" * 32}):
         with pytest.raises(CredentialRefused) as refusal:
@@ -138,7 +141,8 @@ def test_node_prefix_join_token_admits_one_new_node_with_matching_name() -> None
     assert redeem(world, token_id=f"{1:016x}", node="web-2") == JOINED
 
 
-def test_trap_3_agent_cannot_join_with_server_node_name(world: World) -> None:
+@pytest.mark.invariant("server-identity")
+def test_agent_cannot_join_with_server_node_name(world: World) -> None:
     row = Service("vm-1", SERVER_SERVICE, SERVER_SERVICE, "dc1", meta={ID_META: "s1"})
     world.register(row, on="vm-1")
     with pytest.raises(CredentialRefused, match="registry server"):
@@ -156,7 +160,8 @@ def test_rejoining_revokes_previous_credentials_of_node(world: World) -> None:
         redeem(world)  # the first token's key is no member's any more
 
 
-def test_trap_25_join_rejected_by_ca_root_change_does_not_consume_token(world: World) -> None:
+@pytest.mark.invariant("rotation")
+def test_join_rejected_by_ca_root_change_does_not_consume_token(world: World) -> None:
     world.do(set_roots(stamp(), [root("r1")], 0))
     with pytest.raises(Conflict, match="roots have changed"):
         redeem(world, leaf=leaf(epoch=2))
@@ -164,7 +169,8 @@ def test_trap_25_join_rejected_by_ca_root_change_does_not_consume_token(world: W
     assert redeem(world, leaf=leaf(epoch=1)) == JOINED
 
 
-def test_trap_25_renewal_requires_valid_certificate(world: World) -> None:
+@pytest.mark.invariant("credentials")
+def test_renewal_requires_valid_certificate(world: World) -> None:
     redeem(world)
     world.do(record_agent_leaf(stamp(), "vm-1", 7, leaf(8)))
     assert serials(world) == [7, 8]  # the old one goes on until it ends
@@ -175,7 +181,8 @@ def test_trap_25_renewal_requires_valid_certificate(world: World) -> None:
         world.do(record_agent_leaf(stamp(200_000), "vm-1", 7, leaf(10, 300_000)))
 
 
-def test_trap_4_removing_agent_revokes_all_its_credentials(world: World) -> None:
+@pytest.mark.invariant("revocation")
+def test_removing_agent_revokes_all_its_credentials(world: World) -> None:
     redeem(world, acl_token=acl_token())
     world.register(on="vm-1")
     assert WATCH_MEMBERS in world.do(remove_agent(stamp(), "vm-1"))
@@ -197,7 +204,8 @@ def test_deleting_join_token_blocks_joins_but_keeps_members(world: World) -> Non
     assert world.attempt(delete_join_token(stamp(), ID)).answer.value == ""
 
 
-def test_trap_23_join_token_expires_by_command_timestamp(world: World) -> None:
+@pytest.mark.invariant("clocks")
+def test_join_token_expires_by_command_timestamp(world: World) -> None:
     assert not is_expiry_due(world.state, HOUR_MS - 1)
     assert is_expiry_due(world.state, HOUR_MS)
     assert world.do(expire(stamp(HOUR_MS))) == {WATCH_JOIN_TOKENS}
@@ -221,7 +229,8 @@ def test_invalid_join_token_error_gives_field(fields: dict[str, Any], named: str
         World.set_up().do(create_join_token(stamp(), token(**fields)))
 
 
-def test_trap_28_join_token_repr_hides_secret(world: World) -> None:
+@pytest.mark.invariant("secrets")
+def test_join_token_repr_hides_secret(world: World) -> None:
     assert repr(CODE) not in repr(world.state[JOIN_TOKENS].get((ID,)))
 
 
@@ -257,7 +266,8 @@ def test_liveness_report_registers_node_only_for_joined_agent(member: World) -> 
     assert member.state[NODES].get(("stranger",)) is None
 
 
-def test_trap_1_liveness_report_can_register_only_reporting_node(world: World) -> None:
+@pytest.mark.invariant("rights")
+def test_liveness_report_can_register_only_reporting_node(world: World) -> None:
     redeem(world)
     assert report(world, liveness.alive_report("vm-1", node("n1"))) == "0"
     assert report(world, liveness.alive_report("vm-1", node("vm-1", address="0.0.0.0"))) == "0"

@@ -33,6 +33,7 @@ def told(**levels: str) -> State:
     return state
 
 
+@pytest.mark.invariant("versions")
 @pytest.mark.parametrize(
     ("levels", "expected"),
     [
@@ -43,7 +44,7 @@ def told(**levels: str) -> State:
         ({"a": "5"}, FIRST_LEVEL),  # b has not said anything yet
     ],
 )
-def test_trap_21_feature_level_is_minimum_across_members(levels: dict[str, str], expected: int) -> None:
+def test_feature_level_is_minimum_across_members(levels: dict[str, str], expected: int) -> None:
     assert feature_level(told(**levels), ["a", "b"]) == expected
 
 
@@ -51,7 +52,8 @@ def test_non_member_does_not_affect_feature_level() -> None:
     assert feature_level(told(a="5", b="4"), ["a"]) == 5
 
 
-def test_trap_21_command_above_cluster_feature_level_is_rejected() -> None:
+@pytest.mark.invariant("versions")
+def test_command_above_cluster_feature_level_is_rejected() -> None:
     state = told(a="5", b="4")
     check_command_level(state, ["a", "b"], Command(version=4))
     with pytest.raises(InvalidCommand, match="upgrade all servers"):
@@ -65,6 +67,7 @@ def test_new_command_waits_until_joining_server_reports_its_feature_level() -> N
         check_command_level(state, ["a", "b"], Command(version=5))
 
 
+@pytest.mark.invariant("versions")
 @pytest.mark.parametrize(
     "definition",
     [
@@ -76,7 +79,7 @@ def test_new_command_waits_until_joining_server_reports_its_feature_level() -> N
         CheckDefinition(http="http://a/", disable_redirects=True),
     ],
 )
-def test_trap_21_check_with_new_fields_requires_higher_feature_level(
+def test_check_with_new_fields_requires_higher_feature_level(
     definition: CheckDefinition,
 ) -> None:
     def levels(row: Check) -> tuple[int, int]:

@@ -78,9 +78,10 @@ def revoked(world: World) -> set[int]:
     return {row.serial for row in world.state[REVOCATIONS].values()}
 
 
+@pytest.mark.invariant("clocks")
 @pytest.mark.parametrize("jump", JUMPS)
 @pytest.mark.parametrize("settled", [True, False], ids=["this version", "an older log"])
-def test_trap_23_log_time_recovers_from_one_wrong_timestamp(jump: int, settled: bool) -> None:
+def test_log_time_recovers_from_one_wrong_timestamp(jump: int, settled: bool) -> None:
     world = with_leaf(settled=settled)
     world.do(register(stamp(NOW + jump), node()))
     settle(world, NOW + 1000)
@@ -100,8 +101,9 @@ def test_late_or_repeated_command_does_not_rewind_log_time() -> None:
     assert world.state.time_ms == NOW + HOUR
 
 
+@pytest.mark.invariant("clocks")
 @pytest.mark.parametrize("jump", JUMPS)
-def test_trap_23_revoked_certificate_stays_revoked_across_clock_jump(jump: int) -> None:
+def test_revoked_certificate_stays_revoked_across_clock_jump(jump: int) -> None:
     world = with_leaf()
     world.do(revoke_credential(stamp(NOW), KEY))
     settle(world, NOW + jump)
@@ -206,11 +208,10 @@ print(*(record.hex() for record in encode(state)))
 """
 
 
+@pytest.mark.invariant("clocks")
 @pytest.mark.system
 @pytest.mark.parametrize("release", EACH_RELEASE)
-def test_trap_23_log_with_clock_jumps_replays_same_as_in_earlier_release(
-    tmp_path: Path, release: str
-) -> None:
+def test_log_with_clock_jumps_replays_same_as_in_earlier_release(tmp_path: Path, release: str) -> None:
     world = with_leaf(settled=False)
     world.do(enable_addresses(stamp(NOW)))
     if release != FIRST_RELEASE:

@@ -73,7 +73,7 @@ def test_restore_wakes_all_watchers_and_advances_index() -> None:
 
 
 def test_restore_advances_roots_epoch() -> None:
-    """The roots' epoch is never one that was seen before, whatever the snapshot says (trap 25)."""
+    """The roots' epoch is never one that was seen before, whatever the snapshot says."""
     world, records = saved()
     world.do(set_roots(stamp(), [root("r2")], 1))
     before = world.state.roots_epoch
@@ -164,7 +164,8 @@ def test_snapshot_rows_are_counted_by_table() -> None:
     assert (found["node"], found["service"], found["root"]) == (1, 1, 1)
 
 
-def test_trap_24_snapshot_restore_is_applied_incrementally() -> None:
+@pytest.mark.invariant("event-loop")
+def test_snapshot_restore_is_applied_incrementally() -> None:
     """Each of them is a run of rows or so: servers have an election timer meanwhile."""
     world, _ = saved()
     for number in range(40):

@@ -57,8 +57,9 @@ def test_peering_rows_require_feature_level_and_survive_snapshot(name):
         assert list(again[table].items()) == list(state[table].items())
 
 
+@pytest.mark.invariant("versions")
 @pytest.mark.system
-def test_trap_37_earlier_release_rejects_snapshot_with_peering_rows(tmp_path):
+def test_earlier_release_rejects_snapshot_with_peering_rows(tmp_path):
     cleared = after(*COMMANDS.values(), delete_intention(stamp(), "web@east", "orders"))
     cleared.register(proxy("web-1", "web", upstreams=(OURS,)), service("gw"))
     worlds = [
@@ -105,7 +106,8 @@ def test_invalid_peer_or_gateway_registration_is_rejected(row, said):
         after().register(row)
 
 
-def test_trap_30_intention_source_matches_only_its_own_cluster():
+@pytest.mark.invariant("peer-names")
+def test_intention_source_matches_only_its_own_cluster():
     rules = [
         ("*", "*", True),
         ("web", "orders", False),

@@ -128,7 +128,8 @@ def test_session_is_invalidated_with_its_node_or_checks(how: str) -> None:
     assert (read_session(world.state, bystander).rows is None) == (how == "node gone")
 
 
-def test_trap_23_ending_session_checks_expected_index() -> None:
+@pytest.mark.invariant("clocks")
+def test_session_is_not_ended_if_its_index_has_changed() -> None:
     world = World.set_up()
     session = create(world)
     created = world.state.index

@@ -42,7 +42,8 @@ def _revoked(world: World) -> list[tuple[str, int]]:
     return [(row.trust_domain, row.serial) for row in read_revocations(world.state).rows]
 
 
-def test_trap_1_a_credential_is_bound_to_a_registered_instance(world: World) -> None:
+@pytest.mark.invariant("credentials")
+def test_a_credential_is_bound_to_a_registered_instance(world: World) -> None:
     with pytest.raises(NotFound):
         world.do(mint_credential(stamp(), "dc1/n1/other", NEW))
     with pytest.raises(NotFound):
@@ -52,7 +53,8 @@ def test_trap_1_a_credential_is_bound_to_a_registered_instance(world: World) -> 
     assert repr(NEW) not in repr(read_credential(world.state, KEY).rows)
 
 
-def test_trap_1_leaf_requires_current_credential(world: World) -> None:
+@pytest.mark.invariant("credentials")
+def test_leaf_requires_current_credential(world: World) -> None:
     with pytest.raises(CredentialRefused):
         _leaf(world, 7, proof=NEW)
     world.do(revoke_credential(stamp(), KEY))
@@ -61,7 +63,8 @@ def test_trap_1_leaf_requires_current_credential(world: World) -> None:
     assert leaves_of(world.state, KEY) == ()
 
 
-def test_trap_4_deregistration_revokes_credential_and_unexpired_leaves(world: World) -> None:
+@pytest.mark.invariant("revocation")
+def test_deregistration_revokes_credential_and_unexpired_leaves(world: World) -> None:
     _leaf(world, 7, not_after_ms=2_000)
     _leaf(world, 2**159, not_after_ms=500_000)
     touched = world.do(deregister_services(stamp(time_ms=3_000), "n1", ["web-1"]))
@@ -70,7 +73,8 @@ def test_trap_4_deregistration_revokes_credential_and_unexpired_leaves(world: Wo
     assert _revoked(world) == [(CLUSTER.trust_domain, 2**159)]  # 7 had expired: nobody would take it
 
 
-def test_trap_4_a_withdrawn_credential_revokes_its_leaves_at_once(world: World) -> None:
+@pytest.mark.invariant("revocation")
+def test_a_withdrawn_credential_revokes_its_leaves_at_once(world: World) -> None:
     _leaf(world, 7)
     assert WATCH_REVOCATIONS in world.do(revoke_credential(stamp(), KEY))
     assert _revoked(world) == [(CLUSTER.trust_domain, 7)]
@@ -101,7 +105,8 @@ def test_a_leaf_that_has_expired_is_not_recorded(world: World) -> None:
         _leaf(world, 7, not_after_ms=1_000)
 
 
-def test_trap_25_root_and_leaf_writes_with_wrong_roots_epoch_are_rejected(world: World) -> None:
+@pytest.mark.invariant("rotation")
+def test_root_and_leaf_writes_with_wrong_roots_epoch_are_rejected(world: World) -> None:
     world.do(set_roots(stamp(), [root("r1")], 0))
     assert world.state.roots_epoch == 1
     with pytest.raises(Conflict):
@@ -125,7 +130,8 @@ def test_cluster_cannot_be_reinitialized_with_other_identity(world: World) -> No
         world.do(init_cluster(stamp(), Cluster(CLUSTER.id, "dc2", CLUSTER.trust_domain)))
 
 
-def test_trap_23_expiry_is_driven_by_command_timestamp(world: World) -> None:
+@pytest.mark.invariant("clocks")
+def test_expiry_is_driven_by_command_timestamp(world: World) -> None:
     _leaf(world, 7, not_after_ms=5_000)
     world.do(revoke_credential(stamp(), KEY))
     assert not is_expiry_due(world.state, 4_999)
@@ -136,7 +142,8 @@ def test_trap_23_expiry_is_driven_by_command_timestamp(world: World) -> None:
     assert not is_expiry_due(world.state, 5_000)
 
 
-def test_trap_23_older_command_timestamp_does_not_rewind_state_time(world: World) -> None:
+@pytest.mark.invariant("clocks")
+def test_older_command_timestamp_does_not_rewind_state_time(world: World) -> None:
     world.do(expire(stamp(time_ms=9_000)))
     world.do(expire(stamp(time_ms=2_000)))
     assert world.state.time_ms == 9_000

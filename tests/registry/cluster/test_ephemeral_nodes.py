@@ -198,8 +198,9 @@ async def test_restart_of_the_agent_writes_nothing_and_is_forgotten(site):
     assert await site.time_until_removed("vm-1") >= 180
 
 
+@pytest.mark.invariant("liveness")
 @pytest.mark.parametrize("ending", [None, LEAVING], ids=["killed", "stopped"])
-async def test_trap_62_node_with_a_live_sidecar_keeps_its_place_and_name(site, ending):
+async def test_node_with_a_live_sidecar_keeps_its_place_and_name(site, ending):
     site.sidecars.add("vm-1")
     site.stop("vm-1", ending)
     assert await site.time_until_removed("vm-1") is None
@@ -209,7 +210,8 @@ async def test_trap_62_node_with_a_live_sidecar_keeps_its_place_and_name(site, e
     assert 179 <= await site.time_until_removed("vm-1") <= 182
 
 
-async def test_trap_62_node_whose_envoy_answers_keeps_its_place_and_name(site):
+@pytest.mark.invariant("liveness")
+async def test_node_whose_envoy_answers_keeps_its_place_and_name(site):
     site.envoys.add("vm-1")
     site.stop("vm-1")
     assert await site.time_until_removed("vm-1") is None
@@ -292,7 +294,8 @@ async def test_new_leader_counts_only_the_silence_that_it_has_seen(site):
     assert 180 <= await site.time_until_removed("vm-1") <= 195
 
 
-async def test_trap_51_stall_of_the_leader_does_not_count(site):
+@pytest.mark.invariant("liveness")
+async def test_stall_of_the_leader_does_not_count_towards_a_nodes_removal(site):
     site.stop("vm-1")
     await asyncio.sleep(10)
     for _ in range(4 * MINUTE):
@@ -301,8 +304,9 @@ async def test_trap_51_stall_of_the_leader_does_not_count(site):
     assert site.has("vm-1")
 
 
+@pytest.mark.invariant("liveness")
 @pytest.mark.parametrize("ending", [None, LEAVING], ids=["killed", "stopped"])
-async def test_trap_51_server_that_does_not_report_may_have_the_sidecars(site, ending):
+async def test_node_stays_while_the_server_of_its_sidecars_does_not_report(site, ending):
     site.stop("vm-1", ending)
     await asyncio.sleep(2)
     site.can_report = False

@@ -64,7 +64,8 @@ async def test_a_session_ends_after_twice_its_ttl_unless_renewed() -> None:
     assert over(lead, found) == [other]
 
 
-async def test_trap_23_leader_election_resets_all_session_ttls() -> None:
+@pytest.mark.invariant("liveness")
+async def test_leader_election_resets_all_session_ttls() -> None:
     lead = Lead()
     found = session_timers(lead)
     timed = lead.create()

@@ -57,10 +57,9 @@ async def assert_signs(client: Client) -> None:
     Verifier({client.registry.trust_domain: roots}).verify(chain_der, utc_now())
 
 
+@pytest.mark.invariant("clocks")
 @pytest.mark.parametrize("ahead_s", [2 * HOUR_S, 200 * DAY_S, 7300 * DAY_S, -2 * HOUR_S, -7300 * DAY_S])
-async def test_trap_23_ca_issues_leaves_after_clock_jump_is_corrected(
-    clock: MovedClock, ahead_s: float
-) -> None:
+async def test_ca_issues_leaves_after_clock_jump_is_corrected(clock: MovedClock, ahead_s: float) -> None:
     async with running_registry() as client:
         await client.register({"Name": "web", "Port": 80})
         await client.get(LEAF)

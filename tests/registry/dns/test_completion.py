@@ -196,8 +196,9 @@ async def test_ptr_query_for_unknown_address_goes_to_recursor(desk: Desk) -> Non
     assert lines((await desk.ask("7.2.0.192.in-addr.arpa", "PTR")).answer) == ["7 > far.example."]
 
 
+@pytest.mark.invariant("origin")
 @at_agent
-async def test_trap_46_near_agent_query_sorts_by_distance_from_forwarding_agent(desk: Desk) -> None:
+async def test_near_agent_query_sorts_by_distance_from_forwarding_agent(desk: Desk) -> None:
     for _ in range(5):
         assert lines((await desk.ask("near.query.consul")).answer)[0] == "near > 10.2.0.7"
 

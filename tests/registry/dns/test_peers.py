@@ -64,8 +64,9 @@ def test_empty_non_terminals_get_noerror(ask, name):
     assert rcode(ask(f"{name}.consul")) == "NOERROR"
 
 
+@pytest.mark.invariant("peer-names")
 @pytest.mark.parametrize(("name", "address"), [("orders", PEER_ADDRESS), ("stock", "10.9.0.7")])
-def test_trap_29_imported_srv_target_resolves_to_peer_address(ask, name, address):
+def test_imported_srv_target_resolves_to_peer_address(ask, name, address):
     (record,) = texts(ask(f"{name}.service.west.peer.consul", "SRV"))
     assert texts(ask(record.split()[-1])) == [address]
 
@@ -79,7 +80,8 @@ def test_peer_dns_answers_reflect_health_changes_and_peering_deletion(world, ask
     assert rcode(ask("n1.node.west.peer.consul")) == "NXDOMAIN"
 
 
-def test_trap_31_imported_service_virtual_ip_is_local_and_not_reused_immediately(world):
+@pytest.mark.invariant("peer-names")
+def test_imported_service_virtual_ip_is_local_and_not_reused_immediately(world):
     drop_peer(world, "west")
     assert not virtual_address(world.state, "orders@west")
     world.state = snapshot.decode(snapshot.encode(world.state))

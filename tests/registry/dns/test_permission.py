@@ -115,8 +115,9 @@ def test_acl_matrix_covers_every_kind_of_dns_name() -> None:
     assert set(NAMES) == set(Kind)
 
 
+@pytest.mark.invariant("rights")
 @pytest.mark.system
-def test_trap_01_denied_caller_gets_same_answers_as_empty_catalog() -> None:
+def test_denied_caller_gets_same_answers_as_empty_catalog() -> None:
     for kind, name, asked in CASES:
         nothing = ask(EMPTY, UNRESTRICTED, name, asked)
         for who, may in DENIED.items():

@@ -74,23 +74,25 @@ def test_agent_certificate_under_cluster_root_is_accepted() -> None:
 
 
 REFUSED: dict[str, Callable[[], dict[str, list[bytes]]]] = {
-    "trap 8: another root that names this domain": lambda: shown(OTHER, OTHER_KEY, AGENT),
-    "trap 8: its root sent along": lambda: shown(OTHER, OTHER_KEY, AGENT, OTHER),
-    "trap 8: another domain": lambda: shown(FOREIGN, OTHER_KEY, AgentId("other.weft", "dc1", "vm-1")),
-    "trap 3: a service": lambda: shown(OWN, OWN_KEY, SpiffeId(DOMAIN, "dc1", "vm-1")),
+    "another root that names this domain": lambda: shown(OTHER, OTHER_KEY, AGENT),
+    "its root sent along": lambda: shown(OTHER, OTHER_KEY, AGENT, OTHER),
+    "another domain": lambda: shown(FOREIGN, OTHER_KEY, AgentId("other.weft", "dc1", "vm-1")),
+    "a service": lambda: shown(OWN, OWN_KEY, SpiffeId(DOMAIN, "dc1", "vm-1")),
     "another datacenter": lambda: shown(OWN, OWN_KEY, AgentId(DOMAIN, "dc2", "vm-1")),
-    "trap 1: none at all": dict,
+    "none at all": dict,
 }
 
 
+@pytest.mark.invariant("trust-domain")
 @pytest.mark.parametrize("which", REFUSED)
-def test_trap_08_non_agent_or_untrusted_certificates_are_rejected(which: str) -> None:
+def test_non_agent_or_untrusted_certificates_are_rejected(which: str) -> None:
     with pytest.raises(Unauthenticated):
         proof(state(OWN)).authenticate(REFUSED[which]())
 
 
+@pytest.mark.invariant("expiry")
 @pytest.mark.parametrize("moment", [NOW - timedelta(days=1), NOW + timedelta(hours=2)])
-def test_trap_07_certificate_outside_validity_period_is_rejected(moment: datetime) -> None:
+def test_certificate_outside_validity_period_is_rejected(moment: datetime) -> None:
     with pytest.raises(Unauthenticated):
         proof(state(OWN), moment).authenticate(shown(OWN, OWN_KEY, AGENT))
 
@@ -107,7 +109,8 @@ def test_without_ca_root_tls_uses_placeholder_and_all_agents_are_rejected() -> N
         nobody.authenticate(shown(OWN, OWN_KEY, AGENT))
 
 
-def test_trap_09_root_change_applies_to_next_verification() -> None:
+@pytest.mark.invariant("trust-domain")
+def test_root_change_applies_to_next_verification() -> None:
     found = [state(OWN)]
     judge = AgentAuthenticator(lambda: found[0], At())
     before = judge.roots_pem()
@@ -121,6 +124,7 @@ def test_trap_09_root_change_applies_to_next_verification() -> None:
         judge.authenticate(shown(OWN, OWN_KEY, AGENT))
 
 
-def test_trap_01_agent_certificate_not_recorded_in_raft_is_invalid() -> None:
+@pytest.mark.invariant("credentials")
+def test_agent_certificate_not_recorded_in_raft_is_invalid() -> None:
     judge = proof(state(OWN))
     assert not judge.is_valid(judge.authenticate(shown(OWN, OWN_KEY, AGENT)))

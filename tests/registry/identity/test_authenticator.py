@@ -1,4 +1,4 @@
-"""A known secret is resolved without work, and never outlives an input of its rights (trap 26)."""
+"""A known secret is resolved without work, and never outlives an input of its rights."""
 
 from dataclasses import replace
 
@@ -50,27 +50,30 @@ def test_unrelated_write_keeps_cached_token_resolution():
         server.caller(STATE, "another")
 
 
+@pytest.mark.invariant("rights")
 @pytest.mark.parametrize(
     "state",
     [with_rows(STATE, Policy("p", "p", rules='operator = "deny"')), without_row(STATE, ROLES, "r")],
     ids=["policy", "role"],
 )
-def test_trap_26_cached_token_loses_removed_permission_immediately(state):
+def test_cached_token_loses_removed_permission_immediately(state):
     assert not Server().caller(state, "secret").may.allows("operator", "", Access.READ)
 
 
+@pytest.mark.invariant("rights")
 @pytest.mark.parametrize(
     "state",
     [without_row(STATE, TOKENS, "t"), STATE.replace(cluster=replace(CLUSTER, id="restored"))],
     ids=["deleted", "another cluster"],
 )
-def test_trap_26_cached_token_is_rejected_once_gone_from_state(state):
+def test_cached_token_is_rejected_once_gone_from_state(state):
     server = Server()
     with pytest.raises(TokenUnknown):
         server.caller(state, "secret")
 
 
-def test_trap_26_cached_token_is_rejected_after_expiry():
+@pytest.mark.invariant("rights")
+def test_cached_token_is_rejected_after_expiry():
     server = Server()
     server.now_ms = 999
     assert server.caller(STATE, "secret") is server.first
@@ -79,8 +82,9 @@ def test_trap_26_cached_token_is_rejected_after_expiry():
         server.caller(STATE, "secret")
 
 
+@pytest.mark.invariant("rights")
 @pytest.mark.parametrize("secret", ["secret", MANAGEMENT.secret])
-def test_trap_26_cached_token_can_be_revoked_without_raft_write(secret):
+def test_cached_token_can_be_revoked_without_raft_write(secret):
     server = Server()
     server.secrets.revoke([server.caller(STATE, secret).accessor_id])
     with pytest.raises(TokenUnknown):

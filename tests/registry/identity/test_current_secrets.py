@@ -43,8 +43,9 @@ def in_force(held):
     return held.keyring.keys[0], held.management().secret
 
 
+@pytest.mark.invariant("secrets")
 @pytest.mark.parametrize("file", [FIRST.rotating, ONE])
-def test_trap_49_newer_secrets_in_log_override_stale_file(file):
+def test_newer_secrets_in_log_override_stale_file(file):
     world = World.set_up()
     held = server(world, file)
     publish(world, THREE)

@@ -21,7 +21,8 @@ def test_join_token_text_round_trips() -> None:
     assert JoinText.parse(f" {TEXT}\n") == TEXT
 
 
-def test_trap_28_repr_and_parse_error_hide_secret() -> None:
+@pytest.mark.invariant("secrets")
+def test_repr_and_parse_error_hide_secret() -> None:
     assert TEXT.secret not in repr(TEXT)
     with pytest.raises(ConfigError) as refusal:
         JoinText.parse(f"{TEXT}.x")

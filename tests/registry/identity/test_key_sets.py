@@ -99,6 +99,7 @@ async def test_cached_jwks_survives_provider_outage_for_an_hour(server: KeyServe
     assert len(server.asked) == 3
 
 
+@pytest.mark.invariant("probes")
 @pytest.mark.parametrize(
     "says",
     [
@@ -115,15 +116,14 @@ async def test_cached_jwks_survives_provider_outage_for_an_hour(server: KeyServe
         b"nonsense\r\n\r\n",
     ],
 )
-async def test_trap_28_invalid_or_oversized_jwks_is_rejected(server: KeyServer, says: bytes) -> None:
+async def test_invalid_or_oversized_jwks_is_rejected(server: KeyServer, says: bytes) -> None:
     server.says = says
     with pytest.raises(KeysUnreachable):
         await KeySets(Times()).keys(source(server))
 
 
-async def test_trap_28_jwks_is_not_fetched_from_metadata_address(
-    server: KeyServer, metadata_address: str
-) -> None:
+@pytest.mark.invariant("probes")
+async def test_jwks_is_not_fetched_from_metadata_address(server: KeyServer, metadata_address: str) -> None:
     with capture_logs() as logs, pytest.raises(KeysUnreachable):
         await KeySets(Times()).keys(source(server, url=f"https://{metadata_address}/keys"))
     assert "metadata address" in logs[0]["error"], "it was not even tried"
@@ -139,7 +139,8 @@ async def test_jwks_fetch_verifies_server_certificate(server: KeyServer) -> None
     assert server.asked == []
 
 
-async def test_trap_28_jwks_fetch_times_out(server: KeyServer) -> None:
+@pytest.mark.invariant("probes")
+async def test_jwks_fetch_times_out(server: KeyServer) -> None:
     server.says = None
     with pytest.raises(KeysUnreachable):
         await KeySets(Times()).keys(source(server))

@@ -71,8 +71,9 @@ async def remove(client: Client) -> None:
     assert (await client.call("DELETE", "/v1/operator/agent/vm-1", X_Consul_Token=TOKEN))[0] == 200
 
 
+@pytest.mark.invariant("credentials")
 @pytest.mark.usefixtures("retired")
-async def test_trap_1_rejoin_requires_private_key_and_acl_token_and_join_token(
+async def test_rejoin_requires_private_key_and_acl_token_and_join_token(
     client: Client, shared: JoinText, member: Membership
 ) -> None:
     other_key = private_pem(ec.generate_private_key(ec.SECP256R1())).decode()
@@ -88,7 +89,8 @@ async def test_trap_1_rejoin_requires_private_key_and_acl_token_and_join_token(
     assert (await again(client, member, shared)).acl_secret == member.acl_secret
 
 
-async def test_trap_1_node_key_cannot_claim_other_node(
+@pytest.mark.invariant("credentials")
+async def test_node_key_cannot_claim_other_node(
     client: Client, shared: JoinText, member: Membership, tmp_path: Path
 ) -> None:
     await joined(client, tmp_path, "vm-2", shared)

@@ -73,7 +73,8 @@ async def test_ca_key_is_stored_only_encrypted(tmp_path: Path) -> None:
         assert not path.is_file() or secret not in path.read_bytes(), path
 
 
-async def test_trap_25_new_leaves_are_signed_by_the_new_root_and_chain_to_the_old() -> None:
+@pytest.mark.invariant("rotation")
+async def test_new_leaves_are_signed_by_the_new_root_and_chain_to_the_old() -> None:
     async with running_registry() as client, client.channel() as channel:
         credential = await client.credential(WEB)
         await rotated(client)
@@ -108,7 +109,8 @@ async def test_trust_bundle_identifies_active_signing_key() -> None:
         assert len(bundle.roots_der) == 2
 
 
-async def test_trap_25_requested_rotation_resumes_after_restart(tmp_path: Path) -> None:
+@pytest.mark.invariant("rotation")
+async def test_requested_rotation_resumes_after_restart(tmp_path: Path) -> None:
     async with running_registry(data_dir=tmp_path / "data") as client:
         await client.registry.tasks.close()  # the driver dies
         state = client.registry.log.view()
@@ -122,7 +124,8 @@ async def test_trap_25_requested_rotation_resumes_after_restart(tmp_path: Path) 
         await client.call("GET", LEAF)
 
 
-async def test_trap_25_new_operator_key_reseals_ca_key(tmp_path: Path) -> None:
+@pytest.mark.invariant("rotation")
+async def test_new_operator_key_reseals_ca_key(tmp_path: Path) -> None:
     file = tmp_path / "operator.key"
     old = base64.b64encode(os.urandom(32)).decode()
     new = base64.b64encode(os.urandom(32)).decode()

@@ -144,10 +144,11 @@ async def live(attempts: list[tuple[int, str, int, bool]]) -> None:
     assert clock.now <= START_S + sum(each[2] for each in attempts) + (2 * LEAF_TTL_MS + SKEW_MS) / 1000 + 90
 
 
+@pytest.mark.invariant("rotation")
 @settings(max_examples=30, deadline=None)
 @given(st.lists(ATTEMPTS, max_size=12))
 @pytest.mark.system
-def test_trap_25_rotation_completes_despite_leader_failures(
+def test_rotation_completes_despite_leader_failures(
     attempts: list[tuple[int, str, int, bool]],
 ) -> None:
     asyncio.run(live(attempts))

@@ -95,7 +95,8 @@ def test_mismatched_or_missing_files_keep_current_certificate(tmp_path: Path) ->
     assert found.current() is before
 
 
-def test_trap_03_only_valid_server_certificate_of_datacenter_is_accepted(tmp_path: Path) -> None:
+@pytest.mark.invariant("server-identity")
+def test_only_valid_server_certificate_of_datacenter_is_accepted(tmp_path: Path) -> None:
     folder, other = made(tmp_path / "ours", "s1", "s2"), made(tmp_path / "other", "s1")
     clock = StillClock()
     with pytest.raises(

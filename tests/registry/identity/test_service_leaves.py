@@ -62,7 +62,8 @@ async def test_timed_out_blocking_leaf_query_returns_same_leaf() -> None:
         assert (later["X-Consul-Index"], second) == (headers["X-Consul-Index"], first)
 
 
-async def test_trap_3_registry_certificate_is_renewed_at_half_its_lifetime() -> None:
+@pytest.mark.invariant("server-identity")
+async def test_registry_certificate_is_renewed_at_half_its_lifetime() -> None:
     async with running_registry() as client:
         identity: Any = client.registry.identity
         first = identity.key_and_chain()
@@ -75,7 +76,8 @@ async def test_trap_3_registry_certificate_is_renewed_at_half_its_lifetime() -> 
         assert identity.key_and_chain() is second
 
 
-async def test_trap_25_the_leaf_endpoint_is_rate_limited(client_with_short_leaves: Client) -> None:
+@pytest.mark.invariant("signing-rate")
+async def test_the_leaf_endpoint_is_rate_limited(client_with_short_leaves: Client) -> None:
     statuses = []
     for n in range(12):
         client_with_short_leaves.registry.leaves._cache.clear()

@@ -261,8 +261,9 @@ def test_old_command_version_rejects_sameness_group_in_peer_field(east):
         east.world.do(command)
 
 
+@pytest.mark.invariant("versions")
 @pytest.mark.system
-def test_trap_37_old_servers_cannot_load_sameness_group_intentions(tmp_path):
+def test_old_servers_cannot_load_sameness_group_intentions(tmp_path):
     entry = entry_from_json(
         {"Kind": "service-intentions", "Name": "web", "Sources": [source("a@group:a allow")]}
     )

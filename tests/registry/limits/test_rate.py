@@ -1,12 +1,14 @@
-"""Trap 25, and the rates of requests: token buckets with the time as an argument."""
+"""The rates of signatures and of requests: token buckets with the time as an argument."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from registry.limits.rate import RateLimit
 
 
-def test_trap_25_token_bucket_allows_burst_then_steady_rate() -> None:
+@pytest.mark.invariant("signing-rate")
+def test_token_bucket_allows_burst_then_steady_rate() -> None:
     limit = RateLimit(per_s=2, burst=3)
     assert [limit.take("a", 0.0) for _ in range(4)] == [True, True, True, False]
     assert not limit.take("a", 0.4)
@@ -14,7 +16,8 @@ def test_trap_25_token_bucket_allows_burst_then_steady_rate() -> None:
     assert not limit.take("a", 0.5)
 
 
-def test_trap_25_each_key_has_its_own_bucket() -> None:
+@pytest.mark.invariant("signing-rate")
+def test_each_key_has_its_own_bucket() -> None:
     limit = RateLimit(per_s=1, burst=1)
     assert limit.take("a", 0.0)
     assert not limit.take("a", 0.0)

@@ -188,14 +188,16 @@ def test_agent_leases_on_unresponsive_server_stay_valid_until_timeout() -> None:
     assert judge.silence_s("a", STALE_S + 1.1 + 1 / AGENTS_PER_S) == pytest.approx(1.0)
 
 
-def test_trap_23_new_leader_grants_full_grace_period() -> None:
+@pytest.mark.invariant("liveness")
+def test_new_leader_grants_full_grace_period() -> None:
     judge = FailureDetector(100)
     assert judge.silence_s("a", 100) < 1e-6
     assert judge.silence_s("a", 100 + LEADER_GRACE_S) < 1e-6
     assert judge.silence_s("a", 101 + LEADER_GRACE_S) == pytest.approx(1.0)
 
 
-def test_trap_23_leader_grace_period_grows_with_agent_count() -> None:
+@pytest.mark.invariant("liveness")
+def test_leader_grace_period_grows_with_agent_count() -> None:
     judge = FailureDetector(0)
     judge.extend_grace_period(10_000, 1)  # before the other servers have reported
     judge.extend_grace_period(3_000, 9)

@@ -1,4 +1,4 @@
-"""Trap 28: health checks have an address policy."""
+"""Health checks have an address policy."""
 
 import pytest
 
@@ -6,6 +6,7 @@ from registry.local_services.addresses import check_address
 from registry.local_services.errors import ForbiddenAddress
 
 
+@pytest.mark.invariant("probes")
 @pytest.mark.parametrize(
     "address",
     [
@@ -25,13 +26,14 @@ from registry.local_services.errors import ForbiddenAddress
         "ff02::1",
     ],
 )
-def test_trap_28_metadata_and_link_local_addresses_are_refused(address: str) -> None:
+def test_metadata_and_link_local_addresses_are_refused(address: str) -> None:
     with pytest.raises(ForbiddenAddress):
         check_address(address)
 
 
+@pytest.mark.invariant("probes")
 @pytest.mark.parametrize(
     "address", ["127.0.0.1", "::1", "10.1.2.3", "192.168.1.1", "8.8.8.8", "fd00::1", "::ffff:10.0.0.1"]
 )
-def test_trap_28_loopback_private_and_public_addresses_are_allowed(address: str) -> None:
+def test_loopback_private_and_public_addresses_are_allowed(address: str) -> None:
     check_address(address)

@@ -3,6 +3,7 @@
 import asyncio
 
 import grpc
+import pytest
 from aiohttp import web
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_health.v1.health import aio as health_aio  # type: ignore[attr-defined]
@@ -127,7 +128,8 @@ async def test_critical_node_check_affects_all_services_on_node(client: Client) 
     assert len(await client.get("/v1/health/service/web?passing")) == 1
 
 
-async def test_trap_28_a_probe_never_reaches_a_metadata_service(metadata_address: str) -> None:
+@pytest.mark.invariant("probes")
+async def test_a_probe_never_reaches_a_metadata_service(metadata_address: str) -> None:
     async with prober() as probe:
         for kind, field, target in (
             ("http", "http", f"http://{metadata_address}/latest/meta-data/"),
@@ -140,7 +142,8 @@ async def test_trap_28_a_probe_never_reaches_a_metadata_service(metadata_address
             assert "metadata address" in outcome.output
 
 
-async def test_trap_28_redirect_to_metadata_address_is_blocked(metadata_address: str) -> None:
+@pytest.mark.invariant("probes")
+async def test_redirect_to_metadata_address_is_blocked(metadata_address: str) -> None:
     def redirect(_: web.BaseRequest) -> web.Response:
         return web.Response(status=302, headers={"Location": f"http://{metadata_address}/latest/"})
 
@@ -150,14 +153,16 @@ async def test_trap_28_redirect_to_metadata_address_is_blocked(metadata_address:
     assert "metadata address" in outcome.output
 
 
-async def test_trap_28_probe_output_is_truncated() -> None:
+@pytest.mark.invariant("probes")
+async def test_probe_output_is_truncated() -> None:
     async with http_server(lambda _: web.Response(body=b"x" * 1_000_000)) as url, prober() as probe:
         outcome = await probe("http", http=url)
     assert outcome.status == PASSING
     assert outcome.output.count("x") == OUTPUT_BYTES_MAX
 
 
-async def test_trap_28_probe_times_out() -> None:
+@pytest.mark.invariant("probes")
+async def test_probe_times_out() -> None:
     silent: list[asyncio.StreamWriter] = []
     server = await asyncio.start_server(lambda _, writer: silent.append(writer), "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]

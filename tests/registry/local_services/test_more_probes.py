@@ -135,7 +135,8 @@ async def test_h2ping_to_http1_server_is_critical() -> None:
     assert "does not speak HTTP/2" in outcome.output
 
 
-async def test_trap_28_udp_and_h2ping_probes_block_metadata_address(metadata_address: str) -> None:
+@pytest.mark.invariant("probes")
+async def test_udp_and_h2ping_probes_block_metadata_address(metadata_address: str) -> None:
     async with prober() as probe:
         for kind in ("udp", "h2ping"):
             outcome = await probe(kind, **{kind: f"{metadata_address}:80"})

@@ -36,6 +36,7 @@ from tests.support.catalog import World, node, server, service, stamp
 from tests.support.registry import Client
 
 
+@pytest.mark.invariant("probes")
 @pytest.mark.parametrize(
     "address",
     [
@@ -43,7 +44,7 @@ from tests.support.registry import Client
         *("10.0.0.6", "192.168.0.1", "fd00::2", "169.254.169.254", "0.0.0.0", "::"),
     ],
 )
-def test_trap_28_remotely_registered_check_reaches_only_registered_addresses(address: str) -> None:
+def test_remotely_registered_check_reaches_only_registered_addresses(address: str) -> None:
     """Also where the service says that it is on loopback."""
     bound = restrict_to(["10.0.0.5", "fd00::1", "127.0.0.1", "::1", "0.0.0.0"])
     for own in ("10.0.0.5", "::ffff:10.0.0.5", "fd00::1"):
@@ -166,7 +167,8 @@ async def test_remotely_registered_sidecar_is_probed_at_node_address(client: Cli
     assert (row.definition.tcp, row.from_elsewhere) == (f"{client.registry.agent.node.address}:21000", True)
 
 
-def test_trap_21_remote_check_address_restriction_requires_feature_level() -> None:
+@pytest.mark.invariant("versions")
+def test_remote_check_address_restriction_requires_feature_level() -> None:
     """Until then nothing is refused, and nothing is bound."""
     who = Registrar(UNRESTRICTED, is_from_here=False)
     row = Check("n1", "c", "c", definition=CheckDefinition(tcp="10.0.0.1:1"))

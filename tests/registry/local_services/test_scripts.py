@@ -81,7 +81,8 @@ async def test_output_max_size_truncates_output() -> None:
     assert outcome.output == "Captured 4 of 11 bytes\n...\n789\n"
 
 
-async def test_trap_28_timeout_kills_process_group(tmp_path: Path) -> None:
+@pytest.mark.invariant("probes")
+async def test_timeout_kills_process_group(tmp_path: Path) -> None:
     pids = tmp_path / "pids"
     outcome = await run(
         "/bin/sh", "-c", f"sleep 600 & echo $! > {pids}; echo $$ >> {pids}; wait", timeout_ms=500
@@ -101,7 +102,8 @@ async def test_background_children_of_script_are_killed(tmp_path: Path) -> None:
     await until(lambda: not alive(left))
 
 
-async def test_trap_28_script_check_environment_has_no_agent_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.invariant("secrets")
+async def test_script_check_environment_has_no_agent_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("WEFT_CA_KEY", "WEFT_TOKEN", "CONSUL_HTTP_TOKEN", "CREDENTIALS_DIRECTORY", "NOTIFY_SOCKET"):
         monkeypatch.setenv(name, "hidden")
     monkeypatch.setenv("LC_TIME", "C")
@@ -128,7 +130,8 @@ async def test_a_cancelled_script_is_killed(tmp_path: Path) -> None:
     assert not alive(int(pid.read_text()))
 
 
-def test_trap_28_script_policy_distinguishes_local_and_remote() -> None:
+@pytest.mark.invariant("probes")
+def test_script_policy_distinguishes_local_and_remote() -> None:
     for local in (False, True):
         with pytest.raises(InvalidDefinition, match=r"^Scripts are disabled on this agent; to enable"):
             check_script_policy(ScriptPolicy.OFF, local=local)
@@ -138,7 +141,8 @@ def test_trap_28_script_policy_distinguishes_local_and_remote() -> None:
         check_script_policy(ScriptPolicy.LOCAL, local=False)
 
 
-async def test_trap_28_api_rejects_script_checks_unless_enabled(client: Client) -> None:
+@pytest.mark.invariant("probes")
+async def test_api_rejects_script_checks_unless_enabled(client: Client) -> None:
     check = {"Name": "c", "Args": ["/bin/true"], "Interval": "1s"}
     for path, body in (
         ("/v1/agent/check/register", check),
@@ -150,7 +154,8 @@ async def test_trap_28_api_rejects_script_checks_unless_enabled(client: Client) 
     assert await client.get("/v1/agent/services") == {}
 
 
-async def test_trap_28_catalog_api_rejects_script_checks(allowing: Client) -> None:
+@pytest.mark.invariant("probes")
+async def test_catalog_api_rejects_script_checks(allowing: Client) -> None:
     """Whoever may write a node's rows must not run programs there."""
     row = {"Name": "c", "CheckID": "c", "Type": "script", "Definition": {"Args": ["/bin/true"]}}
     body = {"Node": "n1", "Address": "127.0.0.1", "Check": row}

@@ -197,7 +197,8 @@ def test_intention_decision_cache_is_bounded(world: World, monkeypatch: pytest.M
         assert len(rules._pairs) <= 10
 
 
-def test_trap_30_peer_services_are_counted_separately_from_local_ones(world: World) -> None:
+@pytest.mark.invariant("peer-names")
+def test_peer_services_are_counted_separately_from_local_ones(world: World) -> None:
     web, orders = Sidecar(world, "web-1"), Sidecar(world, "orders-2", default_allow=True)
     theirs = "v2.orders.default.default.external.west"
     assert web.calls("orders", theirs) is None

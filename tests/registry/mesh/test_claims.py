@@ -80,8 +80,9 @@ def test_unclear_claim_is_refused(test, says):
         intentions_entry(test)
 
 
+@pytest.mark.invariant("versions")
 @pytest.mark.parametrize("test", [*NEWER, {"Value": '"Word":'}], ids=str)
-def test_trap_37_word_and_boolean_need_their_feature_level(test):
+def test_word_and_boolean_claim_matches_need_their_feature_level(test):
     (row,) = site_with(test, "allow").world.state[INTENTIONS].values()
     commands = set_intention(stamp(), row), set_config_entry(stamp(), encode_entry(intentions_entry(test)))
     assert [it.version == FeatureLevel.CLAIMS for it in commands] == [test in NEWER] * 2
@@ -112,8 +113,9 @@ for encoded in requirements:
 """
 
 
+@pytest.mark.invariant("versions")
 @pytest.mark.system
-def test_trap_38_released_sidecar_denies_what_it_cannot_test(tmp_path):
+def test_released_sidecar_denies_on_a_claim_match_that_it_does_not_know(tmp_path):
     def requirement(test, place):
         resources = ProxyCompiler(SETTINGS).resources(site_with(test, place).world.state, KEY)
         rule = resources["intentions"].intentions.rules[0]

@@ -146,7 +146,8 @@ def test_endpoints_are_in_a_stable_order_with_their_addresses(world: World) -> N
     ]
 
 
-def test_trap_17_a_dead_application_behind_a_live_sidecar_is_unhealthy(world: World) -> None:
+@pytest.mark.invariant("ejection")
+def test_a_dead_application_behind_a_live_sidecar_is_unhealthy(world: World) -> None:
     assert _health(world) == [("orders-1", True, 1), ("orders-2", True, 1)]
     world.do(update_check(stamp(), "n1", "app1", "critical", "refused"))
     assert _health(world) == [("orders-1", False, 1), ("orders-2", True, 1)]
@@ -219,7 +220,8 @@ def test_intentions_are_ordered_by_precedence_and_include_default(world: World) 
     ].intentions.default_allow
 
 
-def test_trap_4_revoked_leaves_reach_every_proxy(world: World) -> None:
+@pytest.mark.invariant("revocation")
+def test_revoked_leaves_reach_every_proxy(world: World) -> None:
     world.do(mint_credential(stamp(), "dc1/n1/orders-1", digest("s")))
     world.do(record_leaf(stamp(), "dc1/n1/orders-1", digest("s"), 0xABCD, 5_500))
     world.do(deregister_services(stamp(), "n1", ["orders-1"]))
@@ -368,10 +370,11 @@ def test_shared_resources_are_compiled_once() -> None:
     assert compiler.resources(world.state, keys[1])["intentions"] is after["intentions"]
 
 
+@pytest.mark.invariant("caches")
 @settings(max_examples=60, deadline=None)
 @given(st.lists(_steps, max_size=15))
 @pytest.mark.system
-def test_trap_11_cached_compile_equals_fresh_compile(steps: list[Command]) -> None:
+def test_cached_compile_equals_fresh_compile(steps: list[Command]) -> None:
     world, compiler = World.set_up(), ProxyCompiler(DENY)
     world.do(set_roots(stamp(), [root()], 0))
     for it in ("web-1", "orders-1"):

@@ -23,7 +23,8 @@ def exported(site: Site, name: str = "orders") -> ExportedService:
     return export_service(site.world.state, "east", name).rows
 
 
-def test_trap_41_wildcard_export_includes_only_local_services() -> None:
+@pytest.mark.invariant("exports")
+def test_wildcard_export_includes_only_local_services() -> None:
     east, west = joined()
     west.export("only-there")
     east.sync(west)
@@ -39,7 +40,8 @@ def test_trap_41_wildcard_export_includes_only_local_services() -> None:
     assert exported(west, "audit") == ExportedService(name="audit")
 
 
-def test_trap_41_export_compiles_routes_and_reports_omitted_targets() -> None:
+@pytest.mark.invariant("exports")
+def test_export_compiles_routes_and_reports_omitted_targets() -> None:
     _, west = joined()
     hidden = route("/log", Service="audit", RequestHeaders={"Set": {"key": "for-audit"}})
     west.put("service-router", Routes=[hidden, route("/copy", Mirrors=[{"Service": "audit"}])])
@@ -159,7 +161,8 @@ def _with(message: Any, field: Any, bad: Any) -> Iterator[None]:
         setattr(message, name, before)
 
 
-def test_trap_38_sidecar_accepts_every_validated_import() -> None:
+@pytest.mark.invariant("isolation")
+def test_sidecar_accepts_every_validated_import() -> None:
     east, west = joined()
     hashed, edits = [{"Field": "cookie", "FieldValue": "id"}], {"Set": {"a": "b"}}
     rich = route("/a", NumRetries=2, Sticky=hashed, RequestHeaders=edits, ResponseHeaders=edits, Mirrors=[{}])

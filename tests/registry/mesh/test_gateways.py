@@ -28,7 +28,8 @@ def exporting():
     return east, west, Gateway(west, "gateway")
 
 
-def test_trap_39_target_sni_routes_to_healthy_instances_of_subset():
+@pytest.mark.invariant("failover")
+def test_target_sni_routes_to_healthy_instances_of_subset():
     east, west, gateway = exporting()
     west.put("service-resolver", Subsets=SUBSETS, DefaultSubset="v2")
     east.sync(west)
@@ -79,7 +80,8 @@ def test_draining_gateway_replica_stops_listening_unless_it_is_last():
     assert gateway.role().outside, "the last one serves to its end"
 
 
-def test_trap_40_mesh_gateway_routes_only_exported_services():
+@pytest.mark.invariant("exports")
+def test_mesh_gateway_routes_only_exported_services():
     east, west = joined()
     west.write(ROOTS, replace(root("west"), trust_domain=west.domain, certificate_der=root_der(west.domain)))
     west.gateway("192.0.2.1")

@@ -41,8 +41,9 @@ def test_each_port_knows_the_number_of_the_service_and_its_own():
     assert numbers() == [(8, 3), (8, 2), (8, 0)]
 
 
+@pytest.mark.invariant("versions")
 @pytest.mark.parametrize("said", LIMITS)
-def test_trap_37_the_setting_needs_its_feature_level(said):
+def test_max_inbound_requests_needs_its_feature_level(said):
     entry = entry_from_json({"Kind": "service-defaults", "Name": "web", **said})
     assert set_config_entry(stamp(), encode_entry(entry)).version == FeatureLevel.OVERLOAD <= COMMAND_VERSION
 
@@ -93,7 +94,8 @@ def test_caller_that_would_eject_for_shed_calls_ejects_only_if_its_entry_says_so
     assert failures(features) == {9}
 
 
-def test_trap_52_a_write_names_a_number_that_only_tcp_would_use():
+@pytest.mark.invariant("settings")
+def test_write_warns_of_a_request_limit_that_no_port_uses():
     site = Site("east")
     assert ignored(site, MaxInboundRequests=4) == {}
     assert ignored(site, MaxInboundRequests=4, Protocol="tcp") == {"MaxInboundRequests": TCP}
@@ -106,7 +108,8 @@ def test_trap_52_a_write_names_a_number_that_only_tcp_would_use():
     }
 
 
-def test_trap_52_an_egress_gateway_gets_no_number_and_the_write_says_so():
+@pytest.mark.invariant("settings")
+def test_egress_gateway_gets_no_request_limit_and_the_write_warns():
     site = Site("east")
     site.world.register(service("out", kind="terminating-gateway"), service("db", port=8080, ports=PORTS))
     site.put("terminating-gateway", "out", Services=[{"Name": "db"}])

@@ -50,7 +50,8 @@ def allows(site: Site, other: Site, name: str) -> bool:
     )
 
 
-def test_trap_32_peer_access_requires_export_and_intention() -> None:
+@pytest.mark.invariant("exports")
+def test_peer_access_requires_export_and_intention() -> None:
     east, west = joined()
     east.export("web", to="west")
     east.put("service-intentions", "*", Sources=[{"Name": "*", "Action": "allow"}])
@@ -70,7 +71,8 @@ def test_trap_32_peer_access_requires_export_and_intention() -> None:
     assert not allows(east, west, "audit")
 
 
-def test_trap_38_old_sidecar_gets_no_peering_config() -> None:
+@pytest.mark.invariant("versions")
+def test_old_sidecar_gets_no_peering_config() -> None:
     east, west = joined()
     east.put("service-resolver", Failover=TO_WEST)
     east.put("service-splitter", Splits=[{"Weight": 30}, {"Weight": 70, "Peer": "west"}])
@@ -309,6 +311,7 @@ def test_only_one_sameness_group_can_be_default_for_failover() -> None:
         dry_run(east.world.state, command("sameness-group", Members=MEMBERS, DefaultForFailover=True))
 
 
+@pytest.mark.invariant("versions")
 @pytest.mark.parametrize(
     ("kind", "fields"),
     [
@@ -322,7 +325,7 @@ def test_only_one_sameness_group_can_be_default_for_failover() -> None:
         ),
     ],
 )
-def test_trap_37_entry_with_peer_requires_peering_feature_level(kind: str, fields: dict[str, Any]) -> None:
+def test_entry_with_peer_requires_peering_feature_level(kind: str, fields: dict[str, Any]) -> None:
     assert command(kind, **fields).version == FeatureLevel.PEERING
 
 

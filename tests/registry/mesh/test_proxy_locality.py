@@ -1,5 +1,7 @@
 """Where a proxy stands is told by its own application, and by no other service whose id it claims."""
 
+import pytest
+
 from registry.catalog.cross_table.registrations import register
 from registry.catalog.tables.nodes import NODES
 from registry.mesh.compile import ProxyCompiler, Settings
@@ -20,7 +22,8 @@ def test_proxy_claiming_foreign_instance_does_not_get_its_locality(world: World)
     assert zone(world, compiler, "dc1/n1/db-1-sidecar-proxy") == ""
 
 
-def test_trap_11_application_locality_change_reaches_proxy(world: World) -> None:
+@pytest.mark.invariant("caches")
+def test_application_locality_change_reaches_proxy(world: World) -> None:
     """Though nothing of the proxy has changed."""
     compiler = ProxyCompiler(Settings(default_allow=False))
     assert zone(world, compiler) == ""

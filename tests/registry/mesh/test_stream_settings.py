@@ -48,8 +48,9 @@ def test_service_defaults_stream_settings_reach_sidecar_config():
     assert site.sidecar().keep_alive_timeout_s == 3
 
 
+@pytest.mark.invariant("isolation")
 @pytest.mark.parametrize("said", [{"KeepAliveTimeout": "2s"}, {"MaxBufferedMB": 15}])
-def test_trap_43_setting_below_minimum_is_rejected(said):
+def test_stream_setting_below_minimum_is_rejected(said):
     with pytest.raises(InvalidEntry, match="must be at least"):
         read(defaults(**said))
 
@@ -86,6 +87,7 @@ def test_keep_slashes_setting_reaches_ingress_gateway_config():
         assert edge.role().ports[0].listeners[0].rules[0].keep_slashes is keeps
 
 
+@pytest.mark.invariant("versions")
 @pytest.mark.parametrize(
     "said",
     [
@@ -101,7 +103,7 @@ def test_keep_slashes_setting_reaches_ingress_gateway_config():
         route(rule(KeepSlashes=True)),
     ],
 )
-def test_trap_37_stream_fields_require_feature_level(said):
+def test_stream_fields_require_feature_level(said):
     entry = read(said)
     assert decode_entry(encode_entry(entry)) == entry
     assert set_config_entry(stamp(), encode_entry(entry)).version == FeatureLevel.STREAMS

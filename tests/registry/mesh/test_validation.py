@@ -183,9 +183,10 @@ def test_registration_that_sidecar_could_not_apply_is_rejected():
             check_instance(bad, "127.0.0.1")
 
 
+@pytest.mark.invariant("isolation")
 @pytest.mark.parametrize("seed", range(settings().max_examples // 3))
 @pytest.mark.system
-def test_trap_43_sidecar_accepts_every_config_that_api_accepts(seed):
+def test_sidecar_accepts_every_config_that_api_accepts(seed):
     """`xds/test_validate.py` gives the same configurations, and more, to Envoy."""
     assert compile_snapshot({it.name: it for it in random_view(seed)}, 1).problems == ()
 

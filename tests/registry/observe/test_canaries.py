@@ -172,7 +172,8 @@ async def test_connect_native_canary_is_evaluated_from_caller_reports() -> None:
         assert client.registry.canaries.observe(client.registry.log.view(), found).step.new.confirmed == 50
 
 
-async def test_trap_30_decision_notes_that_peer_calls_were_excluded() -> None:
+@pytest.mark.invariant("peer-names")
+async def test_decision_notes_that_peer_calls_were_excluded() -> None:
     async with running_registry() as client:
         await step_of(client)
         client.registry.aggregator.add_calls(iter([(V2_ITSELF._replace(source="web@east"), Tally(100, 100))]))
@@ -219,7 +220,8 @@ async def test_new_leader_compares_canary_with_stored_baseline_of_old_version(mo
         assert not canary(client).state.baseline
 
 
-async def test_trap_37_canary_avoids_new_feature_level_while_older_servers_exist(monkeypatch):
+@pytest.mark.invariant("versions")
+async def test_canary_avoids_new_feature_level_while_older_servers_exist(monkeypatch):
     for module in (cross_table, operator):
         monkeypatch.setattr(module, "all_servers_support", lambda *_: False)
     async with running_registry() as client:

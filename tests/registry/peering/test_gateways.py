@@ -173,7 +173,8 @@ async def _gateways_are(east, count):
     return (await east.get("/v1/peering/west"))["Link"]["Gateways"] == count
 
 
-async def test_trap_40_gateway_exposes_only_peering_grpc_service(west, gateway):
+@pytest.mark.invariant("exports")
+async def test_gateway_exposes_only_peering_grpc_service(west, gateway):
     theirs = await opened(gateway, west)
     credentials = grpc.ssl_channel_credentials(west.registry.registry_ca_pem.encode())
     options = [("grpc.ssl_target_name_override", "server.dc1.weft")]

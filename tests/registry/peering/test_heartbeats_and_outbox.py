@@ -13,7 +13,8 @@ from tests.support.peering import export
 from weft.pb.peering.v1.peering_pb2 import Ack, Inventory
 
 
-def test_trap_36_import_freshness_ignores_clock_skew_but_counts_network_delay():
+@pytest.mark.invariant("clocks")
+def test_import_freshness_ignores_clock_skew_but_counts_network_delay():
     ours, theirs = Freshness(100), Freshness(9000)
     theirs.on_heartbeat(ours.build_heartbeat(110, None, 0), 9010)
     assert theirs.fresh_at is None

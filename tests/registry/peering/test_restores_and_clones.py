@@ -38,8 +38,9 @@ async def reconnect(cable, west):
     await until(lambda: link(west, "east").confirmed > before)
 
 
+@pytest.mark.invariant("restore")
 @pytest.mark.parametrize("side", ["east", "west"])
-async def test_trap_36_in_place_restore_starts_new_peering_epoch_and_resyncs(east, west, side):
+async def test_in_place_restore_starts_new_peering_epoch_and_resyncs(east, west, side):
     ours, theirs, name = (east, west, "west") if side == "east" else (west, east, "east")
     async with Cable(west) as cable:
         await join(east, west, ServerExternalAddresses=[cable.address])
@@ -55,7 +56,8 @@ async def test_trap_36_in_place_restore_starts_new_peering_epoch_and_resyncs(eas
         assert epoch != link(ours, name).epoch == link(theirs, side).peer_epoch
 
 
-async def test_trap_35_restore_does_not_revive_used_peering_token_or_deleted_peering(east, west):
+@pytest.mark.invariant("restore")
+async def test_restore_does_not_revive_used_peering_token_or_deleted_peering(east, west):
     token = await invite(west)
     invited = await save(west)
     await accept(east, token)
@@ -71,7 +73,8 @@ async def test_trap_35_restore_does_not_revive_used_peering_token_or_deleted_pee
     assert await west.get("/v1/peerings") == []
 
 
-async def test_trap_35_clone_is_refused_while_original_is_connected(east, west):
+@pytest.mark.invariant("restore")
+async def test_clone_is_refused_while_original_is_connected(east, west):
     await join(east, west)
     async with running_registry() as clone:
         await clone.put("/v1/snapshot", await save(east))
@@ -81,8 +84,9 @@ async def test_trap_35_clone_is_refused_while_original_is_connected(east, west):
     assert (await shown(west, "east", "ACTIVE"))["Link"]["Connections"] == 1
 
 
+@pytest.mark.invariant("restore")
 @pytest.mark.parametrize("is_current", [True, False])
-async def test_trap_35_dialer_restored_from_stale_snapshot_needs_new_peering_token(west, is_current):
+async def test_dialer_restored_from_stale_snapshot_needs_new_peering_token(west, is_current):
     async with Cable(west) as cable:
         async with running_registry() as east:
             await join(east, west, ServerExternalAddresses=[cable.address])
@@ -129,7 +133,8 @@ async def test_clone_rejection_error_is_not_overwritten_when_old_stream_closes(w
     assert "refused as a copy" in (await west.get("/v1/peering/east"))["Link"]["LastError"]
 
 
-async def test_trap_35_acceptor_started_from_stale_disk_is_refused(east, tmp_path):
+@pytest.mark.invariant("restore")
+async def test_acceptor_started_from_stale_disk_is_refused(east, tmp_path):
     async with Cable(None) as cable:
         async with running_registry(data_dir=tmp_path / "real") as west:
             cable.plug(west)

@@ -79,7 +79,8 @@ async def test_imported_token_permissions_follow_role_policy_and_ceiling_policy_
     assert "ceiling policy" in await refusal(pair.peer, ada)
 
 
-async def test_trap_30_datacenter_policy_does_not_apply_in_same_named_peer_dc(pair):
+@pytest.mark.invariant("peer-names")
+async def test_datacenter_policy_does_not_apply_in_same_named_peer_dc(pair):
     await role(pair.home, "here", WRITES_KEYS, Datacenters=["dc1"])
     await acl(pair.home, "export/west?role=here")
     ada = await pair.token("here")
@@ -269,7 +270,8 @@ async def test_cli_shares_login_tokens_and_reports_no_false_revocation(pair, wef
     assert await writes(pair.peer, ada)
 
 
-async def test_trap_29_peer_cannot_overwrite_or_reference_local_acl_objects():
+@pytest.mark.invariant("peer-names")
+async def test_peer_cannot_overwrite_or_reference_local_acl_objects():
     async with guarded_registry() as api, hand_driven(api.client, MANAGEMENT) as dial:
         admin = await role(api, "ceiling", WRITES_KEYS)
         local = await acl(api, "token", {"Roles": [{"Name": "ceiling"}]})

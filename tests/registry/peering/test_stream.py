@@ -148,7 +148,8 @@ async def test_export_over_limit_is_rejected_with_warning_on_both_sides(
     assert "refuses export b" in (await west.get("/v1/peering/east"))["Link"]["Warnings"][0]
 
 
-async def test_trap_34_certificate_revocation_is_replicated_to_peer(east, west):
+@pytest.mark.invariant("revocation")
+async def test_certificate_revocation_is_replicated_to_peer(east, west):
     await join(east, west)
     credential = await west.credential({"Name": "web", "Port": 1, "Connect": {"SidecarService": {}}})
     async with west.channel() as channel:
@@ -159,8 +160,9 @@ async def test_trap_34_certificate_revocation_is_replicated_to_peer(east, west):
     await until(lambda: len(trust(east, "west").revocations.leaves) == 1)
 
 
+@pytest.mark.invariant("rotation")
 @pytest.mark.parametrize("heals", [True, False])
-async def test_trap_34_old_root_removal_waits_for_peers_until_timeout(east, west, monkeypatch, heals):
+async def test_old_root_removal_waits_for_peers_until_timeout(east, west, monkeypatch, heals):
     async def phase_at(now_ms):
         monkeypatch.setattr(west.registry._writer, "now_ms", lambda: now_ms)
         monkeypatch.setattr(west.registry._writer, "settled_time_ms", lambda: now_ms)
@@ -187,7 +189,8 @@ async def test_trap_34_old_root_removal_waits_for_peers_until_timeout(east, west
         assert state(east).roots_epoch == epoch
 
 
-async def test_trap_36_peer_clock_skew_is_reported_but_not_adopted(east, west, monkeypatch):
+@pytest.mark.invariant("clocks")
+async def test_peer_clock_skew_is_reported_but_not_adopted(east, west, monkeypatch):
     await join(east, west)
     ahead_ms = state(west).time_ms + 3_600_000
     monkeypatch.setattr(west.registry._writer, "now_ms", lambda: ahead_ms)
@@ -201,7 +204,8 @@ async def test_trap_36_peer_clock_skew_is_reported_but_not_adopted(east, west, m
     assert state(east).time_ms < ahead_ms - 3_000_000
 
 
-async def test_trap_33_peer_cannot_update_another_trust_domain(west):
+@pytest.mark.invariant("trust-domain")
+async def test_peer_cannot_update_another_trust_domain(west):
     own, ours = Domain("east.weft").root_der, west.registry.trust_domain
     leaf = {"serial": b"\1", "trust_domain": "east.weft"}
     async with hand_driven(west) as dial:

@@ -89,7 +89,8 @@ async def test_key_file_from_another_cluster_fails_startup(data: Path, tmp_path:
     await refused(settings(data), DataDirProblem, "restore both from one backup")
 
 
-async def test_trap_25_wrong_operator_key_fails_startup_with_clear_error(data: Path, tmp_path: Path) -> None:
+@pytest.mark.invariant("secrets")
+async def test_wrong_operator_key_fails_startup_with_clear_error(data: Path, tmp_path: Path) -> None:
     wrong = tmp_path / "operator.key"
     operator_key.generate_file(wrong)
     await refused(
@@ -137,7 +138,7 @@ class _Died(Exception):
 
 
 async def test_deleted_raft_log_fails_startup(data: Path) -> None:
-    """Its votes are gone with it (trap 19)."""
+    """Its votes are gone with it."""
     for part in (data / "log").iterdir():
         part.unlink()
     await refused(settings(data), DataDirProblem, "the log of server .* is missing.*move the whole directory")

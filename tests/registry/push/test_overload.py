@@ -57,9 +57,8 @@ async def agents(client, tmp_path):
     return agents
 
 
-async def test_trap_51_server_stall_does_not_expire_live_agents_sessions_or_ttl_checks(
-    client, agents, virtual_clock
-):
+@pytest.mark.invariant("liveness")
+async def test_server_stall_does_not_expire_live_agents_sessions_or_ttl_checks(client, agents, virtual_clock):
     session = orjson.loads(await client.put("/v1/session/create", {"Node": "vm-0", "TTL": "10s"}))["ID"]
     await client.register({"Name": "db", "Check": {"TTL": "15s", "Status": "passing"}})
     await asyncio.sleep(2)

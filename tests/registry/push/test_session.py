@@ -89,7 +89,8 @@ def test_sidecar_converges_under_random_acks_and_nacks(
     assert proxy == last or refused_last or any(refuses for _, _, refuses in steps)
 
 
-def test_trap_43_sidecar_that_nacks_delta_still_gets_security_resources() -> None:
+@pytest.mark.invariant("isolation")
+def test_sidecar_that_nacks_delta_still_gets_security_resources() -> None:
     def held(route: str, guards: str) -> dict[str, Resource]:
         return resources(**{"upstream/a": route, "intentions": guards, "revocations": guards})
 

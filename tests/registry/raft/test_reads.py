@@ -111,7 +111,8 @@ def test_single_voter_confirms_reads_alone() -> None:
 # Leases
 
 
-def test_trap_19_leader_lease_starts_at_heartbeat_send_time() -> None:
+@pytest.mark.invariant("consistency")
+def test_leader_lease_starts_at_heartbeat_send_time() -> None:
     """E = 10 and 10 % of drift: (10 - 1) * 90 / 110 = 7 ticks from the sending, however late the answer."""
     lone = leading()
     lone.node.tick()  # round 2 begins at tick 1
@@ -123,14 +124,16 @@ def test_trap_19_leader_lease_starts_at_heartbeat_send_time() -> None:
     assert [lone.node.lease_read(tick) for tick in (5, 7, 8)] == [1, 1, None]
 
 
-def test_trap_19_lease_expires_during_pause_without_ticks() -> None:
+@pytest.mark.invariant("consistency")
+def test_lease_expires_during_pause_without_ticks() -> None:
     lone = leading()
     lone.step(HeartbeatReply("b", "a", 1, 1, 1))
     assert lone.node.lease_read(now_tick=0) == 1
     assert lone.node.lease_read(now_tick=50) is None
 
 
-def test_trap_19_leader_lease_expires_before_election_timeout_despite_clock_drift() -> None:
+@pytest.mark.invariant("consistency")
+def test_leader_lease_expires_before_election_timeout_despite_clock_drift() -> None:
     """With clocks that differ by the stated bound: the leader's slow, the follower's fast."""
     for election_ticks in range(4, 60):
         for drift in (0, 5, 10, 20):

@@ -55,7 +55,8 @@ def test_proposals_are_rejected_until_transfer_times_out() -> None:
     lone.node.propose([b"y"])
 
 
-def test_trap_19_the_lease_ends_before_leadership_is_handed_over() -> None:
+@pytest.mark.invariant("consistency")
+def test_the_lease_ends_before_leadership_is_handed_over() -> None:
     lone = leading()
     assert lone.node.lease_read(0) == 1
     lone.node.transfer("b")

@@ -92,10 +92,9 @@ async def write(log: Any) -> float:
     return round((log.view().time_ms / 1000 - RIGHT.wall()) / DAY_S)
 
 
+@pytest.mark.invariant("clocks")
 @pytest.mark.parametrize("days", [200, -4])
-async def test_trap_23_leader_with_skewed_clock_steps_down_and_writes_correct_time(
-    logs: list, days: int
-) -> None:
+async def test_leader_with_skewed_clock_steps_down_and_writes_correct_time(logs: list, days: int) -> None:
     leader, *others = logs
     leader.clock.machine.ahead_s = days * DAY_S
     assert await write(leader) == 0
@@ -122,7 +121,8 @@ async def test_leader_corrects_future_timestamp_from_old_version_follower() -> N
         assert follower.view().time_ms <= RIGHT.wall() * 1000
 
 
-async def test_trap_23_leader_learns_follower_clocks_without_polling(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.invariant("clocks")
+async def test_leader_learns_follower_clocks_without_polling(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(clock_poller.ClockPoller, "_due_servers", lambda _: [])
     async with running_cluster(3) as cluster:
         leader = await cluster.leader()

@@ -129,7 +129,8 @@ async def test_leadership_is_transferred_on_demand_from_any_server() -> None:
         await leader.propose(_write("after"))
 
 
-async def test_trap_19_partitioned_leader_serves_no_reads_or_writes() -> None:
+@pytest.mark.invariant("consistency")
+async def test_partitioned_leader_serves_no_reads_or_writes() -> None:
     async with running_cluster(3) as cluster:
         leader, others = await cluster.leader(), await _followers(cluster)
         await leader.propose(_write("before"))
@@ -256,7 +257,8 @@ def _log_of(cluster: InProcess, server: Replica) -> Path:
     return cluster.base / f"server-{cluster.servers.index(server)}" / "log"
 
 
-async def test_trap_20_leader_with_full_disk_steps_down_and_writes_continue(
+@pytest.mark.invariant("durability")
+async def test_leader_with_full_disk_steps_down_and_writes_continue(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async with running_cluster(3) as cluster:
@@ -277,7 +279,8 @@ async def test_trap_20_leader_with_full_disk_steps_down_and_writes_continue(
         await leader.propose(_write("four"))
 
 
-async def test_trap_20_ready_batches_complete_in_order_when_disk_is_full(
+@pytest.mark.invariant("durability")
+async def test_ready_batches_complete_in_order_when_disk_is_full(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """One with nothing to write may come between the write that failed and what is done about it."""
@@ -303,7 +306,8 @@ async def test_trap_20_ready_batches_complete_in_order_when_disk_is_full(
         await until(lambda: "two" in _names(leader), "it follows again")
 
 
-async def test_trap_20_a_failed_sync_stops_that_server_only() -> None:
+@pytest.mark.invariant("durability")
+async def test_a_failed_sync_stops_that_server_only() -> None:
     async with running_cluster(3) as cluster:
         leader, others = await cluster.leader(), await _followers(cluster)
 
@@ -318,7 +322,8 @@ async def test_trap_20_a_failed_sync_stops_that_server_only() -> None:
         await others[0].propose(_write("two"))
 
 
-async def test_trap_21_an_unknown_command_halts_every_server_that_meets_it() -> None:
+@pytest.mark.invariant("versions")
+async def test_an_unknown_command_halts_every_server_that_meets_it() -> None:
     async with running_cluster(3) as cluster:
         leader = await cluster.leader()
         leader._driver.node.propose([Command(version=99).SerializeToString()])
@@ -332,7 +337,8 @@ async def test_trap_21_an_unknown_command_halts_every_server_that_meets_it() -> 
             assert server.view().index < unknown_at
 
 
-async def test_trap_19_server_with_wiped_disk_rejoins_under_new_id(tmp_path: Path) -> None:
+@pytest.mark.invariant("consistency")
+async def test_server_with_wiped_disk_rejoins_under_new_id(tmp_path: Path) -> None:
     async with running_cluster(3, tmp_path) as cluster:
         leader, others = await cluster.leader(), await _followers(cluster)
         await _fill(leader, 30)
@@ -432,7 +438,8 @@ def _at_level(level: int) -> Command:
     return command
 
 
-async def test_trap_21_unregistered_members_feature_level_comes_from_handshake() -> None:
+@pytest.mark.invariant("versions")
+async def test_unregistered_members_feature_level_comes_from_handshake() -> None:
     older = COMMAND_VERSION - 1
     async with running_cluster(1) as cluster:
         leader, new = await cluster.leader(), await cluster.start()

@@ -273,7 +273,8 @@ async def test_failed_snapshot_loses_no_write(caplog: Any) -> None:
     assert _recovered(sim).index == 101
 
 
-async def test_trap_20_a_full_disk_refuses_writes_and_serves_reads() -> None:
+@pytest.mark.invariant("durability")
+async def test_a_full_disk_refuses_writes_and_serves_reads() -> None:
     sim = SimDisk()
     log = await _on(sim)
     await log.propose(_write())
@@ -294,7 +295,8 @@ async def test_trap_20_a_full_disk_refuses_writes_and_serves_reads() -> None:
     assert _recovered(sim).index == 4
 
 
-async def test_trap_20_a_failed_sync_stops_the_log() -> None:
+@pytest.mark.invariant("durability")
+async def test_a_failed_sync_stops_the_log() -> None:
     sim = SimDisk()
     log = await _on(sim)
     waiting = asyncio.ensure_future(log.wait([WATCH_ROOTS], 99, DEADLINE_S))

@@ -106,7 +106,8 @@ def test_mismatched_hello_is_rejected(change: dict[str, str], why: str) -> None:
     assert why in refusal_reason(wrong, KNOWN)
 
 
-def test_trap_21_server_below_feature_level_in_use_is_rejected() -> None:
+@pytest.mark.invariant("versions")
+def test_server_below_feature_level_in_use_is_rejected() -> None:
     newer = KNOWN._replace(level=4)
     assert "uses commands of level 4, but the caller supports level 3: upgrade it" in refusal_reason(
         OPENING, newer

@@ -74,7 +74,8 @@ async def test_run_in_slices_runs_all_steps_and_yields_to_event_loop() -> None:
     assert await run_in_slices(_steps(0), 60.0) == 0
 
 
-async def test_trap_24_snapshot_decoding_yields_to_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.invariant("event-loop")
+async def test_snapshot_decoding_yields_to_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "SNAPSHOT_SLICE_S", 0.0)
     records, turns = _saved(), Turns()
     with turns.counted():
@@ -85,7 +86,8 @@ async def test_trap_24_snapshot_decoding_yields_to_event_loop(monkeypatch: pytes
         await decode_state(records + records[1:2], META)
 
 
-async def test_trap_24_restore_yields_to_event_loop_and_later_writes_wait(
+@pytest.mark.invariant("event-loop")
+async def test_restore_yields_to_event_loop_and_later_writes_wait(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(limits, "APPLY_SLICE_S", 0.0)
@@ -114,8 +116,9 @@ async def test_slices_are_bounded_by_elapsed_time() -> None:
     assert [len(part) for part in snapshot.batch_by_time(snapshot.encode(state), lambda: 0.0, 1.0)] == [1]
 
 
+@pytest.mark.invariant("event-loop")
 @pytest.mark.system
-async def test_trap_24_replaced_state_is_freed_incrementally(
+async def test_replaced_state_is_freed_incrementally(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """And is freed: a version of the catalog is many megabytes."""

@@ -71,7 +71,8 @@ def unhealthy(leader: Replica) -> list[str]:
     return [it.server.member.id for it in report.servers if not it.healthy]
 
 
-async def test_trap_61_leader_with_hung_disk_hands_over_and_recovers(cluster, virtual_clock) -> None:
+@pytest.mark.invariant("progress")
+async def test_leader_with_hung_disk_hands_over_and_recovers(cluster, virtual_clock) -> None:
     sick, other, _ = cluster.servers
     disk, term = SickDisk(sick, hangs=True), sick.status().term
     with virtual_clock.within(3.5):
@@ -114,7 +115,8 @@ async def test_disks_that_are_all_slow_keep_their_leader_and_their_reads(cluster
         disk.heal()
 
 
-async def test_trap_51_late_event_loop_is_no_slow_disk(virtual_clock) -> None:
+@pytest.mark.invariant("liveness")
+async def test_stalled_event_loop_is_not_blamed_on_the_disk(virtual_clock) -> None:
     server = await Replica.in_memory()
     writes = asyncio.gather(*(write(server) for _ in range(3)))
     for _ in range(20):
@@ -185,7 +187,8 @@ def test_probe_leaves_the_log_as_it_is(tmp_path) -> None:
     assert len(list(tmp_path.iterdir())) == 1
 
 
-async def test_trap_63_snapshot_chunks_are_not_read_while_the_core_asks() -> None:
+@pytest.mark.invariant("event-loop")
+async def test_asking_for_a_snapshot_chunk_does_not_block_on_the_disk() -> None:
     disk, read = MemoryDisk(), asyncio.Event()
     disk.create(snapshot_name(7)).append(b"abc")
     reader = ChunkReader(disk, InlineRunner(), read.set)

@@ -93,7 +93,8 @@ async def _told(address: str, tls: PeerTls, opening: pb.Opening | None = None) -
     return ""
 
 
-async def test_trap_3_raft_port_accepts_only_servers_of_same_datacenter() -> None:
+@pytest.mark.invariant("server-identity")
+async def test_raft_port_accepts_only_servers_of_same_datacenter() -> None:
     async with running_cluster(1) as cluster:
         address = cluster.servers[0].address
         assert await _told(address, cluster.issue()) == ""
@@ -149,7 +150,8 @@ async def test_peer_with_other_protocol_or_old_feature_level_is_rejected() -> No
         assert "upgrade it" in await _told(server.address, cluster.issue(), old)
 
 
-def test_trap_7_tls_resumption_is_disabled_and_certificate_expiry_is_checked() -> None:
+@pytest.mark.invariant("expiry")
+def test_tls_resumption_is_disabled_and_certificate_expiry_is_checked() -> None:
     tls = peer_tls()()
     assert PeerContexts(lambda: tls, DATACENTER).for_server().num_tickets == 0
     der = x509.load_pem_x509_certificate(tls.chain_pem).public_bytes(Encoding.DER)
@@ -162,7 +164,8 @@ def test_trap_7_tls_resumption_is_disabled_and_certificate_expiry_is_checked() -
         check_peer(PeerTlsInfo(der, "h2"), DATACENTER, time.time())
 
 
-async def test_trap_9_connection_closes_when_certificate_expires() -> None:
+@pytest.mark.invariant("expiry")
+async def test_connection_closes_when_certificate_expires() -> None:
     async with running_cluster(2) as cluster:
         leader = await cluster.leader()
         other = next(it for it in cluster.servers if it is not leader)

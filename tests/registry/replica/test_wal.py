@@ -305,8 +305,9 @@ def test_a_damaged_snapshot_is_fatal() -> None:
         _open(disk)
 
 
+@pytest.mark.invariant("durability")
 @pytest.mark.parametrize("reserves", [False, True])
-def test_trap_20_full_disk_rejects_append_and_keeps_earlier_entries(reserves: bool) -> None:
+def test_full_disk_rejects_append_and_keeps_earlier_entries(reserves: bool) -> None:
     for capacity in range(40, 900, 13):
         disk = SimDisk()
         disk.reserves = reserves
@@ -325,7 +326,8 @@ def test_trap_20_full_disk_rejects_append_and_keeps_earlier_entries(reserves: bo
         assert _open(recovered)[1].entries == [*_entries(1, index), _entry(index + 1, term=5)]
 
 
-def test_trap_20_disk_counts_as_full_until_enough_space_is_free() -> None:
+@pytest.mark.invariant("durability")
+def test_disk_counts_as_full_until_enough_space_is_free() -> None:
     """Or a server would stand for election, take the next write and be full again, in turns."""
     disk = SimDisk()
     disk.reserves = True
@@ -343,7 +345,8 @@ def test_trap_20_disk_counts_as_full_until_enough_space_is_free() -> None:
     assert recovered.hard_state == HardState(7, "s1", 1)
 
 
-def test_trap_20_failed_fsync_is_fatal() -> None:
+@pytest.mark.invariant("durability")
+def test_failed_fsync_is_fatal() -> None:
     disk = SimDisk()
     wal, _ = _open(disk)
     wal.append([_entry(1)], None)

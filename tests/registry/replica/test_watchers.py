@@ -28,7 +28,8 @@ async def test_wait_returns_true_on_change_and_false_on_timeout() -> None:
     assert len(watchers) == 0
 
 
-async def test_trap_24_watchers_are_woken_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.invariant("event-loop")
+async def test_watchers_are_woken_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     """A restore wakes all: the loop, which is the election timer, runs between their answers."""
     monkeypatch.setattr(limits, "WAKE_BATCH", 4)
     watchers, count = Watchers(), 40

@@ -75,19 +75,22 @@ async def refused(line: grpc.aio.Channel, *, greets: bool = False) -> list[Code]
     return codes
 
 
-async def test_trap_1_client_without_certificate_is_rejected(client: Client) -> None:
+@pytest.mark.invariant("credentials")
+async def test_client_without_certificate_is_rejected(client: Client) -> None:
     async with channel(client, None, None) as line:
         assert await refused(line) == [Code.UNAVAILABLE] * 2  # TLS ends it
 
 
-async def test_trap_3_service_certificate_cannot_authenticate_agent(client: Client) -> None:
+@pytest.mark.invariant("server-identity")
+async def test_service_certificate_cannot_authenticate_agent(client: Client) -> None:
     await client.register({"Name": "web"})
     leaf = await client.get("/v1/agent/connect/ca/leaf/web")
     async with channel(client, leaf["PrivateKeyPEM"], leaf["CertPEM"]) as line:
         assert await refused(line) == [Code.UNAUTHENTICATED] * 2
 
 
-async def test_trap_8_certificate_from_foreign_root_is_rejected(client: Client) -> None:
+@pytest.mark.invariant("trust-domain")
+async def test_certificate_from_foreign_root_is_rejected(client: Client) -> None:
     """It names this trust domain and a node; the key is anybody's."""
     key, leaf_key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
     domain, now = client.registry.trust_domain, datetime.now(UTC)
@@ -98,9 +101,8 @@ async def test_trap_8_certificate_from_foreign_root_is_rejected(client: Client) 
         assert await refused(line) == [Code.UNAVAILABLE] * 2
 
 
-async def test_trap_4_a_removed_agent_is_refused_and_loses_its_lease(
-    client: Client, member: Membership
-) -> None:
+@pytest.mark.invariant("revocation")
+async def test_a_removed_agent_is_refused_and_loses_its_lease(client: Client, member: Membership) -> None:
     async with of(client, member) as line:
         stream = agents(line).Lease()
         await stream.write(hello())
@@ -158,7 +160,8 @@ async def test_renewal_uses_new_key_and_both_certificates_are_accepted(
         assert (await refused(line, greets=True))[0] is Code.OK
 
 
-async def test_trap_1_names_in_renewal_csr_are_ignored(client: Client, member: Membership) -> None:
+@pytest.mark.invariant("credentials")
+async def test_names_in_renewal_csr_are_ignored(client: Client, member: Membership) -> None:
     key = ec.generate_private_key(ec.SECP256R1())
     other = AgentId(client.registry.trust_domain, "dc1", "vm-2").uri
     names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(other)])
@@ -308,7 +311,8 @@ async def test_ephemeral_node_leaves_and_its_waiting_replacement_joins(tmp_path:
             assert await refused(line) == [Code.UNAUTHENTICATED] * 2
 
 
-async def test_trap_7_lease_ends_when_certificate_expires(tmp_path: Path) -> None:
+@pytest.mark.invariant("expiry")
+async def test_lease_ends_when_certificate_expires(tmp_path: Path) -> None:
     """TLS looks at the handshake only: a stream must not outlive what it rests on."""
     async with running_registry(leaf_ttl=timedelta(seconds=10)) as client:
         member = await joined(client, tmp_path)

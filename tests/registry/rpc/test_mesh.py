@@ -52,7 +52,8 @@ async def test_grpc_registration_matches_http_registration(client: Client) -> No
 # Certificates
 
 
-async def test_trap_1_names_in_a_csr_are_ignored(client: Client) -> None:
+@pytest.mark.invariant("credentials")
+async def test_names_in_a_csr_are_ignored(client: Client) -> None:
     credential = await client.credential(WEB)
     other = f"spiffe://{credential.trust_domain}/ns/default/dc/dc1/svc/payments"
     answer = await sign(client, credential, csr(other, common_name="payments"))
@@ -61,7 +62,8 @@ async def test_trap_1_names_in_a_csr_are_ignored(client: Client) -> None:
     assert b"payments" not in answer.chain_der[0]
 
 
-async def test_trap_1_credential_secret_is_rejected_for_another_instance(client: Client) -> None:
+@pytest.mark.invariant("credentials")
+async def test_credential_secret_is_rejected_for_another_instance(client: Client) -> None:
     """Whoever has the secret of web is web, under whatever instance key it is sent."""
     web, orders = await client.credential(WEB), await client.credential(ORDERS)
     mixed = Credential(
@@ -70,11 +72,12 @@ async def test_trap_1_credential_secret_is_rejected_for_another_instance(client:
     assert await code_of(sign(client, mixed, csr())) is grpc.StatusCode.UNAUTHENTICATED
 
 
+@pytest.mark.invariant("credentials")
 @pytest.mark.parametrize(
     "metadata",
     [(), ((METADATA_KEY, "dc1/n1/web"),), ((METADATA_KEY, "x y"),), (("authorization", "Bearer x"),)],
 )
-async def test_trap_1_signing_and_subscribing_require_credential(client: Client, metadata: Any) -> None:
+async def test_signing_and_subscribing_require_credential(client: Client, metadata: Any) -> None:
     await client.credential(WEB)
     async with client.channel() as channel:
         signing = mesh(channel).SignCertificate(pb.SignCertificateRequest(csr_der=csr()), metadata=metadata)
@@ -82,7 +85,8 @@ async def test_trap_1_signing_and_subscribing_require_credential(client: Client,
         assert await Sidecar(channel, *metadata).ended() is grpc.StatusCode.UNAUTHENTICATED
 
 
-async def test_trap_3_registry_certificate_does_not_chain_to_mesh_root(client: Client) -> None:
+@pytest.mark.invariant("server-identity")
+async def test_registry_certificate_does_not_chain_to_mesh_root(client: Client) -> None:
     """The registry's certificate is under a root of its own, which is not the mesh's."""
     roots = await client.get("/v1/connect/ca/roots")
     mesh_root = x509.load_pem_x509_certificate(roots["Roots"][0]["RootCert"].encode())
@@ -99,7 +103,8 @@ async def test_a_csr_that_cannot_be_read_is_refused(client: Client) -> None:
     assert await code_of(sign(client, credential, b"no csr")) is grpc.StatusCode.INVALID_ARGUMENT
 
 
-async def test_trap_25_signing_is_rate_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.invariant("signing-rate")
+async def test_signing_is_rate_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("registry.identity.issuer.SIGN_PER_S", 1e-6)  # the bucket does not refill meanwhile
     async with running_registry() as client:
         credential = await client.credential(WEB)
@@ -255,8 +260,9 @@ async def test_write_recompiles_config_only_for_affected_sidecars(client: Client
 # Withdrawal
 
 
+@pytest.mark.invariant("revocation")
 @pytest.mark.parametrize("how", ["revoked", "deregistered", "replaced"])
-async def test_trap_4_revoking_credential_ends_stream_and_revokes_its_leaf_certs(
+async def test_revoking_credential_ends_stream_and_revokes_its_leaf_certs(
     client: Client, how: str, virtual_clock
 ) -> None:
     web, orders = await client.credential(WEB), await client.credential(ORDERS)
@@ -282,8 +288,9 @@ async def test_trap_4_revoking_credential_ends_stream_and_revokes_its_leaf_certs
     assert await code_of(sign(client, web, csr())) is grpc.StatusCode.UNAUTHENTICATED
 
 
+@pytest.mark.invariant("revocation")
 @pytest.mark.parametrize("ack", [True, False])
-async def test_trap_4_credential_revocation_ends_stream_even_if_no_certificate_was_issued(
+async def test_credential_revocation_ends_stream_even_if_no_certificate_was_issued(
     client: Client, ack: bool
 ) -> None:
     """Nothing moves but the credential itself, and the sidecar may owe an answer."""

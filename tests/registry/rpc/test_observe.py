@@ -43,12 +43,14 @@ async def test_calls_are_attributed_to_authenticated_service(client: Client) -> 
         await until(lambda: count(client, Edge(False, "orders", "stock")) == 7)
 
 
-async def test_trap_1_observe_requires_credential(client: Client) -> None:
+@pytest.mark.invariant("credentials")
+async def test_observe_requires_credential(client: Client) -> None:
     async with client.channel() as channel:
         assert await ended(mesh(channel).Observe()) is grpc.StatusCode.UNAUTHENTICATED
 
 
-async def test_trap_4_revoking_credential_ends_observe_stream(client: Client) -> None:
+@pytest.mark.invariant("revocation")
+async def test_revoking_credential_ends_observe_stream(client: Client) -> None:
     web = await client.credential(WEB)
     async with client.channel() as channel:
         call = await begun(channel, web.metadata())

@@ -81,7 +81,8 @@ def test_ejection_time_is_short_with_peer_failover():
     assert cluster_of(xds(east), HOME).outlier_detection.base_ejection_time.seconds == 5
 
 
-def test_trap_39_only_stale_imports_get_health_checks_and_fallback_host():
+@pytest.mark.invariant("failover")
+def test_only_stale_imports_get_health_checks_and_fallback_host():
     east, west = sites("10.2.0.1")
     east.put("service-resolver", Failover={"*": {"Targets": [{"Peer": "west"}]}})
     any_name = east.sidecar().targets[WEST].sni

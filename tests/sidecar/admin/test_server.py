@@ -45,8 +45,9 @@ def test_loopback_hosts_are_served(host: str) -> None:
     assert ask("GET /metrics", host)[0] == 200
 
 
+@pytest.mark.invariant("loopback")
 @pytest.mark.parametrize("host", ["evil.example:80", "10.0.0.1", "", "127.0.0.1.evil.example", "[::2]"])
-def test_trap_01_dns_rebinding_host_is_rejected(host: str) -> None:
+def test_dns_rebinding_host_is_rejected(host: str) -> None:
     """A browser tricked into resolving its own page's name to loopback sends that name."""
     assert ask("GET /metrics", host)[0] == 421
 

@@ -60,9 +60,8 @@ def test_loaded_certificate_is_due_for_renewal(state: StateDir, svid: Svid) -> N
     assert state.load_svid(svid.not_after) is None
 
 
-def test_trap_02_state_files_require_owner_only_permissions(
-    state: StateDir, svid: Svid, tmp_path: Path
-) -> None:
+@pytest.mark.invariant("secrets")
+def test_state_files_require_owner_only_permissions(state: StateDir, svid: Svid, tmp_path: Path) -> None:
     write_private(state.config, encode_config(make.all_resources(), 1))
     write_private(state.svid, svid.chain_pem + svid.key_pem)
     assert [path.name for path in files(tmp_path)] == ["config", "svid.pem"]

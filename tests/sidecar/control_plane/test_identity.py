@@ -48,7 +48,8 @@ async def obtain(registry: FakeRegistry) -> Svid:
         return await signer.identity.obtain()
 
 
-async def test_trap_01_each_certificate_has_new_key_and_csr_has_no_names(
+@pytest.mark.invariant("credentials")
+async def test_each_certificate_has_new_key_and_csr_has_no_names(
     registry: FakeRegistry,
 ) -> None:
     one, two = await obtain(registry), await obtain(registry)
@@ -137,7 +138,8 @@ async def test_tls_contexts_authenticate_both_sides(registry: FakeRegistry) -> N
     assert contexts.peer(server.chain_der).not_after_unix_s == contexts.not_after
 
 
-async def test_trap_08_other_clusters_ca_cannot_issue_local_identities(registry: FakeRegistry) -> None:
+@pytest.mark.invariant("trust-domain")
+async def test_other_clusters_ca_cannot_issue_local_identities(registry: FakeRegistry) -> None:
     """With both bundles loaded TLS accepts it; the verifier does not."""
     dc2 = Domain("dc2.weft", registry.domain.now)
     forged = dc2.forged(registry.identity.uri)
@@ -155,7 +157,8 @@ async def test_trap_08_other_clusters_ca_cannot_issue_local_identities(registry:
         ours.verify(server.chain_der)
 
 
-async def test_trap_04_a_revoked_leaf_is_refused(registry: FakeRegistry) -> None:
+@pytest.mark.invariant("revocation")
+async def test_a_revoked_leaf_is_refused(registry: FakeRegistry) -> None:
     """Although it has not expired."""
     svid = await obtain(registry)
     serial = x509.load_der_x509_certificate(svid.chain_der[0]).serial_number
@@ -165,7 +168,8 @@ async def test_trap_04_a_revoked_leaf_is_refused(registry: FakeRegistry) -> None
         contexts.verify(list(svid.chain_der))
 
 
-async def test_trap_09_rebuilt_tls_contexts_do_not_trust_removed_root(registry: FakeRegistry) -> None:
+@pytest.mark.invariant("trust-domain")
+async def test_rebuilt_tls_contexts_do_not_trust_removed_root(registry: FakeRegistry) -> None:
     """A context cannot forget; only a new one can."""
     svid = await obtain(registry)
     before = tls_contexts(svid, registry.domain.bundle, NOBODY, SystemClock())
@@ -175,7 +179,8 @@ async def test_trap_09_rebuilt_tls_contexts_do_not_trust_removed_root(registry: 
         shake(after.server, before.client)
 
 
-async def test_trap_25_new_signing_root_triggers_early_renewal(registry: FakeRegistry) -> None:
+@pytest.mark.invariant("rotation")
+async def test_new_signing_root_triggers_early_renewal(registry: FakeRegistry) -> None:
     """The leaf lives 72 hours; only the news of another root can make it due now."""
     taken: list[Svid] = []
     async with Signer(registry, rng=_Now()) as signer:

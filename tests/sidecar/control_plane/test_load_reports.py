@@ -101,7 +101,8 @@ async def test_reporting_survives_switch_to_another_server(registry: FakeRegistr
         await until(lambda: sidecar.told() == 1, "the call")
 
 
-async def test_trap_4_revoked_credential_is_not_retried(registry: FakeRegistry) -> None:
+@pytest.mark.invariant("revocation")
+async def test_revoked_credential_is_not_retried(registry: FakeRegistry) -> None:
     sidecar = Running(registry)
     registry.revoked = True
     with pytest.raises(CredentialRejected):

@@ -30,14 +30,16 @@ async def test_valid_credential_gets_certificate(registry: FakeRegistry) -> None
     assert answer.spiffe_id == registry.identity.uri
 
 
-async def test_trap_01_wrong_secret_is_rejected_and_not_echoed(registry: FakeRegistry) -> None:
+@pytest.mark.invariant("credentials")
+async def test_wrong_secret_is_rejected_and_not_echoed(registry: FakeRegistry) -> None:
     credential = replace(registry.credential, secret="x" * 43)
     with pytest.raises(CredentialRejected, match="register the service again") as refused:
         await sign(Session(credential))
     assert "x" * 43 not in str(refused.value)
 
 
-async def test_trap_03_registry_must_chain_to_pinned_root(registry: FakeRegistry) -> None:
+@pytest.mark.invariant("server-identity")
+async def test_registry_must_chain_to_pinned_root(registry: FakeRegistry) -> None:
     """Not even the mesh's own root will do."""
     pem = der_to_pem(registry.domain.root_der)
     with pytest.raises(RegistryUnreachable):

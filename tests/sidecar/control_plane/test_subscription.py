@@ -92,7 +92,8 @@ async def test_nacked_delta_leaves_config_unchanged(follower: Follower) -> None:
     assert follower.taken[-1].inbound.listen.port == 20000
 
 
-async def test_trap_43_invalid_resource_is_skipped_until_delta_fixes_it(follower: Follower) -> None:
+@pytest.mark.invariant("isolation")
+async def test_invalid_resource_is_skipped_until_delta_fixes_it(follower: Follower) -> None:
     await follower.acks(1)
     follower.registry.push(make.proxy(public_port=70000), make.revocations(9))
     ack = (await follower.acks(2))[1]
@@ -143,7 +144,8 @@ async def test_hello_carries_cached_resource_versions(registry: FakeRegistry) ->
     await running.session.close()
 
 
-async def test_trap_04_revoked_credential_ends_subscription(registry: FakeRegistry) -> None:
+@pytest.mark.invariant("revocation")
+async def test_revoked_credential_ends_subscription(registry: FakeRegistry) -> None:
     """It is final: nobody tries again with it."""
     running = Follower(registry)
 

@@ -1,4 +1,4 @@
-"""Trap 11: on one connection, an ingress treats seeded requests as its router does each whole request."""
+"""On one connection, an ingress treats seeded requests as its router does each whole request."""
 
 import random
 from functools import partial
@@ -112,9 +112,10 @@ def uncached(edge, path, headers):
     return [engine.snapshot.targets[taken.splits[0].target].service, dict(sent)[":path"], seen]
 
 
+@pytest.mark.invariant("caches")
 @pytest.mark.parametrize("proxies", [[], ["127.0.0.1"], ["10.9.9.9"]], ids=["direct", "trusted", "untrusted"])
 @pytest.mark.system
-async def test_trap_11_cached_routing_matches_uncached_routing(edge, proxies):
+async def test_cached_routing_matches_uncached_routing(edge, proxies):
     await edge.write(gateway(listener(edge.port), TrustedProxies=proxies))
     for seed in range(SEEDS):
         draw = random.Random(f"{proxies} {seed}")

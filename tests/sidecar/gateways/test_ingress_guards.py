@@ -80,6 +80,7 @@ async def test_indirect_route_to_protected_service_requires_its_jwt(edge):
         await edge.delete("service-splitter/hall")
 
 
+@pytest.mark.invariant("caches")
 @pytest.mark.parametrize(
     "match",
     [
@@ -88,7 +89,7 @@ async def test_indirect_route_to_protected_service_requires_its_jwt(edge):
         {"PathRegex": "/s.en"},
     ],
 )
-async def test_trap_11_indirect_route_by_service_router_match_requires_jwt(edge, match):
+async def test_indirect_route_by_service_router_match_requires_jwt(edge, match):
     detour = entry("router", Routes=[{"Match": {"HTTP": match}, "Destination": {"Service": "billing"}}])
     await edge.write(route(rule(), rule("/admin/", "billing", JWT=asks())), detour)
     assert (await edge.get("/soon")).status == 404
@@ -209,8 +210,9 @@ async def test_broader_allow_does_not_skip_jwt_and_denying_get_also_denies_head(
         assert (await edge.get(path, method="HEAD")).status == status, path
 
 
+@pytest.mark.invariant("caller")
 @pytest.mark.parametrize("protocol", ["", "tcp"])
-async def test_trap_64_visitor_of_a_tcp_port_cannot_write_the_gateways_identity_headers(edge, protocol):
+async def test_visitor_of_a_tcp_port_cannot_write_the_gateways_identity_headers(edge, protocol):
     """Its requests arrive under the gateway's name, like those that an authoriser has checked."""
 
     async def echo(reader, writer):

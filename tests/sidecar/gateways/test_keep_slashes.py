@@ -54,7 +54,8 @@ async def test_service_keep_slashes_applies_at_gateway_and_sidecar(edge):
     assert await seen(edge) == PATHS
 
 
-async def test_trap_14_route_keep_slashes_does_not_weaken_intentions(edge):
+@pytest.mark.invariant("bypass")
+async def test_route_keep_slashes_does_not_weaken_intentions(edge):
     router = {"Kind": "service-router", "Name": "git", "Routes": [{"Match": {"HTTP": {"PathPrefix": "/a"}}}]}
     await edge.write(router, route(rule("/", "git", KeepSlashes=True), rule("/web/")))
     assert await seen(edge) == PATHS
@@ -65,7 +66,8 @@ async def test_trap_14_route_keep_slashes_does_not_weaken_intentions(edge):
     assert await seen(edge, ADMIN) == (403,) * 6 + (400,) * 4
 
 
-async def test_trap_14_keep_slashes_setting_cannot_bypass_other_route_rules(edge):
+@pytest.mark.invariant("bypass")
+async def test_keep_slashes_setting_cannot_bypass_other_route_rules(edge):
     await edge.write(KEEPS, route(rule("/", "git"), rule("/admin/")))
     assert set(await seen(edge, ADMIN)) == {400}
     await edge.write(PROVIDER, route(rule("/", "git"), rule("/admin/", "git", JWT=asks(role="admin"))))

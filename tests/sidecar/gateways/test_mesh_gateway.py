@@ -136,7 +136,8 @@ async def rig():
         yield Rig(stack)
 
 
-async def test_trap_40_each_listener_accepts_only_its_own_sni_names(rig):
+@pytest.mark.invariant("exports")
+async def test_each_listener_accepts_only_its_own_sni_names(rig):
     port = await rig.serve()
     await rig.start(routes={OURS: port}, hops=[port])
     await rig.through(rig.outside, OURS)
@@ -162,7 +163,8 @@ async def test_connect_tunnel_waits_for_its_route_and_carries_only_tls(rig):
     assert await rest(reader) == b""
 
 
-async def test_trap_40_connect_is_rejected_on_external_listener_or_for_unknown_address(rig):
+@pytest.mark.invariant("exports")
+async def test_connect_is_rejected_on_external_listener_or_for_unknown_address(rig):
     port = await rig.serve()
     await rig.start(tunnel=port)
     assert await rig.refusal(rig.outside, CONNECT) == b""

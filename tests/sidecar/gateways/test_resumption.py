@@ -99,8 +99,9 @@ async def test_session_does_not_resume_on_other_port_or_certificate(edge, browse
         assert await browser.resumes(port, name) == resumes
 
 
+@pytest.mark.invariant("expiry")
 @pytest.mark.parametrize("is_optional", [False, True])
-async def test_trap_07_client_certificate_auth_disables_resumption(edge, browser, is_optional):
+async def test_client_certificate_auth_disables_resumption(edge, browser, is_optional):
     domain = Domain("a.weft", datetime.now(UTC))
     leaf = domain.leaf()
     with memory_file(leaf.chain_pem + leaf.key_pem) as path:

@@ -144,7 +144,8 @@ async def test_prefix_rewrite_that_drops_slash_is_applied_with_warning(edge):
     assert "write /b/" in await warnings_of(edge, {"Kind": "service-router", "Name": "web", "Routes": routes})
 
 
-async def test_trap_52_config_write_warns_about_per_try_timeout_without_retries(edge):
+@pytest.mark.invariant("settings")
+async def test_config_write_warns_about_per_try_timeout_without_retries(edge):
     def router(**destination):
         return {"Kind": "service-router", "Name": "web", "Routes": [{"Destination": destination}]}
 

@@ -114,16 +114,18 @@ class TestMeaning:
         assert Decoder(requests=True).decode(b"", trailers=True).head.fields == ()
 
 
-class TestTraps:
-    """traps 11 to 13: what a memo may hold, and what is looked at before it is copied."""
+class TestCachesAndValidation:
+    """What a memo may hold, and what is looked at before it is copied."""
 
-    def test_trap_11_block_cache_is_per_decoder(self, decoder: Decoder) -> None:
+    @pytest.mark.invariant("caches")
+    def test_block_cache_is_per_decoder(self, decoder: Decoder) -> None:
         decoder.decode(STABLE)
         other = Decoder(requests=True)
         other.decode(POST.replace(b"orders", b"secret"))
         assert STABLE not in other._headers.blocks
         assert other.decode(STABLE).head.authority == b"secret"
 
+    @pytest.mark.invariant("hpack")
     @pytest.mark.parametrize(
         "block",
         [
@@ -134,15 +136,14 @@ class TestTraps:
         ],
         ids=["insert", "insert by name index", "resize to 0", "resize to the same"],
     )
-    def test_trap_12_block_that_modifies_dynamic_table_is_never_cached(
-        self, decoder: Decoder, block: bytes
-    ) -> None:
+    def test_block_that_modifies_dynamic_table_is_never_cached(self, decoder: Decoder, block: bytes) -> None:
         decoder.decode(STABLE)
         decoder.decode(block)
         assert decoder._headers.blocks == {}
         assert block not in decoder._headers.blocks
 
-    def test_trap_12_dynamic_table_change_clears_block_caches(self, decoder: Decoder) -> None:
+    @pytest.mark.invariant("hpack")
+    def test_dynamic_table_change_clears_block_caches(self, decoder: Decoder) -> None:
         memo, trailer_memo = decoder._headers.blocks, decoder._trailers.blocks
         decoder.decode(STABLE)
         decoder.decode(literal(b"grpc-status", b"0"), trailers=True)
@@ -154,18 +155,21 @@ class TestTraps:
         assert memo == trailer_memo == {}
         assert decoder.decode(STABLE).head.path == b"/b"
 
-    def test_trap_12_a_malformed_block_still_updates_the_table(self, decoder: Decoder) -> None:
+    @pytest.mark.invariant("hpack")
+    def test_a_malformed_block_still_updates_the_table(self, decoder: Decoder) -> None:
         bad = b"\x40" + string(b"Bad Name") + string(b"1") + b"\x40" + string(b"x-a") + string(b"2")
         with pytest.raises(StreamFault, match="Bad Name"):
             decoder.decode(STABLE + bad)
         assert decoder.decode(b"\x83\x86\xc1\xc0\xbe").extra.value(b"x-a") == b"2"
 
-    def test_trap_12_malformed_block_is_never_cached(self, decoder: Decoder) -> None:
+    @pytest.mark.invariant("hpack")
+    def test_malformed_block_is_never_cached(self, decoder: Decoder) -> None:
         for _ in range(3):
             with pytest.raises(StreamFault):
                 decoder.decode(STABLE + literal(b"x-a", b"1\r\n"))
         assert decoder._headers.blocks == {}
 
+    @pytest.mark.invariant("parsing")
     @pytest.mark.parametrize("warm", [False, True], ids=["first", "after a good one"])
     @pytest.mark.parametrize(
         "bad",
@@ -189,7 +193,7 @@ class TestTraps:
             literal(b"x-b", b"2") + b"\x84",
         ],
     )
-    def test_trap_13_invalid_field_is_rejected_with_cold_or_warm_cache(
+    def test_invalid_field_is_rejected_with_cold_or_warm_cache(
         self, decoder: Decoder, bad: bytes, warm: bool
     ) -> None:
         if warm:
@@ -201,31 +205,36 @@ class TestTraps:
         with pytest.raises(StreamFault):
             decoder.decode(STABLE + literal(b"x-a", b"1") + bad)
 
-    def test_trap_13_pseudo_header_after_regular_header_is_rejected(self, decoder: Decoder) -> None:
+    @pytest.mark.invariant("parsing")
+    def test_pseudo_header_after_regular_header_is_rejected(self, decoder: Decoder) -> None:
         """Although the head, which is kept apart, would be in order."""
         for _ in range(2):
             with pytest.raises(StreamFault, match="follows a regular field"):
                 decoder.decode(b"\x83\x86\xbe" + literal(b"x-a", b"1") + b"\xbf")
 
-    def test_trap_12_cached_name_can_still_enter_dynamic_table(self, decoder: Decoder) -> None:
+    @pytest.mark.invariant("hpack")
+    def test_cached_name_can_still_enter_dynamic_table(self, decoder: Decoder) -> None:
         for number in range(3):
             decoder.decode(STABLE + literal(b"x-a", b"%d" % number))
         inserted = b"\x40" + string(b"x-a") + string(b"3")
         assert decoder.decode(STABLE + inserted).extra.value(b"x-a") == b"3"
         assert decoder.decode(b"\x83\x86\xc0\xbf\xbe").extra.value(b"x-a") == b"3"
 
-    def test_trap_12_cached_block_prefix_excludes_later_fields(self, decoder: Decoder) -> None:
+    @pytest.mark.invariant("hpack")
+    def test_cached_block_prefix_excludes_later_fields(self, decoder: Decoder) -> None:
         te = literal(b"te", b"trailers")
         assert decoder.decode(STABLE + literal(b"x-a", b"1") + te).head.value(b"te") == b"trailers"
         assert decoder.decode(STABLE + literal(b"x-a", b"2")).head.value(b"te") is None
 
-    def test_trap_13_broken_huffman_padding_ends_the_connection(self, decoder: Decoder) -> None:
+    @pytest.mark.invariant("hpack")
+    def test_broken_huffman_padding_ends_the_connection(self, decoder: Decoder) -> None:
         decoder.decode(STABLE + literal(b"x-a", b"1"))
         with pytest.raises(ConnectionFault, match="padding") as fault:
             decoder.decode(STABLE + b"\0" + string(b"x-a") + b"\x81\x18")
         assert fault.value.code is ErrorCode.COMPRESSION_ERROR
 
-    def test_trap_13_decoder_preserves_never_indexed_flag(self, decoder: Decoder) -> None:
+    @pytest.mark.invariant("hpack")
+    def test_decoder_preserves_never_indexed_flag(self, decoder: Decoder) -> None:
         decoder.set_head_fields(PATHS | frozenset({b"x-key"}))
         for _ in range(2):
             plain = decoder.decode(STABLE + literal(b"x-key", b"1"))
@@ -234,7 +243,8 @@ class TestTraps:
             assert type(plain.head.fields[-1]) is tuple
             assert plain.head is not never.head
 
-    def test_trap_13_indexed_authorization_is_forwarded_never_indexed(self, decoder: Decoder) -> None:
+    @pytest.mark.invariant("hpack")
+    def test_indexed_authorization_is_forwarded_never_indexed(self, decoder: Decoder) -> None:
         block = decoder.decode(STABLE + b"\x40" + string(b"authorization") + string(b"Bearer x"))
         assert block.extra.wire == literal(b"authorization", b"Bearer x", never=True)
 

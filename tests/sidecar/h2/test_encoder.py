@@ -70,11 +70,12 @@ def test_table_insertion_invalidates_cached_blocks(pair: Pair) -> None:
     assert pair.send(REQUEST) != before
 
 
+@pytest.mark.invariant("hpack")
 @pytest.mark.parametrize(
     "name",
     [b"authorization", b"cookie", b"set-cookie", b"proxy-authorization", b"x-vault-token", b"x-api-key"],
 )
-def test_trap_13_secrets_never_enter_a_dynamic_table(pair: Pair, name: bytes) -> None:
+def test_secrets_never_enter_a_dynamic_table(pair: Pair, name: bytes) -> None:
     for _ in range(4):
         block = pair.send((*REQUEST, (name, b"hunter2")))
     assert all(field[0] != name for field in pair.table)
@@ -83,7 +84,8 @@ def test_trap_13_secrets_never_enter_a_dynamic_table(pair: Pair, name: bytes) ->
     assert isinstance(read[-1], hpack.NeverIndexedHeaderTuple)
 
 
-def test_trap_13_encoder_preserves_never_indexed_flag(pair: Pair) -> None:
+@pytest.mark.invariant("hpack")
+def test_encoder_preserves_never_indexed_flag(pair: Pair) -> None:
     fields = (*REQUEST, NeverIndexed((b"x-user", b"ann")), NeverIndexed((b":method", b"GET")))
     for _ in range(4):
         block = pair.send(fields)

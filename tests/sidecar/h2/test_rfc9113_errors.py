@@ -42,8 +42,9 @@ MALFORMED = {
 }
 
 
+@pytest.mark.invariant("parsing")
 @pytest.mark.parametrize("fields", MALFORMED.values(), ids=MALFORMED.keys())
-async def test_trap_13_malformed_requests_end_their_stream_only(plain: Plain, fields: list[Header]) -> None:
+async def test_malformed_requests_end_their_stream_only(plain: Plain, fields: list[Header]) -> None:
     """Section 8.1.1: a stream error; the application never hears of it, and the next request is served."""
     caller = await plain.caller()
     caller.headers(1, fields, end=True)
@@ -54,7 +55,8 @@ async def test_trap_13_malformed_requests_end_their_stream_only(plain: Plain, fi
     assert not caller.goaways
 
 
-async def test_trap_13_body_shorter_than_content_length_resets_stream(plain: Plain) -> None:
+@pytest.mark.invariant("parsing")
+async def test_body_shorter_than_content_length_resets_stream(plain: Plain) -> None:
     caller, app, sid = await plain.opened(_with(("content-length", "5")))
     caller.data(1, b"abc", end=True)
     assert (await caller.over(1)).reset == ErrorCode.PROTOCOL_ERROR
@@ -87,7 +89,7 @@ async def test_data_on_closed_stream_is_connection_error(plain: Plain) -> None:
 
 
 async def test_late_frames_after_our_reset_are_ignored(plain: Plain) -> None:
-    """Section 5.1: frames that were under way when RST_STREAM was sent; trap 12: their blocks are decoded."""
+    """Section 5.1: frames that were under way when RST_STREAM was sent. Their blocks are decoded."""
     caller, app, sid = await plain.opened()
     app.reset(sid, ErrorCode.CANCEL)
     await caller.over(1)

@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from sidecar.h2.errors import ErrorCode
 from sidecar.h2.settings import CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES
 from tests.support.proxy_engines import Plain
@@ -18,7 +20,8 @@ async def _settled(plain: Plain, *wires: Wire) -> None:
         await wire.pinged()
 
 
-async def test_trap_15_stalled_stream_buffers_64_kib_and_does_not_block_other_streams(plain: Plain) -> None:
+@pytest.mark.invariant("backpressure")
+async def test_stalled_stream_buffers_64_kib_and_does_not_block_other_streams(plain: Plain) -> None:
     """The application reads nothing of one request: its sender is held back, another request passes."""
     plain.app.setup = lambda wire: setattr(wire, "credit", False)
     caller, app, sid = await plain.opened()
@@ -66,7 +69,8 @@ async def test_the_connection_window_is_credited_on_receipt(plain: Plain) -> Non
     await until(lambda: _credit(caller, 0) - before >= CONNECTION_WINDOW_BYTES // 2, "credit")
 
 
-async def test_trap_15_padding_is_stripped_and_returned_to_flow_control_window(plain: Plain) -> None:
+@pytest.mark.invariant("backpressure")
+async def test_padding_is_stripped_and_returned_to_flow_control_window(plain: Plain) -> None:
     """Section 6.1: padding counts in the windows and goes no further."""
     caller, app, sid = await plain.opened()
     padded = bytes((200,)) + b"x" * 100 + bytes(200)

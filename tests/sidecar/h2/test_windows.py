@@ -48,8 +48,9 @@ def window(stream):
     return stream.recv_window + stream.unacked_bytes
 
 
+@pytest.mark.invariant("backpressure")
 @pytest.mark.parametrize("round_trip_s", [0.005, 0.05, 0.3])
-def test_trap_15_fast_readers_window_grows_to_saturate_link(round_trip_s):
+def test_fast_readers_window_grows_to_saturate_link(round_trip_s):
     link = Link(round_trip_s)
     stream = link.stream()
     assert link.carry([stream], 25 * MB, 15 * round_trip_s) == pytest.approx(25 * MB)

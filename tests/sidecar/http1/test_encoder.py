@@ -38,7 +38,8 @@ def test_request_gets_correct_body_framing_headers() -> None:
     assert finish_request(sized, 0) == (b"POST " + head + b"content-length: 3\r\n\r\n", False)
 
 
-def test_trap_13_split_cookie_headers_are_joined() -> None:
+@pytest.mark.invariant("parsing")
+def test_split_cookie_headers_are_joined() -> None:
     """RFC 9113 section 8.2.3, wherever the crumbs lie."""
     encoder = RequestEncoder()
     crumbs = (b"cookie", b"a=1"), (b"x-a", b"b"), (b"cookie", b"b=2")

@@ -75,7 +75,8 @@ def test_equal_header_sections_decode_to_same_cached_object() -> None:
     assert again.head.value(b"traceparent") == b"1"
 
 
-def test_trap_11_header_needed_by_rules_is_included_in_cached_headers() -> None:
+@pytest.mark.invariant("caches")
+def test_header_needed_by_rules_is_included_in_cached_headers() -> None:
     decoder = Decoder(requests=True, promoted=frozenset((b"authorization",)))
     message = decoder.decode(b"GET / HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer x\r\n\r\n")
     assert message.head.value(b"authorization") == b"Bearer x"

@@ -1,4 +1,4 @@
-"""Forms on which two readers of HTTP/1.1 have disagreed: each is refused (traps 13 and 14)."""
+"""Forms on which two readers of HTTP/1.1 have disagreed: each is refused."""
 
 import pytest
 
@@ -106,8 +106,9 @@ REFUSED = {
 }
 
 
+@pytest.mark.invariant("parsing")
 @pytest.mark.parametrize("name", REFUSED)
-def test_trap_13_ambiguous_requests_are_rejected(name: str) -> None:
+def test_ambiguous_requests_are_rejected(name: str) -> None:
     with pytest.raises(BadMessage) as refused:
         _read(REFUSED[name])
     assert 400 <= refused.value.status < 600 and len(str(refused.value)) < 120

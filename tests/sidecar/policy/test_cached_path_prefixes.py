@@ -1,4 +1,4 @@
-"""Trap 11: a head holds only the stem of a path, and rules must judge it as they would the whole path."""
+"""A head holds only the stem of a path, and rules must judge it as they would the whole path."""
 
 import random
 
@@ -73,9 +73,10 @@ def judged(rules, matchers, head, rest):
     return onward, head.path + rest, [it.matches(each) for it in matchers for each in path_variants(head)]
 
 
+@pytest.mark.invariant("caches")
 @pytest.mark.parametrize("over", [over_http1, over_http2])
 @pytest.mark.system
-def test_trap_11_rules_decide_same_on_cached_prefix_and_full_path(over):
+def test_rules_decide_same_on_cached_prefix_and_full_path(over):
     draw, stems = random.Random(0), 0
     for _ in range(400):
         rules = [rule(draw) for _ in range(draw.randint(1, 3))]

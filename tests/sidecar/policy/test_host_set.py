@@ -14,8 +14,9 @@ AVOIDING = {
 }
 
 
+@pytest.mark.invariant("ejection")
 @pytest.mark.parametrize("state", AVOIDING)
-def test_trap_59_avoided_instance_gets_requests_when_nothing_better_can(state):
+def test_avoided_instance_gets_requests_when_no_better_one_is_left(state):
     hosts = Hosts("ab")
     AVOIDING[state](hosts)
     assert (hosts["a"].state, hosts.live()) == (state, "b")
@@ -25,8 +26,9 @@ def test_trap_59_avoided_instance_gets_requests_when_nothing_better_can(state):
     assert not hosts.live()
 
 
+@pytest.mark.invariant("ejection")
 @pytest.mark.parametrize("state", AVOIDING)
-def test_trap_60_avoided_instance_gets_requests_while_the_others_are_overloaded(state):
+def test_avoided_instance_gets_requests_while_the_others_are_overloaded(state):
     hosts = Hosts("ab")
     AVOIDING[state](hosts)
     hosts.select()
@@ -167,7 +169,8 @@ def test_report_expires_unless_it_is_repeated(state):
     assert (hosts["a"].state, hosts["a"].extra_load) == (State.SERVING, 0)
 
 
-def test_trap_60_instance_that_serves_between_its_refusals_is_busy():
+@pytest.mark.invariant("ejection")
+def test_instance_that_serves_between_its_refusals_is_busy_not_broken():
     hosts = Hosts()
     hosts.fail("a", status=503)
     hosts.serve("a")

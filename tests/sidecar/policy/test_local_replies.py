@@ -23,6 +23,7 @@ def test_local_reply_reasons_are_unique() -> None:
     assert len({answer.reason for answer in LOCAL_REPLIES.values()}) == len(LOCAL_REPLIES)
 
 
-def test_trap_17_a_dead_app_is_safe_to_retry_elsewhere() -> None:
+@pytest.mark.invariant("retries")
+def test_reply_for_a_dead_app_is_safe_to_retry_elsewhere() -> None:
     """The caller's proxy must learn that nothing was processed."""
     assert LOCAL_REPLIES[errors.AppUnreachable].reset_code == REFUSED_STREAM

@@ -31,8 +31,9 @@ def test_failures_eject_nobody_until_a_peer_has_done_better():
     assert hosts.ejected == "a"
 
 
+@pytest.mark.invariant("ejection")
 @pytest.mark.parametrize("order", ["a" * 12, "ab" * 6, "a" * 6 + "b" * 6])
-def test_trap_59_broken_page_ejects_nobody(order):
+def test_path_that_fails_at_every_instance_ejects_nobody(order):
     hosts = Hosts("abc")
     for number, name in enumerate(order):
         hosts.fail(name, f"/invoices/{number}?copy={number}")
@@ -56,9 +57,10 @@ def test_two_broken_instances_do_not_cover_for_each_other():
     assert hosts.ejected == "ab"
 
 
+@pytest.mark.invariant("ejection")
 @pytest.mark.parametrize("names", ["ab", "abcdefgh"])
 @pytest.mark.parametrize("share", [0.02, 0.3, 0.5, 0.8, 1.0])
-def test_trap_59_failures_that_all_instances_share_eject_nobody(names, share):
+def test_failures_that_all_instances_share_eject_nobody(names, share):
     hosts, chance = Hosts(names), random.Random(1)
     for _ in range(3000):
         (hosts.fail if chance.random() < share else hosts.serve)(chance.choice(names))

@@ -41,6 +41,7 @@ def test_path_is_normalized(target: bytes, policy: PathPolicy, one: bytes) -> No
     assert normalize_path(target, policy, strict=True) == one
 
 
+@pytest.mark.invariant("bypass")
 @pytest.mark.parametrize(
     ("target", "policy"),
     [
@@ -63,7 +64,7 @@ def test_path_is_normalized(target: bytes, policy: PathPolicy, one: bytes) -> No
         (b"/a%%32e", DEFAULT),
     ],
 )
-def test_trap_14_ambiguous_path_is_rejected(target: bytes, policy: PathPolicy) -> None:
+def test_ambiguous_path_is_rejected(target: bytes, policy: PathPolicy) -> None:
     with pytest.raises(AmbiguousPath) as refused:
         normalize_path(target, policy, strict=True)
     assert target.decode("latin-1") not in str(refused.value)

@@ -35,8 +35,9 @@ def test_peer_upstream_coexists_with_local_one_of_same_name() -> None:
     assert snapshot.targets[ORDERS].gateways == (Gateway(Address("gateway.example", 8443), True),)
 
 
+@pytest.mark.invariant("isolation")
 @pytest.mark.parametrize("sni", ["", "x" * 64, "a..b", ".a", "ä", "a\0", "a." * 127 + "a"])
-def test_trap_39_instance_with_invalid_sni_is_dropped(sni: str) -> None:
+def test_instance_with_invalid_sni_is_dropped(sni: str) -> None:
     snapshot = peered(sni)
     assert not snapshot.targets[ORDERS].instances and "SNI" in snapshot.problems[0]
 

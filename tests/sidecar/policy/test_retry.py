@@ -23,8 +23,9 @@ def test_every_failure_kind_is_classified() -> None:
     assert {*SAFE, *UNSAFE, FailureKind.MALFORMED} == set(FailureKind)
 
 
+@pytest.mark.invariant("retries")
 @pytest.mark.parametrize("why", SAFE)
-def test_trap_17_unprocessed_request_is_retried_up_to_attempt_limit(why: FailureKind) -> None:
+def test_unprocessed_request_is_retried_up_to_attempt_limit(why: FailureKind) -> None:
     last = 10 if why is FailureKind.ABOVE_GOAWAY else 2
     assert can_retry(last - 1, why, body_whole=True)
     assert not can_retry(last, why, body_whole=True)
@@ -35,7 +36,8 @@ def test_possibly_processed_request_is_not_retried_by_default(why: FailureKind) 
     assert not can_retry(1, why, body_whole=True)
 
 
-def test_trap_17_request_is_not_retried_unless_body_is_fully_buffered() -> None:
+@pytest.mark.invariant("retries")
+def test_request_is_not_retried_unless_body_is_fully_buffered() -> None:
     assert not can_retry(1, FailureKind.REFUSED_STREAM, body_whole=False)
 
 

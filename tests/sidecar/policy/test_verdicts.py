@@ -1,5 +1,6 @@
-"""Trap 11: a cached verdict is the one that the rules give for the request alone."""
+"""A cached verdict is the one that the rules give for the request alone."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -64,11 +65,12 @@ fields = st.sampled_from(
 requests = st.tuples(st.lists(fields, max_size=2), st.sampled_from([-100, 0, 0, 200]))
 
 
+@pytest.mark.invariant("caches")
 @given(
     st.lists(st.builds(Permission, st.booleans(), matches, requirements), min_size=1, max_size=3),
     st.lists(requests, min_size=10, max_size=30),
 )
-def test_trap_11_cached_verdict_matches_uncached(permissions, sent):
+def test_cached_verdict_matches_uncached(permissions, sent):
     rules = Rules(*permissions)
     for own, ahead_s in sent:
         request, now = head(*own), NOW + ahead_s
@@ -89,7 +91,8 @@ def test_rules_run_once_for_each_kind_of_user():
     assert rules.runs == 2
 
 
-def test_trap_11_token_expires_although_its_verdict_serves_another_user():
+@pytest.mark.invariant("caches")
+def test_cached_verdict_does_not_outlive_each_users_jwt():
     rules = Rules(Permission(True, None, asks("a")))
     ada, bob = (head(("authorization", f"Bearer {it}")) for it in TOKENS[1:3])
     assert [rules.verdict(it).allowed for it in (ada, bob)] == [True, True]

@@ -38,7 +38,8 @@ async def web(mesh: Mesh, orders: Engine) -> AsyncIterator[Wire]:
     wire.close()
 
 
-async def test_trap_18_a_deny_ends_open_streams_with_permission_denied(
+@pytest.mark.invariant("deny")
+async def test_a_deny_ends_open_streams_with_permission_denied(
     mesh: Mesh, orders: Engine, web: Wire, app: App
 ) -> None:
     """Before an answer: trailers only. In the middle: trailers. The application is told; web must go."""
@@ -60,7 +61,8 @@ async def test_trap_18_a_deny_ends_open_streams_with_permission_denied(
     assert [code for _, code in web.goaways] == [ErrorCode.NO_ERROR] * 2
 
 
-async def test_trap_18_deny_leaves_other_callers_streams_open(
+@pytest.mark.invariant("deny")
+async def test_deny_leaves_other_callers_streams_open(
     mesh: Mesh, orders: Engine, web: Wire, app: App
 ) -> None:
     web.headers(1)
@@ -84,7 +86,8 @@ async def test_a_denied_request_never_reaches_the_application(mesh: Mesh, web: W
     again.close()
 
 
-async def test_trap_11_cached_decision_is_not_shared_between_identities(
+@pytest.mark.invariant("caches")
+async def test_cached_decision_is_not_shared_between_identities(
     mesh: Mesh, orders: Engine, web: Wire, app: App
 ) -> None:
     """The same octets from web and from billing: the verdict is the connection's own."""
@@ -100,7 +103,8 @@ async def test_trap_11_cached_decision_is_not_shared_between_identities(
     billing.close()
 
 
-async def test_trap_11_new_snapshot_invalidates_cached_decisions(
+@pytest.mark.invariant("caches")
+async def test_new_snapshot_invalidates_cached_decisions(
     mesh: Mesh, orders: Engine, web: Wire, app: App
 ) -> None:
     web.headers(1)
@@ -112,7 +116,8 @@ async def test_trap_11_new_snapshot_invalidates_cached_decisions(
     assert app.requests() == 1
 
 
-async def test_trap_6_client_supplied_xfcc_header_is_replaced(mesh: Mesh, web: Wire, app: App) -> None:
+@pytest.mark.invariant("caller")
+async def test_client_supplied_xfcc_header_is_replaced(mesh: Mesh, web: Wire, app: App) -> None:
     """However it is sent, x-forwarded-client-cert from outside goes no further."""
     name = "x-forwarded-client-cert"
     for sid in range(1, 17, 4):
@@ -143,7 +148,8 @@ def _stranger(mesh: Mesh, domain: Domain) -> ssl.SSLContext:
     return client_context(leaf.chain_pem, leaf.key_pem, [mesh.domain.root_pem])
 
 
-async def test_trap_8_other_trust_domain_cannot_issue_local_identities(mesh: Mesh, app: App) -> None:
+@pytest.mark.invariant("trust-domain")
+async def test_other_trust_domain_cannot_issue_local_identities(mesh: Mesh, app: App) -> None:
     """dc2's root is trusted, for dc2: it proves nothing about dc1."""
     dc2 = Mesh("dc2.weft")
     both = {**mesh.domain.bundle, **dc2.domain.bundle}
@@ -175,7 +181,8 @@ async def test_untrusted_expired_or_missing_certificate_is_rejected(
     assert not app.wires
 
 
-async def test_trap_4_revoking_leaf_certificate_closes_its_connections(
+@pytest.mark.invariant("revocation")
+async def test_revoking_leaf_certificate_closes_its_connections(
     mesh: Mesh, orders: Engine, web: Wire, app: App
 ) -> None:
     web.headers(1)
@@ -188,7 +195,8 @@ async def test_trap_4_revoking_leaf_certificate_closes_its_connections(
     assert (await behind.over(sid)).reset == ErrorCode.CANCEL
 
 
-async def test_trap_9_removing_root_closes_connections_that_chain_to_it(
+@pytest.mark.invariant("trust-domain")
+async def test_removing_root_closes_connections_that_chain_to_it(
     mesh: Mesh, orders: Engine, web: Wire
 ) -> None:
     await web.pinged()
@@ -214,9 +222,8 @@ async def test_new_connections_use_new_certificate_after_rotation(
     assert not web.closed and not web.goaways
 
 
-async def test_trap_9_connections_drain_before_certificate_expiry(
-    mesh: Mesh, orders: Engine, app: App
-) -> None:
+@pytest.mark.invariant("expiry")
+async def test_connections_drain_before_certificate_expiry(mesh: Mesh, orders: Engine, app: App) -> None:
     """They are drained in time, and cut at the end."""
     wire = await dial(inbound_port(orders), ssl=mesh.tls("web", ttl=timedelta(minutes=10)).client)
     wire.headers(1)

@@ -1,4 +1,4 @@
-"""Trap 11: on one connection, seeded requests end as the policy decides for each whole request alone."""
+"""On one connection, seeded requests end as the policy decides for each whole request alone."""
 
 import random
 
@@ -85,8 +85,9 @@ def as_http1(fields):
     return f"GET {fields[2][1]} HTTP/1.1\r\nhost: orders\r\n{lines}\r\n".encode()
 
 
+@pytest.mark.invariant("caches")
 @pytest.mark.parametrize("seed", range(12))
-async def test_trap_11_cached_authorization_matches_uncached(service, seed):
+async def test_cached_authorization_matches_uncached(service, seed):
     draw, now = random.Random(seed), service.mesh.clock.wall()
     tokens = [token({"sub": it, "role": it, "exp": now + 1000}) for it in ("admin", "user")] + [
         token(by="other")
@@ -125,9 +126,10 @@ async def test_trap_11_cached_authorization_matches_uncached(service, seed):
             assert seen == sent
 
 
+@pytest.mark.invariant("caches")
 @pytest.mark.parametrize("speaks_http1", [False, True])
 @pytest.mark.parametrize("seed", range(8))
-async def test_trap_11_cached_routing_matches_uncached(versions, seed, speaks_http1):
+async def test_cached_routing_matches_uncached(versions, seed, speaks_http1):
     draw = random.Random(seed)
     hashed = (
         HashInput(HashKind.HEADER, "x-user"),

@@ -1,4 +1,4 @@
-"""Trap 47: the sidecars report what the client saw. Time stands still here unless a test moves it."""
+"""The sidecars report what the client saw. Time stands still here unless a test moves it."""
 
 import asyncio
 import dataclasses

@@ -42,8 +42,9 @@ class World:
         return begun
 
 
+@pytest.mark.invariant("failover")
 @pytest.mark.parametrize("deregistered", [False, True])
-async def test_trap_42_local_traffic_share_follows_local_health(border: Border, deregistered: bool) -> None:
+async def test_local_traffic_share_follows_local_health(border: Border, deregistered: bool) -> None:
     world = await World().start(border, panic_percent=50)
     for count, within in ((3, 0), (0, 0), (1, 45), (2, 45), (3, 0)):
         world.healthy(count, deregistered=deregistered)
@@ -79,7 +80,8 @@ async def test_first_call_fails_over_before_registry_marks_instances_down(border
     assert await world.served(1) == {"west": 1}
 
 
-async def test_trap_42_cross_cluster_retries_stay_within_budget(border: Border) -> None:
+@pytest.mark.invariant("failover")
+async def test_cross_cluster_retries_stay_within_budget(border: Border) -> None:
     world = await World().start(border, silent, RETRY)
     world.theirs.answer = silent
     await world.held(30)
@@ -130,7 +132,8 @@ async def test_hash_affinity_keeps_user_in_one_cluster_during_partial_failover(b
     assert places == {("east",), ("west",)}
 
 
-async def test_trap_30_failover_responses_are_counted_under_peer_target(border: Border) -> None:
+@pytest.mark.invariant("peer-names")
+async def test_failover_responses_are_counted_under_peer_target(border: Border) -> None:
     world = await World().start(border)
     world.healthy(1)
     served = await world.served(60)
@@ -150,7 +153,8 @@ async def test_ejected_instances_serve_when_peer_has_no_instances(border: Border
     assert (world.pool.series.ejected, await world.served(3)) == (3, {"east": 3})
 
 
-async def test_trap_59_page_that_is_broken_in_both_clusters_causes_no_failover(border: Border) -> None:
+@pytest.mark.invariant("ejection")
+async def test_page_that_is_broken_in_both_clusters_causes_no_failover(border: Border) -> None:
     world = await World().start(border, refuses(13), balance="round_robin")
     world.theirs.answer = refuses(13)
     for _ in range(30):

@@ -104,7 +104,8 @@ async def test_delay_fault_is_applied_before_abort_fault(service: Service, what:
     assert not service.app.seen and service.engine.outbox.buffered == 0
 
 
-async def test_trap_18_delayed_request_can_be_denied_or_cancelled(service: Service) -> None:
+@pytest.mark.invariant("deny")
+async def test_delayed_request_can_be_denied_or_cancelled(service: Service) -> None:
     service.configure(EVERYBODY, faults=(fault(delay=LONG),))
     calls = await service.caller()
     cancelled, denied = calls.begin(grpc("/a/b")), calls.begin(grpc("/c/d"))
@@ -143,7 +144,8 @@ async def test_bandwidth_fault_throttles_response_without_loss(service: Service)
     assert service.engine.outbox.buffered == 0
 
 
-async def test_trap_15_throttled_response_buffers_at_most_one_flow_control_window(service: Service) -> None:
+@pytest.mark.invariant("backpressure")
+async def test_throttled_response_buffers_at_most_one_flow_control_window(service: Service) -> None:
     service.app.answer = _flood
     service.configure(EVERYBODY, faults=(fault(bytes_per_second=1000),))
     calls = await service.caller()

@@ -30,9 +30,10 @@ async def orders(border: Border, **inbound):
     return engine, Calls(own), await border.call(await border.imported([inbound_port(engine)], gateways=1))
 
 
+@pytest.mark.invariant("peer-names")
 @pytest.mark.parametrize("source", ["web", "web@east"])
 @pytest.mark.parametrize("rule", ["limit", "fault"])
-async def test_trap_30_limits_and_faults_distinguish_local_and_peer_callers(
+async def test_limits_and_faults_distinguish_local_and_peer_callers(
     border: Border, rule: str, source: str
 ) -> None:
     match = HttpMatch(sources=(source,))
@@ -44,7 +45,8 @@ async def test_trap_30_limits_and_faults_distinguish_local_and_peer_callers(
         assert (await calls.status() != "0") == (name == source)
 
 
-async def test_trap_30_metrics_and_taps_include_peer_cluster_name(border: Border) -> None:
+@pytest.mark.invariant("peer-names")
+async def test_metrics_and_taps_include_peer_cluster_name(border: Border) -> None:
     engine, own, foreign = await orders(border)
     called, calling = LoadMeter(engine.telemetry), LoadMeter(border.web.telemetry)
     with engine.sinks.open_tap(parse_tap("source=web@east").filter, 100) as tap:

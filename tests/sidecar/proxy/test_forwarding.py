@@ -1,5 +1,7 @@
 """Requests and answers pass as they came, whatever form they take (RFC 9113 section 8)."""
 
+import pytest
+
 from sidecar.h2.errors import ErrorCode
 from sidecar.telemetry.stats import Direction
 from tests.support.proxy_engines import Plain
@@ -62,7 +64,8 @@ async def test_large_headers_are_split_into_continuation_frames(plain: Plain) ->
     assert (await caller.over(1)).blocks[0]["x-0"] == "~" * 3000
 
 
-async def test_trap_16_rst_stream_with_no_error_code_is_forwarded_after_full_response(plain: Plain) -> None:
+@pytest.mark.invariant("drain")
+async def test_rst_stream_with_no_error_code_is_forwarded_after_full_response(plain: Plain) -> None:
     """Section 8.1: the application wants no more of the request; its answer stands."""
     caller, app, sid = await plain.opened()
     caller.credit = False
@@ -133,7 +136,8 @@ async def test_answers_to_head_requests_have_no_body(plain: Plain) -> None:
     assert (await caller.over(1)).blocks[0]["content-length"] == "42"
 
 
-async def test_trap_12_delayed_trailers_keep_hpack_table_in_sync(plain: Plain) -> None:
+@pytest.mark.invariant("hpack")
+async def test_delayed_trailers_keep_hpack_table_in_sync(plain: Plain) -> None:
     """Trailers that wait behind DATA are encoded when they are written: the table stays in step."""
     caller, app, first = await plain.opened()
     caller.send(settings((4, 0)))

@@ -65,7 +65,8 @@ def test_grpc_scenario_passes_with_all_routing_features(app_port: int, name: str
         running.run(run())
 
 
-def test_trap_15_slow_app_applies_backpressure_to_client(runner: asyncio.Runner, app_port: int) -> None:
+@pytest.mark.invariant("backpressure")
+def test_slow_app_applies_backpressure_to_client(runner: asyncio.Runner, app_port: int) -> None:
     """Its counterpart, the slow reader, moves 96 MiB: tests/e2e has it."""
 
     async def run() -> None:

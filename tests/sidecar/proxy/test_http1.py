@@ -61,7 +61,8 @@ def _seen(answer: bytes) -> dict[str, Any]:
     return dict(json.loads(answer.partition(b"\r\n\r\n")[2]))
 
 
-async def test_trap_13_app_gets_joined_cookies_xfcc_and_no_hop_by_hop_headers(there: Pair) -> None:
+@pytest.mark.invariant("parsing")
+async def test_app_gets_joined_cookies_xfcc_and_no_hop_by_hop_headers(there: Pair) -> None:
     """Hop-by-hop fields end here, crumbs are joined, the caller is named by the sidecar alone."""
     seen = _seen(
         await there.ask(
@@ -95,7 +96,8 @@ async def test_http_1_0_client_gets_unchunked_response(there: Pair) -> None:
     assert b"connection: keep-alive" in kept and b"content-length" in kept
 
 
-async def test_trap_13_malformed_request_is_rejected_and_connection_closed(there: Pair) -> None:
+@pytest.mark.invariant("parsing")
+async def test_malformed_request_is_rejected_and_connection_closed(there: Pair) -> None:
     """Nothing of what follows it is read as a request, and the application never hears of it."""
     for asked, status in (
         (
@@ -172,7 +174,8 @@ async def test_invalid_websocket_accept_gets_502() -> None:
         assert (await there.ask(ask, b"\r\n\r\n")).startswith(b"HTTP/1.1 502 ")
 
 
-async def test_trap_15_slow_reader_has_bounded_buffer_and_does_not_block_other_clients(there: Pair) -> None:
+@pytest.mark.invariant("backpressure")
+async def test_slow_reader_has_bounded_buffer_and_does_not_block_other_clients(there: Pair) -> None:
     """A caller that reads nothing of 80 MB: what is held stays bounded, others are served."""
     _, writer = await asyncio.open_connection("127.0.0.1", there.port, limit=1)
     writer.write(b"GET /stream/10000 HTTP/1.1\r\nHost: a\r\n\r\n")

@@ -207,8 +207,9 @@ async def test_interim_responses_are_forwarded_before_101(protocol: bytes) -> No
         assert await reader.readexactly(5) == b"HELLO"
 
 
+@pytest.mark.invariant("caller")
 @pytest.mark.parametrize("protocol", [b"TLS/1.2", b"tls", b"HTTP/2.0", b"h2", b"h2c-14"])
-async def test_trap_64_application_is_not_offered_an_upgrade_that_carries_http(protocol: bytes) -> None:
+async def test_application_is_not_offered_an_upgrade_that_carries_http(protocol: bytes) -> None:
     """After the switch, no sidecar would read the requests. Apache's client offers TLS with each GET."""
     async with seen_through_two(OK) as (seen, there):
         offer = b"GET / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: %b\r\n\r\n" % protocol

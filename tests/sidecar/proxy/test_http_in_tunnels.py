@@ -24,7 +24,8 @@ async def _echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
         await writer.drain()
 
 
-async def test_trap_64_caller_that_waits_and_sends_pieces_cannot_forge_its_identity() -> None:
+@pytest.mark.invariant("caller")
+async def test_caller_that_waits_and_sends_pieces_cannot_forge_its_identity() -> None:
     async with raw_app(_echo) as app, pair(app, protocol=Protocol.TCP) as there, calling(there.port) as ends:
         reader, writer = ends
         for piece in b"\r\n", FORGED[:2], FORGED[2:30], FORGED[30:]:
@@ -65,7 +66,8 @@ async def test_port_that_is_declared_as_tcp_gets_every_byte() -> None:
         assert (await there.ask(FORGED, b"billing\r\n\r\n")).endswith(FORGED)
 
 
-async def test_trap_64_http2_is_cleaned_and_its_pings_reach_the_application(app: App) -> None:
+@pytest.mark.invariant("caller")
+async def test_tunnelled_http2_loses_a_forged_identity_and_keeps_its_pings(app: App) -> None:
     async with pair(Address("127.0.0.1", app.port), protocol=Protocol.TCP) as there:
         caller = await dial(there.port)
         await caller.pinged()

@@ -174,7 +174,8 @@ async def test_cancelled_call_leaves_wait_queue(world: World) -> None:
     world.check_nothing_left()
 
 
-async def test_trap_17_request_sent_to_dying_instance_is_not_retried(world: World) -> None:
+@pytest.mark.invariant("retries")
+async def test_request_sent_to_dying_instance_is_not_retried(world: World) -> None:
     calls = await world.calls(silent)
     sid = calls.begin()
     await until(lambda: world.peers[0].seen, "it arrives")

@@ -2,6 +2,8 @@
 
 import dataclasses
 
+import pytest
+
 from sidecar.config.admission import RateLimit
 from sidecar.config.traffic import HeaderMatch, HttpMatch, TextKind
 from tests.support.scripted import get, grpc
@@ -61,7 +63,8 @@ async def test_denied_request_does_not_count_against_rate_limit(service: Service
     assert [await billing.status(get()) for _ in range(2)] == ["0", "429"]
 
 
-async def test_trap_14_non_normalized_path_cannot_bypass_rate_limit(service: Service) -> None:
+@pytest.mark.invariant("bypass")
+async def test_non_normalized_path_cannot_bypass_rate_limit(service: Service) -> None:
     service.configure(EVERYBODY, limits=(limit(1, prefix("/a")),))
     calls = await service.caller()
     answers = [await calls.status(get(path)) for path in ("/a", "/%61", "/x/../a", "//a", "/b")]

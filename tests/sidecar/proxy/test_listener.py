@@ -32,7 +32,8 @@ async def test_binding_non_local_address_fails() -> None:
         await Listener(Address("192.0.2.1", 80), asyncio.Protocol).start(None)
 
 
-async def test_trap_5_upstream_unix_socket_gets_configured_file_mode(
+@pytest.mark.invariant("loopback")
+async def test_upstream_unix_socket_gets_configured_file_mode(
     mesh: Mesh, echo: EchoApp, tmp_path: Path
 ) -> None:
     """A socket left behind is replaced, one that answers is not; closing removes it."""

@@ -26,8 +26,9 @@ async def pause(there):
     await seconds_pass(PAUSE_S, there.web, there.orders)
 
 
+@pytest.mark.invariant("backpressure")
 @pytest.mark.parametrize("protocol", [Protocol.TCP, Protocol.HTTP])
-async def test_trap_15_client_pausing_reads_for_minutes_receives_full_response(protocol):
+async def test_client_pausing_reads_for_minutes_receives_full_response(protocol):
     async def pours(reader, writer):
         await reader.readuntil(b"\r\n\r\n")
         writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: %d\r\n\r\n" % len(BODY) + BODY)

@@ -22,7 +22,8 @@ async def west(border: Border, count: int = 1, **settings):
     return peers, await border.imported([it.port for it in peers], **settings)
 
 
-async def test_trap_39_caller_load_balances_over_healthy_instances_behind_gateway(border: Border) -> None:
+@pytest.mark.invariant("failover")
+async def test_caller_load_balances_over_healthy_instances_behind_gateway(border: Border) -> None:
     peers, target = await west(border, 3, gateways=1, at=NOWHERE.port, balance="round_robin")
     first, *rest = target.instances
     calls = await border.call(replace(target, instances=(replace(first, healthy=False), *rest)))
@@ -226,8 +227,9 @@ async def test_dial_delayed_by_outage_does_not_inflate_rtt(border: Border) -> No
     await until(lambda: border.tick() or not border.via(), "the next cut is noticed")
 
 
+@pytest.mark.invariant("failover")
 @pytest.mark.parametrize("is_stale", [True, False])
-async def test_trap_39_gateway_picks_substitute_for_unknown_instance(border: Border, is_stale) -> None:
+async def test_gateway_picks_substitute_for_unknown_instance(border: Border, is_stale) -> None:
     (kept, gone), target = await west(border, 2, gateways=1, at=NOWHERE.port, balance="round_robin")
     (new,) = await border.instances(border.west, 1)
     del border.routes[target.instances[1].sni]

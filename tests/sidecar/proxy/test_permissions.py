@@ -58,7 +58,8 @@ async def test_first_matching_permission_wins_and_applies_only_to_its_source(
     assert await billing.status(get("/admin/x")) == "0"
 
 
-async def test_trap_11_cache_key_includes_headers_used_by_permissions(service: Service) -> None:
+@pytest.mark.invariant("caches")
+async def test_cache_key_includes_headers_used_by_permissions(service: Service) -> None:
     """A header that varies, and so stands beside the memoised head; open connections are read anew too."""
     calls = await service.caller()
     service.configure(rule())
@@ -68,7 +69,8 @@ async def test_trap_11_cache_key_includes_headers_used_by_permissions(service: S
         assert await calls.status(get(x_request_id=value)) == ("0" if value == "b" else "403")
 
 
-async def test_trap_11_identical_request_is_authorized_per_caller(service: Service) -> None:
+@pytest.mark.invariant("caches")
+async def test_identical_request_is_authorized_per_caller(service: Service) -> None:
     service.configure(rule(allow(prefix("/a"))), rule(allow(prefix("/b")), source="billing"))
     web, billing = await service.caller(), await service.caller("billing")
     for _ in range(3):
@@ -91,8 +93,9 @@ AROUND = [
 ]  # fmt: skip
 
 
+@pytest.mark.invariant("bypass")
 @pytest.mark.parametrize("path", AROUND)
-async def test_trap_14_non_normalized_path_cannot_bypass_deny_rule(service: Service, path: str) -> None:
+async def test_non_normalized_path_cannot_bypass_deny_rule(service: Service, path: str) -> None:
     """It is refused; nothing that an application could read as /admin arrives."""
     service.configure(rule(deny(prefix("/admin")), allow()))
     calls = await service.caller()
@@ -101,7 +104,8 @@ async def test_trap_14_non_normalized_path_cannot_bypass_deny_rule(service: Serv
     assert service.paths == ["/open"]
 
 
-async def test_trap_14_app_receives_normalized_path_that_was_authorized(service: Service) -> None:
+@pytest.mark.invariant("bypass")
+async def test_app_receives_normalized_path_that_was_authorized(service: Service) -> None:
     service.configure(rule(allow(prefix("/pub/"))), paths=PathPolicy(merge_slashes=True))
     calls = await service.caller()
     for path in ("/pub/%61?x=%2e%2e//", "/priv/..//pub/./b", "/pub/caf%c3%a9"):
@@ -152,7 +156,8 @@ async def test_headers_with_underscores_are_dropped_or_rejected(service: Service
 # --- changes -----------------------------------------------------------------------------------------
 
 
-async def test_trap_18_rule_change_reauthorizes_each_open_stream(service: Service) -> None:
+@pytest.mark.invariant("deny")
+async def test_rule_change_reauthorizes_each_open_stream(service: Service) -> None:
     """One that the new rules refuse ends; the others and the connection stay."""
     service.app.answer = silent
     service.configure(rule(allow(prefix("/"))))
@@ -225,7 +230,8 @@ async def test_jwt_is_stripped_and_verified_claims_are_forwarded(service: Servic
         assert ("authorization" in head) is bool(at % 2)  # of billing none was asked
 
 
-async def test_trap_11_jwt_validity_period_is_checked_per_request(service: Service) -> None:
+@pytest.mark.invariant("caches")
+async def test_jwt_validity_period_is_checked_per_request(service: Service) -> None:
     """The same octets on the same connection: too early, in time, too late."""
     now = service.mesh.clock.wall()
     said = bearer(token({"nbf": now + 1000, "exp": now + 2000}))
@@ -255,7 +261,8 @@ async def test_jwt_provider_change_applies_immediately(service: Service) -> None
         assert await calls.status(said) == status
 
 
-async def test_trap_11_rules_added_during_handshake_see_request_path(service: Service) -> None:
+@pytest.mark.invariant("caches")
+async def test_rules_added_during_handshake_see_request_path(service: Service) -> None:
     """The connection was accepted under rules that read nothing; its path stands beside the head there."""
     service.engine.inbound.set_head_fields(frozenset())
     conn = service.engine.inbound.accept()

@@ -92,7 +92,8 @@ async def test_dead_instance_causes_retry_and_is_ejected(mesh: Mesh, echo: EchoA
     caller.close()
 
 
-async def test_trap_17_instance_with_dead_app_and_live_sidecar_is_ejected(mesh: Mesh, echo: EchoApp) -> None:
+@pytest.mark.invariant("ejection")
+async def test_instance_with_dead_app_and_live_sidecar_is_ejected(mesh: Mesh, echo: EchoApp) -> None:
     """Its sidecar answers REFUSED_STREAM, which is safe to send elsewhere and counts."""
     alive, dead = await _orders(mesh, echo.port), await _orders(mesh, _free_port())
     ejection = EjectionPolicy(consecutive_failures=2, base_s=30)
@@ -144,7 +145,7 @@ async def test_instance_returning_errors_is_ejected_and_later_restored(mesh: Mes
 
 
 async def test_streams_above_goaway_last_id_are_retried_on_other_instance(mesh: Mesh, echo: EchoApp) -> None:
-    """Trap 16, RFC 9113 section 6.8: with the body that was sent already."""
+    """RFC 9113 section 6.8: with the body that was sent already."""
     leaving, alive = await _peer(mesh).start(), await _orders(mesh, echo.port)
     web = await _web(mesh, leaving.port, balance="round_robin")
     caller = await dial(outbound_port(web))
@@ -172,7 +173,8 @@ async def test_streams_above_goaway_last_id_are_retried_on_other_instance(mesh: 
     caller.close()
 
 
-async def test_trap_17_partly_buffered_body_is_not_retried(mesh: Mesh, echo: EchoApp) -> None:
+@pytest.mark.invariant("retries")
+async def test_partly_buffered_body_is_not_retried(mesh: Mesh, echo: EchoApp) -> None:
     refusing, alive = await _peer(mesh).start(), await _orders(mesh, echo.port)
     web = await _web(mesh, refusing.port)
     caller = await dial(outbound_port(web))
@@ -254,7 +256,8 @@ async def test_queued_request_keeps_its_body(mesh: Mesh, body: bytes) -> None:
     caller.close()
 
 
-async def test_trap_16_drain_sends_two_goaways(mesh: Mesh, app: App) -> None:
+@pytest.mark.invariant("drain")
+async def test_drain_sends_two_goaways(mesh: Mesh, app: App) -> None:
     """What is open ends well, what comes between the two is served, what comes after may go elsewhere."""
     orders = await _orders(mesh, app.port)
     caller = await dial(inbound_port(orders), ssl=mesh.tls("web").client)
@@ -309,9 +312,8 @@ async def test_upstream_listeners_close_and_open_as_upstreams_change(mesh: Mesh,
     again.close()
 
 
-async def test_trap_10_upstream_connection_is_unused_until_settings_frame_arrives(
-    mesh: Mesh, echo: EchoApp
-) -> None:
+@pytest.mark.invariant("drain")
+async def test_upstream_connection_is_unused_until_settings_frame_arrives(mesh: Mesh, echo: EchoApp) -> None:
     """A TLS 1.3 handshake that succeeded for us says nothing: the server may refuse our certificate yet."""
     mute = _peer(mesh)
     mute.setup = lambda wire: setattr(wire, "_preface", b"")

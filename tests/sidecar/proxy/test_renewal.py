@@ -60,7 +60,8 @@ async def tunnel():
         yield made
 
 
-async def test_trap_9_stream_survives_repeated_certificate_renewals(tunnel):
+@pytest.mark.invariant("expiry")
+async def test_stream_survives_repeated_certificate_renewals(tunnel):
     for hours in (2, 3, 4):
         await tunnel.renew(tunnel.web, tunnel.orders, ttl=timedelta(hours=hours))
         await tunnel.go_to((hours - 0.5) * HOUR_S)
@@ -82,8 +83,9 @@ async def test_connection_closes_at_expiry_if_one_side_did_not_renew(tunnel, ren
     assert cuts(engine)["certificate_expired"] == 1
 
 
+@pytest.mark.invariant("revocation")
 @pytest.mark.parametrize("judge, judged", [("web", "orders"), ("orders", "web")])
-async def test_trap_4_revoking_renewed_certificate_closes_connection(tunnel, judge, judged):
+async def test_revoking_renewed_certificate_closes_connection(tunnel, judge, judged):
     await tunnel.renew(tunnel.web, tunnel.orders)
     await tunnel.go_to(2 * HOUR_S)
     judge, tls = getattr(tunnel, judge), getattr(tunnel, judged)._tls
@@ -93,7 +95,8 @@ async def test_trap_4_revoking_renewed_certificate_closes_connection(tunnel, jud
     assert cuts(judge)["untrusted"] == 1
 
 
-async def test_trap_18_deny_ends_stream_after_certificate_renewal(tunnel):
+@pytest.mark.invariant("deny")
+async def test_deny_ends_stream_after_certificate_renewal(tunnel):
     await tunnel.renew(tunnel.web, tunnel.orders)
     await tunnel.go_to(2 * HOUR_S)
     tunnel.orders.swap_snapshot(with_rules(tunnel.orders.snapshot, Rule("no", "web", DOMAIN, "", False)))
@@ -105,11 +108,12 @@ def binding(wire):
     return wire.transport.get_extra_info("ssl_object").get_channel_binding()
 
 
+@pytest.mark.invariant("expiry")
 @pytest.mark.parametrize(
     "sent",
     ["sound", "of another connection", "of the other role", "of another service", "old key", "cut", "empty"],
 )
-async def test_trap_9_stolen_old_key_cannot_keep_connection_open_past_certificate_expiry(mesh, app, sent):
+async def test_stolen_old_key_cannot_keep_connection_open_past_certificate_expiry(mesh, app, sent):
     engine = await mesh.engine(mesh.snapshot("orders", app=Address("127.0.0.1", app.port)))
     old, new = mesh.tls("web"), mesh.tls("web", ttl=LATER).svid
     hello = PREFACE + settings((SIDECAR, 1))

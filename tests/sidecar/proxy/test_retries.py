@@ -94,7 +94,8 @@ async def test_retries_try_every_instance_before_repeating_one(world: World) -> 
     assert [await calls.status() for _ in range(10)] == ["0"] * 10
 
 
-async def test_trap_17_no_retry_after_response_headers(world: World) -> None:
+@pytest.mark.invariant("retries")
+async def test_no_retry_after_response_headers(world: World) -> None:
     def begins_and_fails(wire: Wire, sid: int) -> None:
         wire.headers(sid, ((":status", "200"), ("content-type", "application/grpc")))
         wire.headers(sid, (("grpc-status", "14"),), end=True)
@@ -105,7 +106,8 @@ async def test_trap_17_no_retry_after_response_headers(world: World) -> None:
     assert len(world.peers[0].seen) == 1
 
 
-async def test_trap_17_no_retry_after_interim_response(world: World) -> None:
+@pytest.mark.invariant("retries")
+async def test_no_retry_after_interim_response(world: World) -> None:
     def hints_and_fails(wire: Wire, sid: int) -> None:
         wire.headers(sid, ((":status", "103"),))
         wire.headers(sid, ((":status", "503"),), end=True)
@@ -114,7 +116,8 @@ async def test_trap_17_no_retry_after_interim_response(world: World) -> None:
     assert [block[":status"] for block in (await calls.make(get())).blocks] == ["103", "503"]
 
 
-async def test_trap_17_body_over_buffer_limit_is_not_retried(world: World) -> None:
+@pytest.mark.invariant("retries")
+async def test_body_over_buffer_limit_is_not_retried(world: World) -> None:
     calls = await world.calls(
         in_turn(refuses(14), serves()), retry=on(RetryOn.UNAVAILABLE, body_bytes_max=2000)
     )

@@ -57,7 +57,8 @@ async def test_route_receives_matching_requests(versions: Versions, case: str) -
     assert [await served_by(calls, fields) for fields in (inside, outside, inside)] == ["v2", "v1", "v2"]
 
 
-async def test_trap_11_route_cache_key_includes_matched_headers(versions: Versions) -> None:
+@pytest.mark.invariant("caches")
+async def test_route_cache_key_includes_matched_headers(versions: Versions) -> None:
     """The header comes as a literal that callers vary, which otherwise stays beside the memoised head."""
     match = HttpMatch(headers=(HeaderMatch("x-request-id", TextKind.EXACT, "b"),))
     calls = await versions.calls(to(V2, match), to(V1))

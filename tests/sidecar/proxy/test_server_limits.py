@@ -25,12 +25,13 @@ def padded(fields, size):
     return (*fields, ("x-pad", "x" * (size - used)))
 
 
+@pytest.mark.invariant("isolation")
 @pytest.mark.parametrize(
     ("fields", "refusal"),
     [(grpc(), "8"), (get("/orders/" + "7" * 500), "431"), ((*grpc(), *[("a", "")] * 40), "8")],
     ids=["grpc", "long path", "many fields"],
 )
-async def test_trap_65_only_a_head_above_the_announced_limit_is_refused(plain: Plain, fields, refusal):
+async def test_only_a_head_above_the_announced_limit_is_refused(plain: Plain, fields, refusal):
     calls = Calls(await plain.caller())
     assert await calls.status(padded(fields, LIMIT + 1)) == refusal  # it has waited for the SETTINGS
     largest = calls.begin(padded(fields, LIMIT))
@@ -61,7 +62,8 @@ async def test_refusal_names_the_limit_and_says_nothing_of_the_instance(app):
         assert target["instances"][0]["state"] == "serving"
 
 
-async def test_trap_65_connection_that_a_server_ends_carries_only_one_service(mesh, app, monkeypatch):
+@pytest.mark.invariant("isolation")
+async def test_connection_that_a_server_ends_carries_only_one_service(mesh, app, monkeypatch):
     monkeypatch.setattr(endpoint, "CALLERS_MAX", 2)
     orders = await mesh.engine(mesh.snapshot("orders", app=Address("127.0.0.1", app.port)))
     callers = []

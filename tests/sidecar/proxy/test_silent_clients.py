@@ -81,8 +81,9 @@ async def test_http2_is_detected_after_client_is_initially_idle(why: str) -> Non
         wire.close()
 
 
+@pytest.mark.invariant("bypass")
 @pytest.mark.parametrize("why", ["a router", "permissions"])
-async def test_trap_14_non_http_data_from_initially_idle_client_is_rejected(why: str) -> None:
+async def test_non_http_data_from_initially_idle_client_is_rejected(why: str) -> None:
     async with _only_http(why) as there, calling(there.port) as (reader, writer):
         await _is_awaited(there)
         writer.write(b"*1\r\n$4\r\nPING\r\n")

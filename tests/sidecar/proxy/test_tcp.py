@@ -81,7 +81,8 @@ async def test_denied_tcp_connection_never_reaches_app() -> None:
         assert not met
 
 
-async def test_trap_14_raw_tcp_is_rejected_by_service_with_l7_rules() -> None:
+@pytest.mark.invariant("bypass")
+async def test_raw_tcp_is_rejected_by_service_with_l7_rules() -> None:
     async with raw_app(_echo) as app, pair(app, parsed_only=True) as there:
         assert await _cut(there)
         series = there.orders.inbound.telemetry.all_series.values()
@@ -90,18 +91,21 @@ async def test_trap_14_raw_tcp_is_rejected_by_service_with_l7_rules() -> None:
         assert await _cut(there)
 
 
-async def test_trap_14_raw_tcp_is_rejected_by_upstream_with_l7_routes() -> None:
+@pytest.mark.invariant("bypass")
+async def test_raw_tcp_is_rejected_by_upstream_with_l7_routes() -> None:
     async with raw_app(_echo) as app, pair(app, featured=True) as there:
         assert await _cut(there)
         assert there.web.outbound["orders"].conn_stats.refused == {"not_parsed": 1}
 
 
-async def test_trap_14_http_upstream_never_falls_back_to_raw_tcp() -> None:
+@pytest.mark.invariant("bypass")
+async def test_http_upstream_never_falls_back_to_raw_tcp() -> None:
     async with raw_app(_echo) as app, pair(app, protocol=Protocol.HTTP) as there:
         assert (await there.ask(b"\0\1 binary\r\n\r\n")).startswith(b"HTTP/1.1 400 ")
 
 
-async def test_trap_18_deny_closes_open_connection() -> None:
+@pytest.mark.invariant("deny")
+async def test_deny_closes_open_connection() -> None:
     async with raw_app(_echo) as app, pair(app) as there:
         reader, writer = await _open(there)
         writer.write(PING)
@@ -113,7 +117,8 @@ async def test_trap_18_deny_closes_open_connection() -> None:
         await until(lambda: not there.orders.apps.tcp.connections(), "the application is told")
 
 
-async def test_trap_14_new_l7_rules_close_open_tcp_connection() -> None:
+@pytest.mark.invariant("bypass")
+async def test_new_l7_rules_close_open_tcp_connection() -> None:
     async with raw_app(_echo) as app, pair(app) as there:
         reader, writer = await _open(there)
         writer.write(PING)
@@ -132,7 +137,8 @@ async def test_connection_closes_when_app_is_unreachable() -> None:
         assert await _cut(there)
 
 
-async def test_trap_15_stalled_reader_buffers_at_most_one_flow_control_window() -> None:
+@pytest.mark.invariant("backpressure")
+async def test_stalled_reader_buffers_at_most_one_flow_control_window() -> None:
     async def pours(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(ConnectionError):
             for _ in range(1000):

@@ -41,6 +41,7 @@ async def test_grpc_timeout_is_honoured(world: World) -> None:
     world.check_nothing_left()
 
 
+@pytest.mark.invariant("measurement")
 @pytest.mark.parametrize(
     ("fields", "waited_s", "status"),
     [
@@ -50,9 +51,7 @@ async def test_grpc_timeout_is_honoured(world: World) -> None:
         (get(grpc_timeout="1000S"), 990, 1),
     ],
 )
-async def test_trap_47_cancellation_at_deadline_is_counted_as_deadline_exceeded(
-    world, fields, waited_s, status
-):
+async def test_cancellation_at_deadline_is_counted_as_deadline_exceeded(world, fields, waited_s, status):
     calls = await world.calls(silent)
     sid = calls.begin(fields)
     await until(lambda: world.peers[0].seen, "the instance has the call")

@@ -86,8 +86,9 @@ async def test_periodic_tasks_wake_together_regardless_of_start_time() -> None:
     assert woken == {0.0: [1, 2, 3, 4], 0.3: [1, 2, 3, 4], 0.7: [2, 3, 4], 0.4: [2, 4]}
 
 
+@pytest.mark.invariant("liveness")
 @pytest.mark.parametrize("late_s", [0.4, 0.99, 7.9])
-async def test_trap_51_missed_ticks_are_skipped(late_s: float) -> None:
+async def test_ticks_missed_in_a_stall_are_skipped(late_s: float) -> None:
     """Whoever counts seconds of silence by the beat must have had time to listen in between."""
     await aio.next_tick(1)
     await asyncio.sleep(late_s)

@@ -33,7 +33,8 @@ def test_the_secret_is_not_in_the_repr() -> None:
     assert CREDENTIAL.instance_key in repr(CREDENTIAL)
 
 
-def test_trap_02_credential_file_requires_owner_only_permissions(tmp_path: Path) -> None:
+@pytest.mark.invariant("secrets")
+def test_credential_file_requires_owner_only_permissions(tmp_path: Path) -> None:
     path = tmp_path / "credential.json"
     CREDENTIAL.write(path)
     assert path.stat().st_mode & 0o777 == 0o600

@@ -12,7 +12,8 @@ from weft.kernel.files import read_bounded, read_private, write_private
 from weft.kernel.limits import PRIVATE_FILE_BYTES_MAX
 
 
-def test_trap_02_a_private_file_is_created_and_replaced_with_mode_0600(tmp_path: Path) -> None:
+@pytest.mark.invariant("secrets")
+def test_a_private_file_is_created_and_replaced_with_mode_0600(tmp_path: Path) -> None:
     path = tmp_path / "key"
     path.write_bytes(b"old")
     path.chmod(0o644)
@@ -37,8 +38,9 @@ def test_failed_write_keeps_old_content_and_leaves_no_temp_file(
     assert list(tmp_path.iterdir()) == [path]
 
 
+@pytest.mark.invariant("secrets")
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o660, 0o620])
-def test_trap_02_secret_file_accessible_to_other_users_is_rejected(tmp_path: Path, mode: int) -> None:
+def test_secret_file_accessible_to_other_users_is_rejected(tmp_path: Path, mode: int) -> None:
     path = tmp_path / "key"
     write_private(path, b"secret")
     path.chmod(mode)

@@ -70,7 +70,8 @@ def test_garbage_is_collected_before_gc_freeze() -> None:
     assert Cycle.ended == 1
 
 
-async def test_trap_24_allocation_burst_is_frozen_without_full_collection() -> None:
+@pytest.mark.invariant("event-loop")
+async def test_allocation_burst_is_frozen_without_full_collection() -> None:
     collector, tasks = Collector(), Tasks()
     kept = [[number] for number in range(gc_schedule.BURST_OBJECTS + 50_000)]
     before, frozen = gc.get_stats()[2]["collections"], gc.get_freeze_count()

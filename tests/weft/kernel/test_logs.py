@@ -73,6 +73,7 @@ def test_fields_with_secret_names_are_redacted(field: str) -> None:
     assert "orders" in out.getvalue()
 
 
+@pytest.mark.invariant("secrets")
 @pytest.mark.parametrize(
     "text",
     [
@@ -83,7 +84,7 @@ def test_fields_with_secret_names_are_redacted(field: str) -> None:
         f"-----BEGIN EC PRIVATE KEY-----\n{SECRET}",
     ],
 )
-def test_trap_28_secret_patterns_in_text_are_redacted(text: str) -> None:
+def test_secret_patterns_in_text_are_redacted(text: str) -> None:
     out = io.StringIO()
     logs.configure("info", out)
     structlog.get_logger().info(text, url=text)

@@ -52,13 +52,15 @@ def test_valid_leaf_yields_identity_serial_and_expiry() -> None:
     assert peer.not_after_unix_s == leaf.issued.not_after.timestamp()
 
 
-def test_trap_08_dc2_ca_cannot_issue_dc1_identity() -> None:
+@pytest.mark.invariant("trust-domain")
+def test_dc2_ca_cannot_issue_dc1_identity() -> None:
     forged = DC2.forged("spiffe://dc1.weft/ns/default/dc/dc1/svc/web")
     assert "failed verification" in refused(forged.chain_der)
     assert "failed verification" in refused([*forged.chain_der, DC2.root_der])
 
 
-def test_trap_08_chain_through_cross_signed_foreign_ca_is_rejected() -> None:
+@pytest.mark.invariant("trust-domain")
+def test_chain_through_cross_signed_foreign_ca_is_rejected() -> None:
     crossed = cross_signed(DC2, DC1, "spiffe://dc2.weft")
     forged = DC2.forged("spiffe://dc1.weft/ns/default/dc/dc1/svc/web")
     assert "issuer outside its trust domain: spiffe://dc2.weft" in refused([*forged.chain_der, crossed])
@@ -90,7 +92,8 @@ def test_leaf_under_expired_root_is_rejected() -> None:
     assert "failed verification" in refused(leaf.chain_der, Verifier(old.bundle), NOW)
 
 
-def test_trap_04_a_revoked_serial_is_refused_in_its_own_domain_only() -> None:
+@pytest.mark.invariant("revocation")
+def test_a_revoked_serial_is_refused_in_its_own_domain_only() -> None:
     leaf = DC1.leaf()
     serial = leaf.issued.serial
     assert "revoked" in refused(leaf.chain_der, Verifier(DC1.bundle, frozenset({("dc1.weft", serial)})))

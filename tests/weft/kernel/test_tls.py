@@ -87,25 +87,29 @@ def resumption(accepting: ssl.SSLContext, folder: Path) -> tuple[bool, bool]:
     return True, bool(again.resumed)
 
 
-def test_trap_07_a_session_is_never_resumed(tmp_path: Path) -> None:
+@pytest.mark.invariant("expiry")
+def test_a_session_is_never_resumed(tmp_path: Path) -> None:
     assert resumption(server(), tmp_path) == (False, False)
 
 
-def test_trap_07_resumption_is_detected_when_tickets_are_enabled(tmp_path: Path) -> None:
+@pytest.mark.invariant("expiry")
+def test_resumption_is_detected_when_tickets_are_enabled(tmp_path: Path) -> None:
     careless = server()
     careless.num_tickets = 2
     careless.options &= ~ssl.OP_NO_TICKET
     assert resumption(careless, tmp_path) == (True, True)
 
 
-def test_trap_08_verifier_rejects_cross_domain_certificate_that_openssl_accepts() -> None:
+@pytest.mark.invariant("trust-domain")
+def test_verifier_rejects_cross_domain_certificate_that_openssl_accepts() -> None:
     forged = DC2.forged("spiffe://dc1.weft/ns/default/dc/dc1/svc/web")
     inbound, _ = shake(server(), client(forged))  # the handshake alone would let it in
     with pytest.raises(UntrustedPeer):
         Verifier(DC1.bundle | DC2.bundle).verify(inbound.chain_der, REAL_NOW)
 
 
-def test_trap_09_new_context_distrusts_removed_root() -> None:
+@pytest.mark.invariant("trust-domain")
+def test_new_context_distrusts_removed_root() -> None:
     assert failure(server(roots=ROOTS), client(DC2.leaf())) == ""
     assert failure(server(roots=[DC1.root_pem]), client(DC2.leaf()))
 
@@ -121,9 +125,8 @@ assert set(os.listdir("/proc/self/fd")) == opened
 """
 
 
-def test_trap_09_private_keys_are_loaded_without_temp_files(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.invariant("secrets")
+def test_private_keys_are_loaded_without_temp_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A new process has no threads of other tests, which could open or close descriptors."""
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     subprocess.run([sys.executable, "-c", LOAD_KEYS], cwd=PROJECT, check=True)

@@ -51,9 +51,10 @@ def test_normal_backoff_applies_far_from_expiry(left_s: float) -> None:
     assert waits == [0.2, 1.6, BACKOFF_MAX_S]
 
 
+@pytest.mark.invariant("rotation")
 @pytest.mark.parametrize("left_s", [10.0, 40.0, TTL_72H])
 @pytest.mark.parametrize("draw", [0.0, 0.5, 0.999999])
-def test_trap_25_root_change_schedules_early_jittered_renewal(left_s: float, draw: float) -> None:
+def test_root_change_schedules_early_jittered_renewal(left_s: float, draw: float) -> None:
     wait_s = renewal_after_rotation(1000.0, 1000.0 + left_s, draw) - 1000.0
     assert wait_s == pytest.approx(draw * min(ROTATION_SPREAD_S, left_s / 4))
 

@@ -154,8 +154,9 @@ PROXIES = (
 )
 
 
+@pytest.mark.invariant("isolation")
 @given(st.data())
-def test_trap_43_denies_and_revocations_apply_even_if_other_resources_are_invalid(data):
+def test_denies_and_revocations_apply_even_if_other_resources_are_invalid(data):
     before = data.draw(st.sampled_from(PROXIES)) | {"intentions": make.intentions(make.rule("shop", True))}
     last, found = compile_snapshot(before, 1), deepcopy(before)
     for name in data.draw(st.lists(st.sampled_from(sorted(found)), min_size=1, max_size=4, unique=True)):

@@ -248,8 +248,9 @@ NEWER = {
 }
 
 
+@pytest.mark.invariant("versions")
 @pytest.mark.parametrize("what", NEWER)
-async def test_trap_66_backup_of_newer_server_is_saved_whole_and_verified_in_part(
+async def test_backup_of_newer_server_is_saved_whole_and_verified_in_part(
     registry: Guarded, folder: Path, monkeypatch: pytest.MonkeyPatch, capsys: Capture, what: str
 ) -> None:
     change, unverified = NEWER[what]

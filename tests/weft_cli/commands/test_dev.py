@@ -74,7 +74,8 @@ def test_services_checks_intentions_and_ca_survive_restart(tmp_path: Path) -> No
         assert dev.passing("web") == []
 
 
-def test_trap_2_data_dir_files_have_owner_only_permissions(tmp_path: Path) -> None:
+@pytest.mark.invariant("secrets")
+def test_data_dir_files_have_owner_only_permissions(tmp_path: Path) -> None:
     with running_dev(data_dir=tmp_path / "data"):
         files = [path for path in (tmp_path / "data").rglob("*") if path.is_file()]
         assert {"operator.key", "server.key", "server-root.pem"} <= {path.name for path in files}
@@ -82,7 +83,8 @@ def test_trap_2_data_dir_files_have_owner_only_permissions(tmp_path: Path) -> No
             assert not stat.S_IMODE(path.stat().st_mode) & 0o077 or path.name == "FORMAT", path
 
 
-def test_trap_1_dev_listens_on_loopback_only() -> None:
+@pytest.mark.invariant("loopback")
+def test_dev_listens_on_loopback_only() -> None:
     with running_dev() as dev:
         held = open_files(dev.process.pid)
         listening = [

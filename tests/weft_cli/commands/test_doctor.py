@@ -31,7 +31,8 @@ def test_json_format_lists_findings(capsys: pytest.CaptureFixture[str]) -> None:
     assert all(it["Text"] for it in found)
 
 
-def test_trap_05_doctor_warns_that_loopback_upstreams_are_open_to_local_users(
+@pytest.mark.invariant("loopback")
+def test_doctor_warns_that_loopback_upstreams_are_open_to_local_users(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     program.run(["doctor"])

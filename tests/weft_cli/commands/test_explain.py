@@ -229,7 +229,8 @@ def test_api_rejects_unexplainable_request_with_reason(
     assert found == status and message in text.decode()
 
 
-def test_trap_66_settings_of_a_newer_server_are_ignored_with_a_warning(fake, capsys):
+@pytest.mark.invariant("versions")
+def test_settings_of_a_newer_server_are_ignored_with_a_warning(fake, capsys):
     fake.answers({"Index": 1, "Resources": [{"name": "proxy", "proxy": {"service": "web", "quota": 1}}]})
     with patch("sidecar.policy.explain_request.ProxyView", lambda _, resources: list(resources)):
         (resource,) = explain._fetch_proxy_view(ApiClient(fake.address), "web", "", "")

@@ -121,7 +121,8 @@ async def test_the_gateways_of_both_clusters_are_shown(pair: Pair, explain) -> N
         await says(explain, line, east, "web", "orders@west")
 
 
-async def test_trap_41_consul_service_cannot_be_exported() -> None:
+@pytest.mark.invariant("exports")
+async def test_consul_service_cannot_be_exported() -> None:
     async with running_registry() as client:
         entry = {
             "Kind": "exported-services",

@@ -70,7 +70,8 @@ async def test_listener_on_other_address_is_reported():
     assert "listens on 127.0.0.2:" in verdict.note
 
 
-async def test_trap_60_app_with_full_backlog_is_healthy():
+@pytest.mark.invariant("ejection")
+async def test_app_with_full_backlog_is_healthy():
     with listening("127.0.0.1", backlog=0) as server, socket.create_connection(server.getsockname()):
         assert all(it.is_full for it in listeners(server.getsockname()[1]))
         assert (await check(server.getsockname()[1], Checks())).is_healthy

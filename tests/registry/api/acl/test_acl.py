@@ -151,7 +151,8 @@ async def test_a_changed_policy_is_in_force_at_the_next_request(guarded: Client)
     )
 
 
-async def test_trap_26_blocking_query_rechecks_token_before_responding(guarded: Client) -> None:
+@pytest.mark.invariant("rights")
+async def test_blocking_query_rechecks_token_before_responding(guarded: Client) -> None:
     management = await bootstrap(guarded)
     rules = 'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }'
     await make(guarded, management, "/v1/acl/policy", {"Name": "p", "Rules": rules})

@@ -44,7 +44,8 @@ def test_monitor_rejects_invalid_log_level_and_duration(dev: Dev) -> None:
     assert dev.call("GET", "/v1/agent/monitor?seconds=0")[0] == 400
 
 
-def test_trap_28_monitor_stream_contains_no_secret(dev: Dev) -> None:
+@pytest.mark.invariant("secrets")
+def test_monitor_stream_contains_no_secret(dev: Dev) -> None:
     url = f"http://{dev.http}/v1/agent/monitor?loglevel=debug&seconds=1&token=hidden-secret"
     with urllib.request.urlopen(url, timeout=20) as answer:
         dev.call("GET", "/v1/agent/self?token=hidden-secret")

@@ -102,7 +102,8 @@ async def test_hash_blocking_query_returns_when_service_changes(client: Client) 
     assert json.loads(body)["ContentHash"] == headers["X-Consul-ContentHash"]
 
 
-async def test_trap_26_hash_blocking_query_rechecks_token() -> None:
+@pytest.mark.invariant("rights")
+async def test_hash_blocking_query_rechecks_token() -> None:
     async with running_registry(acl=AclSettings()) as client:
         secret = json.loads((await client.call("PUT", "/v1/acl/bootstrap"))[2])["SecretID"]
         web = {"ServiceIdentities": [{"ServiceName": "web"}]}

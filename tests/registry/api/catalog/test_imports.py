@@ -44,7 +44,8 @@ async def pair():
         yield east, west
 
 
-async def test_trap_29_reads_never_mix_local_and_imported_data(pair):
+@pytest.mark.invariant("peer-names")
+async def test_reads_never_mix_local_and_imported_data(pair):
     east, _ = pair
     for path in READS:
         assert "west" not in json.dumps(await east.get(f"/v1/{path}"))

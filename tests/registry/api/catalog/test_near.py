@@ -47,7 +47,8 @@ async def test_sort_order_depends_on_near_node(client: Client) -> None:
     assert {row["Node"] for row in found} == {"far", "n1", "near", "unknown", client.registry.node}
 
 
-async def test_trap_26_coordinate_change_invalidates_sorted_response(client: Client) -> None:
+@pytest.mark.invariant("caches")
+async def test_coordinate_change_invalidates_sorted_response(client: Client) -> None:
     path = "/v1/health/service/web?near=_agent"
     assert [row["Service"]["ID"] for row in await client.get(path)] == ["here", "near", "far", "unknown"]
     index = await client.index(path)

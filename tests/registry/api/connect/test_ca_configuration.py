@@ -82,7 +82,8 @@ async def test_unsupported_setting_is_rejected_with_its_name(client: Client, bod
     await refused(client, body, said)
 
 
-async def test_trap_25_only_one_root_rotation_runs_at_a_time(client: Client) -> None:
+@pytest.mark.invariant("rotation")
+async def test_only_one_root_rotation_runs_at_a_time(client: Client) -> None:
     before = (await client.get("/v1/connect/ca/roots"))["ActiveRootID"]
     await client.put(f"{PATH}?rotate", {})
     log = client.registry.log

@@ -39,7 +39,8 @@ async def test_pretty_output_has_four_space_indent_and_trailing_newline(client: 
     assert (compact, pretty) == (b'["dc1"]', b'[\n    "dc1"\n]\n')
 
 
-async def test_trap_24_large_response_is_compressed_off_event_loop(client: Client, monkeypatch) -> None:
+@pytest.mark.invariant("event-loop")
+async def test_large_response_is_compressed_off_event_loop(client: Client, monkeypatch) -> None:
     threads, compressobj = set(), zlib.compressobj
 
     def noted(*arguments, **options):
@@ -147,7 +148,8 @@ async def test_oversized_body_returns_413_and_registers_nothing(client: Client) 
     assert await client.get("/v1/agent/services") == {}
 
 
-async def test_trap_1_host_and_origin_are_checked_on_every_path(client: Client) -> None:
+@pytest.mark.invariant("loopback")
+async def test_host_and_origin_are_checked_on_every_path(client: Client) -> None:
     for path in ("/v1/agent/services", "/v1/nothing", "/"):
         assert (await client.call("GET", path, Host="evil.example:8500"))[0] == 403
     status, _, _ = await client.call(
@@ -157,7 +159,8 @@ async def test_trap_1_host_and_origin_are_checked_on_every_path(client: Client) 
     assert await client.get("/v1/agent/services") == {}
 
 
-async def test_trap_28_token_in_query_string_is_never_logged(
+@pytest.mark.invariant("secrets")
+async def test_token_in_query_string_is_never_logged(
     client: Client, capfd: pytest.CaptureFixture[str]
 ) -> None:
     for path in (

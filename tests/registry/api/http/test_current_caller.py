@@ -1,4 +1,4 @@
-"""On an agent, what is parked or still being answered hears of a token that was withdrawn (trap 26)."""
+"""On an agent, what is parked or still being answered hears of a token that was withdrawn."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -71,8 +71,9 @@ async def pair(folder: Path, down_policy: DownPolicy = DownPolicy.EXTEND_CACHE) 
             await agent.close()
 
 
+@pytest.mark.invariant("rights")
 @pytest.mark.parametrize("path", ["/v1/agent/monitor?loglevel=err", "/v1/agent/metrics/stream"])
-async def test_trap_26_token_revocation_ends_agent_stream(tmp_path: Path, path: str) -> None:
+async def test_token_revocation_ends_agent_stream(tmp_path: Path, path: str) -> None:
     async with pair(tmp_path) as it, it.server.http.get(it.url(path), headers=it.headers) as answer:
         assert answer.status == 200
         await it.withdraw()
@@ -96,9 +97,8 @@ async def test_stream_ends_cleanly_when_token_cannot_be_rechecked(
         await answer.read()
 
 
-async def test_trap_26_blocking_service_read_rechecks_token(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.invariant("rights")
+async def test_blocking_service_read_rechecks_token(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(callers, "FRESH_S", 0.0)  # no answer of a server is of any worth after it
     async with pair(tmp_path) as it, _tasks() as tasks:
         await it.register(1)

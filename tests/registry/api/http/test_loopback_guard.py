@@ -1,4 +1,4 @@
-"""Trap 1: a loopback listener serves this machine's programs, and no web page."""
+"""A loopback listener serves this machine's programs, and no web page."""
 
 import ipaddress
 
@@ -10,11 +10,13 @@ from registry.api.http.errors import Forbidden
 from registry.api.http.loopback_guard import check_host_and_origin, is_loopback_host
 
 
+@pytest.mark.invariant("loopback")
 @pytest.mark.parametrize("host", ["127.0.0.1:8500", "localhost", "LOCALHOST:1", "[::1]:8500", "127.0.0.53"])
-def test_trap_1_loopback_hosts_are_served(host: str) -> None:
+def test_loopback_hosts_are_served(host: str) -> None:
     check_host_and_origin({"Host": host})
 
 
+@pytest.mark.invariant("loopback")
 @pytest.mark.parametrize(
     "host",
     [
@@ -28,19 +30,21 @@ def test_trap_1_loopback_hosts_are_served(host: str) -> None:
         "localhost:x",
     ],
 )
-def test_trap_1_dns_rebinding_host_is_rejected(host: str) -> None:
+def test_dns_rebinding_host_is_rejected(host: str) -> None:
     with pytest.raises(Forbidden):
         check_host_and_origin({"Host": host})
 
 
+@pytest.mark.invariant("loopback")
 @pytest.mark.parametrize(
     "headers", [{}, {"Host": "", "Origin": "http://"}, {"Host": "", "sec-fetch-mode": "navigate"}]
 )
-def test_trap_1_missing_host_or_empty_browser_host_is_rejected(headers: dict[str, str]) -> None:
+def test_missing_host_or_empty_browser_host_is_rejected(headers: dict[str, str]) -> None:
     with pytest.raises(Forbidden):
         check_host_and_origin(headers)
 
 
+@pytest.mark.invariant("loopback")
 @pytest.mark.parametrize(
     "extra",
     [
@@ -50,20 +54,22 @@ def test_trap_1_missing_host_or_empty_browser_host_is_rejected(headers: dict[str
         {"Sec-Fetch-Site": "cross-site"},
     ],
 )
-def test_trap_1_cross_origin_request_is_rejected(extra: dict[str, str]) -> None:
+def test_cross_origin_request_is_rejected(extra: dict[str, str]) -> None:
     with pytest.raises(Forbidden):
         check_host_and_origin({"Host": "127.0.0.1:8500", **extra})
 
 
-def test_trap_1_same_origin_request_is_served() -> None:
+@pytest.mark.invariant("loopback")
+def test_same_origin_request_is_served() -> None:
     check_host_and_origin(
         {"Host": "127.0.0.1:8500", "Origin": "http://127.0.0.1:8500", "Sec-Fetch-Site": "same-origin"}
     )
 
 
+@pytest.mark.invariant("loopback")
 @given(st.text(max_size=40) | st.from_regex(r"\A[\[\]0-9a-f.:lochst%]{1,30}\Z"))
 @pytest.mark.system
-def test_trap_1_host_check_accepts_only_loopback_names(host: str) -> None:
+def test_host_check_accepts_only_loopback_names(host: str) -> None:
     if is_loopback_host(host):
         name = host[1:].partition("]")[0] if host.startswith("[") else host.partition(":")[0]
         assert name.lower() == "localhost" or ipaddress.ip_address(name).is_loopback

@@ -44,7 +44,8 @@ def test_response_is_cached_until_its_data_changes() -> None:
     assert len(kept) == 0
 
 
-def test_trap_11_cache_key_includes_everything_that_affects_response() -> None:
+@pytest.mark.invariant("caches")
+def test_cache_key_includes_everything_that_affects_response() -> None:
     different = [
         key(),
         key(name="db"),
@@ -90,7 +91,8 @@ def test_only_catalog_reads_are_cached() -> None:
     assert all(route.method == "GET" for route in ROUTES if route.is_cached)
 
 
-async def test_trap_26_cached_response_is_not_shared_with_weaker_token() -> None:
+@pytest.mark.invariant("caches")
+async def test_cached_response_is_not_shared_with_weaker_token() -> None:
     async with running_registry(acl=AclSettings()) as client:
         _, _, body = await client.call("PUT", "/v1/acl/bootstrap")
         management = json.loads(body)["SecretID"]

@@ -1,4 +1,4 @@
-"""Whatever waits, or takes long, answers by the token as it is at the end (trap 26)."""
+"""Whatever waits, or takes long, answers by the token as it is at the end."""
 
 import asyncio
 import gzip
@@ -80,9 +80,10 @@ async def _expire(it: Guarded, _token: dict[str, Any]) -> None:
     authenticator._now_ms = lambda: int((time.time() + 7200) * 1000)
 
 
+@pytest.mark.invariant("rights")
 @pytest.mark.parametrize("end", [_delete, _expire])
 @pytest.mark.parametrize(("path", "wake"), PARKED)
-async def test_trap_26_blocking_query_fails_after_token_deletion_or_expiry(
+async def test_blocking_query_fails_after_token_deletion_or_expiry(
     it: Guarded,
     monkeypatch: pytest.MonkeyPatch,
     path: str,
@@ -97,7 +98,8 @@ async def test_trap_26_blocking_query_fails_after_token_deletion_or_expiry(
     assert (status, text) == (403, "ACL not found")
 
 
-async def test_trap_26_blocking_leaf_query_fails_after_policy_change(
+@pytest.mark.invariant("rights")
+async def test_blocking_leaf_query_fails_after_policy_change(
     it: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     token = await it.token(RULES)
@@ -111,7 +113,8 @@ async def test_trap_26_blocking_leaf_query_fails_after_policy_change(
     assert "PRIVATE KEY" not in text
 
 
-async def test_trap_26_leaf_is_withheld_if_token_is_deleted_during_signing(
+@pytest.mark.invariant("rights")
+async def test_leaf_is_withheld_if_token_is_deleted_during_signing(
     it: Guarded, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     token = await it.token(RULES)
@@ -126,8 +129,9 @@ async def test_trap_26_leaf_is_withheld_if_token_is_deleted_during_signing(
     assert await it.call("GET", LEAF, None, token["SecretID"]) == (403, "ACL not found")
 
 
+@pytest.mark.invariant("rights")
 @pytest.mark.parametrize("path", ["/v1/kv/a", "/v1/snapshot"])
-async def test_trap_26_write_fails_if_token_is_deleted_during_upload(it: Guarded, path: str) -> None:
+async def test_write_fails_if_token_is_deleted_during_upload(it: Guarded, path: str) -> None:
     token = await it.token('key_prefix "" { policy = "write" } acl = "write"')
 
     async def body() -> AsyncIterator[bytes]:
@@ -141,8 +145,9 @@ async def test_trap_26_write_fails_if_token_is_deleted_during_upload(it: Guarded
     assert (await it.call("GET", "/v1/kv/a?raw"))[1] == '"1"'
 
 
+@pytest.mark.invariant("rights")
 @pytest.mark.parametrize("is_file", [True, False])
-async def test_trap_26_token_revocation_stops_streaming_response(is_file: bool) -> None:
+async def test_token_revocation_stops_streaming_response(is_file: bool) -> None:
     """A file that is cut short breaks off, and a stream ends in order."""
     asked: list[int] = []
 

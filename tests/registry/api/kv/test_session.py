@@ -126,7 +126,8 @@ async def test_a_check_that_fails_ends_the_session(client: Client) -> None:
     assert "Session" not in (await client.get("/v1/kv/lock"))[0]
 
 
-async def test_trap_23_unrenewed_session_expires(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.invariant("clocks")
+async def test_unrenewed_session_expires(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("registry.cluster.session_timers.TTL_MULTIPLIER", 0.001)
     session_id = await create(client, {"TTL": "10s"})
     await client.put(f"/v1/kv/lock?acquire={session_id}", b"1")

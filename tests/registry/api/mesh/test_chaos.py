@@ -141,7 +141,8 @@ async def test_stop_condition_counts_real_errors_but_not_injected_ones(client: C
     assert (await one(client, "exp2"))["Status"] == "running"
 
 
-async def test_trap_47_stop_condition_counts_hung_calls(client: Client, monkeypatch) -> None:
+@pytest.mark.invariant("measurement")
+async def test_stop_condition_counts_hung_calls(client: Client, monkeypatch) -> None:
     aggregator, hung = client.registry.aggregator, Tally()
     hung.waiting = 30
     await start(client, Fault={"Delay": {"Fixed": "100ms"}}, StopIf=["error-rate>100%"])

@@ -1,4 +1,4 @@
-"""Trap 47: a call without an answer and a connection that stays open are traffic."""
+"""A call without an answer and a connection that stays open are traffic."""
 
 from functools import partial
 
@@ -55,7 +55,8 @@ async def test_late_cancels_degrade_graph_edge_but_quick_ones_only_if_dominant(m
         assert found["hasty"]["Why"] == "91 of 100 calls were cancelled quickly, without an answer"
 
 
-async def test_trap_47_hung_calls_mark_graph_edge_failing_until_answered(mesh, web):
+@pytest.mark.invariant("measurement")
+async def test_hung_calls_mark_graph_edge_failing_until_answered(mesh, web):
     await mesh.runs(3, (web, told(to("orders", waiting=8))))
     found = await mesh.edge()
     assert found["State"] == "ok" and found["Why"].startswith("8 calls are open, and none has an answer yet")

@@ -191,7 +191,7 @@ async def test_tap_requires_service_write_and_ends_on_token_deletion() -> None:
             await lines.next()
             path = f"/v1/acl/token/{may['AccessorID']}"
             assert (await client.call("DELETE", path, X_Consul_Token=management))[0] == 200
-            assert await lines.rest() == [], "trap 26: the token is gone, and so is the tap"
+            assert await lines.rest() == [], "the token is gone, and so is the tap"
 
 
 async def test_concurrent_taps_per_server_are_limited(client: Client) -> None:

@@ -123,7 +123,8 @@ async def guarded() -> AsyncIterator[Client]:
         yield found
 
 
-async def test_trap_1_creating_join_token_requires_acl_write(guarded: Client) -> None:
+@pytest.mark.invariant("rights")
+async def test_creating_join_token_requires_acl_write(guarded: Client) -> None:
     for method, path in (
         ("PUT", "/v1/join-token"),
         ("DELETE", "/v1/join-token/0123456789abcdef"),

@@ -161,7 +161,8 @@ async def test_graceful_shutdown_releases_leadership_immediately(
 # etcd is full
 
 
-async def test_trap_20_a_full_etcd_refuses_writes_and_serves_reads(tmp_path: Path, opened: Opener) -> None:
+@pytest.mark.invariant("durability")
+async def test_a_full_etcd_refuses_writes_and_serves_reads(tmp_path: Path, opened: Opener) -> None:
     with running_etcd(tmp_path, options=("--quota-backend-bytes", str(4 * 1024 * 1024))) as etcd:
         log = await opened(etcd.url("weft"))
         answered: list[str] = []
@@ -256,7 +257,8 @@ async def test_snapshot_taken_mid_batch_restores_correctly(
 # etcd's history
 
 
-async def test_trap_27_client_detects_replaced_etcd(tmp_path: Path) -> None:
+@pytest.mark.invariant("consistency")
+async def test_client_detects_replaced_etcd(tmp_path: Path) -> None:
     with running_etcd(tmp_path) as etcd:
         told: list[EtcdRolledBack] = []
         raw = Etcd(parse(etcd.url("weft")), told.append)
@@ -279,7 +281,8 @@ async def _answers(etcd: Etcd) -> bool:
     return True
 
 
-async def test_trap_27_log_halts_when_etcd_cluster_is_replaced(tmp_path: Path, opened: Opener) -> None:
+@pytest.mark.invariant("consistency")
+async def test_log_halts_when_etcd_cluster_is_replaced(tmp_path: Path, opened: Opener) -> None:
     with running_etcd(tmp_path) as etcd:
         log = await opened(etcd.url("weft"))
         await log.propose(_write())
@@ -294,7 +297,8 @@ async def test_trap_27_log_halts_when_etcd_cluster_is_replaced(tmp_path: Path, o
                 await refused
 
 
-async def test_trap_27_watch_relists_after_compaction(
+@pytest.mark.invariant("consistency")
+async def test_watch_relists_after_compaction(
     shared: EtcdCluster, opened: Opener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url = shared.url(_prefix())
@@ -324,7 +328,8 @@ async def test_trap_27_watch_relists_after_compaction(
     assert _names(watcher) == {"old", "new"}
 
 
-async def test_trap_27_snapshots_are_chunked_and_truncate_log(
+@pytest.mark.invariant("consistency")
+async def test_snapshots_are_chunked_and_truncate_log(
     shared: EtcdCluster, opened: Opener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     prefix = _prefix()
@@ -358,7 +363,8 @@ async def test_trap_27_snapshots_are_chunked_and_truncate_log(
     assert read_service_names(again.view()) == read_service_names(log.view())
 
 
-async def test_trap_27_a_deposed_leader_writes_no_snapshot(shared: EtcdCluster, opened: Opener) -> None:
+@pytest.mark.invariant("consistency")
+async def test_a_deposed_leader_writes_no_snapshot(shared: EtcdCluster, opened: Opener) -> None:
     prefix = _prefix()
     log = await opened(shared.url(prefix))
     await log.propose(_write())
@@ -378,12 +384,13 @@ async def _append(log: EtcdLog, first: int, *encoded: bytes) -> None:
     )
 
 
+@pytest.mark.invariant("versions")
 @pytest.mark.parametrize(
     ("encoded", "error"),
     [(Command(version=1000).SerializeToString(), UnknownCommand), (b"\xff", LogCorrupt)],
     ids=["unknown", "undecodable"],
 )
-async def test_trap_21_an_unknown_command_halts_every_server(
+async def test_an_unknown_command_halts_every_server(
     shared: EtcdCluster, opened: Opener, encoded: bytes, error: type[Exception]
 ) -> None:
     url = shared.url(_prefix())

@@ -67,7 +67,8 @@ async def test_leader_stays_while_etcd_is_slow(leading) -> None:
         assert etcd.has_lease and lease.epoch
 
 
-async def test_trap_61_leader_that_can_renew_but_not_read_gives_way(leading) -> None:
+@pytest.mark.invariant("progress")
+async def test_leader_that_can_renew_but_not_read_gives_way(leading) -> None:
     etcd, lease = leading
     etcd.reads_fail = True
     await asyncio.sleep(10)

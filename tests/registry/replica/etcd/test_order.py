@@ -30,7 +30,8 @@ def test_batches_are_accepted_once_and_in_order() -> None:
     assert (order.last_index, order.resume) == (4, 5)
 
 
-def test_trap_27_index_gap_between_batches_is_detected() -> None:
+@pytest.mark.invariant("consistency")
+def test_index_gap_between_batches_is_detected() -> None:
     order = Sequencer()
     order.accept_batch(_batch(1))
     with pytest.raises(Gap, match="2 to 4"):
@@ -38,10 +39,9 @@ def test_trap_27_index_gap_between_batches_is_detected() -> None:
     assert order.last_index == 1
 
 
+@pytest.mark.invariant("consistency")
 @given(st.lists(st.integers(1, 5), min_size=1, max_size=12), st.randoms(use_true_random=False))
-def test_trap_27_reordered_and_duplicated_batches_produce_same_log(
-    sizes: list[int], draw: random.Random
-) -> None:
+def test_reordered_and_duplicated_batches_produce_same_log(sizes: list[int], draw: random.Random) -> None:
     batches, first = [], 1
     for size in sizes:
         batches.append(_batch(first, size))
@@ -104,12 +104,14 @@ def test_append_outcome_is_derived_from_transaction_result(
     assert found is verdict
 
 
-def test_trap_27_a_log_that_became_shorter_is_fatal() -> None:
+@pytest.mark.invariant("consistency")
+def test_a_log_that_became_shorter_is_fatal() -> None:
     with pytest.raises(EtcdRolledBack, match="ends with index 3"):
         evaluate_append(_batch(5), succeeded=False, tail=3, writer=None, fenced=False)
 
 
-def test_trap_27_decreasing_etcd_revision_is_fatal() -> None:
+@pytest.mark.invariant("consistency")
+def test_decreasing_etcd_revision_is_fatal() -> None:
     history = History()
     history.check(1, 10, 0)
     history.check(1, 8, 7)  # asked before the other answer came

@@ -43,9 +43,8 @@ async def _fill(log: EtcdLog) -> None:
             await log.propose(_write("wide", meta))
 
 
-async def test_trap_20_a_server_that_starts_with_a_full_etcd_serves_reads(
-    tmp_path: Path, opened: Opener
-) -> None:
+@pytest.mark.invariant("durability")
+async def test_a_server_that_starts_with_a_full_etcd_serves_reads(tmp_path: Path, opened: Opener) -> None:
     with running_etcd(tmp_path, options=SMALL) as etcd:
         before = await opened(etcd.url("weft"))
         await before.propose(_write("web"))
@@ -101,7 +100,8 @@ async def test_idle_watch_fails_over_from_frozen_member(
         await until(lambda: _names(log) == {"web", "db"}, "the watch goes on elsewhere")
 
 
-async def test_trap_61_stuck_watch_hides_no_write_and_is_replaced(
+@pytest.mark.invariant("progress")
+async def test_stuck_watch_hides_no_write_and_is_replaced(
     tmp_path: Path, opened: Opener, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stuck = asyncio.Event()

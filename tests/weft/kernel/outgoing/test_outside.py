@@ -82,16 +82,16 @@ async def test_server_failing_tls_verification_gets_no_request(
 METADATA = ("169.254.169.254", "[fe80::1]", "0.0.0.0", "[::ffff:169.254.169.254]", "100.100.100.200")
 
 
+@pytest.mark.invariant("probes")
 @pytest.mark.parametrize("host", [*METADATA, "[fd00:ec2::254]", "[fd20:ce::254]", "192.0.0.192", "224.0.0.1"])
-async def test_trap_28_cloud_metadata_address_is_not_dialled(host, monkeypatch) -> None:
+async def test_cloud_metadata_address_is_not_dialled(host, monkeypatch) -> None:
     monkeypatch.setattr("weft.kernel.dialling.open_connection", lambda *_, **__: pytest.fail("it dialled"))
     with pytest.raises(FetchFailed, match="a forbidden address"):
         await get(f"https://{host}/keys", PATIENCE_S, MOST)
 
 
-async def test_trap_28_hostname_resolving_to_cloud_metadata_is_rejected(
-    monkeypatch, metadata_address
-) -> None:
+@pytest.mark.invariant("probes")
+async def test_hostname_resolving_to_cloud_metadata_is_rejected(monkeypatch, metadata_address) -> None:
     async def resolved(*_: Any, **__: Any) -> list[Any]:
         return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (metadata_address, 443))]
 

@@ -129,7 +129,8 @@ async def test_unreadable_variable_warns_once_and_connects_directly(get, url, pr
     assert line["error"].startswith("https_proxy names no HTTP proxy")
 
 
-async def test_trap_28_proxy_is_not_asked_for_name_of_metadata(
+@pytest.mark.invariant("probes")
+async def test_forward_proxy_is_not_asked_for_a_name_with_a_metadata_address(
     get, url, proxy, metadata_address, monkeypatch
 ):
     resolve(monkeypatch, metadata_address, name=OUTSIDE_NAME)
@@ -138,9 +139,10 @@ async def test_trap_28_proxy_is_not_asked_for_name_of_metadata(
     assert not proxy.asked
 
 
+@pytest.mark.invariant("probes")
 @pytest.mark.parametrize(
     "host", ["169.254.169.254", "0xa9fea9fe", "::ffff:169.254.169.254", "Metadata.Google.Internal."]
 )
-def test_trap_28_metadata_is_known_without_look_up(host):
+def test_metadata_host_is_refused_without_a_look_up(host):
     with pytest.raises(FetchFailed, match="a forbidden address"):
         routes.check_host(host, ())

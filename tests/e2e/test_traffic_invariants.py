@@ -1,4 +1,4 @@
-"""The rules of the data path that only whole processes can show."""
+"""The invariants of the data path that only whole processes can show."""
 
 import asyncio
 import contextlib
@@ -73,7 +73,8 @@ async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) ->
     await reader.read(1024)
 
 
-async def test_trap_05_app_and_upstream_can_use_restricted_unix_sockets(mesh: Mesh, tmp_path: Path) -> None:
+@pytest.mark.invariant("loopback")
+async def test_app_and_upstream_can_use_restricted_unix_sockets(mesh: Mesh, tmp_path: Path) -> None:
     """Other processes of the machine then need the right user to speak for the application."""
     app_socket, upstream_socket = tmp_path / "app.sock", tmp_path / "upstream.sock"
     app = mesh.processes.start_python(
@@ -101,8 +102,9 @@ async def test_trap_05_app_and_upstream_can_use_restricted_unix_sockets(mesh: Me
     mesh.kill(app)
 
 
+@pytest.mark.invariant("drain")
 @pytest.mark.parametrize("fault", ["mute", "impostor"])
-async def test_trap_10_upstream_that_never_sends_http2_preface_fails_no_call(
+async def test_upstream_that_never_sends_http2_preface_fails_no_call(
     mesh: Mesh, fault: str, tmp_path: Path
 ) -> None:
     """`mute` proves who it is and hangs up; `impostor` proves nothing that counts."""
@@ -128,7 +130,8 @@ async def test_trap_10_upstream_that_never_sends_http2_preface_fails_no_call(
     await in_thread(mesh.registry.deregister, odd.id)
 
 
-async def test_trap_11_cached_authorization_is_not_shared_between_identities(
+@pytest.mark.invariant("caches")
+async def test_cached_authorization_is_not_shared_between_identities(
     mesh: Mesh, pair: Pair, tmp_path: Path
 ) -> None:
     """Memos are warm for the one who may; the other sends identical requests, in turns."""
@@ -146,6 +149,7 @@ async def test_trap_11_cached_authorization_is_not_shared_between_identities(
                         break
 
 
+@pytest.mark.invariant("parsing")
 @pytest.mark.parametrize(
     ("fields", "body"),
     [
@@ -160,7 +164,7 @@ async def test_trap_11_cached_authorization_is_not_shared_between_identities(
     ],
     ids=["host", "content-length", "connection", "transfer-encoding", "crlf", "upper", "pseudo", "te"],
 )
-async def test_trap_13_request_smuggling_headers_never_reach_application(
+async def test_request_smuggling_headers_never_reach_application(
     mesh: Mesh, pair: Pair, fields: list[tuple[str, str]], body: bytes, tmp_path: Path
 ) -> None:
     chain, key = await in_thread(mesh.registry.leaf, "client")
@@ -178,6 +182,7 @@ async def test_trap_13_request_smuggling_headers_never_reach_application(
         assert record is None or (body and fields[0][0] == "content-length" and record["state"] != "done")
 
 
+@pytest.mark.invariant("bypass")
 @pytest.mark.parametrize(
     "noise",
     [
@@ -187,7 +192,7 @@ async def test_trap_13_request_smuggling_headers_never_reach_application(
     ],
     ids=["HTTP/1.1", "zeros", "half HTTP/2"],
 )
-async def test_trap_14_unparseable_bytes_are_rejected_not_proxied_as_tcp(
+async def test_unparseable_bytes_are_rejected_not_proxied_as_tcp(
     mesh: Mesh, vault: Member, noise: bytes, tmp_path: Path
 ) -> None:
     """From a client that may call the service, and that an L4 proxy would let through."""
@@ -205,7 +210,8 @@ async def test_trap_14_unparseable_bytes_are_rejected_not_proxied_as_tcp(
         assert wire.connections == 0
 
 
-async def test_trap_16_sidecar_drain_fails_no_request(mesh: Mesh) -> None:
+@pytest.mark.invariant("drain")
+async def test_sidecar_drain_fails_no_request(mesh: Mesh) -> None:
     """SIGTERM for one of two instances' sidecars, under load and with a stream open."""
     caller, servers = await start(mesh, "drained", 2)
     async with calling(caller.to("drained")) as load, connect(caller.to("drained")) as client:
@@ -229,7 +235,8 @@ async def test_trap_16_sidecar_drain_fails_no_request(mesh: Mesh) -> None:
         assert load.failed == [], load.summary()
 
 
-async def test_trap_16_frequent_goaway_from_app_fails_no_call(mesh: Mesh) -> None:
+@pytest.mark.invariant("drain")
+async def test_frequent_goaway_from_app_fails_no_call(mesh: Mesh) -> None:
     """GOAWAY from the application every half second; what it did not process is sent again."""
     port = free_port()
     app = mesh.processes.start_python(
@@ -259,7 +266,8 @@ async def _bidi_to(client: Client, server: Member) -> Any:
         call.cancel()
 
 
-async def test_trap_17_dead_app_behind_live_sidecar_is_removed_from_load_balancing(mesh: Mesh) -> None:
+@pytest.mark.invariant("ejection")
+async def test_dead_app_behind_live_sidecar_is_removed_from_load_balancing(mesh: Mesh) -> None:
     caller, servers = await start(mesh, "widowed", 3, QUICK)
     async with calling(caller.to("widowed")) as load:
         await load.served_by({server.id for server in servers})
@@ -295,7 +303,8 @@ async def _ask(server: Member, method: str, request: bytes = b"") -> bytes:
         return answer
 
 
-async def test_trap_18_new_deny_intention_closes_open_streams(mesh: Mesh) -> None:
+@pytest.mark.invariant("deny")
+async def test_new_deny_intention_closes_open_streams(mesh: Mesh) -> None:
     caller, _ = await start(mesh, "fickle", 1)
     async with connect(caller.to("fickle")) as client:
         wish = Wish(id=new_id(), hang=True)

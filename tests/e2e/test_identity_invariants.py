@@ -1,4 +1,4 @@
-"""The rules of identity that only whole processes can show. Numbers are those of SECURITY.md's list."""
+"""The invariants of identity that only whole processes can show."""
 
 import asyncio
 import contextlib
@@ -39,26 +39,25 @@ def context_of(identity: Identity, folder: Path) -> ssl.SSLContext:
     return client_context(folder, identity.chain_pem, identity.key_pem)
 
 
-async def test_trap_01_leaf_identity_comes_from_credential_not_csr(mesh: Mesh, pair: Pair) -> None:
+@pytest.mark.invariant("credentials")
+async def test_leaf_identity_comes_from_credential_not_csr(mesh: Mesh, pair: Pair) -> None:
     wanted = pair.client.credential
     other = f"spiffe://{wanted.trust_domain}/ns/default/dc/dc1/svc/matrix"
     identity = await identity_of(mesh, pair.client, claims=[other])
     assert identity.uris == [f"spiffe://{wanted.trust_domain}/ns/default/dc/dc1/svc/client"]
 
 
+@pytest.mark.invariant("credentials")
 @pytest.mark.parametrize("fault", ["none", "empty", "garbage", "stolen secret", "wrong secret"])
-async def test_trap_01_certificate_signing_requires_instance_credential(
-    mesh: Mesh, pair: Pair, fault: str
-) -> None:
+async def test_certificate_signing_requires_instance_credential(mesh: Mesh, pair: Pair, fault: str) -> None:
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await sign(mesh, _metadata(pair, fault), csr())
     assert caught.value.code() is UNAUTHENTICATED
 
 
+@pytest.mark.invariant("credentials")
 @pytest.mark.parametrize("fault", ["none", "empty", "garbage", "stolen secret", "wrong secret"])
-async def test_trap_01_config_subscription_requires_instance_credential(
-    mesh: Mesh, pair: Pair, fault: str
-) -> None:
+async def test_config_subscription_requires_instance_credential(mesh: Mesh, pair: Pair, fault: str) -> None:
     assert await in_thread(_subscribe, mesh, _metadata(pair, fault)) is UNAUTHENTICATED
 
 
@@ -86,7 +85,8 @@ def _metadata(pair: Pair, fault: str) -> tuple[tuple[str, str], ...]:
     return (replace(own, secret="A" * 43).metadata(),)
 
 
-def test_trap_02_world_readable_credential_file_is_rejected(mesh: Mesh, pair: Pair) -> None:
+@pytest.mark.invariant("secrets")
+def test_world_readable_credential_file_is_rejected(mesh: Mesh, pair: Pair) -> None:
     exposed = mesh.folder / "exposed.json"
     exposed.write_bytes(pair.client.credential_path.read_bytes())
     exposed.chmod(0o644)
@@ -99,7 +99,8 @@ def test_trap_02_world_readable_credential_file_is_rejected(mesh: Mesh, pair: Pa
     assert pair.client.credential.secret not in said
 
 
-def test_trap_02_sidecar_state_files_are_owner_only(mesh: Mesh) -> None:
+@pytest.mark.invariant("secrets")
+def test_sidecar_state_files_are_owner_only(mesh: Mesh) -> None:
     member = mesh.add("keeper", app_port=free_port(), sidecar=False)
     state = mesh.folder / "keeper-state"
     mesh.start_sidecar(member, "--state-dir", str(state))
@@ -109,12 +110,14 @@ def test_trap_02_sidecar_state_files_are_owner_only(mesh: Mesh) -> None:
         assert path.stat().st_mode & 0o077 == 0, f"{path} is open to others"
 
 
-def test_trap_02_leaf_endpoint_returns_private_key(mesh: Mesh) -> None:
+@pytest.mark.invariant("secrets")
+def test_leaf_endpoint_returns_private_key(mesh: Mesh) -> None:
     chain, key = mesh.registry.leaf("client")
     assert "BEGIN CERTIFICATE" in chain and "PRIVATE KEY" in key
 
 
-async def test_trap_03_registry_certificate_uses_separate_root(mesh: Mesh, pair: Pair) -> None:
+@pytest.mark.invariant("server-identity")
+async def test_registry_certificate_uses_separate_root(mesh: Mesh, pair: Pair) -> None:
     host, port = mesh.grpc_address.rsplit(":", 1)
     registry_root = pair.client.credential.registry_ca_pem
     mesh_roots = await in_thread(mesh.registry.roots_pem)
@@ -129,9 +132,8 @@ async def test_trap_03_registry_certificate_uses_separate_root(mesh: Mesh, pair:
                 await writer.wait_closed()
 
 
-async def test_trap_04_revoked_instance_can_neither_connect_nor_get_new_leaf(
-    mesh: Mesh, tmp_path: Path
-) -> None:
+@pytest.mark.invariant("revocation")
+async def test_revoked_instance_can_neither_connect_nor_get_new_leaf(mesh: Mesh, tmp_path: Path) -> None:
     server = mesh.add("lender")
     thief = mesh.add("thief", app_port=free_port(), sidecar=False)
     await in_thread(mesh.registry.intend, "thief", "lender", "allow")
@@ -150,8 +152,9 @@ async def test_trap_04_revoked_instance_can_neither_connect_nor_get_new_leaf(
     assert caught.value.code() is UNAUTHENTICATED
 
 
+@pytest.mark.invariant("revocation")
 @pytest.mark.parametrize("how", ["revoked", "deregistered"])
-async def test_trap_04_sidecar_of_revoked_instance_exits(mesh: Mesh, how: str) -> None:
+async def test_sidecar_of_revoked_instance_exits(mesh: Mesh, how: str) -> None:
     server = mesh.add(f"host-{how}")
     leaver = mesh.add(f"leaver-{how}", upstreams=[server.service], app_port=free_port())
     await in_thread(mesh.registry.intend, leaver.service, server.service, "allow")
@@ -171,7 +174,8 @@ async def test_trap_04_sidecar_of_revoked_instance_exits(mesh: Mesh, how: str) -
     assert leaver.credential.secret not in leaver.running.said()
 
 
-async def test_trap_06_sidecar_replaces_forged_xfcc_header(mesh: Mesh, pair: Pair) -> None:
+@pytest.mark.invariant("caller")
+async def test_sidecar_replaces_forged_xfcc_header(mesh: Mesh, pair: Pair) -> None:
     forged = "By=spiffe://evil;URI=spiffe://evil/ns/default/dc/dc1/svc/root"
     async with connect(pair.target) as client:
         wish = Wish(id=new_id())
@@ -183,7 +187,8 @@ async def test_trap_06_sidecar_replaces_forged_xfcc_header(mesh: Mesh, pair: Pai
     assert f"URI=spiffe://{pair.client.credential.trust_domain}/ns/default/dc/dc1/svc/client" in values[0]
 
 
-async def test_trap_07_tls_session_is_never_resumed(mesh: Mesh, pair: Pair, tmp_path: Path) -> None:
+@pytest.mark.invariant("expiry")
+async def test_tls_session_is_never_resumed(mesh: Mesh, pair: Pair, tmp_path: Path) -> None:
     chain, key = await in_thread(mesh.registry.leaf, "client")
     context = client_context(tmp_path, chain.encode(), key.encode())
     async with raw_connection(pair.server.public_port, context) as client:
@@ -229,12 +234,11 @@ def own_ca_context(mesh: Mesh, folder: Path, begun_ago: timedelta, ttl: timedelt
     return client_context(folder, chain_to_pem([issued.leaf_der]), private_pem(key))
 
 
+@pytest.mark.invariant("trust-domain")
 @pytest.mark.parametrize(
     "kind", ["plaintext", "no certificate", "another trust domain", "another CA for our name", "expired"]
 )
-async def test_trap_08_untrusted_peer_never_reaches_app(
-    mesh: Mesh, vault: Member, kind: str, tmp_path: Path
-) -> None:
+async def test_untrusted_peer_never_reaches_app(mesh: Mesh, vault: Member, kind: str, tmp_path: Path) -> None:
     context = await in_thread(strange_context, mesh, kind, tmp_path)
     async with tripwire(vault.app_port) as wire:
         with pytest.raises(Refused):
@@ -244,10 +248,9 @@ async def test_trap_08_untrusted_peer_never_reaches_app(
         assert wire.connections == 0
 
 
+@pytest.mark.invariant("trust-domain")
 @pytest.mark.parametrize("leaf", ["of the API", "of the CA's key"])
-async def test_trap_08_authorized_peer_reaches_app(
-    mesh: Mesh, vault: Member, leaf: str, tmp_path: Path
-) -> None:
+async def test_authorized_peer_reaches_app(mesh: Mesh, vault: Member, leaf: str, tmp_path: Path) -> None:
     """The tripwire of the test above would have been touched."""
     if leaf == "of the API":
         chain, key = await in_thread(mesh.registry.leaf, "client")
@@ -260,7 +263,8 @@ async def test_trap_08_authorized_peer_reaches_app(
         await until(lambda: wire.connections, "the application is reached")
 
 
-async def test_trap_08_a_denied_service_is_refused_before_any_byte_reaches_the_app(
+@pytest.mark.invariant("trust-domain")
+async def test_a_denied_service_is_refused_before_any_byte_reaches_the_app(
     mesh: Mesh, vault: Member, tmp_path: Path
 ) -> None:
     chain, key = await in_thread(mesh.registry.leaf, "matrix")  # sound, but no intention allows it
