@@ -95,7 +95,7 @@ def _dependencies(response: DeltaDiscoveryResponse) -> Iterable[tuple[str, list[
         yield names.ROUTE, ["*"]
 
 
-class Site:
+class ServerAndAgent:
     """One server with ACLs, and one agent."""
 
     def __init__(self, stack: ExitStack, folder: Path) -> None:
@@ -149,7 +149,9 @@ def _register(api: ApiClient, service: str, port: int, upstreams: Sequence[str])
     return f"proxy-{port}"
 
 
-async def measure(site: Site, envoys: Sequence[SimulatedEnvoy], idle_s: float, changes: int) -> None:
+async def measure(
+    site: ServerAndAgent, envoys: Sequence[SimulatedEnvoy], idle_s: float, changes: int
+) -> None:
     async def row(title: str, step: Callable[[int], Awaitable[list[float]]], rounds: int = 1) -> None:
         before = [cpu_s(it.pid) for it in site.processes]
         waits = [wait for turn in range(rounds) for wait in await step(turn)]
@@ -205,7 +207,7 @@ def main() -> None:
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     with tempfile.TemporaryDirectory(prefix="weft-xds-") as folder, ExitStack() as stack:
-        site = Site(stack, Path(folder))
+        site = ServerAndAgent(stack, Path(folder))
         asyncio.run(measure(site, site.populate(given.envoys), given.idle, given.rounds))
 
 

@@ -4,15 +4,15 @@ import grpc
 import pytest
 
 from tests.e2e.pairs import becomes, weft
+from tests.support.dev_mesh import HOST, DevMesh
 from tests.support.forking import STARTED
 from tests.support.grpc_matrix import connect
-from tests.support.mesh import HOST, Mesh
 from tests.support.processes import free_port
 
 
 @pytest.fixture(scope="module")
 def shop(tmp_path_factory):
-    mesh = Mesh(tmp_path_factory.mktemp("smoke"), weft=STARTED)
+    mesh = DevMesh(tmp_path_factory.mktemp("smoke"), weft=STARTED)
     try:
         orders = mesh.add("orders", sidecar=False)
         web = mesh.add("web", upstreams=["orders"], app_port=free_port(), sidecar=False)

@@ -22,7 +22,7 @@ from weft.mesh_client.session import shuffled
 from weft.pb.agent.v1 import agent_pb2 as pb
 
 from .channel import Channel
-from .cluster import Cluster
+from .servers import FleetServers
 
 SYNC_S = 60.0
 _KEY = ec.generate_private_key(ec.SECP256R1())
@@ -31,7 +31,7 @@ CSR_DER = _CSR.public_bytes(Encoding.DER)
 
 
 class Agent:
-    def __init__(self, cluster: Cluster, number: int) -> None:
+    def __init__(self, cluster: FleetServers, number: int) -> None:
         self._cluster, self.number = cluster, number
         self.node, self.address = f"vm-{number:05d}", f"127.1.{number >> 8}.{number & 255}"
         self.leased = asyncio.Event()

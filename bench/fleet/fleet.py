@@ -20,7 +20,7 @@ from ..errors import LoadFailed
 from ..reporting_mesh import Edge, observation
 from . import real
 from .agent import Agent
-from .cluster import Cluster
+from .servers import FleetServers
 from .sidecar import Content, Service, Sidecar
 
 T = TypeVar("T")
@@ -55,7 +55,7 @@ async def until(
 
 
 class Fleet:
-    def __init__(self, cluster: Cluster, size: int) -> None:
+    def __init__(self, cluster: FleetServers, size: int) -> None:
         self.cluster, self.tasks = cluster, Tasks()
         chance, names = random.Random(1), [f"svc-{it:04d}" for it in range(size // 10)]
         calls = {it: [POPULAR, *chance.sample([name for name in names if name != it], 7)] for it in names}

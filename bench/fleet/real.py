@@ -10,13 +10,13 @@ import aiohttp
 from weft.kernel.files import write_private
 
 from ..processes import free_port
-from .cluster import Cluster
+from .servers import FleetServers
 
 NODES = ("real-back", "real-front")
 PAUSE_S = 0.2
 
 
-async def start(cluster: Cluster, popular: str) -> str:
+async def start(cluster: FleetServers, popular: str) -> str:
     """Returns the URL at which the front calls the back. The front also follows the service `popular`."""
     application, upstream, folder = free_port(), free_port(), cluster.folder
     (folder / "empty").mkdir()
@@ -47,7 +47,7 @@ async def start(cluster: Cluster, popular: str) -> str:
     return f"http://127.0.0.1:{upstream}/"
 
 
-async def keep_calling(cluster: Cluster, url: str) -> None:
+async def keep_calling(cluster: FleetServers, url: str) -> None:
     while True:
         status = 0
         with contextlib.suppress(aiohttp.ClientError, TimeoutError):

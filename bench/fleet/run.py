@@ -12,9 +12,9 @@ import uvloop
 
 from weft.kernel import open_files
 
-from .cluster import Cluster
 from .events import EVENTS
 from .fleet import Fleet, Json
+from .servers import FleetServers
 
 HARMS = ("nodes_failed", "locks_lost", "calls_failed", "elections", "sidecars_moved")
 
@@ -52,7 +52,7 @@ def measure(
         f"import sys; sys.path[0] = {str(checkout)!r}; from weft.cli import main; main()",
     )
     with tempfile.TemporaryDirectory(prefix="weft-fleet-") as folder, ExitStack() as stack:
-        cluster = Cluster(stack, Path(folder), servers, weft, on_etcd=on_etcd)
+        cluster = FleetServers(stack, Path(folder), servers, weft, on_etcd=on_etcd)
         return uvloop.run(run())
 
 

@@ -26,7 +26,7 @@ from weft.pb.mesh.v1.observe_pb2 import Observation, ObservationRequest
 
 from .agent import CSR_DER, Agent
 from .channel import Channel
-from .cluster import Cluster
+from .servers import FleetServers
 
 SIGN_ATTEMPTS = 60
 _LISTS = patched_names(FEATURES)
@@ -58,7 +58,7 @@ class Sidecar:
     """All sidecars share `lists`, so that each version is decoded once."""
 
     def __init__(
-        self, cluster: Cluster, service: Service, agent: Agent, slot: int, lists: dict[str, Content]
+        self, cluster: FleetServers, service: Service, agent: Agent, slot: int, lists: dict[str, Content]
     ) -> None:
         self._cluster, self._slot, self._lists = cluster, slot, lists
         self.service, self.agent = service, agent

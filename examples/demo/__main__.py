@@ -11,8 +11,8 @@ from pathlib import Path
 
 from weft.aio import Tasks
 
+from .demo_mesh import DemoMesh
 from .errors import StepFailed
-from .mesh import Mesh
 from .narrator import Narrator
 from .ports import HOST
 from .processes import Processes
@@ -21,7 +21,7 @@ from .story import Story
 INTERRUPTED = 130  # 128 + SIGINT, as shells count
 
 
-async def tell(story: Story, mesh: Mesh, narrator: Narrator) -> bool:
+async def tell(story: Story, mesh: DemoMesh, narrator: Narrator) -> bool:
     """Runs the steps until one fails. Returns whether all passed."""
     for number, (title, step) in enumerate(story.steps(), 1):
         narrator.chapter(title)
@@ -34,7 +34,7 @@ async def tell(story: Story, mesh: Mesh, narrator: Narrator) -> bool:
     return True
 
 
-async def stay(story: Story, mesh: Mesh, narrator: Narrator) -> None:
+async def stay(story: Story, mesh: DemoMesh, narrator: Narrator) -> None:
     """Leaves everything running until someone interrupts."""
     http, upstream = mesh.registry.http, mesh.web.app_port
     narrator.title(f"\nIt goes on running. See it in a browser: http://{http}/ui/")
@@ -55,7 +55,7 @@ async def run(once: bool, narrator: Narrator, processes: Processes, folder: Path
     task = asyncio.current_task()
     if task is not None:
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
-    mesh, tasks = Mesh(processes, folder, narrator), Tasks()
+    mesh, tasks = DemoMesh(processes, folder, narrator), Tasks()
     story = Story(mesh, narrator, tasks)
     try:
         verified = await tell(story, mesh, narrator)

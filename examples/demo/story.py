@@ -11,8 +11,8 @@ from examples.pb.shop.v1 import shop_pb2, shop_pb2_grpc
 from weft.aio import Tasks
 
 from . import wire
+from .demo_mesh import DemoMesh
 from .errors import StepFailed
-from .mesh import Mesh
 from .narrator import Narrator
 from .ports import HOST
 from .registry import Registry
@@ -30,7 +30,7 @@ DENIED = grpc.StatusCode.PERMISSION_DENIED
 class Story:
     """The steps share one mesh and one stream of customers."""
 
-    def __init__(self, mesh: Mesh, narrator: Narrator, tasks: Tasks) -> None:
+    def __init__(self, mesh: DemoMesh, narrator: Narrator, tasks: Tasks) -> None:
         self._mesh = mesh
         self._tell = narrator
         self._tasks = tasks

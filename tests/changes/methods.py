@@ -3,7 +3,7 @@
 from contextlib import closing
 from functools import partial
 
-from tests.changes.site import BEFORE, DURING, STRICT, Site, running_site
+from tests.changes.working_mesh import BEFORE, DURING, STRICT, WorkingMesh, running_site
 from tests.support.changes import entry
 from tests.support.ingress import definition
 from tests.support.processes import free_port
@@ -76,7 +76,7 @@ HARMLESS = {
 CHANGES = HARMFUL | HARMLESS
 
 
-class MethodSite(Site):
+class MethodSite(WorkingMesh):
     def __init__(self, client, stack, seed, folder):
         super().__init__(client, stack, seed)
         self.folder, self.rates, self._port = folder, RATES, free_port()

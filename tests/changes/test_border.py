@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.changes.site import STRICT, PeeredSite, running_site
-from tests.changes.test_site import edited
+from tests.changes.test_working_mesh import edited
 from tests.changes.trials import UNDONE_WITHIN_S
+from tests.changes.working_mesh import STRICT, PeeredSite, running_site
 
 pytestmark = pytest.mark.long
 

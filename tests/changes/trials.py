@@ -2,7 +2,7 @@
 
 from registry.observe.aggregator import RECONNECT_S
 from tests.changes.folder import mutations
-from tests.changes.site import BEFORE, DURING, ELECTION_WITHIN_S, STRICT, PeeredSite, running_site
+from tests.changes.working_mesh import BEFORE, DURING, ELECTION_WITHIN_S, STRICT, PeeredSite, running_site
 
 UNDONE_WITHIN_S = 15
 

@@ -9,7 +9,7 @@ from tests.e2e.pairs import Pair, new_pair, new_vault
 from tests.proving import image
 from tests.support import nspawn_container
 from tests.support.debian import base_tree, link_tree, run_in, with_weft
-from tests.support.mesh import HOST, Member, Mesh
+from tests.support.dev_mesh import HOST, DevMesh, Member
 from tests.support.processes import Processes, free_port, wait_for_port
 
 
@@ -40,20 +40,20 @@ def matrix_app(processes: Processes) -> str:
 
 
 @pytest.fixture(scope="module")
-def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
+def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevMesh]:
     """One registry for the tests of a file. A worker gets its files by chance, so files share no names."""
     folder = tmp_path_factory.mktemp("mesh")
-    running = Mesh(folder, "--data-dir", str(folder / "data"))
+    running = DevMesh(folder, "--data-dir", str(folder / "data"))
     yield running
     assert running.close() == [], "every process ends with 0 on SIGTERM"
 
 
 @pytest.fixture(scope="module")
-def pair(mesh: Mesh) -> Pair:
+def pair(mesh: DevMesh) -> Pair:
     """For tests that change nothing."""
     return new_pair(mesh)
 
 
 @pytest.fixture(scope="module")
-def vault(mesh: Mesh) -> Member:
+def vault(mesh: DevMesh) -> Member:
     return new_vault(mesh)

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import grpc
 
+from tests.support.dev_mesh import DevMesh, Member, in_thread
 from tests.support.grpc_eof import EOF
 from tests.support.grpc_matrix import Client, connect
 from tests.support.http_load import HttpLoad, http_app, http_calling
 from tests.support.load import Load, calling
-from tests.support.mesh import Member, Mesh, in_thread
 from tests.support.processes import free_port
 from tests.support.waiting import until
 
@@ -22,8 +22,8 @@ PATIENCE_S = 40.0
 
 
 @dataclass
-class World:
-    mesh: Mesh
+class LoadedMesh:
+    mesh: DevMesh
     web: Member
     orders: Member
     shop: Member
@@ -50,8 +50,8 @@ class World:
 
 
 @contextlib.asynccontextmanager
-async def world(folder: Path, *flags: str) -> AsyncIterator[World]:
-    mesh = await in_thread(Mesh, folder)
+async def world(folder: Path, *flags: str) -> AsyncIterator[LoadedMesh]:
+    mesh = await in_thread(DevMesh, folder)
     try:
         orders = await in_thread(lambda: mesh.add("orders", sidecar=False))
         shop = await in_thread(lambda: mesh.add("shop", app_port=free_port(), sidecar=False))
@@ -61,7 +61,7 @@ async def world(folder: Path, *flags: str) -> AsyncIterator[World]:
                 upstream_config={"protocol": "http"},
             )
         )  # fmt: skip
-        made = World(mesh, web, orders, shop)
+        made = LoadedMesh(mesh, web, orders, shop)
         for member in (orders, shop, web):
             await in_thread(made.start, member, *flags)
         for called in ("orders", "shop"):
@@ -97,7 +97,7 @@ async def _streams(client: Client, over: asyncio.Event, ended: list[str]) -> Non
 
 
 @contextlib.asynccontextmanager
-async def everything(there: World) -> AsyncIterator[tuple[Load, HttpLoad, list[str]]]:
+async def everything(there: LoadedMesh) -> AsyncIterator[tuple[Load, HttpLoad, list[str]]]:
     """Unary calls, long streams and HTTP/1.1, all at once."""
     over, ended = asyncio.Event(), list[str]()
     async with (

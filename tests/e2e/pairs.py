@@ -6,8 +6,8 @@ from dataclasses import dataclass
 
 import grpc
 
+from tests.support.dev_mesh import DevMesh, Member, in_thread
 from tests.support.grpc_matrix import Client
-from tests.support.mesh import Member, Mesh, in_thread
 from tests.support.processes import free_port
 from tests.support.waiting import until
 from weft_cli.program import run
@@ -25,7 +25,7 @@ class Pair:
         return self.client.to(self.server.service)
 
 
-def new_pair(mesh: Mesh) -> Pair:
+def new_pair(mesh: DevMesh) -> Pair:
     server = mesh.add("matrix")
     client = mesh.add("client", upstreams=["matrix"], app_port=free_port())
     mesh.registry.intend("client", "matrix", "allow")
@@ -33,7 +33,7 @@ def new_pair(mesh: Mesh) -> Pair:
     return Pair(client, server)
 
 
-def new_vault(mesh: Mesh) -> Member:
+def new_vault(mesh: DevMesh) -> Member:
     """A service whose application is a tripwire of the test's own."""
     member = mesh.add("vault", app_port=free_port())
     mesh.registry.intend("client", "vault", "allow")
@@ -41,7 +41,7 @@ def new_vault(mesh: Mesh) -> Member:
     return member
 
 
-async def weft(mesh: Mesh, *arguments: str, code: int = 0) -> str:
+async def weft(mesh: DevMesh, *arguments: str, code: int = 0) -> str:
     """What the command prints."""
     out = io.StringIO()
 
@@ -53,7 +53,7 @@ async def weft(mesh: Mesh, *arguments: str, code: int = 0) -> str:
     return out.getvalue()
 
 
-async def pair(mesh: Mesh, service: str, caller: str) -> tuple[Member, Member]:
+async def pair(mesh: DevMesh, service: str, caller: str) -> tuple[Member, Member]:
     server = await in_thread(mesh.add, service)
     client = await in_thread(lambda: mesh.add(caller, upstreams=[service], app_port=free_port()))
     await in_thread(mesh.registry.intend, caller, service, "allow")

@@ -22,10 +22,10 @@ import pytest
 
 from sidecar.h2.errors import ErrorCode
 from tests.support.abusive_client import ATTACKS
+from tests.support.dev_mesh import HOST, DevMesh, Member
 from tests.support.external_programs import find
 from tests.support.fake_sidecar import identity_of
 from tests.support.forking import STARTED
-from tests.support.mesh import HOST, Member, Mesh
 from tests.support.processes import free_port, wait_for_port
 
 pytestmark = [pytest.mark.peer("h2load", "nghttpd")]
@@ -79,7 +79,7 @@ def field(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Field]:
     folder = tmp_path_factory.mktemp("abuse")
     (folder / "index.html").write_text("hello\n")
     (folder / "large").write_bytes(bytes(1024 * 1024))
-    mesh = Mesh(folder)
+    mesh = DevMesh(folder)
     try:
         here, neighbour = place(mesh, folder), place(mesh, folder, "-next")
         yield Field(here, neighbour)
@@ -88,7 +88,7 @@ def field(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Field]:
     assert [name for name in ended if "sidecar" in name or "registry" in name] == []
 
 
-def place(mesh: Mesh, folder: Path, suffix: str = "") -> Place:
+def place(mesh: DevMesh, folder: Path, suffix: str = "") -> Place:
     port = free_port()
     arguments = ["--no-tls", "--echo-upload", "-m", "100000", "-a", HOST, "-d", str(folder), str(port)]
     child = mesh.processes.start(f"nghttpd{suffix}", [find("nghttpd") or "", *arguments])

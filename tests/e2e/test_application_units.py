@@ -11,7 +11,7 @@ from collections import Counter
 import pytest
 
 from tests.proving import image
-from tests.proving.mesh import Mesh, each
+from tests.proving.booted_mesh import BootedMesh, each
 from tests.support import nspawn_container
 from tests.support.debian import base_tree, link_tree, next_version, package, with_packages
 from tests.support.hosts import lan
@@ -62,7 +62,7 @@ PROXIES = ("weft-service@web", "weft-service@orders", "weft-service@worker")
 APPLICATIONS = ("nginx", "orders", "worker")
 
 
-class Shop(Mesh):
+class Shop(BootedMesh):
     def __init__(self, network, folder):
         self._network, self._folder = network, folder
         self._trees = {"s1": (12, [*PROGRAMS, "postgresql"]), "vm1": (12, PROGRAMS), "vm2": (11, PROGRAMS)}

@@ -30,7 +30,7 @@ WantedBy=multi-user.target
 """
 
 
-class Site:
+class AutoscalingGroup:
     """Three servers, and `front`, whose service web calls the group's orders. It also runs Prometheus."""
 
     def __init__(self, network, tree):
@@ -132,7 +132,7 @@ def site():
         link_tree(with_weft(with_packages(base_tree(), ["curl"])), tree := folder / "debian")
         for unit in image.IDLE_UNITS:
             (tree / "etc/systemd/system" / unit).symlink_to("/dev/null")
-        yield Site(network, tree)
+        yield AutoscalingGroup(network, tree)
 
 
 def test_group_is_replaced_three_times_without_notice_and_leaves_no_trace(site):

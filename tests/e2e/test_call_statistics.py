@@ -16,9 +16,9 @@ import grpc
 import pytest
 
 from tests.e2e.pairs import becomes, pair, weft
+from tests.support.dev_mesh import DevMesh, in_thread
 from tests.support.external_programs import require
 from tests.support.grpc_matrix import connect
-from tests.support.mesh import Mesh, in_thread
 from tests.support.processes import free_port
 from tests.support.released import SECOND_RELEASE, released_weft
 from tests.support.waiting import until
@@ -58,7 +58,7 @@ async def app_port():
         it.close()
 
 
-def ask(mesh: Mesh, path, body=None):
+def ask(mesh: DevMesh, path, body=None):
     data, method = (json.dumps(body).encode(), "PUT") if body else (None, "GET")
     request = urllib.request.Request(f"http://{mesh.registry.http}/v1/{path}", data, method=method)
     with urllib.request.urlopen(request, timeout=30) as answer:
@@ -239,7 +239,7 @@ async def test_graph_counts_failed_and_abandoned_calls_of_old_sidecar(mesh, app_
 
 
 async def test_old_server_accepts_reports_of_current_sidecar(app_port, tmp_path):
-    old = await in_thread(partial(Mesh, tmp_path, weft=released_weft(tmp_path, SECOND_RELEASE)))
+    old = await in_thread(partial(DevMesh, tmp_path, weft=released_weft(tmp_path, SECOND_RELEASE)))
     try:
         assert (await fail_and_give_up(old, app_port))["Errors"] == 4
     finally:

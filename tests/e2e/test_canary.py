@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.mesh import Member, Mesh, in_thread
+from tests.support.dev_mesh import DevMesh, Member, in_thread
 from tests.support.versions import Version, application, calling
 from tests.support.waiting import until
 
@@ -24,7 +24,7 @@ WAIT_S = 90
 class Shop:
     """A caller, and a service whose second version behaves as a test says."""
 
-    mesh: Mesh
+    mesh: DevMesh
     caller: Member
     v1: Version
     v2: Version
@@ -48,7 +48,7 @@ class Shop:
         return found
 
 
-def version(mesh: Mesh, number: int, app: Version) -> Member:
+def version(mesh: DevMesh, number: int, app: Version) -> Member:
     member = mesh.member(SERVICE, number, app_port=app.port)
     mesh.enrol(member, {}, Meta={"version": app.name})
     mesh.start_sidecar(member)
@@ -56,7 +56,7 @@ def version(mesh: Mesh, number: int, app: Version) -> Member:
 
 
 @pytest.fixture(scope="module")
-def shop(mesh: Mesh) -> Iterator[Shop]:
+def shop(mesh: DevMesh) -> Iterator[Shop]:
     subsets = {name: {"Filter": f"Service.Meta.version == {name}"} for name in ("v1", "v2")}
     resolver = {"Kind": "service-resolver", "Name": SERVICE, "DefaultSubset": "v1", "Subsets": subsets}
     with ExitStack() as stack:

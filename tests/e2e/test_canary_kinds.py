@@ -12,7 +12,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from tests.support.mesh import Member, Mesh, in_thread
+from tests.support.dev_mesh import DevMesh, Member, in_thread
 from tests.support.processes import free_port
 from tests.support.versions import HOST
 from tests.support.waiting import until
@@ -43,9 +43,9 @@ KINDS = {
 
 
 @pytest.fixture
-def mesh(tmp_path: Path) -> Iterator[Mesh]:
+def mesh(tmp_path: Path) -> Iterator[DevMesh]:
     """Not the shared one, where its many sidecars would outlive the test."""
-    running = Mesh(tmp_path)
+    running = DevMesh(tmp_path)
     yield running
     assert running.close() == []
 
@@ -69,7 +69,7 @@ async def application(kind: Kind) -> AsyncIterator[int]:
         await runner.cleanup()
 
 
-def started(mesh: Mesh, ports: dict[tuple[str, int], int]) -> tuple[Member, Member]:
+def started(mesh: DevMesh, ports: dict[tuple[str, int], int]) -> tuple[Member, Member]:
     """The caller, and the instance that is to die."""
     members = {key: mesh.member(*key, app_port=port) for key, port in ports.items()}
     for (_, number), member in members.items():
@@ -100,7 +100,7 @@ async def load(session: aiohttp.ClientSession, tasks: Tasks, url: str, per_s: in
 
 
 @pytest.mark.long
-async def test_only_healthy_canary_is_promoted_and_faulty_ones_roll_back(mesh: Mesh) -> None:
+async def test_only_healthy_canary_is_promoted_and_faulty_ones_roll_back(mesh: DevMesh) -> None:
     async def canaries() -> dict[str, Any]:
         return {it["Name"]: it for it in await in_thread(mesh.registry._ask, "GET", "mesh/canaries")}
 

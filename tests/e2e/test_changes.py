@@ -5,14 +5,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.dev_mesh import HOST, DevMesh, Member, has_cached, in_thread
 from tests.support.grpc_matrix import connect
 from tests.support.load import calling
-from tests.support.mesh import HOST, Member, Mesh, has_cached, in_thread
 from tests.support.processes import free_port
 from tests.support.waiting import until
 
 
-async def test_reregistration_fails_no_request(mesh: Mesh) -> None:
+async def test_reregistration_fails_no_request(mesh: DevMesh) -> None:
     """Consul's clients do so every few seconds. Without `?credential` the credential stays."""
     server = await in_thread(mesh.add, "again")
     caller = await in_thread(lambda: mesh.add("again-caller", upstreams=["again"], app_port=free_port()))
@@ -27,7 +27,7 @@ async def test_reregistration_fails_no_request(mesh: Mesh) -> None:
     assert server.running.exit_code is None and caller.running.exit_code is None
 
 
-async def test_upstreams_are_added_and_removed_without_sidecar_restart(mesh: Mesh) -> None:
+async def test_upstreams_are_added_and_removed_without_sidecar_restart(mesh: DevMesh) -> None:
     first, second = [await in_thread(mesh.add, name) for name in ("old-way", "new-way")]
     caller = await in_thread(lambda: mesh.add("mover", upstreams=["old-way"], app_port=free_port()))
     for name in ("old-way", "new-way"):
@@ -56,7 +56,7 @@ async def test_a_sidecar_starts_from_its_cache_while_the_registry_is_down(
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:
     folder = tmp_path_factory.mktemp("cached")
-    mesh = await in_thread(Mesh, folder, "--data-dir", str(folder / "data"))
+    mesh = await in_thread(DevMesh, folder, "--data-dir", str(folder / "data"))
     try:
         await _restart_without_registry(mesh, folder / "state")
     finally:
@@ -64,7 +64,7 @@ async def test_a_sidecar_starts_from_its_cache_while_the_registry_is_down(
     assert unclean == []
 
 
-async def _restart_without_registry(mesh: Mesh, state: Path) -> None:
+async def _restart_without_registry(mesh: DevMesh, state: Path) -> None:
     server = await in_thread(mesh.add, "kept")
     caller = await in_thread(
         lambda: mesh.add("kept-caller", upstreams=["kept"], app_port=free_port(), sidecar=False)

@@ -4,12 +4,12 @@ import grpc
 import pytest
 
 from tests.e2e.pairs import becomes, pair, status, weft
+from tests.support.dev_mesh import DevMesh, in_thread
 from tests.support.grpc_matrix import connect
-from tests.support.mesh import Mesh, in_thread
 from tests.support.waiting import until
 
 
-async def test_experiment_start_and_stop_take_effect_promptly(mesh: Mesh) -> None:
+async def test_experiment_start_and_stop_take_effect_promptly(mesh: DevMesh) -> None:
     _, caller = await pair(mesh, "brittle", "prober")
     what = ("--abort", "RESOURCE_EXHAUSTED", "--from", "prober")
     async with connect(caller.to("brittle")) as client:
@@ -27,7 +27,7 @@ async def test_experiment_start_and_stop_take_effect_promptly(mesh: Mesh) -> Non
     assert "Reason: stopped.\n" in await weft(mesh, "chaos", "status", "exp1")
 
 
-async def test_experiment_affects_only_matching_calls(mesh: Mesh) -> None:
+async def test_experiment_affects_only_matching_calls(mesh: DevMesh) -> None:
     """Another caller, another method, another header: nothing is done to them."""
     server, caller = await pair(mesh, "choosy", "chooser")
     for name, what in (
@@ -51,7 +51,7 @@ async def test_experiment_affects_only_matching_calls(mesh: Mesh) -> None:
         await weft(mesh, "chaos", "stop", "--all")
 
 
-async def test_experiment_stops_on_real_application_errors(mesh: Mesh) -> None:
+async def test_experiment_stops_on_real_application_errors(mesh: DevMesh) -> None:
     """Failures on purpose end nothing; those of the application do, and the leader says why."""
     server, caller = await pair(mesh, "watched", "watcher")
     begin = ("chaos", "start", "watched", "--name", "exp6", "--abort", "503", "--percent", "50",
@@ -79,7 +79,7 @@ async def test_experiment_stops_on_real_application_errors(mesh: Mesh) -> None:
 
 async def test_experiment_expires_while_registry_is_down(tmp_path_factory: pytest.TempPathFactory) -> None:
     """The sidecar holds the end: the registry is killed while the experiment runs."""
-    mesh = await in_thread(Mesh, tmp_path_factory.mktemp("abandoned"))
+    mesh = await in_thread(DevMesh, tmp_path_factory.mktemp("abandoned"))
     try:
         _, caller = await pair(mesh, "orders", "web")
         async with connect(caller.to("orders")) as client:

@@ -4,8 +4,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from tests.e2e.loaded_mesh import World, everything, world
-from tests.support.mesh import in_thread
+from tests.e2e.loaded_mesh import LoadedMesh, everything, world
+from tests.support.dev_mesh import in_thread
 from tests.support.waiting import until
 
 ROUNDS = 4
@@ -22,11 +22,11 @@ CHANGES: tuple[dict[str, Any], ...] = (
 )  # fmt: skip
 
 
-def index(there: World) -> float:
+def index(there: LoadedMesh) -> float:
     return there.web.metric("weft_config_index")
 
 
-async def is_past(there: World, told: float) -> bool:
+async def is_past(there: LoadedMesh, told: float) -> bool:
     now: float = await in_thread(index, there)
     return now > told
 

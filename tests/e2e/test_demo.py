@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from examples.demo.mesh import HTTP_PORT, ORDERS_PORT, PUBLIC_PORT
+from examples.demo.demo_mesh import HTTP_PORT, ORDERS_PORT, PUBLIC_PORT
 from examples.demo.processes import ROOT
 from tests.support.waiting import until
 

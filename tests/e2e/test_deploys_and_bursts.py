@@ -227,7 +227,7 @@ class Service:
         return sorted(it.port for it in self.instances)
 
 
-class Site:
+class DevDeployment:
     """A `weft dev`, and what a test starts around it."""
 
     def __init__(
@@ -306,11 +306,11 @@ async def cancel(task: asyncio.Task[None]) -> None:
 
 
 @pytest.fixture
-async def site(server: Server, tmp_path: Path) -> AsyncIterator[Site]:
+async def site(server: Server, tmp_path: Path) -> AsyncIterator[DevDeployment]:
     unlimited = {"connector": aiohttp.TCPConnector(limit=0), "timeout": aiohttp.ClientTimeout()}
     with running_dev() as dev, Processes(tmp_path, stop_grace_s=HANG_S) as processes:
         async with aiohttp.ClientSession(**unlimited) as http, AsyncExitStack() as stack:
-            yield Site(server, dev, processes, http, stack)
+            yield DevDeployment(server, dev, processes, http, stack)
 
 
 async def reach_all(caller: Caller, ports: list[int]) -> None:
@@ -327,7 +327,7 @@ async def reach_all(caller: Caller, ports: list[int]) -> None:
 # --- rolling deploys ---
 
 
-async def deploy_under_load(site: Site, service: Service, upstream: int, deploys: int) -> list[str]:
+async def deploy_under_load(site: DevDeployment, service: Service, upstream: int, deploys: int) -> list[str]:
     """Returns the broken promises. The direct client calls the same applications, at their own ports."""
     through_weft = site.client.at(upstream, DEPLOY_DEADLINE_S)
     directly = site.client.round_robin(service.health.passing, DEPLOY_DEADLINE_S)
@@ -356,7 +356,7 @@ async def deploy_under_load(site: Site, service: Service, upstream: int, deploys
 
 
 @each_server
-async def test_rolling_deploys_lose_no_call_that_a_direct_client_keeps(site: Site) -> None:
+async def test_rolling_deploys_lose_no_call_that_a_direct_client_keeps(site: DevDeployment) -> None:
     """Half of the deploys restart `weft run`, and half only the application. Each style has its service."""
     whole = await site.start_service("weft-run", QUICK_MS, by_weft_run=True)
     alone = await site.start_service("weft-sidecar", QUICK_MS, by_weft_run=False)
@@ -376,7 +376,9 @@ async def test_rolling_deploys_lose_no_call_that_a_direct_client_keeps(site: Sit
 
 
 @each_server
-async def test_burst_loses_no_more_calls_than_directly_and_fails_no_check(site: Site, server: Server) -> None:
+async def test_burst_loses_no_more_calls_than_directly_and_fails_no_check(
+    site: DevDeployment, server: Server
+) -> None:
     """The direct client has twin servers, so each side has the whole capacity."""
     check = [] if server.is_grpc else ["--check-http=/"]  # it waits in the same backlog
     service = await site.start_service("api", SLOW_MS, *check, by_weft_run=True)
@@ -456,7 +458,7 @@ async def seconds_until_answer(caller: Caller, instance: Instance) -> float:
 
 @pytest.mark.parametrize("case", ["in-use", "idle", "with-sidecar"])
 @each_server
-async def test_frozen_instance_is_left_and_returns_within_ten_seconds(site: Site, case: str) -> None:
+async def test_frozen_instance_is_left_and_returns_within_ten_seconds(site: DevDeployment, case: str) -> None:
     """All processes of the application freeze, and in one case those of its sidecar too.
 
     An idle service gets its first call when the instance must have been left already. It declares its

@@ -7,16 +7,16 @@ from typing import Any
 
 import grpc
 
+from tests.support.dev_mesh import DevMesh, Member, in_thread
 from tests.support.grpc_eof import EOF
 from tests.support.grpc_matrix import Client, connect
 from tests.support.load import calling
 from tests.support.matrix_app import Wish
-from tests.support.mesh import Member, Mesh, in_thread
 from tests.support.processes import free_port
 from tests.support.waiting import until
 
 
-async def weft(mesh: Mesh, *arguments: str) -> asyncio.subprocess.Process:
+async def weft(mesh: DevMesh, *arguments: str) -> asyncio.subprocess.Process:
     return await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", "weft", *arguments, "--http-addr", f"127.0.0.1:{mesh.registry_ports[0]}"),
         stdout=asyncio.subprocess.PIPE,
@@ -40,7 +40,7 @@ async def lines_until(process: asyncio.subprocess.Process, start: str) -> list[s
     return lines
 
 
-async def two_and_a_caller(mesh: Mesh, service: str) -> tuple[Member, Member, Member]:
+async def two_and_a_caller(mesh: DevMesh, service: str) -> tuple[Member, Member, Member]:
     first = await in_thread(mesh.add, service, 1)
     second = await in_thread(mesh.add, service, 2)
     caller = await in_thread(lambda: mesh.add(f"{service}-caller", upstreams=[service], app_port=free_port()))
@@ -60,7 +60,7 @@ async def stream_to(client: Client, instance: str) -> Any:
         call.cancel()
 
 
-async def test_no_request_fails_while_an_instance_is_drained(mesh: Mesh) -> None:
+async def test_no_request_fails_while_an_instance_is_drained(mesh: DevMesh) -> None:
     first, second, caller = await two_and_a_caller(mesh, "leaving")
     target = caller.to("leaving")
     async with calling(target) as load, connect(target) as client:
@@ -87,7 +87,7 @@ async def test_no_request_fails_while_an_instance_is_drained(mesh: Mesh) -> None
     mesh.processes.forget(first.running)
 
 
-async def test_drain_timeout_aborts_and_reports_open_streams(mesh: Mesh) -> None:
+async def test_drain_timeout_aborts_and_reports_open_streams(mesh: DevMesh) -> None:
     first, _, caller = await two_and_a_caller(mesh, "hurried")
     async with connect(caller.to("hurried")) as client:
         stream = await stream_to(client, first.id)
@@ -101,7 +101,7 @@ async def test_drain_timeout_aborts_and_reports_open_streams(mesh: Mesh) -> None
     mesh.processes.forget(first.running)
 
 
-async def test_maintenance_lets_open_streams_end_and_can_be_lifted(mesh: Mesh) -> None:
+async def test_maintenance_lets_open_streams_end_and_can_be_lifted(mesh: DevMesh) -> None:
     first, second, caller = await two_and_a_caller(mesh, "mending")
     async with calling(caller.to("mending")) as load, connect(caller.to("mending")) as client:
         await load.served_by({first.id, second.id})
@@ -120,19 +120,19 @@ async def test_maintenance_lets_open_streams_end_and_can_be_lifted(mesh: Mesh) -
     assert (await said(await weft(mesh, "maint", "--format", "json")))[1].strip() == "[]"
 
 
-async def until_listed(mesh: Mesh, text: str) -> None:
+async def until_listed(mesh: DevMesh, text: str) -> None:
     async with asyncio.timeout(20):
         while text not in (await said(await weft(mesh, "maint")))[1]:
             pass
 
 
-async def test_draining_unknown_instance_fails_with_404(mesh: Mesh) -> None:
+async def test_draining_unknown_instance_fails_with_404(mesh: DevMesh) -> None:
     code, out, err = await said(await weft(mesh, "drain", "nobody-1"))
     assert (code, out) == (1, "")
     assert err.startswith('weft: the registry refused (404): no instance "nobody-1" on this node that')
 
 
-async def test_drain_without_sidecar_waits_then_deregisters(mesh: Mesh) -> None:
+async def test_drain_without_sidecar_waits_then_deregisters(mesh: DevMesh) -> None:
     await in_thread(mesh.registry.update, {"Name": "bare", "Port": 1})
     code, out, _ = await said(await weft(mesh, "drain", "bare", "--wait", "100ms"))
     assert code == 0

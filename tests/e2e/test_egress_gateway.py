@@ -28,7 +28,7 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(b"HTTP/1.1 200 OK\r\ncontent-length: %d\r\n\r\n%s" % (len(body), body))
 
 
-class World:
+class EgressMesh:
     def __init__(self, stack, folder):
         self.folder = folder
         self.chain, self.key = self_signed_pem(NAME)
@@ -89,7 +89,7 @@ class World:
 @pytest.fixture(scope="module")
 def running(tmp_path_factory):
     with contextlib.ExitStack() as stack:
-        yield World(stack, tmp_path_factory.mktemp("egress"))
+        yield EgressMesh(stack, tmp_path_factory.mktemp("egress"))
 
 
 @pytest.fixture

@@ -31,13 +31,13 @@ REGISTER = "weft services register --port 9001 --name"
 
 
 @dataclass(frozen=True)
-class Site:
+class ServerAndVm:
     server: Host
     vm: Host
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServerAndVm]:
     """A server that nobody has given a management token, its first one, and a VM whose agent has joined."""
     external_programs.require("openssl")
     with lan(tmp_path_factory.mktemp("lan")) as machines:
@@ -60,15 +60,15 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
         listed = f"{AS_OPERATOR}; weft catalog nodes"  # it is a member before it listens, and a node after
         eventually(lambda: "vm1" in server.run(listed, check=False), "the VM has joined")
         assert "vm1" in server.run(f"{AS_OPERATOR}; weft members")
-        yield Site(server, vm)
+        yield ServerAndVm(server, vm)
 
 
-def test_acl_bootstrap_works_only_once(site: Site) -> None:
+def test_acl_bootstrap_works_only_once(site: ServerAndVm) -> None:
     assert "bootstrap" in site.vm.run(f"{FROM_AFAR}; weft acl bootstrap", check=False)
     assert "global-management" in site.server.run(f"{AS_OPERATOR}; weft acl token list")
 
 
-def test_service_token_can_register_only_its_own_service(site: Site) -> None:
+def test_service_token_can_register_only_its_own_service(site: ServerAndVm) -> None:
     create = f"{AS_OPERATOR}; weft acl token create --service-identity orders --format json"
     site.vm.write("/root/team.token", json.loads(site.server.run(create))["SecretID"])
     as_team = "export WEFT_HTTP_TOKEN_FILE=team.token"
@@ -77,7 +77,7 @@ def test_service_token_can_register_only_its_own_service(site: Site) -> None:
     assert "lacks permission" in site.vm.run(f"{as_team}; weft acl token list", check=False)
 
 
-def test_login_grants_permissions_of_binding_rule(site: Site) -> None:
+def test_login_grants_permissions_of_binding_rule(site: ServerAndVm) -> None:
     key = ec.generate_private_key(ec.SECP256R1())
     public = key.public_key().public_bytes(
         serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo

@@ -20,10 +20,10 @@ from ca.bundle import chain_to_pem
 from ca.provider import private_pem
 from registry.identity.signing_key import SigningKey
 from tests.e2e.pairs import Pair
+from tests.support.dev_mesh import DevMesh, Member, has_cached, in_thread
 from tests.support.fake_sidecar import Identity, identity_of, sign, tripwire
 from tests.support.grpc_matrix import connect, new_id
 from tests.support.matrix_app import Wish
-from tests.support.mesh import Member, Mesh, has_cached, in_thread
 from tests.support.pki import Domain, csr
 from tests.support.processes import free_port
 from tests.support.raw_h2 import Refused, client_context, raw_connection
@@ -40,7 +40,7 @@ def context_of(identity: Identity, folder: Path) -> ssl.SSLContext:
 
 
 @pytest.mark.invariant("credentials")
-async def test_leaf_identity_comes_from_credential_not_csr(mesh: Mesh, pair: Pair) -> None:
+async def test_leaf_identity_comes_from_credential_not_csr(mesh: DevMesh, pair: Pair) -> None:
     wanted = pair.client.credential
     other = f"spiffe://{wanted.trust_domain}/ns/default/dc/dc1/svc/matrix"
     identity = await identity_of(mesh, pair.client, claims=[other])
@@ -49,7 +49,9 @@ async def test_leaf_identity_comes_from_credential_not_csr(mesh: Mesh, pair: Pai
 
 @pytest.mark.invariant("credentials")
 @pytest.mark.parametrize("fault", ["none", "empty", "garbage", "stolen secret", "wrong secret"])
-async def test_certificate_signing_requires_instance_credential(mesh: Mesh, pair: Pair, fault: str) -> None:
+async def test_certificate_signing_requires_instance_credential(
+    mesh: DevMesh, pair: Pair, fault: str
+) -> None:
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await sign(mesh, _metadata(pair, fault), csr())
     assert caught.value.code() is UNAUTHENTICATED
@@ -57,11 +59,13 @@ async def test_certificate_signing_requires_instance_credential(mesh: Mesh, pair
 
 @pytest.mark.invariant("credentials")
 @pytest.mark.parametrize("fault", ["none", "empty", "garbage", "stolen secret", "wrong secret"])
-async def test_config_subscription_requires_instance_credential(mesh: Mesh, pair: Pair, fault: str) -> None:
+async def test_config_subscription_requires_instance_credential(
+    mesh: DevMesh, pair: Pair, fault: str
+) -> None:
     assert await in_thread(_subscribe, mesh, _metadata(pair, fault)) is UNAUTHENTICATED
 
 
-def _subscribe(mesh: Mesh, metadata: tuple[tuple[str, str], ...]) -> grpc.StatusCode:
+def _subscribe(mesh: DevMesh, metadata: tuple[tuple[str, str], ...]) -> grpc.StatusCode:
     """The status that ends the stream. Blocking: grpc.aio would tell of its own failed write instead."""
     hello = mesh_pb2.SubscribeRequest(hello=mesh_pb2.Hello())
     with grpc.secure_channel(mesh.grpc_address, mesh.registry_trust) as channel:
@@ -86,7 +90,7 @@ def _metadata(pair: Pair, fault: str) -> tuple[tuple[str, str], ...]:
 
 
 @pytest.mark.invariant("secrets")
-def test_world_readable_credential_file_is_rejected(mesh: Mesh, pair: Pair) -> None:
+def test_world_readable_credential_file_is_rejected(mesh: DevMesh, pair: Pair) -> None:
     exposed = mesh.folder / "exposed.json"
     exposed.write_bytes(pair.client.credential_path.read_bytes())
     exposed.chmod(0o644)
@@ -100,7 +104,7 @@ def test_world_readable_credential_file_is_rejected(mesh: Mesh, pair: Pair) -> N
 
 
 @pytest.mark.invariant("secrets")
-def test_sidecar_state_files_are_owner_only(mesh: Mesh) -> None:
+def test_sidecar_state_files_are_owner_only(mesh: DevMesh) -> None:
     member = mesh.add("keeper", app_port=free_port(), sidecar=False)
     state = mesh.folder / "keeper-state"
     mesh.start_sidecar(member, "--state-dir", str(state))
@@ -111,13 +115,13 @@ def test_sidecar_state_files_are_owner_only(mesh: Mesh) -> None:
 
 
 @pytest.mark.invariant("secrets")
-def test_leaf_endpoint_returns_private_key(mesh: Mesh) -> None:
+def test_leaf_endpoint_returns_private_key(mesh: DevMesh) -> None:
     chain, key = mesh.registry.leaf("client")
     assert "BEGIN CERTIFICATE" in chain and "PRIVATE KEY" in key
 
 
 @pytest.mark.invariant("server-identity")
-async def test_registry_certificate_uses_separate_root(mesh: Mesh, pair: Pair) -> None:
+async def test_registry_certificate_uses_separate_root(mesh: DevMesh, pair: Pair) -> None:
     host, port = mesh.grpc_address.rsplit(":", 1)
     registry_root = pair.client.credential.registry_ca_pem
     mesh_roots = await in_thread(mesh.registry.roots_pem)
@@ -133,7 +137,7 @@ async def test_registry_certificate_uses_separate_root(mesh: Mesh, pair: Pair) -
 
 
 @pytest.mark.invariant("revocation")
-async def test_revoked_instance_can_neither_connect_nor_get_new_leaf(mesh: Mesh, tmp_path: Path) -> None:
+async def test_revoked_instance_can_neither_connect_nor_get_new_leaf(mesh: DevMesh, tmp_path: Path) -> None:
     server = mesh.add("lender")
     thief = mesh.add("thief", app_port=free_port(), sidecar=False)
     await in_thread(mesh.registry.intend, "thief", "lender", "allow")
@@ -154,7 +158,7 @@ async def test_revoked_instance_can_neither_connect_nor_get_new_leaf(mesh: Mesh,
 
 @pytest.mark.invariant("revocation")
 @pytest.mark.parametrize("how", ["revoked", "deregistered"])
-async def test_sidecar_of_revoked_instance_exits(mesh: Mesh, how: str) -> None:
+async def test_sidecar_of_revoked_instance_exits(mesh: DevMesh, how: str) -> None:
     server = mesh.add(f"host-{how}")
     leaver = mesh.add(f"leaver-{how}", upstreams=[server.service], app_port=free_port())
     await in_thread(mesh.registry.intend, leaver.service, server.service, "allow")
@@ -175,7 +179,7 @@ async def test_sidecar_of_revoked_instance_exits(mesh: Mesh, how: str) -> None:
 
 
 @pytest.mark.invariant("caller")
-async def test_sidecar_replaces_forged_xfcc_header(mesh: Mesh, pair: Pair) -> None:
+async def test_sidecar_replaces_forged_xfcc_header(mesh: DevMesh, pair: Pair) -> None:
     forged = "By=spiffe://evil;URI=spiffe://evil/ns/default/dc/dc1/svc/root"
     async with connect(pair.target) as client:
         wish = Wish(id=new_id())
@@ -188,7 +192,7 @@ async def test_sidecar_replaces_forged_xfcc_header(mesh: Mesh, pair: Pair) -> No
 
 
 @pytest.mark.invariant("expiry")
-async def test_tls_session_is_never_resumed(mesh: Mesh, pair: Pair, tmp_path: Path) -> None:
+async def test_tls_session_is_never_resumed(mesh: DevMesh, pair: Pair, tmp_path: Path) -> None:
     chain, key = await in_thread(mesh.registry.leaf, "client")
     context = client_context(tmp_path, chain.encode(), key.encode())
     async with raw_connection(pair.server.public_port, context) as client:
@@ -198,7 +202,7 @@ async def test_tls_session_is_never_resumed(mesh: Mesh, pair: Pair, tmp_path: Pa
         assert session is None or not session.has_ticket
 
 
-def strange_context(mesh: Mesh, kind: str, folder: Path) -> ssl.SSLContext | None:
+def strange_context(mesh: DevMesh, kind: str, folder: Path) -> ssl.SSLContext | None:
     """A client context for each way of not belonging."""
     if kind == "plaintext":
         return None
@@ -211,7 +215,7 @@ def strange_context(mesh: Mesh, kind: str, folder: Path) -> ssl.SSLContext | Non
     return client_context(folder, leaf.chain_pem, leaf.key_pem)
 
 
-async def ca_key(mesh: Mesh, copy: Path) -> ec.EllipticCurvePrivateKey:
+async def ca_key(mesh: DevMesh, copy: Path) -> ec.EllipticCurvePrivateKey:
     """As a thief of both the log and the operator's key would have it."""
     shutil.copytree(mesh.folder / "data", copy)
     keyring = operator_key.read_file(copy / "keys" / "operator.key")
@@ -219,7 +223,7 @@ async def ca_key(mesh: Mesh, copy: Path) -> ec.EllipticCurvePrivateKey:
         return SigningKey(keyring).decrypt(client.registry.log.view())
 
 
-def own_ca_context(mesh: Mesh, folder: Path, begun_ago: timedelta, ttl: timedelta) -> ssl.SSLContext:
+def own_ca_context(mesh: DevMesh, folder: Path, begun_ago: timedelta, ttl: timedelta) -> ssl.SSLContext:
     """A leaf of `client`, signed by the mesh's own CA key, with other dates than it would give."""
     key = ec.generate_private_key(ec.SECP256R1())
     issued = issue_leaf_for_key(
@@ -238,7 +242,9 @@ def own_ca_context(mesh: Mesh, folder: Path, begun_ago: timedelta, ttl: timedelt
 @pytest.mark.parametrize(
     "kind", ["plaintext", "no certificate", "another trust domain", "another CA for our name", "expired"]
 )
-async def test_untrusted_peer_never_reaches_app(mesh: Mesh, vault: Member, kind: str, tmp_path: Path) -> None:
+async def test_untrusted_peer_never_reaches_app(
+    mesh: DevMesh, vault: Member, kind: str, tmp_path: Path
+) -> None:
     context = await in_thread(strange_context, mesh, kind, tmp_path)
     async with tripwire(vault.app_port) as wire:
         with pytest.raises(Refused):
@@ -250,7 +256,7 @@ async def test_untrusted_peer_never_reaches_app(mesh: Mesh, vault: Member, kind:
 
 @pytest.mark.invariant("trust-domain")
 @pytest.mark.parametrize("leaf", ["of the API", "of the CA's key"])
-async def test_authorized_peer_reaches_app(mesh: Mesh, vault: Member, leaf: str, tmp_path: Path) -> None:
+async def test_authorized_peer_reaches_app(mesh: DevMesh, vault: Member, leaf: str, tmp_path: Path) -> None:
     """The tripwire of the test above would have been touched."""
     if leaf == "of the API":
         chain, key = await in_thread(mesh.registry.leaf, "client")
@@ -265,7 +271,7 @@ async def test_authorized_peer_reaches_app(mesh: Mesh, vault: Member, leaf: str,
 
 @pytest.mark.invariant("trust-domain")
 async def test_a_denied_service_is_refused_before_any_byte_reaches_the_app(
-    mesh: Mesh, vault: Member, tmp_path: Path
+    mesh: DevMesh, vault: Member, tmp_path: Path
 ) -> None:
     chain, key = await in_thread(mesh.registry.leaf, "matrix")  # sound, but no intention allows it
     context = client_context(tmp_path, chain.encode(), key.encode())

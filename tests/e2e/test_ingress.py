@@ -4,9 +4,9 @@ import subprocess
 
 import pytest
 
+from tests.support.dev_mesh import DevMesh
 from tests.support.external_programs import require
 from tests.support.ingress import pair_for
-from tests.support.mesh import Mesh
 from tests.support.processes import free_port, wait_for_port
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
@@ -18,7 +18,7 @@ HOST = "shop.example.com"
 
 @pytest.fixture
 def mesh(tmp_path, monkeypatch):
-    running = Mesh(tmp_path)
+    running = DevMesh(tmp_path)
     monkeypatch.setenv("WEFT_HTTP_ADDR", f"127.0.0.1:{running.registry_ports[0]}")
     yield running
     running.close()

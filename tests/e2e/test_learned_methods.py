@@ -11,7 +11,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from tests.support.mesh import HOST
+from tests.support.dev_mesh import HOST
 from tests.support.own_network import outside
 from tests.support.processes import free_port, wait_for_port
 from tests.support.sources import PROJECT

@@ -6,16 +6,16 @@ from pathlib import Path
 from typing import Any
 
 from tests.e2e.pairs import Pair
+from tests.support.dev_mesh import DevMesh, in_thread
 from tests.support.grpc_matrix import connect
 from tests.support.logs import json_lines
 from tests.support.matrix_app import SERVICE
-from tests.support.mesh import Mesh, in_thread
 from tests.support.otlp import PARENT, TRACE, grpc_collector
 from tests.support.waiting import until
 
 
 @contextmanager
-def proxy_defaults(mesh: Mesh, **fields: Any) -> Iterator[None]:
+def proxy_defaults(mesh: DevMesh, **fields: Any) -> Iterator[None]:
     """In force for all sidecars of the mesh, until the end."""
     mesh.registry._ask("PUT", "config", {"Kind": "proxy-defaults", "Name": "global", **fields})
     try:
@@ -24,7 +24,7 @@ def proxy_defaults(mesh: Mesh, **fields: Any) -> Iterator[None]:
         mesh.registry._ask("DELETE", "config/proxy-defaults/global")
 
 
-async def test_sampled_request_gets_linked_spans_from_both_sidecars(mesh: Mesh, pair: Pair) -> None:
+async def test_sampled_request_gets_linked_spans_from_both_sidecars(mesh: DevMesh, pair: Pair) -> None:
     with grpc_collector() as received, proxy_defaults(mesh, Tracing={"OTLPEndpoint": received.endpoint}):
         async with connect(pair.target) as client:
 
@@ -41,7 +41,7 @@ async def test_sampled_request_gets_linked_spans_from_both_sidecars(mesh: Mesh, 
         assert {span.trace_id.hex() for span in ours()} == {TRACE}
 
 
-async def test_each_sidecar_writes_its_access_log(mesh: Mesh, pair: Pair, tmp_path: Path) -> None:
+async def test_each_sidecar_writes_its_access_log(mesh: DevMesh, pair: Pair, tmp_path: Path) -> None:
     path = tmp_path / "access.log"
     logs = {"Enabled": True, "Type": "file", "Path": str(path)}
 

@@ -6,7 +6,7 @@ from http.client import HTTPConnection
 from urllib.request import Request, urlopen
 
 from tests.e2e.holding_app import get
-from tests.e2e.peering.small_cluster import WITHIN_S, Cluster
+from tests.e2e.peering.small_cluster import WITHIN_S, SmallCluster
 from tests.sidecar.gateways.jwt_rules import PROVIDER, bearing, requires
 from tests.support.forking import WEFT
 from tests.support.processes import free_port
@@ -22,7 +22,12 @@ def status_of(port, headers):
 
 
 def test_released_sidecar_serves_on_and_is_named_as_too_old(tmp_path):
-    east, to_old, to_new, admin = Cluster(tmp_path, "east", "west"), free_port(), free_port(), free_port()
+    east, to_old, to_new, admin = (
+        SmallCluster(tmp_path, "east", "west"),
+        free_port(),
+        free_port(),
+        free_port(),
+    )
 
     def start_sidecar(weft, name, options):
         common = f"--port={east.app} --http-addr={east.api.http} --drain-timeout=0"

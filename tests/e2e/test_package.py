@@ -9,7 +9,7 @@ import pytest
 
 from tests.e2e.package_load import APPLICATION, no_failed_call
 from tests.proving import image
-from tests.proving.mesh import Mesh, each
+from tests.proving.booted_mesh import BootedMesh, each
 from tests.proving.scene import DATACENTER, KEYS, PACKAGE
 from tests.support import nspawn_container
 from tests.support.debian import package
@@ -31,7 +31,7 @@ def hosts(make):
     nspawn_container.require()
     with image.folder() as folder, lan(folder) as network:
         make(folder / "tree")
-        yield Mesh(network, folder / "tree", vms=("vm1", "vm2"))
+        yield BootedMesh(network, folder / "tree", vms=("vm1", "vm2"))
 
 
 def with_only_the_file(tree):

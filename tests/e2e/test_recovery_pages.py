@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.proving import image
-from tests.proving.mesh import Mesh
+from tests.proving.booted_mesh import BootedMesh
 from tests.support import hosts, nspawn_container
 from tests.support.hosts import Host
 from tests.support.sources import PROJECT
@@ -19,13 +19,13 @@ BACKUP = "/var/backups/weft"
 
 
 @pytest.fixture
-def mesh() -> Iterator[Mesh]:
+def mesh() -> Iterator[BootedMesh]:
     nspawn_container.require()
     image.CACHE.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="run-", dir=image.CACHE) as folder:
         image.make(Path(folder, "tree"))
         with hosts.lan(Path(folder)) as lan:
-            found = Mesh(lan, Path(folder, "tree"), 2, ("vm",))
+            found = BootedMesh(lan, Path(folder, "tree"), 2, ("vm",))
             found.form()
             yield found
 
@@ -37,11 +37,11 @@ def typed(page: str, heading: str) -> list[str]:
     return [f"set -e; umask 077\n{fenced or indented}" for fenced, indented in blocks]
 
 
-def voters(mesh: Mesh, at: Host) -> int:
+def voters(mesh: BootedMesh, at: Host) -> int:
     return mesh.weft("operator raft list-peers", at).count("true")
 
 
-def test_documented_recovery_procedures_work_in_sequence(mesh: Mesh) -> None:
+def test_documented_recovery_procedures_work_in_sequence(mesh: BootedMesh) -> None:
     (first, second), vm = mesh.servers, mesh.front
     mesh.until(lambda: voters(mesh, first) == 2, "both servers vote")
     second.run(f"{typed('guides/access-control.md', 'Give a team a token')[0]}weft kv put kept yes")

@@ -3,16 +3,16 @@
 import grpc
 import pytest
 
+from tests.support.dev_mesh import DevMesh, in_thread
 from tests.support.grpc_matrix import Client, connect
 from tests.support.load import calling
-from tests.support.mesh import Mesh, in_thread
 from tests.support.processes import free_port
 from tests.support.waiting import until
 
 
 async def test_sidecars_serve_while_the_registry_is_dead(tmp_path_factory: pytest.TempPathFactory) -> None:
     folder = tmp_path_factory.mktemp("orphans")
-    mesh = await in_thread(Mesh, folder, "--data-dir", str(folder / "data"))
+    mesh = await in_thread(DevMesh, folder, "--data-dir", str(folder / "data"))
     try:
         await _live_through_it(mesh)
     finally:
@@ -20,7 +20,7 @@ async def test_sidecars_serve_while_the_registry_is_dead(tmp_path_factory: pytes
     assert unclean == []
 
 
-async def _live_through_it(mesh: Mesh) -> None:
+async def _live_through_it(mesh: DevMesh) -> None:
     servers = [await in_thread(mesh.add, "orphan", number) for number in (1, 2)]
     caller = await in_thread(lambda: mesh.add("caller", upstreams=["orphan"], app_port=free_port()))
     await in_thread(mesh.registry.intend, "caller", "orphan", "allow")

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 from cryptography import x509
 
+from tests.support.dev_mesh import HOST, DevMesh, Member, in_thread
 from tests.support.load import Load, calling
-from tests.support.mesh import HOST, Member, Mesh, in_thread
 from tests.support.processes import free_port
 from tests.support.waiting import eventually, until
 
@@ -22,9 +22,9 @@ RETIRE_S = 150.0  # a leaf's life, skew of 60 s, and a busy machine
 
 
 @contextlib.asynccontextmanager
-async def loaded(folder: Path) -> AsyncIterator[tuple[Mesh, list[Member], Load]]:
+async def loaded(folder: Path) -> AsyncIterator[tuple[DevMesh, list[Member], Load]]:
     """A mesh of two services, one of which calls the other without pause."""
-    mesh = await in_thread(Mesh, folder, "--leaf-ttl", LEAF_TTL, "--data-dir", str(folder / "data"))
+    mesh = await in_thread(DevMesh, folder, "--leaf-ttl", LEAF_TTL, "--data-dir", str(folder / "data"))
     try:
         server = await in_thread(mesh.add, "orders")
         client = await in_thread(lambda: mesh.add("web", upstreams=["orders"], app_port=free_port()))
@@ -38,7 +38,7 @@ async def loaded(folder: Path) -> AsyncIterator[tuple[Mesh, list[Member], Load]]
     assert unclean == []
 
 
-async def weft(mesh: Mesh, *arguments: str) -> str:
+async def weft(mesh: DevMesh, *arguments: str) -> str:
     """What a command says. It must end with 0."""
     child = mesh.processes.start_weft("command", *arguments, "--http-addr", mesh.registry.http)
     await until(lambda: child.exit_code is not None, f"weft {arguments} ends")
@@ -47,18 +47,18 @@ async def weft(mesh: Mesh, *arguments: str) -> str:
     return child.said()
 
 
-def roots_now(mesh: Mesh) -> list[dict[str, Any]]:
+def roots_now(mesh: DevMesh) -> list[dict[str, Any]]:
     with urllib.request.urlopen(f"http://{mesh.registry.http}/v1/connect/ca/roots", timeout=60) as answer:
         found: list[dict[str, Any]] = json.loads(answer.read())["Roots"]
         return found
 
 
-async def roots(mesh: Mesh) -> list[dict[str, Any]]:
+async def roots(mesh: DevMesh) -> list[dict[str, Any]]:
     found: list[dict[str, Any]] = await in_thread(roots_now, mesh)
     return found
 
 
-def wait_for_one_root(mesh: Mesh) -> None:
+def wait_for_one_root(mesh: DevMesh) -> None:
     eventually(lambda: len(roots_now(mesh)) == 1, "the old root retires", RETIRE_S)
 
 

@@ -9,8 +9,8 @@ from collections.abc import AsyncIterator
 import grpc
 import pytest
 
+from tests.support.dev_mesh import DevMesh, in_thread
 from tests.support.load import calling
-from tests.support.mesh import Mesh, in_thread
 from tests.support.processes import free_port
 
 LOAD_S = 60.0
@@ -20,7 +20,7 @@ DENIED = grpc.StatusCode.PERMISSION_DENIED
 
 
 @contextlib.asynccontextmanager
-async def flipping(mesh: Mesh, source: str, destination: str) -> AsyncIterator[None]:
+async def flipping(mesh: DevMesh, source: str, destination: str) -> AsyncIterator[None]:
     """The intention turns round each second."""
 
     async def flip() -> None:
@@ -41,7 +41,7 @@ async def flipping(mesh: Mesh, source: str, destination: str) -> AsyncIterator[N
 async def test_traffic_survives_leaf_renewals_intention_flips_and_instance_crash(
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:
-    mesh = await in_thread(Mesh, tmp_path_factory.mktemp("minute"), "--leaf-ttl", LEAF_TTL)
+    mesh = await in_thread(DevMesh, tmp_path_factory.mktemp("minute"), "--leaf-ttl", LEAF_TTL)
     try:
         await _minute(mesh)
     finally:
@@ -49,7 +49,7 @@ async def test_traffic_survives_leaf_renewals_intention_flips_and_instance_crash
     assert unclean == []
 
 
-async def _minute(mesh: Mesh) -> None:
+async def _minute(mesh: DevMesh) -> None:
     servers = [await in_thread(mesh.add, "steady", number) for number in (1, 2, 3)]
     other = await in_thread(mesh.add, "flipped")
     caller = await in_thread(

@@ -21,7 +21,7 @@ from typing import Any
 import pytest
 
 from bench.processes import Child
-from tests.support.mesh import Member, Mesh, in_thread
+from tests.support.dev_mesh import DevMesh, Member, in_thread
 from tests.support.processes import free_port
 
 SECONDS = float(os.environ.get("WEFT_SOAK_S", "60"))
@@ -34,7 +34,7 @@ RSS_GROWTH_MAX = 1.03, 2_000_000  # of the last quarter over the second: a facto
 class Soak:
     """`web` calls `orders`, whose instances come and go in front of applications that stay."""
 
-    def __init__(self, mesh: Mesh, stack: ExitStack, folder: Path) -> None:
+    def __init__(self, mesh: DevMesh, stack: ExitStack, folder: Path) -> None:
         self.mesh = mesh
         self.folder = folder
         self.apps: list[tuple[Child, int]] = []
@@ -137,7 +137,7 @@ async def watch(member: Member, seen: list[tuple[int, float]]) -> None:
 
 @pytest.mark.long
 async def test_no_request_is_lost_or_duplicated_under_churn(tmp_path: Path) -> None:
-    mesh = await in_thread(Mesh, tmp_path, "--leaf-ttl", LEAF_TTL)
+    mesh = await in_thread(DevMesh, tmp_path, "--leaf-ttl", LEAF_TTL)
     try:
         with ExitStack() as stack:
             await _soak(Soak(mesh, stack, tmp_path))

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from bench.processes import Child, start_backend
+from tests.support.dev_mesh import HOST, DevMesh, Member
 from tests.support.external_programs import find
-from tests.support.mesh import HOST, Member, Mesh
 from tests.support.processes import free_port
 from tests.support.waiting import eventually
 from weft.kernel.credential import Credential
@@ -31,7 +31,7 @@ VERSIONS = ("v1", "v2", "v3")
 class Field:
     """A caller's sidecar, those of three versions of `shop`, and their applications."""
 
-    def __init__(self, mesh: Mesh, stack: ExitStack, folder: Path) -> None:
+    def __init__(self, mesh: DevMesh, stack: ExitStack, folder: Path) -> None:
         self.mesh = mesh
         self.members: list[Member] = []
         self.apps: list[Child] = []
@@ -96,7 +96,7 @@ class Field:
 @pytest.fixture(scope="module")
 def field(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Field]:
     folder = tmp_path_factory.mktemp("splits")
-    mesh = Mesh(folder)
+    mesh = DevMesh(folder)
     try:
         with ExitStack() as stack:
             found = Field(mesh, stack, folder)

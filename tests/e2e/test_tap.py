@@ -7,17 +7,17 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from tests.e2e.pairs import Pair
+from tests.support.dev_mesh import DevMesh, in_thread
 from tests.support.forking import WEFT
 from tests.support.grpc_matrix import connect
 from tests.support.matrix_app import SERVICE
-from tests.support.mesh import Mesh, in_thread
 from tests.support.waiting import until
 
 TIMEOUT_S = 60
 
 
 @contextmanager
-def tapping(mesh: Mesh, *arguments: str) -> Iterator["Tap"]:
+def tapping(mesh: DevMesh, *arguments: str) -> Iterator["Tap"]:
     command = [*WEFT, "tap", *arguments, "--http-addr", mesh.registry.http]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
         try:
@@ -47,7 +47,7 @@ class Tap:
         return int(await in_thread(self.process.wait, TIMEOUT_S))
 
 
-async def test_tap_prints_requests_as_they_complete(mesh: Mesh, pair: Pair) -> None:
+async def test_tap_prints_requests_as_they_complete(mesh: DevMesh, pair: Pair) -> None:
     filters = ("--method", "Name", "--from", "client", "--limit", "3")
     with tapping(mesh, pair.server.service, *filters) as tap:
         await until(lambda: "tapping 1 sidecar of matrix\n" in tap.told, "the sidecar is asked", TIMEOUT_S)
@@ -65,7 +65,7 @@ async def test_tap_prints_requests_as_they_complete(mesh: Mesh, pair: Pair) -> N
     assert tap.told[-1].startswith("3 requests")
 
 
-async def test_tap_filters_requests_and_redacts_secrets(mesh: Mesh, pair: Pair) -> None:
+async def test_tap_filters_requests_and_redacts_secrets(mesh: DevMesh, pair: Pair) -> None:
     arguments = ("--status", "UNIMPLEMENTED", "--limit", "1", "--format", "json")
     with tapping(mesh, pair.server.service, *arguments) as tap:
         await until(lambda: tap.told, "the sidecar is asked", TIMEOUT_S)

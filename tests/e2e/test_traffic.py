@@ -5,7 +5,7 @@ from collections import Counter
 
 import grpc
 
-from tests.support.mesh import Member, Mesh, in_thread
+from tests.support.dev_mesh import DevMesh, Member, in_thread
 from tests.support.processes import free_port, wait_for_port
 from tests.support.waiting import until
 from weft.kernel.credential import Credential
@@ -38,7 +38,7 @@ HALVES = {
 }
 
 
-def _version(mesh: Mesh, number: int) -> Member:
+def _version(mesh: DevMesh, number: int) -> Member:
     """An instance of shop that says which version it is, on itself and on its sidecar."""
     member = mesh.member("shop", number, app_port=free_port())
     member.app, _ = mesh.app(member.id, member.app_port)
@@ -64,7 +64,7 @@ async def _names(channel: grpc.aio.Channel, count: int, **metadata: str) -> Coun
     return Counter([(await call(b"", metadata=fields, timeout=60)).decode() for _ in range(count)])
 
 
-async def test_router_and_splitter_entries_apply_until_deleted(mesh: Mesh) -> None:
+async def test_router_and_splitter_entries_apply_until_deleted(mesh: DevMesh) -> None:
     v1, v2 = [await in_thread(_version, mesh, number) for number in (1, 2)]
     for entry in (DEFAULTS, RESOLVER):
         await in_thread(mesh.registry._ask, "PUT", "config", entry)

@@ -13,6 +13,7 @@ import grpc
 import pytest
 
 from tests.e2e.pairs import Pair, new_pair, new_vault
+from tests.support.dev_mesh import HOST, DevMesh, Member, in_thread
 from tests.support.fake_sidecar import identity_of, tripwire
 from tests.support.featured_mesh import FeaturedMesh
 from tests.support.grpc_eof import EOF
@@ -20,7 +21,6 @@ from tests.support.grpc_matrix import Client, connect, failure, new_id
 from tests.support.listener import listening
 from tests.support.load import calling
 from tests.support.matrix_app import Wish
-from tests.support.mesh import HOST, Member, Mesh, in_thread
 from tests.support.pki import Domain
 from tests.support.processes import free_port, wait_for_port
 from tests.support.raw_h2 import client_context, raw_connection
@@ -34,26 +34,26 @@ QUICK: dict[str, object] = {
 
 
 @pytest.fixture(scope="module", params=["plain", "featured"])
-def mesh(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
+def mesh(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevMesh]:
     """Whatever is configured, the rules hold."""
-    kind = FeaturedMesh if request.param == "featured" else Mesh
+    kind = FeaturedMesh if request.param == "featured" else DevMesh
     running = kind(tmp_path_factory.mktemp(request.param))
     yield running
     assert running.close() == [], "every process ends with 0 on SIGTERM"
 
 
 @pytest.fixture(scope="module")
-def pair(mesh: Mesh) -> Pair:
+def pair(mesh: DevMesh) -> Pair:
     return new_pair(mesh)
 
 
 @pytest.fixture(scope="module")
-def vault(mesh: Mesh) -> Member:
+def vault(mesh: DevMesh) -> Member:
     return new_vault(mesh)
 
 
 async def start(
-    mesh: Mesh, name: str, count: int, config: dict[str, object] | None = None
+    mesh: DevMesh, name: str, count: int, config: dict[str, object] | None = None
 ) -> tuple[Member, list[Member]]:
     """`count` instances of `<name>` and a caller that may call them."""
 
@@ -74,7 +74,7 @@ async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) ->
 
 
 @pytest.mark.invariant("loopback")
-async def test_app_and_upstream_can_use_restricted_unix_sockets(mesh: Mesh, tmp_path: Path) -> None:
+async def test_app_and_upstream_can_use_restricted_unix_sockets(mesh: DevMesh, tmp_path: Path) -> None:
     """Other processes of the machine then need the right user to speak for the application."""
     app_socket, upstream_socket = tmp_path / "app.sock", tmp_path / "upstream.sock"
     app = mesh.processes.start_python(
@@ -105,7 +105,7 @@ async def test_app_and_upstream_can_use_restricted_unix_sockets(mesh: Mesh, tmp_
 @pytest.mark.invariant("drain")
 @pytest.mark.parametrize("fault", ["mute", "impostor"])
 async def test_upstream_that_never_sends_http2_preface_fails_no_call(
-    mesh: Mesh, fault: str, tmp_path: Path
+    mesh: DevMesh, fault: str, tmp_path: Path
 ) -> None:
     """`mute` proves who it is and hangs up; `impostor` proves nothing that counts."""
     name = f"greet-{fault}"
@@ -132,7 +132,7 @@ async def test_upstream_that_never_sends_http2_preface_fails_no_call(
 
 @pytest.mark.invariant("caches")
 async def test_cached_authorization_is_not_shared_between_identities(
-    mesh: Mesh, pair: Pair, tmp_path: Path
+    mesh: DevMesh, pair: Pair, tmp_path: Path
 ) -> None:
     """Memos are warm for the one who may; the other sends identical requests, in turns."""
     friend = await in_thread(mesh.registry.leaf, "client")
@@ -165,7 +165,7 @@ async def test_cached_authorization_is_not_shared_between_identities(
     ids=["host", "content-length", "connection", "transfer-encoding", "crlf", "upper", "pseudo", "te"],
 )
 async def test_request_smuggling_headers_never_reach_application(
-    mesh: Mesh, pair: Pair, fields: list[tuple[str, str]], body: bytes, tmp_path: Path
+    mesh: DevMesh, pair: Pair, fields: list[tuple[str, str]], body: bytes, tmp_path: Path
 ) -> None:
     chain, key = await in_thread(mesh.registry.leaf, "client")
     wish = Wish(id=new_id())
@@ -193,7 +193,7 @@ async def test_request_smuggling_headers_never_reach_application(
     ids=["HTTP/1.1", "zeros", "half HTTP/2"],
 )
 async def test_unparseable_bytes_are_rejected_not_proxied_as_tcp(
-    mesh: Mesh, vault: Member, noise: bytes, tmp_path: Path
+    mesh: DevMesh, vault: Member, noise: bytes, tmp_path: Path
 ) -> None:
     """From a client that may call the service, and that an L4 proxy would let through."""
     leaf = await in_thread(mesh.registry.leaf, "client")
@@ -211,7 +211,7 @@ async def test_unparseable_bytes_are_rejected_not_proxied_as_tcp(
 
 
 @pytest.mark.invariant("drain")
-async def test_sidecar_drain_fails_no_request(mesh: Mesh) -> None:
+async def test_sidecar_drain_fails_no_request(mesh: DevMesh) -> None:
     """SIGTERM for one of two instances' sidecars, under load and with a stream open."""
     caller, servers = await start(mesh, "drained", 2)
     async with calling(caller.to("drained")) as load, connect(caller.to("drained")) as client:
@@ -236,7 +236,7 @@ async def test_sidecar_drain_fails_no_request(mesh: Mesh) -> None:
 
 
 @pytest.mark.invariant("drain")
-async def test_frequent_goaway_from_app_fails_no_call(mesh: Mesh) -> None:
+async def test_frequent_goaway_from_app_fails_no_call(mesh: DevMesh) -> None:
     """GOAWAY from the application every half second; what it did not process is sent again."""
     port = free_port()
     app = mesh.processes.start_python(
@@ -267,7 +267,7 @@ async def _bidi_to(client: Client, server: Member) -> Any:
 
 
 @pytest.mark.invariant("ejection")
-async def test_dead_app_behind_live_sidecar_is_removed_from_load_balancing(mesh: Mesh) -> None:
+async def test_dead_app_behind_live_sidecar_is_removed_from_load_balancing(mesh: DevMesh) -> None:
     caller, servers = await start(mesh, "widowed", 3, QUICK)
     async with calling(caller.to("widowed")) as load:
         await load.served_by({server.id for server in servers})
@@ -282,7 +282,7 @@ async def test_dead_app_behind_live_sidecar_is_removed_from_load_balancing(mesh:
         await load.served_by({server.id for server in servers})
 
 
-async def test_an_instance_that_answers_unavailable_is_ejected_and_returns(mesh: Mesh) -> None:
+async def test_an_instance_that_answers_unavailable_is_ejected_and_returns(mesh: DevMesh) -> None:
     caller, servers = await start(mesh, "moody", 3, QUICK)
     everyone = {server.id for server in servers}
     async with calling(caller.to("moody")) as load:
@@ -304,7 +304,7 @@ async def _ask(server: Member, method: str, request: bytes = b"") -> bytes:
 
 
 @pytest.mark.invariant("deny")
-async def test_new_deny_intention_closes_open_streams(mesh: Mesh) -> None:
+async def test_new_deny_intention_closes_open_streams(mesh: DevMesh) -> None:
     caller, _ = await start(mesh, "fickle", 1)
     async with connect(caller.to("fickle")) as client:
         wish = Wish(id=new_id(), hang=True)
@@ -329,7 +329,7 @@ async def _goes_through(client: Client, *refusals: grpc.StatusCode) -> bool:
     return True
 
 
-async def test_killed_instance_fails_only_in_flight_calls(mesh: Mesh) -> None:
+async def test_killed_instance_fails_only_in_flight_calls(mesh: DevMesh) -> None:
     caller, servers = await start(mesh, "mortal", 3, QUICK)
     async with calling(caller.to("mortal")) as load:
         await load.served_by({server.id for server in servers})

@@ -11,10 +11,10 @@ from typing import Any
 import grpc
 import pytest
 
-from tests.e2e.loaded_mesh import PATIENCE_S, World, everything, world
+from tests.e2e.loaded_mesh import PATIENCE_S, LoadedMesh, everything, world
+from tests.support.dev_mesh import Member, in_thread
 from tests.support.grpc_matrix import connect
 from tests.support.load import calling
-from tests.support.mesh import Member, in_thread
 from tests.support.waiting import until
 
 WORKERS = ("--workers", "2")
@@ -34,7 +34,7 @@ def pids(member: Member) -> list[int]:
     return sorted(int(pid) for thread in threads for pid in (thread / "children").read_text().split())
 
 
-async def spread(there: World) -> None:
+async def spread(there: LoadedMesh) -> None:
     """Connections until every worker of web has some: the kernel divides them by chance."""
     for _ in range(200):
         async with connect(there.web.to("orders")) as client:
@@ -44,7 +44,7 @@ async def spread(there: World) -> None:
     raise AssertionError("all connections went to one worker")
 
 
-async def busy(there: World) -> int:
+async def busy(there: LoadedMesh) -> int:
     """How many of web's workers have carried calls: each has a connection of its own to orders."""
     targets = [worker["targets"]["orders.default.default.dc1"] for worker in await shown(there.web)]
     return sum(any(it["connections"] for it in target["instances"]) for target in targets)

@@ -10,7 +10,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 
 from tests.faults import machines, report, scenes
-from tests.faults.mesh import Mesh, NotWell, Refused
+from tests.faults.mesh_under_faults import MeshUnderFaults, NotWell, Refused
 from tests.faults.promises import CELLS, Cell, Measure, misses
 
 LOST_AGENTS, LOST_AGENTS_S = Cell("agents", "killed"), 600.0
@@ -51,7 +51,7 @@ def main() -> int:
 def run_on_one_mesh(cells: list[Cell], seconds: float | None, logs: Path) -> dict[Cell, list[Measure]]:
     """Stops after a cell that does not heal."""
     results = {}
-    with contextlib.closing(Mesh(logs)) as mesh:
+    with contextlib.closing(MeshUnderFaults(logs)) as mesh:
         try:
             mesh.start()
         except (NotWell, Refused) as error:

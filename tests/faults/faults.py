@@ -9,19 +9,19 @@ from typing import NamedTuple
 
 from tests.faults import load, shim
 from tests.faults.machines import BRIDGE_NAME, Process
-from tests.faults.mesh import GRPC_PORT, NAMED, NAMED_IS_UNUSED, SERVERS, Mesh
+from tests.faults.mesh_under_faults import GRPC_PORT, NAMED, NAMED_IS_UNUSED, SERVERS, MeshUnderFaults
 from tests.faults.promises import Cell
 
 ILL_S = 2.5  # long enough for two checks of the supervisor
 
 
 class Victim(NamedTuple):
-    name: str  # in Mesh.processes
+    name: str  # in MeshUnderFaults.processes
     process: Process  # for a proxy, its supervisor, whose log it shares
     pid: int
 
 
-def choose(mesh: Mesh, kind: str) -> Victim:
+def choose(mesh: MeshUnderFaults, kind: str) -> Victim:
     """A server that is chosen has an agent and a sidecar attached."""
     if kind in ("leader", "follower"):
         leader = mesh.leader()
@@ -36,7 +36,7 @@ def choose(mesh: Mesh, kind: str) -> Victim:
 
 
 @contextlib.contextmanager
-def strike(mesh: Mesh, cell: Cell, victim: Victim) -> Iterator[Callable[[], int]]:
+def strike(mesh: MeshUnderFaults, cell: Cell, victim: Victim) -> Iterator[Callable[[], int]]:
     """Meanwhile the victim has the fault. Yields a function that says how often it has met it."""
     with contextlib.ExitStack() as stack:
         if cell.fault == "frozen":
@@ -56,7 +56,7 @@ def strike(mesh: Mesh, cell: Cell, victim: Victim) -> Iterator[Callable[[], int]
             yield stack.enter_context(shim.ordered(victim.pid, cell.fault))
 
 
-def _lost(mesh: Mesh, cell: Cell) -> str:
+def _lost(mesh: MeshUnderFaults, cell: Cell) -> str:
     """The packets that no longer arrive: those from the servers, or those from a supervisor to its agent.
 
     The other direction works, and so do the victim's clients.
@@ -71,7 +71,7 @@ def _lost(mesh: Mesh, cell: Cell) -> str:
 
 
 @contextlib.contextmanager
-def _calls_to_host_name(mesh: Mesh, victim: Victim) -> Iterator[None]:
+def _calls_to_host_name(mesh: MeshUnderFaults, victim: Victim) -> Iterator[None]:
     """Nothing listens at the instance's port, so the proxy dials it again and again."""
     node = {"Node": "elsewhere", "Address": BRIDGE_NAME}
     proxy = {"DestinationServiceName": "named", "DestinationServiceID": "named"}
@@ -90,7 +90,7 @@ def _calls_to_host_name(mesh: Mesh, victim: Victim) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _short_illness(mesh: Mesh, victim: Victim) -> Iterator[None]:
+def _short_illness(mesh: MeshUnderFaults, victim: Victim) -> Iterator[None]:
     """The application fails its check for a moment, which its supervisor has to log and report."""
     flag = mesh.illness(victim.name)
     flag.touch()

@@ -10,7 +10,17 @@ from threading import Event
 
 from tests.faults import faults, load, promises
 from tests.faults.load import Answer
-from tests.faults.mesh import AGENTS, CALLS, FLIP_S, SECRETS, SERVERS, Mesh, NotWell, Refused, rules
+from tests.faults.mesh_under_faults import (
+    AGENTS,
+    CALLS,
+    FLIP_S,
+    SECRETS,
+    SERVERS,
+    MeshUnderFaults,
+    NotWell,
+    Refused,
+    rules,
+)
 from tests.faults.promises import Cell, Evidence, Measure
 from weft_cli.supervisor.instance import TTL_S
 
@@ -21,7 +31,7 @@ DENY_AT_S = 1.0  # by then, a write of the load has met the fault
 DOCTOR_AT_S = 6.5  # a call counts as hung after 5 s
 
 
-def run_cell(mesh: Mesh, cell: Cell, least_s: float | None) -> list[Measure]:
+def run_cell(mesh: MeshUnderFaults, cell: Cell, least_s: float | None) -> list[Measure]:
     """Raises NotWell or Refused if the fault cannot be set up."""
     victim = faults.choose(mesh, cell.process)
     witness = next(it for it in SERVERS if it != victim.name)
@@ -61,7 +71,7 @@ def run_cell(mesh: Mesh, cell: Cell, least_s: float | None) -> list[Measure]:
     return promises.judge(cell, seen)
 
 
-def lose_agents(mesh: Mesh, seconds: float) -> list[Measure]:
+def lose_agents(mesh: MeshUnderFaults, seconds: float) -> list[Measure]:
     """Kills all agents, and starts them again after so long. Calls go on until well after their return."""
     with load.running(_callers(mesh)) as calls:
         for name in AGENTS:
@@ -85,11 +95,11 @@ def lose_agents(mesh: Mesh, seconds: float) -> list[Measure]:
     ]
 
 
-def _callers(mesh: Mesh) -> dict[str, load.Send]:
+def _callers(mesh: MeshUnderFaults) -> dict[str, load.Send]:
     return {name: functools.partial(mesh.call, route) for name, route in CALLS.items()}
 
 
-def _api_clients(mesh: Mesh, server: str) -> dict[str, load.Send]:
+def _api_clients(mesh: MeshUnderFaults, server: str) -> dict[str, load.Send]:
     """At a server that is well, and at the agent that is struck or attached to the struck server."""
     clients = {}
     for place, machine in (("server", server), ("agent", "vm1")):
@@ -125,13 +135,13 @@ def _do_checks_follow(cell: Cell, reads: Sequence[Answer]) -> bool | None:
     return any(status == "critical" for _, status in statuses) and statuses[-1][1] == "passing"
 
 
-def _deny(mesh: Mesh, is_over: Event) -> None:
+def _deny(mesh: MeshUnderFaults, is_over: Event) -> None:
     is_over.wait(DENY_AT_S)
     with contextlib.suppress(NotWell):  # then no proxy shows the deny
         mesh.write(*rules(denies=True))
 
 
-def _await_deny(mesh: Mesh, proxy: str, seen: Evidence, is_over: Event) -> None:
+def _await_deny(mesh: MeshUnderFaults, proxy: str, seen: Evidence, is_over: Event) -> None:
     route, refusal = SECRETS[proxy]
     is_over.wait(DENY_AT_S)
     began = time.monotonic()
@@ -141,7 +151,7 @@ def _await_deny(mesh: Mesh, proxy: str, seen: Evidence, is_over: Event) -> None:
             return
 
 
-def _consult_doctor(mesh: Mesh, machine: str, cell: Cell, seen: Evidence, is_over: Event) -> None:
+def _consult_doctor(mesh: MeshUnderFaults, machine: str, cell: Cell, seen: Evidence, is_over: Event) -> None:
     """The operator runs it on vm3, and on the victim's machine too if that does not help."""
     pause_s = DOCTOR_AT_S if machine == "vm3" else 2 * DOCTOR_AT_S
     while not is_over.wait(pause_s) and not promises.naming(cell, seen):

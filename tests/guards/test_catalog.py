@@ -9,7 +9,7 @@ from registry.changes.ignored import ignored_settings
 from registry.changes.learn import learn
 from registry.config_entries.kinds import entry_from_json
 from tests.guards.draws import CHECK, JWT
-from tests.registry.mesh.clusters import Gateway, Site
+from tests.registry.mesh.cluster_catalogs import ClusterCatalog, Gateway
 from tests.sidecar.gateways.jwt_rules import PROVIDER
 from tests.support.catalog import proxy, service, stamp
 from tests.support.ingress import gateway, listener, route
@@ -17,7 +17,7 @@ from tests.support.ingress import gateway, listener, route
 
 @pytest.mark.parametrize("keeps_jwt", [False, True])
 def test_intention_delete_that_keeps_jwt_requirement_needs_new_feature_level(keeps_jwt):
-    site = Site("east")
+    site = ClusterCatalog("east")
     site.put("jwt-provider", "idp", **PROVIDER)
     site.put("service-intentions", "web", Sources=[{"Name": "a", "Action": "allow"}], **JWT)
     assert site.sidecar().inbound.admission.jwt
@@ -29,7 +29,7 @@ def test_intention_delete_that_keeps_jwt_requirement_needs_new_feature_level(kee
 
 
 def test_most_specific_local_request_timeout_wins():
-    site = Site("east")
+    site = ClusterCatalog("east")
     site.put(
         "proxy-defaults", "global", Config={"local_request_timeout_ms": 1000, "local_connect_timeout_ms": "x"}
     )
@@ -41,7 +41,7 @@ def test_most_specific_local_request_timeout_wins():
 
 
 def test_registration_overrides_method_metrics_of_proxy_defaults():
-    site = Site("east")
+    site = ClusterCatalog("east")
     assert not site.sidecar().telemetry.method_metrics
     site.put("proxy-defaults", "global", Config={"method_metrics": True})
     assert site.sidecar().telemetry.method_metrics
@@ -50,7 +50,7 @@ def test_registration_overrides_method_metrics_of_proxy_defaults():
 
 
 def test_egress_gateway_with_ext_authz_denies_all():
-    site = Site("east")
+    site = ClusterCatalog("east")
     site.world.register(service("out", kind="terminating-gateway"), service("far"))
     site.put("terminating-gateway", "out", Services=[{"Name": "far"}])
     site.put("service-intentions", "far", Sources=[{"Name": "web", "Action": "allow"}])
@@ -61,7 +61,7 @@ def test_egress_gateway_with_ext_authz_denies_all():
 
 
 def test_l7_intention_narrowing_wildcard_allow_is_not_reported_as_unused():
-    site = Site("east")
+    site = ClusterCatalog("east")
     site.put(
         "service-intentions",
         Sources=[{"Name": it, "Permissions": [{"Action": "allow", "Port": "http"}]} for it in "ab"],
@@ -73,7 +73,7 @@ def test_l7_intention_narrowing_wildcard_allow_is_not_reported_as_unused():
 def test_unknown_port_warning_requires_service_read():
     entry, state = (
         entry_from_json(route({"Services": [{"Name": "web", "Port": "gprc"}]})),
-        Site("east").world.state,
+        ClusterCatalog("east").world.state,
     )
     assert dict(ignored_settings(state, entry, lambda _: True)).keys() == {"Rules[0].Services[0]"}
     assert not dict(ignored_settings(state, entry, lambda _: False))

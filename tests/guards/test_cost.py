@@ -4,11 +4,11 @@ from registry.catalog.steps import run_steps
 from registry.catalog.tables.intentions import set_intention
 from registry.catalog.tree import Tree
 from registry.changes.access.compare import access_changes
-from tests.support.catalog import World, intention, stamp
+from tests.support.catalog import MemoryCatalog, intention, stamp
 
 
 def test_one_new_intention_does_not_scan_the_other_sources(monkeypatch):
-    world, scanned, prefix = World(), [], Tree.prefix
+    world, scanned, prefix = MemoryCatalog(), [], Tree.prefix
     for number in range(201):
         before = world.state
         world.do(set_intention(stamp(), intention(f"web-{number}", "orders")))

@@ -17,7 +17,7 @@ from registry.xds.names import SERVER_LISTENER_PREFIX
 from registry.xds.planes import XDS_FEATURES, Plane
 from sidecar.policy.compile import compile_snapshot
 from tests.guards.samples import LISTENER, OBJECTS, ORDERS, SUBSETS, TLS, leaves, pairs
-from tests.registry.mesh.clusters import UPSTREAMS, joined
+from tests.registry.mesh.cluster_catalogs import UPSTREAMS, joined
 from tests.sidecar.gateways.jwt_rules import PROVIDER, asks
 from tests.support.catalog import check, proxy, service, stamp
 

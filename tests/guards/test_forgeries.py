@@ -6,12 +6,12 @@ import pytest
 
 from registry.mesh.compile import ProxyCompiler, Settings
 from registry.mesh.unread_ports import unread_ports
+from tests.guards.callers_and_apps import OPEN, PLACES, CallersAndApps
 from tests.guards.draws import CHECK, upstream_to
 from tests.guards.model import FORGED, FORGERIES, WAYS, Model
-from tests.guards.site import OPEN, PLACES, Site
 from tests.support.ingress import definition
 from tests.support.registry import running_registry
-from tests.traffic.mesh import Mesh
+from tests.traffic.traffic_mesh import TrafficMesh
 
 
 async def start(site, mesh):
@@ -28,10 +28,10 @@ async def start(site, mesh):
 @pytest.mark.parametrize("admin", [{}, CHECK, {"Protocol": "tcp"}], ids=["plain", "authorizer", "tcp"])
 async def test_caller_cannot_make_forged_headers_pass(tmp_path, protocol, admin):
     defaults = {"Protocol": protocol, "Ports": [{"Name": "admin", **admin}]}
-    model, site = Model(OPEN | {("service-defaults", "orders"): defaults}), Site()
+    model, site = Model(OPEN | {("service-defaults", "orders"): defaults}), CallersAndApps()
     forgeries = [it for it in FORGERIES if it.call.caller == "web" and it.call.place in PLACES]
     async with running_registry() as client, AsyncExitStack() as stack:
-        await start(site, mesh := Mesh(client, tmp_path, stack))
+        await start(site, mesh := TrafficMesh(client, tmp_path, stack))
         await mesh.write({"Kind": "service-defaults", "Name": "orders", **defaults})
         for it in forgeries:
             assert await site.receives(it) == model.receives(it), it

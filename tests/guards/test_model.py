@@ -28,7 +28,7 @@ from sidecar.policy.ingress_routing import IngressRouter
 from sidecar.policy.match import Matcher
 from tests.guards.draws import Draws, headers_of, play
 from tests.guards.model import CALLS, VISITS, place_of
-from tests.registry.mesh.clusters import joined
+from tests.registry.mesh.cluster_catalogs import joined
 from tests.support.catalog import proxy, service, stamp
 from tests.support.tiers import first_seeds
 from weft.kernel.spiffe import SpiffeId

@@ -7,7 +7,7 @@ from registry.changes.access.compare import access_changes
 from registry.changes.access.finding import Level, format_findings
 from registry.changes.ignored import ignored_settings
 from registry.config_entries.kinds import entry_from_json
-from tests.support.catalog import World
+from tests.support.catalog import MemoryCatalog
 from tests.support.proxy_world import put
 
 API = {"Name": "api", "Hosts": ["api.a.test"], "Ports": [443], "Sources": ["web"]}
@@ -17,7 +17,7 @@ OPENS = "this opens the egress allow-list to all ports or services for api.a.tes
 
 def findings(kind, name, old, new, level=Level.WARNING):
     """None stands for no entry."""
-    worlds = World.set_up(), World.set_up()
+    worlds = MemoryCatalog.set_up(), MemoryCatalog.set_up()
     for world, fields in zip(worlds, (old, new), strict=True):
         if fields is not None:
             put(world, kind, name, **fields)
@@ -87,7 +87,7 @@ def test_opening_a_gateway_to_all_addresses_warns(field, addresses, warning):
 
 def test_field_that_is_declared_as_ignored_is_named_with_its_reason():
     entry = entry_from_json({"Kind": "mesh", "TLS": {"Incoming": {"TLSMinVersion": "TLSv1_2"}}})
-    assert list(ignored_settings(World.set_up().state, entry, lambda _: True)) == [
+    assert list(ignored_settings(MemoryCatalog.set_up().state, entry, lambda _: True)) == [
         ("TLS.Incoming.TLSMinVersion", "has no effect: sidecars always use TLS 1.3")
     ]
 
@@ -134,7 +134,7 @@ def test_gateway_that_loses_tls_warns_but_another_name_or_root_does_not():
 
 
 def test_export_of_all_services_notes_only_the_callers_that_an_intention_allows():
-    world, key = World.set_up(), ("exported-services", "default")
+    world, key = MemoryCatalog.set_up(), ("exported-services", "default")
     put(world, "service-intentions", "stock", Sources=[{"Name": "web", "Peer": "west", "Action": "allow"}])
     put(world, *key, Services=[{"Name": "orders", "Consumers": [{"Peer": "west"}]}])
     before = world.state

@@ -12,8 +12,8 @@ from pathlib import Path
 import grpc
 import pytest
 
+from tests.support.dev_mesh import HOST, DevMesh, Member
 from tests.support.external_programs import find
-from tests.support.mesh import HOST, Member, Mesh
 from tests.support.processes import free_port, wait_for_port
 
 pytestmark = pytest.mark.peer("grpc-go-client", "grpc-go-server")
@@ -24,8 +24,8 @@ LOST = re.compile(r"soak test ran: (\d+) / \d+ iterations\. total failures: (\d+
 
 
 @pytest.fixture(scope="module")
-def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
-    mesh = Mesh(tmp_path_factory.mktemp("mesh"))
+def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevMesh]:
+    mesh = DevMesh(tmp_path_factory.mktemp("mesh"))
     try:
         yield mesh
     finally:
@@ -34,7 +34,7 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
 
 
 @pytest.fixture(scope="module")
-def caller(mesh: Mesh) -> Member:
+def caller(mesh: DevMesh) -> Member:
     """A caller's instance, whose sidecar leads to a server of grpc-go behind another one."""
     port = free_port()
     child = mesh.processes.start("server", [find("grpc-go-server") or "", f"--port={port}"])

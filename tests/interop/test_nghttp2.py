@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.dev_mesh import HOST, DevMesh, Member
 from tests.support.external_programs import find
-from tests.support.mesh import HOST, Member, Mesh
 from tests.support.processes import free_port, wait_for_port
 
 pytestmark = [pytest.mark.system, pytest.mark.peer("h2load", "nghttp", "nghttpd")]
@@ -29,7 +29,7 @@ def files(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module")
 def caller(tmp_path_factory: pytest.TempPathFactory, files: Path) -> Iterator[Member]:
     """A sidecar whose upstreams are `plain` and `narrow`: nghttpd behind sidecars of their own."""
-    mesh = Mesh(tmp_path_factory.mktemp("mesh"))
+    mesh = DevMesh(tmp_path_factory.mktemp("mesh"))
     try:
         servers = [
             server(mesh, files, "plain"),
@@ -44,7 +44,7 @@ def caller(tmp_path_factory: pytest.TempPathFactory, files: Path) -> Iterator[Me
     assert [name for name in ended if "sidecar" in name or "registry" in name] == []  # nghttpd just dies
 
 
-def server(mesh: Mesh, files: Path, name: str, *flags: str) -> Member:
+def server(mesh: DevMesh, files: Path, name: str, *flags: str) -> Member:
     port = free_port()
     child = mesh.processes.start(
         name,

@@ -13,7 +13,7 @@ from pathlib import Path
 from statistics import median_low
 
 from tests.proving import chain, comparison, image, judges
-from tests.proving.mesh import Mesh
+from tests.proving.booted_mesh import BootedMesh
 from tests.proving.record import Record
 from tests.proving.scene import Scene, Step, load_all, with_needs
 from tests.support.hosts import Lan
@@ -73,7 +73,7 @@ def prove(
         print("installing Weft from this checkout")
         image.make(folder / "tree", scenes=scenes)
         machines = [name for it in scenes for name in it.machines]
-        mesh = Mesh(lan, folder / "tree", vms=("back", *machines, "front"))
+        mesh = BootedMesh(lan, folder / "tree", vms=("back", *machines, "front"))
         run = chain.Run(mesh, scenes, options.seed)
         steps = chain.draw(options.seed, drawn)
         if late:

@@ -8,7 +8,7 @@ from pathlib import Path
 from random import Random
 
 from tests.proving import gauges, judges
-from tests.proving.mesh import Mesh, each
+from tests.proving.booted_mesh import BootedMesh, each
 from tests.proving.record import Graph, Record, Taken
 from tests.proving.scene import CALLER, CODE, Client, Scene, Step, load
 
@@ -30,7 +30,9 @@ def fail(why: object) -> None:
 
 
 class Run:
-    def __init__(self, mesh: Mesh, scenes: list[Scene], seed: int | str, rest_s: float = REST_S) -> None:
+    def __init__(
+        self, mesh: BootedMesh, scenes: list[Scene], seed: int | str, rest_s: float = REST_S
+    ) -> None:
         services = tuple(it.name for it in scenes if it.port)
         self.record = Record(began=time.monotonic(), services=services, restores=mesh.restores)
         self._rest_s = rest_s
@@ -78,7 +80,7 @@ class Run:
             for log in host.path("/var/log").glob("*.jsonl"):
                 shutil.copy(log, folder)
 
-    def _start(self, mesh: Mesh) -> None:
+    def _start(self, mesh: BootedMesh) -> None:
         mesh.form()
         needed = {name for it in self._scenes for name in it.needs}
         for scene in self._scenes:  # in turn, because one of them may restart an agent
@@ -185,7 +187,7 @@ class Run:
         self.record.now = time.monotonic()
         self.record.logs |= {it: log for it in self._clients if (log := gauges.log(self._mesh, it))}
 
-    def _end_clients(self, mesh: Mesh) -> None:
+    def _end_clients(self, mesh: BootedMesh) -> None:
         hosts = [mesh.machine(name) for name in {it.machine for it in self._clients}]
         each(
             lambda it: it.run("systemctl stop 'client-*'", timeout_s=ENDING_S),

@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 
 from tests.proving import chain, image, judges, plans
-from tests.proving.mesh import Mesh
+from tests.proving.booted_mesh import BootedMesh
 from tests.proving.scene import load, load_all
 from tests.support.hosts import Lan
 
@@ -109,7 +109,7 @@ def run_one(plan: plans.Plan, seed: str, trees: Path, logs: Path) -> int:
     for scene in scenes if is_released else ():  # the release cuts connections when their certificates end
         scene.clients = {client: it for client, it in scene.clients.items() if not client.keeps}
     with image.folder() as folder, contextlib.closing(Lan(folder)) as lan:
-        mesh = Mesh(lan, trees / ("released" if is_released else "today"))
+        mesh = BootedMesh(lan, trees / ("released" if is_released else "today"))
         mesh.tree = trees / "today"
         if plan.variant:
             mesh.etcd = mesh.add_host("etcd")

@@ -12,7 +12,7 @@ from typing import Any
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.proving.mesh import Mesh
+from tests.proving.booted_mesh import BootedMesh
 from tests.proving.record import Edge, Event, Figures, Graph
 from tests.proving.scene import CALLER, DATACENTER, HOLD, Client, Scene
 from tests.support.hosts import Host
@@ -24,7 +24,7 @@ def log_path(client: Client) -> str:
     return f"/var/log/{client.name}.jsonl"
 
 
-def log(mesh: Mesh, client: Client) -> list[Event]:
+def log(mesh: BootedMesh, client: Client) -> list[Event]:
     """Empty while the client's machine has no power. Only new lines are parsed, as a run may last hours."""
     host = mesh.machine(client.machine)
     if not host.has_power:
@@ -38,14 +38,14 @@ def log(mesh: Mesh, client: Client) -> list[Event]:
     return events
 
 
-def written_keys(mesh: Mesh) -> frozenset[str]:
+def written_keys(mesh: BootedMesh) -> frozenset[str]:
     mesh.put("/v1/kv/ledger/", {})  # or an empty ledger is a 404
     return frozenset(
         it.removeprefix("ledger/") for it in json.loads(mesh.get("/v1/kv/ledger/?keys&consistent"))
     )
 
 
-def figures(mesh: Mesh, scenes: list[Scene]) -> dict[str, Figures]:
+def figures(mesh: BootedMesh, scenes: list[Scene]) -> dict[str, Figures]:
     """Scraped through the agent, as Prometheus does it."""
     page = mesh.get(f"/v1/agent/metrics/sidecar?instance={DATACENTER}/{mesh.front.name}/{CALLER}")
     sums: Counter[tuple[str, str]] = Counter()
@@ -57,7 +57,7 @@ def figures(mesh: Mesh, scenes: list[Scene]) -> dict[str, Figures]:
     return {it.name: Figures(*(sums[it.name, name] for name in names)) for it in scenes}
 
 
-def graph(mesh: Mesh, clients: list[Client]) -> Graph:
+def graph(mesh: BootedMesh, clients: list[Client]) -> Graph:
     """The clients hold still until their logs and the graph stop changing. Both then have the same calls."""
 
     def look() -> tuple[object, ...]:
@@ -84,7 +84,7 @@ def graph(mesh: Mesh, clients: list[Client]) -> Graph:
         mesh.front.path(HOLD).unlink()
 
 
-def _graph(mesh: Mesh, window: str) -> dict[str, Any]:
+def _graph(mesh: BootedMesh, window: str) -> dict[str, Any]:
     return json.loads(mesh.get(f"/v1/mesh/graph?window={window}"))
 
 

@@ -43,7 +43,7 @@ class Twins:
         return mesh.until(lambda: self.leader(mesh, way), f"{self.scene.name}-{way} is whole")
 
     def _both(self, fault, mesh):
-        from tests.proving.mesh import each
+        from tests.proving.booted_mesh import each
 
         each(lambda way: (fault(mesh, way), self.whole(mesh, way)), WAYS)
 
@@ -51,7 +51,7 @@ class Twins:
         return " ".join(f"{it}-{way}" for it in self.programs)
 
     def _start_cold(self, mesh, way):
-        from tests.proving.mesh import each
+        from tests.proving.booted_mesh import each
 
         hosts, began = list(map(mesh.machine, self.scene.machines)), time.monotonic()
         each(lambda it: it.run(f"systemctl stop {self._units(way)}"), hosts)

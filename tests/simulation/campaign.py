@@ -10,10 +10,10 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
-from .cluster import Cluster
 from .invariants import Violation
 from .mutants import CONTROL, MUTANTS, planted
 from .options import draw_options, draw_theme
+from .simulated_cluster import SimulatedCluster
 
 PROGRESS_S = 5.0
 CONTROL_RUNS = 100
@@ -38,7 +38,7 @@ class Outcome:
 
 def run_seed(seed: int, mutant: str = "", *, trace: bool = False) -> Outcome:
     """One seed from nothing to its verdict; the same each time."""
-    cluster = Cluster(draw_options(seed), trace=trace)
+    cluster = SimulatedCluster(draw_options(seed), trace=trace)
     rule = detail = ""
     try:
         with planted(mutant):

@@ -188,7 +188,7 @@ def sends_before_the_hard_state() -> Patch:
     return unmasked_with(mock.patch.object(Server, "_take", eager))
 
 
-@mutant("a snapshot is durable before the log behind it is dropped (rule 8)")
+@mutant("a snapshot is durable before the log behind it is dropped")
 def snapshot_drops_the_log_first() -> Patch:
     def careless(self: Server, meta: SnapshotMeta, data: bytes) -> Iterator[int]:
         self.log.begin_snapshot(OUTGOING)
@@ -205,7 +205,7 @@ def snapshot_drops_the_log_first() -> Patch:
     return mock.patch.object(Server, "_make_snapshot", careless)
 
 
-@mutant("a retried write is done once (rule 13)")
+@mutant("a retried write is done once")
 def applies_a_retry_again() -> Patch:
     def again(self: KvMachine, client: str, number: int) -> bool:
         return False

@@ -12,8 +12,8 @@ from registry.raft.config import Change, ChangeKind, Config
 from .clock import MS
 
 if TYPE_CHECKING:
-    from .cluster import Cluster
     from .server import Server
+    from .simulated_cluster import SimulatedCluster
 
 LOOK_US = 120 * MS
 VOTERS_MAX = 5
@@ -22,7 +22,7 @@ SERVERS_MAX = 9
 
 
 class Operator:
-    def __init__(self, cluster: "Cluster", draw: random.Random, voters: list[str]) -> None:
+    def __init__(self, cluster: "SimulatedCluster", draw: random.Random, voters: list[str]) -> None:
         self.goal = set(voters)
         self._cluster = cluster
         self._draw = draw

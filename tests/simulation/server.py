@@ -23,7 +23,7 @@ from .invariants import Violation
 from .storage import DiskDamaged, DiskLog
 
 if TYPE_CHECKING:
-    from .cluster import Cluster
+    from .simulated_cluster import SimulatedCluster
 
 WRITE_US = 100
 TELL_US_MAX = 5 * MS  # the longest that a commit index waits for entries to carry it
@@ -32,7 +32,7 @@ INCOMING, OUTGOING = "tmp-incoming", "tmp-snapshot"
 
 
 class Server:
-    def __init__(self, name: str, cluster: "Cluster", draw: random.Random) -> None:
+    def __init__(self, name: str, cluster: "SimulatedCluster", draw: random.Random) -> None:
         options = cluster.options
         self.name = name
         self.disk = Disk()
@@ -469,7 +469,7 @@ class Server:
             self._run(self._make_snapshot(meta, self.machine.snapshot()))
 
     def _make_snapshot(self, meta: SnapshotMeta, data: bytes) -> Iterator[int]:
-        """Tmp file, sync, rename, sync of the directory; only then is the log trimmed (rule 8)."""
+        """Tmp file, sync, rename, sync of the directory; only then is the log trimmed."""
         self._cluster.invariants.state(self.name, meta.index, data)
         self.log.begin_snapshot(OUTGOING)
         half = len(data) // 2

@@ -13,15 +13,15 @@ from .invariants import Violation
 from .network import Weather, between
 
 if TYPE_CHECKING:
-    from .cluster import Cluster
     from .server import Server
+    from .simulated_cluster import SimulatedCluster
 
 # In election timeouts. With the product's 0.6 s, a new leader takes writes within 5.4 s.
 HAND_OVER, WATCHED = 9, 20
 
 
 class Trial:
-    def __init__(self, cluster: "Cluster", draw: Random) -> None:
+    def __init__(self, cluster: "SimulatedCluster", draw: Random) -> None:
         self.draw = draw
         self._cluster = cluster
         self._election_us = cluster.options.election_us

@@ -7,7 +7,7 @@ They run in this order on one mesh, and each also runs alone. Those in which day
 import uuid
 from collections.abc import Callable
 
-from tests.proving.mesh import KEYS, each
+from tests.proving.booted_mesh import KEYS, each
 from tests.states.ward import DAY_S, Ward
 
 STATES: dict[str, Callable[[Ward], None]] = {}

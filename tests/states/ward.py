@@ -4,7 +4,7 @@ import re
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.proving.mesh import DATACENTER, KEYS, Mesh, each
+from tests.proving.booted_mesh import DATACENTER, KEYS, BootedMesh, each
 from tests.support.hosts import BootedHost, Lan
 from weft_cli.doctor.remedies import NEW_MACHINE
 
@@ -23,7 +23,7 @@ class Said:
     steps: list[tuple[str, str]] = field(default_factory=list)
 
 
-class Ward(Mesh):
+class Ward(BootedMesh):
     """Three servers. `shop` on `front` calls `orders` on `back`. Certificates last as long as by default."""
 
     ON_DEBIAN_13 = ("s2", "back")

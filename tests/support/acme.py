@@ -74,7 +74,7 @@ async def presented(port, host):
     return ssl.DER_cert_to_PEM_cert(der)
 
 
-class Site:
+class AcmeGateway:
     """An `Edge` with a plain port and the TLS port `port`."""
 
     def __init__(self, edge):

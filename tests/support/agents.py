@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.support.processes import open_files
-from tests.support.servers import Cluster, Process, Server
+from tests.support.servers import LoopbackServers, Process, Server
 from tests.support.waiting import eventually
 
 SYNC_INTERVAL = "500ms"  # tests wait for what is found out at the next look
@@ -28,7 +28,7 @@ class Agent(Process):
         return set(self.ok("GET", "/v1/agent/services"))
 
 
-def make_agent(cluster: Cluster, name: str, *flags: str, seeds: Sequence[Server] = ()) -> Agent:
+def make_agent(cluster: LoopbackServers, name: str, *flags: str, seeds: Sequence[Server] = ()) -> Agent:
     """Not started yet. `seeds` are the servers that it is told of; all, where none is named."""
     servers = [part for it in seeds or cluster.servers for part in ("--server", it.told["https"])]
     base = (
@@ -41,7 +41,7 @@ def make_agent(cluster: Cluster, name: str, *flags: str, seeds: Sequence[Server]
     return Agent(name, cluster.folder, (*base, *flags))
 
 
-def joining_agent(cluster: Cluster, name: str, *flags: str, text: str = "") -> Agent:
+def joining_agent(cluster: LoopbackServers, name: str, *flags: str, text: str = "") -> Agent:
     """Not started yet. It joins by a token of its own, or by `text`, and is told all else by the servers."""
     text = text or cluster.running[0].ok("PUT", "/v1/join-token", {"Node": name})["Token"]
     file = cluster.folder / f"{name}.join"
@@ -54,7 +54,7 @@ def joining_agent(cluster: Cluster, name: str, *flags: str, text: str = "") -> A
 
 @contextmanager
 def running_agents(
-    cluster: Cluster, count: int, *flags: str, names: Sequence[str] = ()
+    cluster: LoopbackServers, count: int, *flags: str, names: Sequence[str] = ()
 ) -> Iterator[list[Agent]]:
     """Agents that the servers know, a1 and so on where no names are given; what runs at the end is killed."""
     called = names or [f"a{number + 1}" for number in range(count)]
@@ -71,12 +71,12 @@ def running_agents(
                 agent.kill()
 
 
-def when_known(cluster: Cluster, node: str) -> None:
+def when_known(cluster: LoopbackServers, node: str) -> None:
     server = cluster.running[0]
     eventually(lambda: server.node(node), f"node {node}\n{cluster.said()}")
 
 
-def connected(cluster: Cluster, agent: Agent) -> list[Server]:
+def connected(cluster: LoopbackServers, agent: Agent) -> list[Server]:
     """The server of each open connection from the agent to an HTTPS port."""
     held = open_files(agent.process.pid)
     by_port = {int(it.told["https"].rpartition(":")[2]): it for it in cluster.servers}

@@ -85,14 +85,14 @@ def digest(secret: str) -> bytes:
 
 
 @dataclass
-class World:
+class MemoryCatalog:
     """A catalog that commands are applied to one after the other."""
 
     state: State = field(default_factory=State)
     log: list[Command] = field(default_factory=list)
 
     @classmethod
-    def set_up(cls) -> "World":
+    def set_up(cls) -> "MemoryCatalog":
         """With the cluster's name and the node n1."""
         world = cls()
         world.do(init_cluster(stamp(), CLUSTER))

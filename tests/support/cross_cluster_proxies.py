@@ -9,7 +9,7 @@ from dataclasses import replace
 from sidecar.config.traffic import Address, Gateway, PeerDomain, Target, Upstream
 from sidecar.control_plane.identity import TlsContexts, tls_contexts
 from sidecar.proxy.client_hello import server_name
-from tests.support.proxy_engines import LOOPBACK, Destination, Mesh, all_to, outbound_port
+from tests.support.proxy_engines import LOOPBACK, Destination, EngineMesh, all_to, outbound_port
 from tests.support.scripted import Answer, Calls, Peer, serves, status_of
 from tests.support.wire import dial
 from weft.kernel.aio import Tasks
@@ -20,10 +20,10 @@ ANY = target_sni("west.weft", "orders.default.default.dc1")
 UNRECOGNIZED_NAME = bytes((21, 3, 3, 0, 2, 2, 112))
 
 
-class Cluster(Mesh):
+class PeeredEngines(EngineMesh):
     """A mesh that trusts `other`."""
 
-    other: "Cluster"
+    other: "PeeredEngines"
 
     def __init__(self, name: str) -> None:
         super().__init__(f"{name}.weft")
@@ -101,13 +101,13 @@ class Border:
     """`web` of east calls `orders`, at home and in west."""
 
     def __init__(self) -> None:
-        self.east, self.west = Cluster("east"), Cluster("west")
+        self.east, self.west = PeeredEngines("east"), PeeredEngines("west")
         self.east.other, self.west.other = self.west, self.east
         self.routes: dict[str, int] = {}
         self.relays: list[Relay] = []
         self.closing = contextlib.ExitStack()
 
-    async def instances(self, cluster: Cluster, count: int, answer: Answer | None = None) -> list[Peer]:
+    async def instances(self, cluster: PeeredEngines, count: int, answer: Answer | None = None) -> list[Peer]:
         peers = [await Peer(cluster, answer or serves(cluster.name)).start() for _ in range(count)]
         for peer in peers:
             self.closing.callback(peer.close)

@@ -7,7 +7,7 @@ from registry.catalog.apply import raise_if_refused
 from registry.catalog.state import State, WatchKey
 from registry.errors import NotReady, OutcomeUnknown
 from registry.replica.port import Result, Status
-from tests.support.catalog import World
+from tests.support.catalog import MemoryCatalog
 from weft.pb.catalog.v1.command_pb2 import Command
 
 
@@ -15,7 +15,7 @@ from weft.pb.catalog.v1.command_pb2 import Command
 class Server:
     """The log as one server sees it. `seen` is its view while it is deposed."""
 
-    world: World
+    world: MemoryCatalog
     fate: str = "well"
     seen: State | None = None
 

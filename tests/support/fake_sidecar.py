@@ -11,8 +11,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from ca.bundle import chain_to_pem
 from ca.provider import private_pem
+from tests.support.dev_mesh import DevMesh, Member
 from tests.support.listener import listening
-from tests.support.mesh import Member, Mesh
 from tests.support.pki import csr
 from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc
 
@@ -32,7 +32,7 @@ class Identity:
         return names.get_values_for_type(x509.UniformResourceIdentifier)
 
 
-async def sign(mesh: Mesh, metadata: Metadata, csr_der: bytes) -> mesh_pb2.SignCertificateResponse:
+async def sign(mesh: DevMesh, metadata: Metadata, csr_der: bytes) -> mesh_pb2.SignCertificateResponse:
     """SignCertificate with this call metadata. Raises the AioRpcError."""
     async with mesh.registry_channel() as channel:
         stub: Any = mesh_pb2_grpc.MeshStub(channel)
@@ -43,7 +43,7 @@ async def sign(mesh: Mesh, metadata: Metadata, csr_der: bytes) -> mesh_pb2.SignC
         return answer
 
 
-async def identity_of(mesh: Mesh, member: Member, claims: Sequence[str] = ()) -> Identity:
+async def identity_of(mesh: DevMesh, member: Member, claims: Sequence[str] = ()) -> Identity:
     """A leaf by the member's credential, for a key of ours; the CSR claims other URIs if given."""
     key = ec.generate_private_key(ec.SECP256R1())
     answer = await sign(mesh, (member.credential.metadata(),), csr(key, uris=tuple(claims)))

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from examples.demo.registry import Registry
-from tests.support.mesh import Member, Mesh
+from tests.support.dev_mesh import DevMesh, Member
 
 ABSENT = {"Name": "x-not-there", "Present": True}
 _EDITS = {"Remove": ["x-not-there"], "Set": {"x-featured": "yes"}}
@@ -40,7 +40,7 @@ def _source(name: str, action: str) -> dict[str, Any]:
     return {"Name": name, "Permissions": permissions}
 
 
-class FeaturedMesh(Mesh):
+class FeaturedMesh(DevMesh):
     """Entries about a service are written before its first instance is registered."""
 
     registry: FeaturedRegistry

@@ -9,7 +9,7 @@ from aiohttp import web
 
 from sidecar.config.snapshot import Address, Protocol, Rule
 from sidecar.proxy.engine import Engine
-from tests.support.proxy_engines import Mesh, outbound_port
+from tests.support.proxy_engines import EngineMesh, outbound_port
 from tests.support.waiting import until
 
 SOCKET = (
@@ -24,7 +24,7 @@ PATIENCE_S = 20.0
 class Pair:
     """web's switch, orders' switch, mTLS between them, and an application behind the latter."""
 
-    def __init__(self, mesh: Mesh, web: Engine, orders: Engine) -> None:
+    def __init__(self, mesh: EngineMesh, web: Engine, orders: Engine) -> None:
         self.mesh = mesh
         self.web = web
         self.orders = orders
@@ -57,7 +57,7 @@ async def pair(
 ) -> AsyncIterator[Pair]:
     """`protocol` is declared for the upstream, `app_protocol` for the application. `featured`: with every
     feature of routes and targets on."""
-    mesh = Mesh(featured=featured)
+    mesh = EngineMesh(featured=featured)
     try:
         behind = mesh.snapshot("orders", app=app, rules=rules)
         inbound = dataclasses.replace(behind.inbound, app_protocol=app_protocol, parsed_only=parsed_only)
@@ -69,7 +69,7 @@ async def pair(
         await mesh.close()
 
 
-async def port_to(mesh: Mesh, peer: int, protocol: Protocol = Protocol.UNKNOWN) -> int:
+async def port_to(mesh: EngineMesh, peer: int, protocol: Protocol = Protocol.UNKNOWN) -> int:
     """Where web's application reaches orders, whose sidecar is at port `peer`."""
     there = mesh.upstream("orders", [peer])
     there = there._replace(upstream=dataclasses.replace(there.upstream, protocol=protocol))

@@ -7,13 +7,13 @@ from registry.catalog.tables.imported_services import IMPORTED_SERVICES, Importe
 from registry.catalog.tables.nodes import node_to_pb
 from registry.catalog.tables.peerings import PEERINGS, Peering
 from registry.catalog.tables.services import service_to_pb
-from tests.support.catalog import World, check, node, proxy, service
+from tests.support.catalog import MemoryCatalog, check, node, proxy, service
 from weft.pb.peering.v1.exports_pb2 import ExportedService
 
 PEER_ADDRESS = "10.9.0.1"
 
 
-def put_import(world: World, peer: str, name: str, status: str = "passing", **fields) -> None:
+def put_import(world: MemoryCatalog, peer: str, name: str, status: str = "passing", **fields) -> None:
     """One instance and its sidecar, on a node and in a datacenter that are named like ours."""
     body = ExportedService(name=name)
     for row in (service(f"{name}-1", name, **fields), proxy(f"{name}-1", name)):
@@ -28,7 +28,7 @@ def put_import(world: World, peer: str, name: str, status: str = "passing", **fi
     world.state = run_steps(draft.finish())
 
 
-def drop_peer(world: World, peer: str) -> None:
+def drop_peer(world: MemoryCatalog, peer: str) -> None:
     draft = new_draft(world.state, world.state.index + 1, world.state.time_ms)
     assert draft.delete_key(PEERINGS, peer)
     world.state = run_steps(draft.finish())

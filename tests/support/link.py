@@ -8,7 +8,7 @@ from typing import Literal
 from sidecar.config.snapshot import Address, EjectionPolicy
 from sidecar.proxy.connection_manager import ConnectionManager
 from sidecar.proxy.engine import Engine
-from tests.support.proxy_engines import Mesh, Plain, inbound_port, outbound_port
+from tests.support.proxy_engines import EngineMesh, Plain, inbound_port, outbound_port
 from tests.support.waiting import until
 from tests.support.wire import GRPC, App, Header, Wire, dial
 
@@ -21,7 +21,9 @@ NEVER = EjectionPolicy(consecutive_failures=10_000)
 class Link:
     """Callers reach `app` through `engine`."""
 
-    def __init__(self, mesh: Mesh, engine: Engine, app: App, port: int, tls: ssl.SSLContext | None) -> None:
+    def __init__(
+        self, mesh: EngineMesh, engine: Engine, app: App, port: int, tls: ssl.SSLContext | None
+    ) -> None:
         self._mesh = mesh
         self.engine = engine
         self.app = app
@@ -31,7 +33,7 @@ class Link:
         self._listener: Plain | None = None
 
     @classmethod
-    async def start(cls, kind: Kind, mesh: Mesh) -> "Link":
+    async def start(cls, kind: Kind, mesh: EngineMesh) -> "Link":
         if kind == "outbound":
             app = await App(ssl=mesh.tls("orders").server).start()
             upstream = mesh.upstream("orders", [app.port], ejection=NEVER)

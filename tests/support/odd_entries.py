@@ -1,6 +1,6 @@
 """Config entries with odd values: the harmless ones, and those that no sidecar can use."""
 
-from tests.registry.mesh.clusters import route
+from tests.registry.mesh.cluster_catalogs import route
 
 
 def router(**destination):

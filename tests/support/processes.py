@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from examples.demo import processes as demo
-from examples.demo.mesh import ADMIN_PORT
+from examples.demo.demo_mesh import ADMIN_PORT
 from examples.demo.processes import Child
 from registry.xds.contract import DEFAULT_PORT
 from tests.support.forking import Forked, can_fork

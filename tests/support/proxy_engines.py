@@ -114,7 +114,7 @@ def featured(target: Target) -> Route:
     )
 
 
-class Mesh:
+class EngineMesh:
     """A trust domain and the engines in it. `featured`: with every feature of routes and targets on."""
 
     def __init__(self, name: str = DOMAIN, *, featured: bool = False) -> None:
@@ -248,7 +248,7 @@ def with_rules(snapshot: Snapshot, *rules: Rule) -> Snapshot:
 @contextlib.asynccontextmanager
 async def pair(app_port: int, *, featured: bool = False) -> AsyncIterator[tuple[Engine, Engine]]:
     """web's engine and orders' engine, with mTLS between them and the application behind the latter."""
-    mesh = Mesh(featured=featured)
+    mesh = EngineMesh(featured=featured)
     try:
         orders = await mesh.engine(mesh.snapshot("orders", app=Address("127.0.0.1", app_port)))
         web = await mesh.engine(mesh.snapshot("web", upstreams=[mesh.upstream("orders", [orders])]))
@@ -271,7 +271,7 @@ class Plain:
         self._callers: list[Wire] = []
 
     @classmethod
-    async def start(cls, mesh: Mesh, app: App) -> "Plain":
+    async def start(cls, mesh: EngineMesh, app: App) -> "Plain":
         engine = await mesh.engine(mesh.snapshot("orders", app=Address("127.0.0.1", app.port)))
         manager = OutboundManager(engine.outbox, engine.app, Telemetry(), "test")
         server = await asyncio.get_running_loop().create_server(manager.accept, "127.0.0.1", 0)

@@ -15,7 +15,17 @@ from registry.catalog.tables.services import Service, Upstream
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.mesh.compile import Settings
 from sidecar.policy.compile import compile_snapshot
-from tests.support.catalog import World, check, compile_proxy, node, proxy, root, service, set_roots, stamp
+from tests.support.catalog import (
+    MemoryCatalog,
+    check,
+    compile_proxy,
+    node,
+    proxy,
+    root,
+    service,
+    set_roots,
+    stamp,
+)
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 KEY = "dc1/n1/web-1"
@@ -33,7 +43,7 @@ ORDERS = Upstream("orders", 9191, config_json=b'{"limits":{"max_pending_requests
 AUDIT = Upstream("audit", 9192)
 
 
-def add_instance(world: World, name: str, number: int, **fields: Any) -> None:
+def add_instance(world: MemoryCatalog, name: str, number: int, **fields: Any) -> None:
     """One behind its proxy, on a node of its own; `fields` are of both."""
     on, own = f"{name}{number}", f"{name}-{number}"
     rows = [service(own, name, on, **fields), proxy(own, name, on)]
@@ -43,8 +53,8 @@ def add_instance(world: World, name: str, number: int, **fields: Any) -> None:
 
 
 @pytest.fixture
-def world() -> World:
-    world = World.set_up()
+def world() -> MemoryCatalog:
+    world = MemoryCatalog.set_up()
     world.do(set_roots(stamp(), [root(certificate_der=self_signed())], 0))
     world.register(service("web-1", "web"), proxy("web-1", "web", upstreams=(ORDERS, AUDIT)))
     for number, version in ((1, "v1"), (2, "v1"), (3, "v2")):
@@ -53,12 +63,12 @@ def world() -> World:
     return world
 
 
-def put(world: World, kind: str, name: str, **fields: Any) -> None:
+def put(world: MemoryCatalog, kind: str, name: str, **fields: Any) -> None:
     entry = entry_from_json({"Kind": kind, "Name": name, **fields})
     world.do(set_config_entry(stamp(), encode_entry(entry)))
 
 
-def compiled(world: World, key: str = KEY) -> dict[str, pb.Resource]:
+def compiled(world: MemoryCatalog, key: str = KEY) -> dict[str, pb.Resource]:
     """What the sidecar takes."""
     found = compile_proxy(world.state, key, Settings(default_allow=False))
     assert compile_snapshot(found, world.state.index).problems == ()

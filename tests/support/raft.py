@@ -148,7 +148,7 @@ class Member:
         return [(entry.index, entry.term) for entry in found]
 
 
-class Cluster:
+class RaftGroup:
     """Members by name. `drop` says which messages get lost."""
 
     def __init__(

@@ -48,7 +48,7 @@ from registry.raft.messages import (
 )
 from registry.raft.ready import Ready
 
-from .raft import Cluster, Member
+from .raft import Member, RaftGroup
 
 STEPS_MAX = 200
 LIMITS = Limits(append_bytes_max=150, chunk_bytes_max=8)  # a few entries, a few bytes
@@ -58,7 +58,7 @@ class Scenario:
     """One cluster, driven by the lines of a transcript."""
 
     def __init__(self) -> None:
-        self._cluster: Cluster
+        self._cluster: RaftGroup
         self._writing: dict[str, deque[Ready]] = {}
         self._post: list[Message] = []
         self._cut: set[frozenset[str]] = set()
@@ -77,7 +77,7 @@ class Scenario:
     # Commands
 
     def _cluster_(self, voters: str, learners: str = "") -> None:
-        self._cluster = Cluster(voters, learners, limits=LIMITS)
+        self._cluster = RaftGroup(voters, learners, limits=LIMITS)
         self._writing = {name: deque() for name in self._cluster.members}
 
     def _add(self, name: str) -> None:

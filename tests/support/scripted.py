@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from tests.support.proxy_engines import Mesh
+from tests.support.proxy_engines import EngineMesh
 from tests.support.wire import (
     DATA,
     END_STREAM,
@@ -70,7 +70,9 @@ def in_turn(*all_of_them: Answer) -> Answer:
 class Peer(App):
     """Another sidecar, or (`plain`) an application. It answers each whole request and remembers it."""
 
-    def __init__(self, mesh: Mesh, answer: Answer, service: str = "orders", *, plain: bool = False) -> None:
+    def __init__(
+        self, mesh: EngineMesh, answer: Answer, service: str = "orders", *, plain: bool = False
+    ) -> None:
         super().__init__(ssl=None if plain else mesh.tls(service).server)
         self.answer = answer
         self.seen: list[Heard] = []

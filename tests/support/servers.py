@@ -147,7 +147,7 @@ class Server(Process):
 
 
 @dataclass
-class Cluster:
+class LoopbackServers:
     """Servers by the order they were made in."""
 
     folder: Path
@@ -220,17 +220,17 @@ class Cluster:
             server.kill()
 
 
-def prepare(folder: Path) -> Cluster:
+def prepare(folder: Path) -> LoopbackServers:
     """A folder with what servers share: root, operator's key, management token."""
     assert run(["tls", "ca", "create", "--directory", str(folder)]) == 0
     for name, text in (("ca.key", base64.b64encode(os.urandom(32)).decode()), ("token", TOKEN)):
         (folder / name).touch(mode=0o600)
         (folder / name).write_text(text + "\n")
-    return Cluster(folder)
+    return LoopbackServers(folder)
 
 
 @contextmanager
-def running_servers(folder: Path, count: int, weft: tuple[str, ...] = WEFT) -> Iterator[Cluster]:
+def running_servers(folder: Path, count: int, weft: tuple[str, ...] = WEFT) -> Iterator[LoopbackServers]:
     """A cluster that has just begun; what runs at the end is killed."""
     cluster = prepare(folder)
     for _ in range(count):

@@ -7,7 +7,7 @@ from sidecar.config.admission import Admission, Permission
 from sidecar.config.snapshot import Address, Inbound, Rule
 from sidecar.config.traffic import HttpMatch, TextKind
 from sidecar.proxy.engine import Engine
-from tests.support.proxy_engines import DOMAIN, Mesh, inbound_port
+from tests.support.proxy_engines import DOMAIN, EngineMesh, inbound_port
 from tests.support.scripted import Calls, Peer
 from tests.support.wire import Wire, dial
 
@@ -15,7 +15,7 @@ from tests.support.wire import Wire, dial
 class Service:
     """orders' engine with an application that serves, and callers of it."""
 
-    def __init__(self, mesh: Mesh, app: Peer) -> None:
+    def __init__(self, mesh: EngineMesh, app: Peer) -> None:
         self.mesh = mesh
         self.app = app
         self._wires: list[Wire] = []

@@ -20,7 +20,7 @@ cloud_final_modules: [scripts_user]
 """
 
 
-class Site(dict):
+class SshHosts(dict):
     """The hosts by name. The control machine has our files, and the address 10.0.0.254."""
 
     def __init__(self, network, folder, releases):
@@ -71,4 +71,4 @@ def ssh_hosts(releases):
     """`releases` maps each host's name to its release of Debian."""
     nspawn_container.require()
     with image.folder() as folder, lan(folder) as network:
-        yield Site(network, folder, releases)
+        yield SshHosts(network, folder, releases)

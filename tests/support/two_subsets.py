@@ -4,7 +4,7 @@ import dataclasses
 
 from sidecar.config.snapshot import Route, Upstream
 from sidecar.proxy.engine import Engine
-from tests.support.proxy_engines import LOOPBACK, Mesh, outbound_port, target_id
+from tests.support.proxy_engines import LOOPBACK, EngineMesh, outbound_port, target_id
 from tests.support.scripted import Calls, Peer, serves
 from tests.support.wire import Wire, dial
 
@@ -14,7 +14,7 @@ V1, V2 = target_id("orders", "v1"), target_id("orders", "v2")
 class Versions:
     """web's engine, with subsets v1 and v2 of orders behind it."""
 
-    def __init__(self, mesh: Mesh) -> None:
+    def __init__(self, mesh: EngineMesh) -> None:
         self.mesh = mesh
         self.v1 = Peer(mesh, serves("v1"))
         self.v2 = Peer(mesh, serves("v2"))

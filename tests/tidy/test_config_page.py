@@ -4,7 +4,7 @@ import pytest
 
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.config_entries.kinds import KINDS, encode_entry, entry_from_json
-from tests.support.catalog import World, stamp
+from tests.support.catalog import MemoryCatalog, stamp
 from tools.pages.config import EXAMPLES
 from weft.kernel.hcl import loads
 
@@ -15,7 +15,7 @@ def test_there_is_one_example_for_each_kind() -> None:
 
 @pytest.mark.parametrize("times", [1, 2])
 def test_example_config_entries_apply_in_documented_order(times: int) -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     for _ in range(times):
         for kind in KINDS:
             entry = entry_from_json(loads((EXAMPLES / f"{kind}.hcl").read_text()))

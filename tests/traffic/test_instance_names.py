@@ -11,7 +11,7 @@ from registry.catalog.tables.services import Upstream
 from registry.catalog.tables.virtual_addresses import enable_reuse_delay
 from sidecar.config.traffic import Protocol
 from tests.registry.dns.test_answer import resolver
-from tests.registry.mesh.clusters import Site
+from tests.registry.mesh.cluster_catalogs import ClusterCatalog
 from tests.sidecar.gateways.jwt_rules import PROVIDER, asks
 from tests.support.catalog import node, proxy, stamp
 from tests.support.changes import entry
@@ -47,7 +47,7 @@ async def test_instance_pinned_upstream_connects_despite_failing_sidecar_health_
 
 @pytest.fixture
 def site():
-    made = Site("east")
+    made = ClusterCatalog("east")
     made.world.do(enable_reuse_delay(stamp()))
     made.world.register(proxy("web-1", "web", mode="transparent"), MEMBER)
     return made

@@ -14,7 +14,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from socketserver import StreamRequestHandler
 
-from tests.support.mesh import HOST, Mesh
+from tests.support.dev_mesh import HOST, DevMesh
 from tests.support.waiting import eventually
 
 UPSTREAMS = {
@@ -57,7 +57,7 @@ class Database(StreamRequestHandler):
 
 class Chain:
     def __init__(self, folder: Path) -> None:
-        self.mesh = Mesh(folder, "--default-intention", "allow", "--node-name", "vm-1")
+        self.mesh = DevMesh(folder, "--default-intention", "allow", "--node-name", "vm-1")
         self.ui = f"http://{self.mesh.registry.http}/ui/"
         self.api = self.mesh.registry._ask
         self.members = {}

@@ -10,7 +10,7 @@ from contextlib import ExitStack, closing, contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from tests.support.mesh import HOST, Mesh
+from tests.support.dev_mesh import HOST, DevMesh
 from tests.support.waiting import eventually
 from weft.kernel.credential import Credential
 
@@ -60,7 +60,7 @@ class Shop:
         secret = folder / "token"
         secret.touch(0o600)
         secret.write_text(self.token)
-        self.mesh = Mesh(folder, "--acl", "--management-token-file", str(secret), "--node-name", "vm-1")
+        self.mesh = DevMesh(folder, "--acl", "--management-token-file", str(secret), "--node-name", "vm-1")
         self.ui = f"http://{self.mesh.registry.http}/ui/"
         self.members = {}
 

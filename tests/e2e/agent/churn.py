@@ -23,7 +23,7 @@ from typing import Any
 
 from tests.e2e.agent.machines import Machine, Machines
 from tests.e2e.cluster import network
-from tests.e2e.cluster.servers import ROOT, Cluster, Server
+from tests.e2e.cluster.servers import ROOT, PartitionableServers, Server
 
 SERVERS, AGENTS = 3, 5
 SERVICES = 6  # ids that an agent may have
@@ -65,7 +65,7 @@ class Told:
 class Churn:
     """One run. `chance` decides everything that happens."""
 
-    def __init__(self, cluster: Cluster, machines: Machines, chance: random.Random) -> None:
+    def __init__(self, cluster: PartitionableServers, machines: Machines, chance: random.Random) -> None:
         self.cluster = cluster
         self.agents = machines.agents
         self.chance = chance
@@ -276,7 +276,7 @@ class Churn:
 @contextmanager
 def running(folder: Path, seed: int) -> Iterator[Churn]:
     net = network.network(SERVERS + AGENTS)
-    with Cluster(folder, net, SERVERS) as cluster:
+    with PartitionableServers(folder, net, SERVERS) as cluster:
         machines = Machines(cluster, folder, SERVERS)
         try:
             cluster.start_all()

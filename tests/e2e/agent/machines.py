@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.e2e.cluster.network import Namespaces
-from tests.e2e.cluster.servers import Cluster
+from tests.e2e.cluster.servers import PartitionableServers
 from tests.support.forking import WEFT, start
 from tests.support.processes import free_port
 from weft.kernel.files import write_private
@@ -105,7 +105,7 @@ class Machine:
 class Machines:
     """Agents beside a cluster; `first` is the number in the network of the first of them."""
 
-    cluster: Cluster
+    cluster: PartitionableServers
     folder: Path
     first: int
     agents: list[Machine] = field(default_factory=list)

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.agents import Agent, make_agent, running_agents
 from tests.support.forking import WEFT
-from tests.support.servers import Cluster, Server, running_servers
+from tests.support.servers import LoopbackServers, Server, running_servers
 from tests.support.waiting import eventually
 from weft_cli.program import run
 
@@ -17,21 +17,21 @@ REGISTER = "/v1/agent/service/register"
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoopbackServers]:
     """One server, which every test leaves running."""
     with running_servers(tmp_path_factory.mktemp("cluster"), 1) as found:
         yield found
 
 
 @pytest.fixture(scope="module")
-def agents(cluster: Cluster) -> Iterator[list[Agent]]:
+def agents(cluster: LoopbackServers) -> Iterator[list[Agent]]:
     """Two agents, running before and after each test."""
     with running_agents(cluster, 2) as found:
         yield found
 
 
 @pytest.fixture
-def server(cluster: Cluster) -> Server:
+def server(cluster: LoopbackServers) -> Server:
     return cluster.servers[0]
 
 
@@ -124,7 +124,7 @@ def test_agent_resyncs_node_deleted_from_catalog(server: Server, agent: Agent) -
     eventually(lambda: statuses(server, "back") == ["passing"], "and its checks")
 
 
-def test_registration_during_server_outage_syncs_later(cluster: Cluster, agent: Agent) -> None:
+def test_registration_during_server_outage_syncs_later(cluster: LoopbackServers, agent: Agent) -> None:
     (server,) = cluster.servers
     https = server.told["https"]
     agent.ok("PUT", REGISTER, {"Name": "before", "Port": 80})  # the agent knows the token from now on
@@ -167,7 +167,7 @@ def test_agent_metrics_count_services_and_checks(agent: Agent) -> None:
     assert found["weft.agent.checks.critical"] >= 1
 
 
-def test_agent_cannot_register_with_node_name_of_server(cluster: Cluster, tmp_path: Path) -> None:
+def test_agent_cannot_register_with_node_name_of_server(cluster: LoopbackServers, tmp_path: Path) -> None:
     rival = make_agent(cluster, cluster.servers[0].name)
     rival.folder = tmp_path
     rival.start()
@@ -179,7 +179,7 @@ def test_agent_cannot_register_with_node_name_of_server(cluster: Cluster, tmp_pa
 
 
 def test_drain_via_agent_sees_sidecar_reports_sent_to_servers(
-    cluster: Cluster, server: Server, agent: Agent
+    cluster: LoopbackServers, server: Server, agent: Agent
 ) -> None:
     """The sidecar's part is played: it reports to whichever server holds its subscription."""
     agent.ok("PUT", REGISTER, {"Name": "leaving", "Port": 80, "Connect": {"SidecarService": {"Port": 21000}}})

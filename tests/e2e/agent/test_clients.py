@@ -13,19 +13,19 @@ import consul
 import pytest
 
 from tests.support.agents import Agent, running_agents
-from tests.support.servers import TOKEN, Cluster, running_servers
+from tests.support.servers import TOKEN, LoopbackServers, running_servers
 from tests.support.waiting import eventually
 from weft_cli.program import run
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoopbackServers]:
     with running_servers(tmp_path_factory.mktemp("cluster"), 1) as found:
         yield found
 
 
 @pytest.fixture(scope="module")
-def agent(cluster: Cluster) -> Iterator[Agent]:
+def agent(cluster: LoopbackServers) -> Iterator[Agent]:
     with running_agents(cluster, 1) as (found,):
         yield found
 
@@ -36,7 +36,7 @@ def client(agent: Agent) -> Any:
     return consul.Consul(host=host, port=int(port), token=TOKEN)
 
 
-def test_agent_serves_https_with_verifiable_certificate(cluster: Cluster, tmp_path: Path) -> None:
+def test_agent_serves_https_with_verifiable_certificate(cluster: LoopbackServers, tmp_path: Path) -> None:
     assert run(["tls", "cert", "create", "--node", "agent", "--directory", str(cluster.folder)]) == 0
     files = [str(cluster.folder / f"dc1-server-agent{end}") for end in (".pem", "-key.pem")]
     flags = ("--https-port", "0", "--tls-cert", files[0], "--tls-key", files[1])

@@ -6,20 +6,20 @@ from functools import partial
 import pytest
 
 from tests.support.agents import Agent, make_agent, running_agents
-from tests.support.servers import Cluster, running_servers
+from tests.support.servers import LoopbackServers, running_servers
 from tests.support.waiting import eventually
 
 REGISTER = "/v1/agent/service/register"
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoopbackServers]:
     with running_servers(tmp_path_factory.mktemp("cluster"), 3) as found:
         yield found
 
 
 @pytest.fixture(scope="module")
-def agents(cluster: Cluster) -> Iterator[list[Agent]]:
+def agents(cluster: LoopbackServers) -> Iterator[list[Agent]]:
     with running_agents(cluster, 2) as found:
         yield found
 
@@ -50,7 +50,7 @@ def test_alias_check_follows_service_on_other_node(agents: list[Agent]) -> None:
     eventually(lambda: status() == "passing", "and its return")
 
 
-def test_agent_discovers_servers_from_one_seed_and_fails_over(cluster: Cluster) -> None:
+def test_agent_discovers_servers_from_one_seed_and_fails_over(cluster: LoopbackServers) -> None:
     """The agent is told of one server only, which then dies; so does the leader."""
     seed, *_ = cluster.followers()
     agent = make_agent(cluster, "seeded", seeds=[seed])
@@ -77,6 +77,6 @@ def test_agent_discovers_servers_from_one_seed_and_fails_over(cluster: Cluster) 
         agent.kill()
 
 
-def learnt(agent: Agent, cluster: Cluster) -> bool:
+def learnt(agent: Agent, cluster: LoopbackServers) -> bool:
     """Whether it says so: only a lost server would show."""
     return all(server.told["https"] in agent.said() for server in cluster.servers)

@@ -11,14 +11,14 @@ import pytest
 from tests.support.agents import Agent, make_agent, running_agents
 from tests.support.dev import running_dev
 from tests.support.forking import WEFT
-from tests.support.servers import Cluster, prepare, running_servers
+from tests.support.servers import LoopbackServers, prepare, running_servers
 from tests.support.waiting import eventually
 
 WEB = 'service { name = "web" port = 80 check { id = "beat" ttl = "600s" status = "passing" } }'
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoopbackServers]:
     with running_servers(tmp_path_factory.mktemp("cluster"), 1) as found:
         yield found
 
@@ -32,18 +32,18 @@ def folder(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def agent(cluster: Cluster, folder: Path) -> Iterator[Agent]:
+def agent(cluster: LoopbackServers, folder: Path) -> Iterator[Agent]:
     token = ("--definitions-token-file", str(cluster.folder / "token"))
     with running_agents(cluster, 1, "--config-dir", str(folder), *token) as (found,):
         yield found
 
 
-def in_catalog(cluster: Cluster) -> set[str]:
+def in_catalog(cluster: LoopbackServers) -> set[str]:
     return set(cluster.servers[0].ok("GET", "/v1/catalog/services")) - {"consul"}
 
 
 def test_added_and_removed_definition_files_sync_to_catalog(
-    cluster: Cluster, agent: Agent, folder: Path
+    cluster: LoopbackServers, agent: Agent, folder: Path
 ) -> None:
     eventually(lambda: in_catalog(cluster) == {"web"}, "defined at the start")
     assert agent.ok("GET", "/v1/health/service/web?passing")
@@ -76,7 +76,7 @@ def test_sighup_reloads_and_agent_survives_invalid_file(agent: Agent, folder: Pa
 
 
 def test_file_deleted_while_agent_is_down_deregisters_service(
-    cluster: Cluster, agent: Agent, folder: Path
+    cluster: LoopbackServers, agent: Agent, folder: Path
 ) -> None:
     agent.ok("PUT", "/v1/agent/service/register", {"Name": "by-api"})
     eventually(lambda: in_catalog(cluster) == {"web", "by-api"}, "both are told")
@@ -86,7 +86,9 @@ def test_file_deleted_while_agent_is_down_deregisters_service(
     eventually(lambda: in_catalog(cluster) == {"by-api"}, "the file's is gone, the API's stays")
 
 
-def test_invalid_file_fails_startup_with_file_name(cluster: Cluster, folder: Path, tmp_path: Path) -> None:
+def test_invalid_file_fails_startup_with_file_name(
+    cluster: LoopbackServers, folder: Path, tmp_path: Path
+) -> None:
     (folder / "web.hcl").write_text('service { name = "web" prot = 80 }')
     agent = make_agent(cluster, "wrong", "--config-dir", str(folder))
     agent.folder = tmp_path

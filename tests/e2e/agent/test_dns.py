@@ -9,20 +9,20 @@ import dns.rcode
 import pytest
 
 from tests.support.agents import Agent, running_agents
-from tests.support.servers import Cluster, running_servers
+from tests.support.servers import LoopbackServers, running_servers
 from tests.support.waiting import eventually
 
 WITHIN_S = 10.0
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
+def cluster(tmp_path: Path) -> Iterator[LoopbackServers]:
     with running_servers(tmp_path, 1) as found:
         yield found
 
 
 @pytest.fixture
-def agent(cluster: Cluster) -> Iterator[Agent]:
+def agent(cluster: LoopbackServers) -> Iterator[Agent]:
     token = ("--dns-token-file", str(cluster.folder / "token"))
     with running_agents(cluster, 1, *token) as (found,):
         yield found
@@ -38,7 +38,7 @@ def texts(message: dns.message.Message) -> list[str]:
     return sorted(str(row) for rrset in message.answer for row in rrset)
 
 
-def test_dns_serves_cached_answers_during_server_outage(cluster: Cluster, agent: Agent) -> None:
+def test_dns_serves_cached_answers_during_server_outage(cluster: LoopbackServers, agent: Agent) -> None:
     web = {"Name": "web", "Port": 80, "Address": "10.1.2.3", "Check": {"TTL": "600s", "Status": "passing"}}
     register = "/v1/agent/service/register"
     eventually(lambda: agent.call("PUT", register, web)[0] == 200, "the server knows its tokens")

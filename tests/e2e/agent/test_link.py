@@ -8,12 +8,12 @@ from pathlib import Path
 
 from tests.support.agents import Agent, connected, make_agent, when_known
 from tests.support.released import SECOND_RELEASE, released_weft
-from tests.support.servers import TOKEN, Cluster, running_servers
+from tests.support.servers import TOKEN, LoopbackServers, running_servers
 from tests.support.waiting import eventually
 
 
 @contextmanager
-def started(cluster: Cluster, agent: Agent) -> Iterator[Agent]:
+def started(cluster: LoopbackServers, agent: Agent) -> Iterator[Agent]:
     agent.start()
     try:
         when_known(cluster, agent.name)

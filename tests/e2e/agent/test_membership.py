@@ -11,12 +11,12 @@ import pytest
 
 from tests.support.agents import Agent, joining_agent
 from tests.support.forking import WEFT
-from tests.support.servers import Cluster, running_servers
+from tests.support.servers import LoopbackServers, running_servers
 from tests.support.waiting import eventually
 
 
 @contextmanager
-def joined(cluster: Cluster, *names: str) -> Iterator[list[Agent]]:
+def joined(cluster: LoopbackServers, *names: str) -> Iterator[list[Agent]]:
     """Agents that the servers hear; what runs at the end is killed."""
     agents = [joining_agent(cluster, name) for name in names]
     try:
@@ -31,26 +31,26 @@ def joined(cluster: Cluster, *names: str) -> Iterator[list[Agent]]:
                 agent.kill()
 
 
-def life(cluster: Cluster, node: str) -> tuple[str, int]:
+def life(cluster: LoopbackServers, node: str) -> tuple[str, int]:
     """Status of the node's serfHealth, and the index at which that was last written."""
     rows = cluster.leader().ok("GET", f"/v1/health/node/{node}")
     found = [row for row in rows if row["CheckID"] == "serfHealth"]
     return (found[0]["Status"], found[0]["ModifyIndex"]) if found else ("", 0)
 
 
-def until_status(cluster: Cluster, node: str, wanted: str) -> None:
+def until_status(cluster: LoopbackServers, node: str, wanted: str) -> None:
     eventually(lambda: life(cluster, node)[0] == wanted, f"{node} is {wanted}\n{cluster.said()}")
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoopbackServers]:
     """One server, which every test leaves running."""
     with running_servers(tmp_path_factory.mktemp("cluster"), 1) as found:
         yield found
 
 
 def test_agent_keeps_node_name_when_hostname_differs(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: LoopbackServers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with joined(cluster, "container-1") as (agent,):
         eventually((agent.data / "node-name").exists, "the name is kept")
@@ -60,7 +60,7 @@ def test_agent_keeps_node_name_when_hostname_differs(
         assert agent.told["node"] == "container-1"
 
 
-def test_agent_joins_with_token_alone_and_rejoins_after_restart(cluster: Cluster) -> None:
+def test_agent_joins_with_token_alone_and_rejoins_after_restart(cluster: LoopbackServers) -> None:
     with joined(cluster, "vm-1") as (agent,):
         assert agent.ok("PUT", "/v1/agent/service/register", {"Name": "web", "Port": 80}) is None
         eventually(lambda: cluster.running[0].knows("web"), f"web in the catalog\n{agent.said()}")
@@ -76,7 +76,7 @@ def test_agent_joins_with_token_alone_and_rejoins_after_restart(cluster: Cluster
         until_status(cluster, "vm-1", "passing")
 
 
-def test_hung_agent_is_critical_until_resumed(cluster: Cluster) -> None:
+def test_hung_agent_is_critical_until_resumed(cluster: LoopbackServers) -> None:
     with joined(cluster, "vm-2") as (agent,):
         agent.signal(signal.SIGSTOP)
         try:
@@ -86,7 +86,7 @@ def test_hung_agent_is_critical_until_resumed(cluster: Cluster) -> None:
         until_status(cluster, "vm-2", "passing")
 
 
-def test_second_agent_exits_when_join_token_is_already_used(cluster: Cluster, tmp_path: Path) -> None:
+def test_second_agent_exits_when_join_token_is_already_used(cluster: LoopbackServers, tmp_path: Path) -> None:
     text = cluster.running[0].ok("PUT", "/v1/join-token", {"NodePrefix": "vm-3"})["Token"]
     first, second = (joining_agent(cluster, name, text=text) for name in ("vm-3a", "vm-3b"))
     try:
@@ -100,7 +100,7 @@ def test_second_agent_exits_when_join_token_is_already_used(cluster: Cluster, tm
         second.process = None
 
 
-def test_invalid_definition_does_not_consume_join_token(cluster: Cluster, tmp_path: Path) -> None:
+def test_invalid_definition_does_not_consume_join_token(cluster: LoopbackServers, tmp_path: Path) -> None:
     text = cluster.running[0].ok("PUT", "/v1/join-token", {"Node": "vm-5"})["Token"]
     agent = joining_agent(cluster, "vm-5", "--config-dir", str(tmp_path / "missing"), text=text)
     agent.launch()
@@ -113,7 +113,7 @@ def test_invalid_definition_does_not_consume_join_token(cluster: Cluster, tmp_pa
     agent.kill()
 
 
-def test_signal_stops_agent_waiting_to_join(cluster: Cluster) -> None:
+def test_signal_stops_agent_waiting_to_join(cluster: LoopbackServers) -> None:
     text = cluster.running[0].ok("PUT", "/v1/join-token", {"Node": "vm-4"})["Token"]
     agent = joining_agent(cluster, "vm-4", text=text)
     agent.flags = ("--server", "127.0.0.1:1", *agent.flags[2:])

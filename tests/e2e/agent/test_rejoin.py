@@ -13,7 +13,7 @@ import pytest
 from tests.support.agents import Agent, joining_agent, make_agent
 from tests.support.forking import WEFT
 from tests.support.released import SECOND_RELEASE, released_weft
-from tests.support.servers import Cluster, Server, running_servers
+from tests.support.servers import LoopbackServers, Server, running_servers
 from tests.support.waiting import eventually
 from weft_cli.program import run
 
@@ -65,11 +65,11 @@ def copy_of(agent: Agent, folder: Path, address: str) -> Agent:
     return Agent(agent.name, folder, (*agent.flags, "--advertise", address))
 
 
-def founder(cluster: Cluster) -> Server:
+def founder(cluster: LoopbackServers) -> Server:
     """A server of a new cluster, with the same keys."""
     server = cluster.add("--bootstrap-expect", "1")
     server.start()
-    Cluster(cluster.folder, [server]).when_ready()
+    LoopbackServers(cluster.folder, [server]).when_ready()
     return server
 
 

@@ -8,25 +8,25 @@ from typing import Any
 import pytest
 
 from tests.support.agents import Agent, running_agents
-from tests.support.servers import Cluster, Server, running_servers
+from tests.support.servers import LoopbackServers, Server, running_servers
 from tests.support.waiting import eventually
 
 HEALTH = "/v1/health/service/web"
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Cluster]:
+def cluster(tmp_path: Path) -> Iterator[LoopbackServers]:
     with running_servers(tmp_path, 1) as found:
         yield found
 
 
 @pytest.fixture
-def server(cluster: Cluster) -> Server:
+def server(cluster: LoopbackServers) -> Server:
     return cluster.servers[0]
 
 
 @pytest.fixture
-def agent(cluster: Cluster) -> Iterator[Agent]:
+def agent(cluster: LoopbackServers) -> Iterator[Agent]:
     with running_agents(cluster, 1) as (found,):
         yield found
 

@@ -7,7 +7,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from tests.support.servers import Cluster, Server
+from tests.support.servers import LoopbackServers, Server
 from tests.support.waiting import eventually
 from weft.kernel.credential import METADATA_KEY
 from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc
@@ -19,7 +19,7 @@ def register(server: Server, name: str) -> None:
     server.ok("PUT", REGISTER, {"Name": name, "Port": 80})
 
 
-def on_all(cluster: Cluster, service: str) -> None:
+def on_all(cluster: LoopbackServers, service: str) -> None:
     """Each running server answers the service from its own memory."""
     for server in cluster.running:
         path = f"/v1/catalog/service/{service}?stale"

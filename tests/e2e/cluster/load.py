@@ -21,7 +21,7 @@ from typing import Any
 import aiohttp
 import grpc
 
-from tests.e2e.cluster.servers import Cluster, Server
+from tests.e2e.cluster.servers import PartitionableServers, Server
 from tests.simulation.history import History, Operation
 from tests.simulation.linearizability import DONE
 from tests.simulation.model import EMPTY, PUT, READ
@@ -70,7 +70,9 @@ class Round:
 class Load:
     """`run` it beside faults; `stop` returns once every call has ended."""
 
-    def __init__(self, cluster: Cluster, name: str, seed: int, *, think_s: float = THINK_S) -> None:
+    def __init__(
+        self, cluster: PartitionableServers, name: str, seed: int, *, think_s: float = THINK_S
+    ) -> None:
         self.round = Round(name)
         self._cluster = cluster
         self._draw = random.Random(seed)

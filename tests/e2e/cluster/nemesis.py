@@ -21,7 +21,7 @@ from pathlib import Path
 
 from tests.e2e.cluster import network
 from tests.e2e.cluster.load import Load, Round, now_us
-from tests.e2e.cluster.servers import ELECTED_S, Cluster, Server
+from tests.e2e.cluster.servers import ELECTED_S, PartitionableServers, Server
 from tests.simulation.linearizability import linearizable
 from tests.support.waiting import eventually
 
@@ -46,7 +46,7 @@ class Fault:
     notes: list[str] = field(default_factory=list)
 
 
-Nemesis = Callable[[Cluster, Fault, Round], Awaitable[None]]
+Nemesis = Callable[[PartitionableServers, Fault, Round], Awaitable[None]]
 
 
 async def _call(work: Callable[..., object], *arguments: object) -> object:
@@ -54,11 +54,11 @@ async def _call(work: Callable[..., object], *arguments: object) -> object:
     return await asyncio.to_thread(work, *arguments)
 
 
-async def _leader(cluster: Cluster, among: list[Server] | None = None) -> Server:
+async def _leader(cluster: PartitionableServers, among: list[Server] | None = None) -> Server:
     return await asyncio.to_thread(cluster.leader, among)
 
 
-async def kill_leader(cluster: Cluster, fault: Fault, found: Round) -> None:
+async def kill_leader(cluster: PartitionableServers, fault: Fault, found: Round) -> None:
     leader = await _leader(cluster)
     fault.at_us, fault.leaderless = now_us(), True
     leader.kill()
@@ -66,7 +66,7 @@ async def kill_leader(cluster: Cluster, fault: Fault, found: Round) -> None:
     leader.start()
 
 
-async def kill_all(cluster: Cluster, fault: Fault, found: Round) -> None:
+async def kill_all(cluster: PartitionableServers, fault: Fault, found: Round) -> None:
     for server in cluster.servers:
         server.signal(signal.SIGKILL)
     for server in cluster.servers:
@@ -77,7 +77,7 @@ async def kill_all(cluster: Cluster, fault: Fault, found: Round) -> None:
     await _writes_again(fault, found)
 
 
-async def kill_during_snapshot(cluster: Cluster, fault: Fault, found: Round) -> None:
+async def kill_during_snapshot(cluster: PartitionableServers, fault: Fault, found: Round) -> None:
     """Whoever writes a snapshot dies in the middle of it; every other time, all of them."""
     leader = await _leader(cluster)
     caught = await asyncio.to_thread(_catch_snapshot, cluster)
@@ -95,7 +95,7 @@ async def kill_during_snapshot(cluster: Cluster, fault: Fault, found: Round) -> 
     await _writes_again(fault, found)
 
 
-def _catch_snapshot(cluster: Cluster) -> Server | None:
+def _catch_snapshot(cluster: PartitionableServers) -> Server | None:
     """Stops the first server that is seen with half a snapshot on its disk."""
     end = time.monotonic() + 20
     while time.monotonic() < end:
@@ -107,7 +107,7 @@ def _catch_snapshot(cluster: Cluster) -> Server | None:
     return None
 
 
-async def pause_leader(cluster: Cluster, fault: Fault, found: Round) -> None:
+async def pause_leader(cluster: PartitionableServers, fault: Fault, found: Round) -> None:
     """SIGSTOP: when it comes back it believes that it leads, and has calls waiting."""
     leader = await _leader(cluster)
     fault.at_us, fault.leaderless = now_us(), True
@@ -119,7 +119,7 @@ async def pause_leader(cluster: Cluster, fault: Fault, found: Round) -> None:
         leader.signal(signal.SIGCONT)
 
 
-async def partition_leader(cluster: Cluster, fault: Fault, found: Round) -> None:
+async def partition_leader(cluster: PartitionableServers, fault: Fault, found: Round) -> None:
     """Clients still reach it."""
     leader = await _leader(cluster)
     fault.at_us, fault.leaderless = now_us(), True
@@ -144,7 +144,7 @@ NEMESES: dict[str, Nemesis] = {
 CYCLE = ("kill-leader", "kill-all", "kill-during-snapshot", "pause-leader", "partition-leader")
 
 
-async def _recovers(cluster: Cluster, fault: Fault, found: Round, gone: Server) -> None:
+async def _recovers(cluster: PartitionableServers, fault: Fault, found: Round, gone: Server) -> None:
     """Returns when another server leads and a write has been answered."""
     others = [server for server in cluster.servers if server is not gone]
     await _call(eventually, lambda: cluster.leader(others) is not gone, "another server leads")
@@ -160,7 +160,7 @@ async def _writes_again(fault: Fault, found: Round) -> None:
     fault.write_s = (at_us - fault.at_us) / 1e6
 
 
-async def play(cluster: Cluster, number: int, name: str) -> tuple[Fault, Round]:
+async def play(cluster: PartitionableServers, number: int, name: str) -> tuple[Fault, Round]:
     """One round. Raises AssertionError when something does not hold."""
     load = Load(cluster, f"round-{number}", number)
     load.start()
@@ -178,7 +178,7 @@ async def play(cluster: Cluster, number: int, name: str) -> tuple[Fault, Round]:
     return fault, load.round
 
 
-async def judge(cluster: Cluster, load: Load) -> None:
+async def judge(cluster: PartitionableServers, load: Load) -> None:
     """What the clients were told, against what the servers show."""
     found = load.round
     await load.read_all()
@@ -248,7 +248,7 @@ async def run(folder: Path, rounds: int) -> Figures:
     figures = Figures()
     way = network.network(3)
     launcher = (f"--snapshot-after-bytes={SNAPSHOT_AFTER_BYTES}", f"--entries-kept={ENTRIES_KEPT}")
-    with Cluster(folder, way, 3, *launcher) as cluster:
+    with PartitionableServers(folder, way, 3, *launcher) as cluster:
         await _call(cluster.start_all)
         for number, name in enumerate(chosen(rounds, way.cuts), 1):
             fault, found = await play(cluster, number, name)

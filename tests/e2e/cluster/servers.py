@@ -1,6 +1,6 @@
 """Real `weft server` processes: started, killed, stopped and looked at.
 
-with Cluster(folder, network(3), 3) as cluster:
+with PartitionableServers(folder, network(3), 3) as cluster:
     cluster.start_all()
     leader = cluster.leader()
 """
@@ -126,7 +126,7 @@ class Server:
         return any((self.data / "log").glob("snapshot-*.tmp"))
 
 
-class Cluster:
+class PartitionableServers:
     """`count` servers that begin a cluster together; `add` makes more. Ends them all when left."""
 
     def __init__(self, folder: Path, network: Network, count: int, *launcher: str) -> None:

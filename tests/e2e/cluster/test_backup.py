@@ -19,7 +19,7 @@ from weft_cli.program import run
 DATACENTER = "west"
 
 
-class Site:
+class ServerStarter:
     """Starts servers that make their own keys, each on new ports."""
 
     def __init__(self, folder: Path, stack: ExitStack) -> None:
@@ -35,9 +35,9 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[Site]:
+def site(tmp_path: Path) -> Iterator[ServerStarter]:
     with ExitStack() as stack:
-        yield Site(tmp_path, stack)
+        yield ServerStarter(tmp_path, stack)
 
 
 def key(server: Server, name: str) -> str:
@@ -59,7 +59,7 @@ def admits(server: Server, join_token: str) -> bool:
     return any(row["Valid"] and row["ID"] in join_token for row in json.loads(rows))
 
 
-def joined(site: Site, first: Server) -> Server:
+def joined(site: ServerStarter, first: Server) -> Server:
     """A second server, which comes with a token before the restore."""
     wish = ("join-token", "create", "--server", "--http-addr", first.told["http"])
     said = subprocess.run(
@@ -71,7 +71,7 @@ def joined(site: Site, first: Server) -> Server:
     return second
 
 
-def test_restored_cluster_can_rotate_back_up_and_restore_again(site: Site) -> None:
+def test_restored_cluster_can_rotate_back_up_and_restore_again(site: ServerStarter) -> None:
     server = site.server("s0", "--init", "--datacenter", DATACENTER)
     services, agents = (
         eventually(lambda it=it: key(server, it), it) for it in ("services.token", "agents.join")

@@ -11,7 +11,7 @@ import pytest
 from ca import operator_key
 from registry.replica.frames import encode_frame
 from tests.e2e.cluster.network import Loopback
-from tests.e2e.cluster.servers import Cluster, Server
+from tests.e2e.cluster.servers import PartitionableServers, Server
 from tests.support.cluster import DATACENTER, peer_tls
 from tests.support.waiting import eventually
 from weft.kernel.files import write_private
@@ -22,9 +22,9 @@ MATCH = "/v1/connect/intentions/match?by=destination&name=kept&consistent"
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PartitionableServers]:
     """Three servers that hold a write. Every test leaves all of them running."""
-    with Cluster(tmp_path_factory.mktemp("cluster"), Loopback(), 3) as cluster:
+    with PartitionableServers(tmp_path_factory.mktemp("cluster"), Loopback(), 3) as cluster:
         cluster.start_all()
         write(cluster, cluster.servers[0], "first")
         yield cluster
@@ -32,15 +32,15 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
             server.end()
 
 
-def write(cluster: Cluster, server: Server, name: str) -> None:
+def write(cluster: PartitionableServers, server: Server, name: str) -> None:
     cluster.ok(server, "PUT", EXACT.format(name), {"Action": "allow"})
 
 
-def names(cluster: Cluster, server: Server) -> set[str]:
+def names(cluster: PartitionableServers, server: Server) -> set[str]:
     return {row["SourceName"] for row in cluster.ok(server, "GET", MATCH)["kept"]}
 
 
-def back(cluster: Cluster, server: Server) -> None:
+def back(cluster: PartitionableServers, server: Server) -> None:
     server.start()
     cluster.wait(server)
 
@@ -68,7 +68,7 @@ def written_bytes(segment: Path) -> int:
 
 
 @pytest.mark.parametrize("kept", [5, -20], ids=["within the head", "within the record"])
-def test_torn_log_tail_is_truncated_and_server_catches_up(cluster: Cluster, kept: int) -> None:
+def test_torn_log_tail_is_truncated_and_server_catches_up(cluster: PartitionableServers, kept: int) -> None:
     server = cluster.followers()[0]
     server.kill()
     segment = last_segment(server)
@@ -87,7 +87,7 @@ def test_torn_log_tail_is_truncated_and_server_catches_up(cluster: Cluster, kept
     eventually(lambda: written_bytes(segment) > whole, "what it has caught up with is on its disk")
 
 
-def test_mid_log_corruption_error_gives_file_offset_and_fix(cluster: Cluster) -> None:
+def test_mid_log_corruption_error_gives_file_offset_and_fix(cluster: PartitionableServers) -> None:
     server = cluster.followers()[0]
     for number in range(5):
         write(cluster, server, f"before-damage-{number}")
@@ -109,7 +109,7 @@ def test_mid_log_corruption_error_gives_file_offset_and_fix(cluster: Cluster) ->
     assert "before-damage-4" in names(cluster, server)
 
 
-def test_a_wrong_operator_key_is_refused(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_wrong_operator_key_is_refused(cluster: PartitionableServers, tmp_path: Path) -> None:
     server = cluster.followers()[0]
     server.end()
     wrong = tmp_path / "wrong.key"
@@ -126,7 +126,7 @@ def test_a_wrong_operator_key_is_refused(cluster: Cluster, tmp_path: Path) -> No
     back(cluster, server)
 
 
-def test_a_server_of_another_cluster_is_refused(cluster: Cluster) -> None:
+def test_a_server_of_another_cluster_is_refused(cluster: PartitionableServers) -> None:
     """It has begun a cluster of its own; certificates and keys fit."""
     stranger = cluster.add(expect=1)
     joining = stranger.flags
@@ -144,7 +144,7 @@ def test_a_server_of_another_cluster_is_refused(cluster: Cluster) -> None:
         cluster.servers.remove(stranger)
 
 
-def test_a_peer_with_a_foreign_certificate_is_refused(cluster: Cluster) -> None:
+def test_a_peer_with_a_foreign_certificate_is_refused(cluster: PartitionableServers) -> None:
     server = cluster.followers()[0]
     server.end()
     kept = {name: (server.folder / name).read_bytes() for name in ("ca.pem", "cert.pem", "key.pem")}
@@ -173,7 +173,7 @@ def test_a_peer_with_a_foreign_certificate_is_refused(cluster: Cluster) -> None:
 
 
 @pytest.mark.invariant("durability")
-def test_a_full_disk_makes_a_server_step_down_and_refuse_writes(cluster: Cluster) -> None:
+def test_a_full_disk_makes_a_server_step_down_and_refuse_writes(cluster: PartitionableServers) -> None:
     """RLIMIT_FSIZE stands for the disk: a write that would make a file larger fails with EFBIG."""
     leader = cluster.leader()
     others = [server for server in cluster.servers if server is not leader]

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from tests.support.mesh import in_thread
+from tests.support.dev_mesh import in_thread
 from tests.support.processes import Processes, free_port
-from tests.support.servers import Cluster, Server, running_servers
+from tests.support.servers import LoopbackServers, Server, running_servers
 from tests.support.versions import HOST, Version, application, calling
 from tests.support.waiting import eventually, until
 from weft.kernel.credential import Credential
@@ -23,7 +23,7 @@ INTERVAL_S = 4.0
 
 @dataclass
 class Shop:
-    cluster: Cluster
+    cluster: LoopbackServers
     home: Server  # the node of all instances; it does not lead
     url: str
     v2: Version

@@ -10,7 +10,7 @@ import pytest
 from tests.support.dev import running_dev
 from tests.support.etcd import EtcdCluster, running_etcd
 from tests.support.forking import WEFT
-from tests.support.servers import Cluster, Server, prepare
+from tests.support.servers import LoopbackServers, Server, prepare
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.peer("etcd")]
@@ -135,7 +135,7 @@ def test_etcd_mode_rejects_data_dir_with_raft_log(etcd: EtcdCluster, tmp_path: P
 
 
 @pytest.fixture
-def servers(etcd: EtcdCluster, tmp_path: Path) -> Iterator[Cluster]:
+def servers(etcd: EtcdCluster, tmp_path: Path) -> Iterator[LoopbackServers]:
     cluster = prepare(tmp_path)
     try:
         for _ in range(3):
@@ -145,7 +145,7 @@ def servers(etcd: EtcdCluster, tmp_path: Path) -> Iterator[Cluster]:
         cluster.close()
 
 
-def test_etcd_backed_cluster_survives_leader_crash(servers: Cluster) -> None:
+def test_etcd_backed_cluster_survives_leader_crash(servers: LoopbackServers) -> None:
     servers.when_ready()
     leader = servers.leader()
     for number, server in enumerate(servers.servers):

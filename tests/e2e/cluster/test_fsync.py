@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.cluster.network import Loopback
-from tests.e2e.cluster.servers import Cluster
+from tests.e2e.cluster.servers import PartitionableServers
 from tests.support import external_programs
 
 WRITES = 20
@@ -63,7 +63,7 @@ def test_write_is_acknowledged_only_when_durable_on_majority(tmp_path: Path) -> 
     """
     strace = external_programs.require("strace")
     _ensure_tracing_is_allowed(strace)
-    with Cluster(tmp_path, Loopback(), 3) as cluster:
+    with PartitionableServers(tmp_path, Loopback(), 3) as cluster:
         for server in cluster.servers:
             server.prefix = [
                 *(strace, "-D", "-f", "-y", "-ttt", "-T", "-s", "65536", "-e", f"trace={TRACED}"),
@@ -89,7 +89,7 @@ def test_write_is_acknowledged_only_when_durable_on_majority(tmp_path: Path) -> 
         assert sum(at <= sent for at in durable) >= 2, f"{name}: {durable}, acknowledged at {sent}"
 
 
-def _write(cluster: Cluster, url: str) -> None:
+def _write(cluster: PartitionableServers, url: str) -> None:
     """Without TLS, so that the answer can be read in the trace."""
     headers = {"X-Consul-Token": cluster.token}
     request = urllib.request.Request(url, b'{"Action": "allow"}', headers, method="PUT")

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from registry.identity.join_text import JoinText
-from tests.support.servers import Cluster, Server, running_servers
+from tests.support.servers import LoopbackServers, Server, running_servers
 from tests.support.waiting import eventually
 
 TOKENS = 4
@@ -65,7 +65,7 @@ def test_join_token_admits_exactly_one_agent_during_leader_failover(tmp_path: Pa
 
 
 def _only_they_may_ask_again(
-    cluster: Cluster,
+    cluster: LoopbackServers,
     texts: list[JoinText],
     keys: dict[tuple[int, int], str],
     inside: set[tuple[int, int]],

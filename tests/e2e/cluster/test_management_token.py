@@ -3,13 +3,13 @@
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tests.support.servers import TOKEN, Cluster, running_servers
+from tests.support.servers import TOKEN, LoopbackServers, running_servers
 from tests.support.waiting import eventually
 
 NEW = "c2b0f6de-53f4-4d0c-8a3e-6a4c1f0d2b11"
 
 
-def answers(cluster: Cluster, token: str) -> set[int]:
+def answers(cluster: LoopbackServers, token: str) -> set[int]:
     """Of all servers that run: 200, 403, and 500 while there is no leader."""
     return {server.call("GET", "/v1/acl/tokens", token=token)[0] for server in cluster.running}
 

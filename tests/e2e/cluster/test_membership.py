@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.e2e.cluster.network import Loopback
-from tests.e2e.cluster.servers import Cluster, Server
+from tests.e2e.cluster.servers import PartitionableServers, Server
 from tests.e2e.cluster.writers import Writers, stored, writing
 from tests.support.waiting import eventually
 
@@ -38,7 +38,7 @@ async def test_adding_and_removing_servers_fails_no_write(
     tmp_path: Path,
 ) -> None:
     launcher = (f"--snapshot-after-bytes={SNAPSHOT_AFTER_BYTES}", f"--entries-kept={ENTRIES_KEPT}")
-    with Cluster(tmp_path, Loopback(), 3, *launcher) as cluster:
+    with PartitionableServers(tmp_path, Loopback(), 3, *launcher) as cluster:
         await asyncio.to_thread(cluster.start_all)
         leader = await asyncio.to_thread(cluster.leader)
         gone = next(server for server in cluster.servers if server is not leader)
@@ -65,11 +65,11 @@ async def test_adding_and_removing_servers_fails_no_write(
             await asyncio.to_thread(server.end)
 
 
-def _until_written(cluster: Cluster, writers: Writers, count: int) -> None:
+def _until_written(cluster: PartitionableServers, writers: Writers, count: int) -> None:
     eventually(lambda: len(writers.written) >= count or writers.failed, f"{count} writes are answered")
 
 
-def _until_voter(cluster: Cluster, leader: Server, joined: Server) -> None:
+def _until_voter(cluster: PartitionableServers, leader: Server, joined: Server) -> None:
     def votes() -> bool:
         assert joined.running, joined.said()
         rows = cluster.ok(leader, "GET", "/v1/operator/raft/configuration?stale")["Servers"]
@@ -79,7 +79,7 @@ def _until_voter(cluster: Cluster, leader: Server, joined: Server) -> None:
     cluster.wait(joined)
 
 
-def _last_words(cluster: Cluster, server: Server) -> str:
+def _last_words(cluster: PartitionableServers, server: Server) -> str:
     eventually(lambda: not server.running, "the removed server ends")
     assert server.ended() != 0
     return server.said()

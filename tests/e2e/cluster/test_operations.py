@@ -16,7 +16,7 @@ import pytest
 
 from registry.backup.archive import read_archive
 from tests.e2e.cluster.calls import REGISTER, on_all, reaches_the_leader, register, signed
-from tests.support.servers import TOKEN, Cluster, Server, running_servers
+from tests.support.servers import TOKEN, LoopbackServers, Server, running_servers
 from tests.support.waiting import eventually
 from weft.kernel.credential import METADATA_KEY
 from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc
@@ -28,7 +28,7 @@ CONFIGURATION = "/v1/operator/raft/configuration"
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoopbackServers]:
     """Three servers. Every test leaves them running, and one of them leading."""
     with running_servers(tmp_path_factory.mktemp("cluster"), 3) as found:
         yield found
@@ -39,7 +39,7 @@ def voters(server: Server) -> set[str]:
     return {row["Node"] for row in found if row["Voter"]}
 
 
-def test_write_via_follower_is_immediately_readable_on_every_server(cluster: Cluster) -> None:
+def test_write_via_follower_is_immediately_readable_on_every_server(cluster: LoopbackServers) -> None:
     leader, (follower, other) = cluster.leader(), cluster.followers()
     register(follower, "written-on-a-follower")
     for server in (follower, leader, other):  # default reads: no waiting, or the read is stale
@@ -49,7 +49,7 @@ def test_write_via_follower_is_immediately_readable_on_every_server(cluster: Clu
     assert nodes == {server.name for server in cluster.servers}
 
 
-def test_all_servers_report_same_leader_and_members(cluster: Cluster) -> None:
+def test_all_servers_report_same_leader_and_members(cluster: LoopbackServers) -> None:
     leader = cluster.leader()
     for server in cluster.servers:
         assert server.ok("GET", "/v1/status/leader") == leader.address
@@ -70,7 +70,7 @@ def _may_lose_one(server: Server) -> bool:
     return (status, health["Healthy"], health["FailureTolerance"]) == (200, True, 1)
 
 
-def test_reads_report_effective_consistency(cluster: Cluster) -> None:
+def test_reads_report_effective_consistency(cluster: LoopbackServers) -> None:
     follower = cluster.followers()[0]
     for query, said in (
         ("", "leader"),
@@ -89,7 +89,7 @@ def test_reads_report_effective_consistency(cluster: Cluster) -> None:
 
 
 @pytest.mark.invariant("rights")
-def test_only_roots_and_status_are_served_without_token(cluster: Cluster) -> None:
+def test_only_roots_and_status_are_served_without_token(cluster: LoopbackServers) -> None:
     server = cluster.servers[0]
     for path in ("/v1/connect/ca/roots", "/v1/status/leader"):
         assert server.call("GET", path, token="")[0] == 200, path
@@ -109,7 +109,7 @@ def test_only_roots_and_status_are_served_without_token(cluster: Cluster) -> Non
         assert unknown[::2] == (403, b"ACL not found"), path
 
 
-def test_credential_lists_all_servers_and_any_server_issues_leaf(cluster: Cluster) -> None:
+def test_credential_lists_all_servers_and_any_server_issues_leaf(cluster: LoopbackServers) -> None:
     follower = cluster.followers()[0]
     told = follower.ok("PUT", f"{REGISTER}?credential", {"Name": "proven", "Port": 80})
     assert told["RegistryAddresses"][0] == follower.told["grpc"]
@@ -119,7 +119,7 @@ def test_credential_lists_all_servers_and_any_server_issues_leaf(cluster: Cluste
         assert leaf["ServiceURI"].endswith("/svc/proven")
 
 
-def test_leadership_is_handed_over_on_demand(cluster: Cluster) -> None:
+def test_leadership_is_handed_over_on_demand(cluster: LoopbackServers) -> None:
     old, heir = cluster.leader(), cluster.followers()[0]
     assert heir.ok("POST", f"/v1/operator/raft/transfer-leader?id={heir.server_id}") == {"Success": True}
     eventually(lambda: cluster.leader() is heir, "the heir leads")
@@ -127,7 +127,7 @@ def test_leadership_is_handed_over_on_demand(cluster: Cluster) -> None:
     on_all(cluster, "after-the-transfer")
 
 
-def test_a_killed_leader_is_replaced_and_comes_back(cluster: Cluster) -> None:
+def test_a_killed_leader_is_replaced_and_comes_back(cluster: LoopbackServers) -> None:
     register(cluster.leader(), "before-the-kill")
     dead = cluster.leader()
     dead.kill()
@@ -145,7 +145,7 @@ def test_a_killed_leader_is_replaced_and_comes_back(cluster: Cluster) -> None:
     on_all(cluster, "while-it-was-dead")
 
 
-def test_session_lock_survives_leader_failover_and_renews_on_any_server(cluster: Cluster) -> None:
+def test_session_lock_survives_leader_failover_and_renews_on_any_server(cluster: LoopbackServers) -> None:
     leader, (holder, other) = cluster.leader(), cluster.followers()
     session = holder.ok("PUT", "/v1/session/create", {"TTL": "10s", "LockDelay": "0s"})["ID"]
     rival = other.ok("PUT", "/v1/session/create", {})["ID"]
@@ -173,7 +173,7 @@ def _status(asked: Server, about: Server) -> int:
 
 
 def test_a_snapshot_is_saved_on_one_server_and_restored_on_another(
-    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+    cluster: LoopbackServers, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = cluster.folder / "backup.snap"
     saver, restorer = cluster.followers()
@@ -197,7 +197,7 @@ def test_a_snapshot_is_saved_on_one_server_and_restored_on_another(
     assert "TrustDomain" in capsys.readouterr().out
 
 
-def test_a_damaged_snapshot_changes_nothing(cluster: Cluster) -> None:
+def test_a_damaged_snapshot_changes_nothing(cluster: LoopbackServers) -> None:
     leader = cluster.leader()
     register(leader, "not-lost")
     status, _, text = leader.call("PUT", "/v1/snapshot", b"\x1f\x8b nonsense")
@@ -206,7 +206,7 @@ def test_a_damaged_snapshot_changes_nothing(cluster: Cluster) -> None:
 
 
 def test_operator_commands_work_against_follower(
-    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+    cluster: LoopbackServers, capsys: pytest.CaptureFixture[str]
 ) -> None:
     https = (
         *("--http-addr", f"https://{cluster.followers()[0].told['https']}"),
@@ -297,7 +297,7 @@ def test_single_survivor_recovers_from_permanent_quorum_loss(
         assert new.knows("after-the-recovery")
 
 
-def test_any_server_issues_leaf_for_credential_minted_by_another_server(cluster: Cluster) -> None:
+def test_any_server_issues_leaf_for_credential_minted_by_another_server(cluster: LoopbackServers) -> None:
     """At once: a sidecar that were refused would give up."""
     earlier = cluster.leader().ok("PUT", f"{REGISTER}?credential", {"Name": "earlier", "Port": 80})
     for server in cluster.servers:
@@ -328,7 +328,7 @@ def test_cluster_awaiting_restore_does_not_reject_old_credentials(tmp_path: Path
 
 
 @pytest.mark.invariant("rights")
-def test_registration_over_grpc_needs_the_token(cluster: Cluster) -> None:
+def test_registration_over_grpc_needs_the_token(cluster: LoopbackServers) -> None:
     server = cluster.servers[0]
     request = registration_pb2.RegisterRequest(definition_json=b'{"Name": "by-grpc"}')
     root = grpc.ssl_channel_credentials(server.told["registry_ca_pem"].encode())
@@ -341,7 +341,7 @@ def test_registration_over_grpc_needs_the_token(cluster: Cluster) -> None:
         assert stub.Register(request, metadata=(("x-consul-token", TOKEN),), timeout=20).credential.secret
 
 
-def test_graph_on_every_server_includes_all_sidecar_reports(cluster: Cluster) -> None:
+def test_graph_on_every_server_includes_all_sidecar_reports(cluster: LoopbackServers) -> None:
     """Each server passes on to the leader what it is told, and asks the leader."""
     told = cluster.leader().ok("PUT", f"{REGISTER}?credential", {"Name": "observed", "Port": 80})
     pair = "source=observed&destination=stock"
@@ -384,7 +384,7 @@ def test_graph_on_every_server_includes_all_sidecar_reports(cluster: Cluster) ->
             eventually(partial(told_all, server), "five requests told to each server")
 
 
-def test_tap_sees_sidecars_connected_to_other_servers(cluster: Cluster) -> None:
+def test_tap_sees_sidecars_connected_to_other_servers(cluster: LoopbackServers) -> None:
     told = cluster.leader().ok("PUT", f"{REGISTER}?credential", {"Name": "tapped", "Port": 80})
     metadata = ((METADATA_KEY, f"{told['InstanceKey']} {told['Secret']}"),)
     holder, asked = cluster.followers()
@@ -404,7 +404,7 @@ def test_tap_sees_sidecars_connected_to_other_servers(cluster: Cluster) -> None:
     assert found[-1] == {"path": "/x", "sidecar": told["InstanceKey"]}
 
 
-def test_chaos_experiment_survives_failover_and_expires(cluster: Cluster) -> None:
+def test_chaos_experiment_survives_failover_and_expires(cluster: LoopbackServers) -> None:
     old = cluster.leader()
     fault = {"Abort": {"HTTPStatus": 503}}
     for name, duration in (("short", "8s"), ("long", "1h")):
@@ -428,7 +428,7 @@ def test_chaos_experiment_survives_failover_and_expires(cluster: Cluster) -> Non
         cluster.when_ready()
 
 
-def test_every_server_lists_sidecars_of_whole_cluster(cluster: Cluster) -> None:
+def test_every_server_lists_sidecars_of_whole_cluster(cluster: LoopbackServers) -> None:
     """And a server that is gone is named, not passed over."""
     definition = {"Name": "subscribed", "Port": 80, "Connect": {"SidecarService": {"Checks": []}}}
     told = cluster.leader().ok("PUT", f"{REGISTER}?credential", definition)

@@ -6,7 +6,7 @@ import shutil
 import pytest
 
 from tests.support.processes import free_port
-from tests.support.servers import Cluster, Server
+from tests.support.servers import LoopbackServers, Server
 from tests.support.waiting import eventually
 
 
@@ -37,7 +37,7 @@ def until_whole(cluster):
 @pytest.fixture
 def cluster(tmp_path):
     """The copy of servers.join is from the first day, so it names only the first server."""
-    cluster = Cluster(tmp_path)
+    cluster = LoopbackServers(tmp_path)
     try:
         first = add(cluster, "--init")
         eventually((first.data / "keys/services.token").exists, "the keys")

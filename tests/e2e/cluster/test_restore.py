@@ -10,12 +10,12 @@ import pytest
 
 from tests.e2e.cluster.calls import REGISTER, on_all, reaches_the_leader, register, signed
 from tests.support.agents import joining_agent
-from tests.support.servers import Cluster, Server, running_servers
+from tests.support.servers import LoopbackServers, Server, running_servers
 from tests.support.waiting import eventually
 from weft_cli.program import run
 
 
-def replaced(cluster: Cluster) -> None:
+def replaced(cluster: LoopbackServers) -> None:
     """New servers by the names and addresses of the old ones, with empty disks and the same shared files."""
     for server in cluster.running:
         for port in ("https", "agents"):

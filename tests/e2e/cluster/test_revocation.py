@@ -9,7 +9,7 @@ import pytest
 
 from tests.e2e.cluster.upgrading import Sidecar, upgrade
 from tests.support.agents import joining_agent, when_known
-from tests.support.mesh import HOST
+from tests.support.dev_mesh import HOST
 from tests.support.processes import Processes, free_port
 from tests.support.released import SECOND_RELEASE, released_weft
 from tests.support.servers import TOKEN, running_servers

@@ -12,7 +12,7 @@ from registry.identity.cluster_secrets import STALE_JOIN_FILE, ClusterSecrets
 from tests.support.etcd import running_etcd
 from tests.support.processes import free_port
 from tests.support.released import SECOND_RELEASE, released_weft
-from tests.support.servers import TOKEN, Cluster, Process, Server, running_servers
+from tests.support.servers import TOKEN, LoopbackServers, Process, Server, running_servers
 from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 from weft_cli.program import run
@@ -25,7 +25,7 @@ class Agent(Process):
         return [*self.weft, "agent", "--data-dir", str(self.data), "--node-name", self.name]
 
 
-class Site(Cluster):
+class ServersWithOwnKeys(LoopbackServers):
     """Servers that make their own keys. `token` is the operator's file."""
 
     capsys = None
@@ -139,7 +139,7 @@ def restart(server, files=()) -> None:
 
 @pytest.fixture
 def site(tmp_path, capsys):
-    site = Site(tmp_path)
+    site = ServersWithOwnKeys(tmp_path)
     site.capsys = capsys
     try:
         yield site

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from tests.support.mock_oidc import REDIRECT, SECRET
-from tests.support.oidc_site import CLIENT_FIELDS, running_provider
+from tests.support.oidc_registry import CLIENT_FIELDS, running_provider
 from tests.support.servers import running_servers
 
 

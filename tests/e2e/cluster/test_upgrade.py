@@ -6,26 +6,26 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.cluster.network import Loopback
-from tests.e2e.cluster.servers import Cluster, Server
+from tests.e2e.cluster.servers import PartitionableServers, Server
 from tests.e2e.cluster.writers import stored, writing
 from tests.support.waiting import eventually
 
 AUTOPILOT = "/v1/operator/autopilot/configuration"
 
 
-def new_command(cluster: Cluster, server: Server) -> tuple[int, str]:
+def new_command(cluster: PartitionableServers, server: Server) -> tuple[int, str]:
     """What the next version proposes with a command that this one does not know."""
     return cluster.call(server, "PUT", AUTOPILOT, {"MinQuorum": 3})
 
 
-def upgrade(cluster: Cluster, server: Server) -> None:
+def upgrade(cluster: PartitionableServers, server: Server) -> None:
     server.end()
     server.launcher = ["--next-version"]
     server.start()
     cluster.wait(server)
 
 
-def led_by(cluster: Cluster, server: Server) -> None:
+def led_by(cluster: PartitionableServers, server: Server) -> None:
     servers = cluster.ok(server, "GET", "/v1/operator/raft/configuration")["Servers"]
     [server_id] = [row["ID"] for row in servers if row["Address"] == server.address]
 
@@ -40,7 +40,7 @@ def led_by(cluster: Cluster, server: Server) -> None:
 
 @pytest.mark.invariant("versions")
 async def test_rolling_upgrade_halts_no_server_and_loses_no_write(tmp_path: Path) -> None:
-    with Cluster(tmp_path, Loopback(), 3) as cluster:
+    with PartitionableServers(tmp_path, Loopback(), 3) as cluster:
         await asyncio.to_thread(cluster.start_all)
         first, second, third = cluster.servers
         async with writing(cluster, [third]) as writers:
@@ -62,7 +62,7 @@ async def test_rolling_upgrade_halts_no_server_and_loses_no_write(tmp_path: Path
             await asyncio.to_thread(server.end)
 
 
-def _nobody_takes_it(cluster: Cluster, newer: Server) -> None:
+def _nobody_takes_it(cluster: PartitionableServers, newer: Server) -> None:
     """Neither when the newer server leads, nor when it asks an older leader."""
     led_by(cluster, newer)
     status, text = new_command(cluster, newer)

@@ -15,12 +15,12 @@ from registry.catalog.schema import COMMAND_VERSION
 from registry.identity.join_text import JoinText
 from tests.e2e.cluster.upgrading import DRAINED_S, Sidecar, upgrade
 from tests.support.agents import Agent, joining_agent, when_known
+from tests.support.dev_mesh import HOST, in_thread
 from tests.support.load import calling
-from tests.support.mesh import HOST, in_thread
 from tests.support.processes import Processes, free_port
 from tests.support.released import EACH_RELEASE, released_weft
 from tests.support.sample_cluster_data import corrected, kept, may_read, store, stored
-from tests.support.servers import Cluster, Process, Server, running_servers
+from tests.support.servers import LoopbackServers, Process, Server, running_servers
 from tests.support.waiting import eventually, until
 
 INTENTION = "/v1/connect/intentions/exact?source=web&destination=orders"
@@ -65,8 +65,8 @@ async def writing(through: Process) -> AsyncIterator[Writer]:
 
 
 @dataclass
-class World:
-    cluster: Cluster
+class MeshToUpgrade:
+    cluster: LoopbackServers
     agent: Agent
     web: Sidecar
     orders: Sidecar
@@ -74,7 +74,7 @@ class World:
 
 
 @pytest.fixture(params=EACH_RELEASE)
-def world(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[World]:
+def world(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[MeshToUpgrade]:
     """All of it as released."""
     weft = released_weft(tmp_path, request.param)
     with running_servers(tmp_path, 3, weft) as cluster, Processes(tmp_path) as processes:
@@ -91,7 +91,7 @@ def world(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[World]:
                 it.register(agent)
             with ThreadPoolExecutor() as pool:
                 list(pool.map(lambda it: it.start(weft), (orders, web)))
-            yield World(cluster, agent, web, orders, request.param)
+            yield MeshToUpgrade(cluster, agent, web, orders, request.param)
         finally:
             if agent.running:
                 agent.kill()
@@ -104,7 +104,7 @@ def levels(server: Server) -> set[int]:
     return {int(row["ServiceMeta"]["command_level"]) for row in rows}
 
 
-async def test_rolling_upgrade_from_release_loses_no_data(world: World) -> None:
+async def test_rolling_upgrade_from_release_loses_no_data(world: MeshToUpgrade) -> None:
     cluster, agent = world.cluster, world.agent
     first = cluster.servers[0]
     secrets = await in_thread(store, first)

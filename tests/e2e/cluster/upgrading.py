@@ -5,8 +5,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.support.agents import Agent
+from tests.support.dev_mesh import HOST
 from tests.support.forking import WEFT
-from tests.support.mesh import HOST
 from tests.support.processes import Child, Processes, free_port
 from tests.support.servers import Process
 from tests.support.waiting import eventually

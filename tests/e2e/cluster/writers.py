@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 import aiohttp
 
-from tests.e2e.cluster.servers import Cluster, Server
+from tests.e2e.cluster.servers import PartitionableServers, Server
 from weft.kernel.aio import Tasks
 
 WRITES_PER_S = 500
@@ -23,7 +23,7 @@ class Writers:
     Each has its own destination, because a write costs time for each source that its destination has.
     """
 
-    cluster: Cluster
+    cluster: PartitionableServers
     servers: list[Server]
     written: set[str] = field(default_factory=set)
     waits_s: list[float] = field(default_factory=list)
@@ -55,13 +55,13 @@ class Writers:
             self.failed.append(f"{server.name} {type(error).__name__}: {error}")
 
 
-def stored(cluster: Cluster, server: Server) -> set[str]:
+def stored(cluster: PartitionableServers, server: Server) -> set[str]:
     """The names of the writes that a server has."""
     return {row["DestinationName"] for row in cluster.ok(server, "GET", "/v1/connect/intentions?consistent")}
 
 
 @asynccontextmanager
-async def writing(cluster: Cluster, servers: list[Server]) -> AsyncIterator[Writers]:
+async def writing(cluster: PartitionableServers, servers: list[Server]) -> AsyncIterator[Writers]:
     writers = Writers(cluster, servers)
     connector = aiohttp.TCPConnector(limit=0)
     headers = {"X-Consul-Token": cluster.token}

@@ -4,7 +4,7 @@ import contextlib
 import io
 from uuid import uuid4
 
-from tests.support.servers import Cluster
+from tests.support.servers import LoopbackServers
 from weft_cli.program import run
 
 
@@ -36,7 +36,7 @@ def fresh_leaf(at):
 @contextlib.contextmanager
 def restored(folder, backup):
     """A new server with the shared files in `folder`, into which the backup was restored."""
-    with contextlib.closing(Cluster(folder)) as cluster:
+    with contextlib.closing(LoopbackServers(folder)) as cluster:
         server = cluster.add("--bootstrap-expect", "1", name="new")
         server.start()
         cluster.when_ready()

@@ -10,7 +10,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.e2e.company_ca.clusters import East, Load, West
+from tests.e2e.company_ca.peered_meshes import East, Load, West
 from tests.e2e.company_ca.pki import Company, running_vault
 from tests.e2e.company_ca.siblings import client_accepts, servers_accept, true_leaf
 from tests.e2e.company_ca.steps import active_root, fresh_leaf, install, restored, weft

@@ -10,9 +10,9 @@ from itertools import product
 import grpc
 import pytest
 
+from tests.guards.callers_and_apps import OPEN, PLACES, CallersAndApps
 from tests.guards.draws import CHECK, upstream_to
 from tests.guards.model import FORGED, WAYS, Call, Forgery, Model
-from tests.guards.site import OPEN, PLACES, Site
 from tests.support.http1 import calling
 from tests.support.listener import HOST, listening
 from tests.support.processes import free_port
@@ -56,7 +56,7 @@ async def settled(differences):
 
 @pytest.mark.invariant("caller")
 async def test_caller_cannot_make_forged_headers_pass_envoy(machine):
-    site, calls = Site(), product(["web"], PLACES, [False], ["", "guest"])
+    site, calls = CallersAndApps(), product(["web"], PLACES, [False], ["", "guest"])
     forgeries = [Forgery(Call(*call), way) for call, way in product(calls, WAYS)]
 
     def start(http, admin, auth):

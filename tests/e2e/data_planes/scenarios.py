@@ -17,7 +17,7 @@ from uuid import uuid4
 
 import aiohttp
 
-from tests.e2e.data_planes.mesh import (
+from tests.e2e.data_planes.data_plane_mesh import (
     CALL_S,
     CLIENTS,
     ENVOY_TO_SERVERS,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.e2e.peering.sites import UPSTREAMS, each, invite, sites, wait
+from tests.e2e.peering.clusters_on_hosts import UPSTREAMS, each, invite, sites, wait
 
 pytestmark = [pytest.mark.peer("curl")]
 

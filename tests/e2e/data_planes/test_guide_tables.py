@@ -1,6 +1,6 @@
 """The tables of the guide say what the matrix asserts. `pytest --rewrite` writes them."""
 
-from tests.e2e.data_planes.mesh import ENVOY_TO_SERVERS, SERVERS
+from tests.e2e.data_planes.data_plane_mesh import ENVOY_TO_SERVERS, SERVERS
 from tests.e2e.data_planes.scenarios import CALLERS, SCENARIOS
 from tests.support.sources import PROJECT
 

@@ -10,7 +10,15 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from tests.e2e.data_planes.apps import mirror_app
-from tests.e2e.data_planes.mesh import CLIENTS, GET, LANGUAGES, PROXIED, PROXIES, Column, Mesh
+from tests.e2e.data_planes.data_plane_mesh import (
+    CLIENTS,
+    GET,
+    LANGUAGES,
+    PROXIED,
+    PROXIES,
+    Column,
+    DataPlaneMesh,
+)
 from tests.e2e.data_planes.scenarios import (
     DENIED,
     SCENARIOS,
@@ -31,7 +39,7 @@ SETTLE_S = 30
 @pytest.fixture(scope="module")
 def running(tmp_path_factory):
     with ExitStack() as stack:
-        yield Mesh(stack, tmp_path_factory.mktemp("xds"))
+        yield DataPlaneMesh(stack, tmp_path_factory.mktemp("xds"))
 
 
 @pytest.fixture

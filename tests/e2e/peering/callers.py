@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from tests.e2e.peering.sites import UPSTREAMS, Site, wait
+from tests.e2e.peering.clusters_on_hosts import UPSTREAMS, ClusterOnHosts, wait
 
 CALL_TIMEOUT_S = 40.0
 
@@ -36,7 +36,7 @@ class Load:
         wait(lambda: len(self.calls) >= first + count, f"{count} more calls of {self.name}")
         return self.calls[first : first + count]
 
-    def served_by(self, site: Site, in_a_row: int = 6) -> None:
+    def served_by(self, site: ClusterOnHosts, in_a_row: int = 6) -> None:
         wait(
             lambda: all(call.said == site.name for call in self.next(in_a_row)),
             f"{site.name} answers {self.name}",
@@ -50,7 +50,12 @@ class Load:
 
 @contextlib.contextmanager
 def calling(
-    site: Site, upstream: str, first: Site, path: str = "/", callers: int = 1, pause_s: float = 0.05
+    site: ClusterOnHosts,
+    upstream: str,
+    first: ClusterOnHosts,
+    path: str = "/",
+    callers: int = 1,
+    pause_s: float = 0.05,
 ) -> Iterator[Load]:
     """The site's `web` calls an upstream. The record begins once `first` answers."""
     load, over = Load(f"{site.name} {upstream} {path}"), threading.Event()

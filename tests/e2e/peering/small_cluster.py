@@ -10,7 +10,7 @@ from tests.support.waiting import eventually
 WITHIN_S = 60
 
 
-class Cluster:
+class SmallCluster:
     """A server, a mesh gateway, and a service that calls its namesake in the peer."""
 
     def __init__(self, folder, name, peer):

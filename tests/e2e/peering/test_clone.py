@@ -20,7 +20,7 @@ WITHIN_S = 240.0  # the old root retires a minute after its last leaf
 EXPORT = {"Kind": "exported-services", "Services": [{"Name": "orders", "Consumers": [{"Peer": "east"}]}]}
 
 
-class Cluster:
+class SingleServer:
     """One `weft server --init`. It keeps its ports over a restart."""
 
     def __init__(self, folder: Path, processes: Processes, capsys: pytest.CaptureFixture[str]) -> None:
@@ -55,7 +55,7 @@ class Cluster:
         return self.capsys.readouterr().out
 
 
-def peer(east: Cluster, west: Cluster) -> None:
+def peer(east: SingleServer, west: SingleServer) -> None:
     token = east.folder.with_name("east.token")
     token.touch(0o600)
     token.write_text(west.weft("peering invite east"))
@@ -67,7 +67,7 @@ def stop(child: Child) -> None:
     assert child.wait(WITHIN_S) == 0
 
 
-def from_disk(east: Cluster, clone: Cluster) -> str:
+def from_disk(east: SingleServer, clone: SingleServer) -> str:
     """An image of the running server has the right count of connections, so it keeps dialling."""
     sockets = [it.name for it in east.folder.rglob("*") if it.is_socket()]
     shutil.copytree(east.folder, clone.folder, ignore=shutil.ignore_patterns(*sockets))
@@ -75,7 +75,7 @@ def from_disk(east: Cluster, clone: Cluster) -> str:
     return "another server holds this peering's stream"
 
 
-def from_snapshot(east: Cluster, clone: Cluster) -> str:
+def from_snapshot(east: SingleServer, clone: SingleServer) -> str:
     """A new cluster with east's operator key. With `servers.join`, it would join the running east."""
     snapshot, key = east.folder.with_name("east.snap"), Path("keys", "operator.key")
     east.weft(f"snapshot save {snapshot}")
@@ -89,7 +89,9 @@ def from_snapshot(east: Cluster, clone: Cluster) -> str:
 @pytest.mark.parametrize("copy", [from_disk, from_snapshot])
 def test_peer_rejects_cloned_cluster_and_keeps_serving_original(tmp_path, capsys, app, copy):
     with Processes(tmp_path) as processes:
-        east, west, clone = (Cluster(tmp_path / it, processes, capsys) for it in ("east", "west", "clone"))
+        east, west, clone = (
+            SingleServer(tmp_path / it, processes, capsys) for it in ("east", "west", "clone")
+        )
         east.serve()
         west.serve()
         peer(east, west)

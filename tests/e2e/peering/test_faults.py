@@ -15,7 +15,16 @@ from dataclasses import dataclass
 import pytest
 
 from tests.e2e.peering.callers import Load, calling
-from tests.e2e.peering.sites import RETRIED, UPSTREAMS, Site, each, invite, sites, wait, when_agreed
+from tests.e2e.peering.clusters_on_hosts import (
+    RETRIED,
+    UPSTREAMS,
+    ClusterOnHosts,
+    each,
+    invite,
+    sites,
+    wait,
+    when_agreed,
+)
 
 SEED = int(os.environ.get("WEFT_PEERING_SEED", "1"))
 # Leaves of 10 s expire, and calls fail, if a busy machine stalls the servers for 5 s.
@@ -23,10 +32,10 @@ LEAF_TTL = os.environ.get("WEFT_PEERING_LEAF_TTL", "60s")
 ROUNDS = 10
 AGREED_S = 30.0  # the aim is 5 s, on a machine that is not busy
 ANSWERED_S = 30.0  # a call that is open on a cut link ends after about 6 s
-Pair = tuple[Site, Site]
+Pair = tuple[ClusterOnHosts, ClusterOnHosts]
 
 
-def start(site: Site) -> None:
+def start(site: ClusterOnHosts) -> None:
     site.start_servers()
     site.type(f"weft ca config --leaf-ttl {LEAF_TTL}")
     site.start_agents()
@@ -90,7 +99,7 @@ class Blow:
         return cls(server, gateways, dice.random() < 0.5, dice.random() < 0.7)
 
 
-def strike(site: Site, blow: Blow, repairs: contextlib.ExitStack) -> None:
+def strike(site: ClusterOnHosts, blow: Blow, repairs: contextlib.ExitStack) -> None:
     leader = site.leader()
     if blow.rotates and len(roots(site)) == 1:  # a rotation waits for the one before
         site.put("/v1/connect/ca/configuration?rotate", {})
@@ -107,7 +116,7 @@ def strike(site: Site, blow: Blow, repairs: contextlib.ExitStack) -> None:
             unit.end("KILL")
 
 
-def roots(site: Site) -> dict[str, bool]:
+def roots(site: ClusterOnHosts) -> dict[str, bool]:
     """Whether each root is the active one."""
     found = wait(lambda: site.api("GET", "/v1/connect/ca/roots"), f"{site.name} lists its roots")
     return {root["ID"]: root["Active"] for root in found["Roots"]}
@@ -130,15 +139,15 @@ def play(both: Pair, dice: random.Random, number: int) -> float:
             time.sleep(max(0, end - time.monotonic()))
         east.router.heal()
         agreed_s = when_agreed(east, west)
-    each(Site.revive, both)
-    each(Site.when_healthy, both)
+    each(ClusterOnHosts.revive, both)
+    each(ClusterOnHosts.when_healthy, both)
     return agreed_s
 
 
 @pytest.mark.long
 def test_random_faults_fail_no_local_call_and_peers_reconverge(both: Pair) -> None:
     dice, agreed_s = random.Random(SEED), []
-    each(Site.when_healthy, both)
+    each(ClusterOnHosts.when_healthy, both)
     first_roots = [roots(site) for site in both]
     local: list[Load] = []
     across: list[Load] = []

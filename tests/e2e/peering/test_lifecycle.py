@@ -8,19 +8,28 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.peering.callers import calling
-from tests.e2e.peering.sites import WITHIN_S, NewSite, Site, each, invite, sites, wait, when_agreed
+from tests.e2e.peering.clusters_on_hosts import (
+    WITHIN_S,
+    ClusterOnHosts,
+    NewCluster,
+    each,
+    invite,
+    sites,
+    wait,
+    when_agreed,
+)
 from tests.support.forking import WEFT
 from tests.support.hosts import Host
 from tests.support.released import released_weft
 
 
-def start(site: Site) -> None:
+def start(site: ClusterOnHosts) -> None:
     site.start_servers()
     site.start_agents()
     site.start_services(1, ["local", "across"] if site.weft == WEFT else ["local"])
 
 
-def restart(site: Site, name: str, more: str = "") -> None:
+def restart(site: ClusterOnHosts, name: str, more: str = "") -> None:
     """As this version."""
     unit = site.units[name]
     assert unit.end("TERM") == 0
@@ -29,12 +38,12 @@ def restart(site: Site, name: str, more: str = "") -> None:
     site.when_servers_serve()
 
 
-def followers_first(site: Site) -> list[Host]:
+def followers_first(site: ClusterOnHosts) -> list[Host]:
     leader = site.leader()
     return sorted(site.servers, key=lambda host: host is leader)
 
 
-def upgrade_and_peer(east: Site, west: Site) -> None:
+def upgrade_and_peer(east: ClusterOnHosts, west: ClusterOnHosts) -> None:
     accept = invite(west, east)
     *followers, last = followers_first(east)
     patient = "--agent-lost-after 30s"  # as docs/operating/older-releases.md advises for old agents
@@ -53,12 +62,12 @@ def upgrade_and_peer(east: Site, west: Site) -> None:
     east.export()  # the servers take it once all have told their new level
     west.export()
     east.type(accept)  # the refusals have not used the token
-    each(Site.start_gateways, (east, west))
-    each(Site.when_healthy, (east, west))
+    each(ClusterOnHosts.start_gateways, (east, west))
+    each(ClusterOnHosts.when_healthy, (east, west))
     when_agreed(east, west)
 
 
-def replace_sidecars(east: Site) -> None:
+def replace_sidecars(east: ClusterOnHosts) -> None:
     east.put("/v1/agent/service/register", east.web(["local", "across"]), east.vms[0])
     wait(
         lambda: "too old" in east.type("weft explain web orders@west", check=False),
@@ -72,7 +81,7 @@ def replace_sidecars(east: Site) -> None:
         assert old.wait(WITHIN_S) == 0
 
 
-def restart_servers(east: Site, west: Site) -> None:
+def restart_servers(east: ClusterOnHosts, west: ClusterOnHosts) -> None:
     for number, hosts in enumerate(zip(followers_first(east), followers_first(west), strict=True)):
         each(lambda it: restart(it[0], it[1].name), zip((east, west), hosts, strict=True))
         east.mark(f"restart-{number}")
@@ -80,7 +89,7 @@ def restart_servers(east: Site, west: Site) -> None:
         print(f"a server of each side restarted: agreed in {when_agreed(east, west):.1f} s")
 
 
-def restore(site: Site, other: Site) -> None:
+def restore(site: ClusterOnHosts, other: ClusterOnHosts) -> None:
     site.mark("saved")
     site.type("weft snapshot save backup.snap")
     site.mark("lost")
@@ -92,12 +101,12 @@ def restore(site: Site, other: Site) -> None:
     assert imported_mark(site) == f"{other.name}-kept"
 
 
-def imported_mark(site: Site) -> str:
+def imported_mark(site: ClusterOnHosts) -> str:
     (row,) = wait(lambda: site.api("GET", f"/v1/health/service/marker?peer={site.peer}"), "the marker")
     return str(row["Service"]["Tags"][0])
 
 
-def refuse_clone(new: NewSite, east: Site, west: Site) -> Site:
+def refuse_clone(new: NewCluster, east: ClusterOnHosts, west: ClusterOnHosts) -> ClusterOnHosts:
     clone = new("clone", "west", (1, 0, 0))
     clone.keys = east.keys
     clone.start_servers()

@@ -5,7 +5,7 @@ from urllib.request import Request, urlopen
 
 from tests.e2e.holding_app import get
 from tests.e2e.peering import named_app
-from tests.e2e.peering.small_cluster import WITHIN_S, Cluster
+from tests.e2e.peering.small_cluster import WITHIN_S, SmallCluster
 from tests.support.forking import WEFT
 from tests.support.ingress import gateway, listener, route, rule
 from tests.support.processes import free_port
@@ -24,7 +24,7 @@ def answers(port, expected):
 
 
 def test_named_ports_work_across_peering_and_old_versions_never_misroute(tmp_path):
-    east, west = Cluster(tmp_path, "east", "west"), Cluster(tmp_path, "west", "east")
+    east, west = SmallCluster(tmp_path, "east", "west"), SmallCluster(tmp_path, "west", "east")
     old, apps = released_weft(tmp_path, SECOND_RELEASE), {"http": free_port(), "admin": free_port()}
     near, far, to_admin = (free_port() for _ in range(3))
     with east.processes, west.processes:
@@ -59,7 +59,7 @@ def test_named_ports_work_across_peering_and_old_versions_never_misroute(tmp_pat
 
 
 def test_old_ingress_stops_serving_when_ext_authz_is_configured(tmp_path):
-    east, port = Cluster(tmp_path, "east", "west"), free_port()
+    east, port = SmallCluster(tmp_path, "east", "west"), free_port()
     with east.processes:
         east.start(WEFT)
         line = f"gateway ingress --api --service=edge --http-addr={east.api.http} --drain-timeout=0"
@@ -72,7 +72,7 @@ def test_old_ingress_stops_serving_when_ext_authz_is_configured(tmp_path):
 
 
 def test_write_warns_that_old_ingress_lacks_rewrite_and_buffering(tmp_path):
-    east, port = Cluster(tmp_path, "east", "west"), free_port()
+    east, port = SmallCluster(tmp_path, "east", "west"), free_port()
 
     def warnings_of(entry):
         request = Request(f"http://{east.api.http}/v1/config", json.dumps(entry).encode(), method="PUT")

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.e2e.holding_app import get
-from tests.e2e.peering.small_cluster import WITHIN_S, Cluster
+from tests.e2e.peering.small_cluster import WITHIN_S, SmallCluster
 from tests.support.forking import WEFT
 from tests.support.processes import free_port
 from tests.support.released import SECOND_RELEASE, released_weft
@@ -21,7 +21,7 @@ def stay_peered(clusters, news):
 
 @pytest.mark.parametrize("upgraded", ["inviter", pytest.param("dialler", marks=pytest.mark.long)])
 def test_peering_survives_upgrade_and_stream_moves_to_new_gateways(tmp_path, upgraded):
-    east, west = both = Cluster(tmp_path, "east", "west"), Cluster(tmp_path, "west", "east")
+    east, west = both = SmallCluster(tmp_path, "east", "west"), SmallCluster(tmp_path, "west", "east")
     with east.processes, west.processes:
         for it in both:
             it.start(released_weft(tmp_path, SECOND_RELEASE))

@@ -24,7 +24,7 @@ from tests.support.agents import Agent
 from tests.support.external_ca import ExternalAuthority, pem
 from tests.support.pki import self_signed_pem
 from tests.support.processes import free_port
-from tests.support.servers import Cluster, Server
+from tests.support.servers import LoopbackServers, Server
 from tests.support.sources import PROJECT
 from tests.support.tokens import jwks, public_pem, token
 from tests.support.waiting import eventually
@@ -77,7 +77,7 @@ def entries():
     ]
 
 
-class Site(Cluster):
+class PopulatedCluster(LoopbackServers):
     """The cluster dc1 of two servers and an agent, and its peer west. `names` fill the cases' blanks."""
 
     def start(self):

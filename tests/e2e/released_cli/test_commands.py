@@ -18,7 +18,7 @@ from google.protobuf.descriptor_pool import Default
 
 from registry.api.mesh.released_fields import LAST_FIELDS
 from registry.levels import FeatureLevel
-from tests.e2e.released_cli.data import Site, entry
+from tests.e2e.released_cli.data import PopulatedCluster, entry
 from tests.support.external_ca import ExternalAuthority, pem
 from tests.support.processes import free_port
 from tests.support.released import (
@@ -133,7 +133,7 @@ class CommandLine:
 @pytest.fixture
 def site(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    with closing(Site(tmp_path)) as it:
+    with closing(PopulatedCluster(tmp_path)) as it:
         it.start()
         it.fill()
         yield it

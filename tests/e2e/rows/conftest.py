@@ -7,14 +7,14 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.rows.shop import BUYER, SOON_S, SPARE, STORE, ZONES, Shop
+from tests.support.dev_mesh import DevMesh, in_thread
 from tests.support.header_driven_app import row_app
-from tests.support.mesh import Mesh, in_thread
 from tests.support.processes import free_port
 from tests.support.waiting import until
 
 
 @contextmanager
-def _opened(mesh: Mesh, folder: Path) -> Iterator[Shop]:
+def _opened(mesh: DevMesh, folder: Path) -> Iterator[Shop]:
     with ExitStack() as stack:
         names = (*(f"{STORE}-{number}" for number in ZONES), f"{SPARE}-1")
         shop = Shop(mesh, folder, {}, {})
@@ -46,15 +46,15 @@ def _opened(mesh: Mesh, folder: Path) -> Iterator[Shop]:
 
 
 @pytest.fixture(scope="session")
-def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
+def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevMesh]:
     """The shop's own. It takes long to start, so the files of this folder share it."""
-    running = Mesh(tmp_path_factory.mktemp("mesh"))
+    running = DevMesh(tmp_path_factory.mktemp("mesh"))
     yield running
     assert running.close() == [], "every process ends with 0 on SIGTERM"
 
 
 @pytest.fixture(scope="session")
-def open_shop(mesh: Mesh, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
+def open_shop(mesh: DevMesh, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
     with _opened(mesh, tmp_path_factory.mktemp("shop")) as found:
         yield found
 

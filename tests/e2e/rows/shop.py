@@ -11,8 +11,8 @@ from typing import Any
 
 import aiohttp
 
+from tests.support.dev_mesh import DevMesh, Member, in_thread
 from tests.support.header_driven_app import RowApp
-from tests.support.mesh import Member, Mesh, in_thread
 from tests.support.waiting import until
 from weft_cli.program import run
 
@@ -41,7 +41,7 @@ class Answer:
 class Shop:
     """`buyer` calls `store`, of which there are three versions, and `spare`, each behind its sidecar."""
 
-    mesh: Mesh
+    mesh: DevMesh
     folder: Path
     apps: dict[str, RowApp]
     members: dict[str, Member]

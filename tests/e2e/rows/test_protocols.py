@@ -11,7 +11,7 @@ import aiohttp
 import pytest
 
 from tests.e2e.rows.shop import SPARE, STORE, Entry, Shop
-from tests.support.mesh import HOST, Mesh, in_thread
+from tests.support.dev_mesh import HOST, DevMesh, in_thread
 from tests.support.pki import Domain
 from tests.support.processes import free_port
 from tests.support.waiting import until
@@ -107,7 +107,7 @@ async def test_websocket_messages_round_trip(shop: Shop) -> None:
 # --- streams of bytes ----------------------------------------------------------------------------------
 
 
-async def test_tcp_supports_server_first_protocols_and_half_close(mesh: Mesh) -> None:
+async def test_tcp_supports_server_first_protocols_and_half_close(mesh: DevMesh) -> None:
     """`service-defaults` say that it is a stream of bytes; intentions hold for it all the same."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

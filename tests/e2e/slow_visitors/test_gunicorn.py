@@ -13,10 +13,10 @@ from typing import NamedTuple
 import pytest
 
 from sidecar.h2.outbox import BUFFERED_BYTES_MAX
+from tests.support.dev_mesh import DevMesh
 from tests.support.external_programs import missing, require
 from tests.support.forking import STARTED
 from tests.support.ingress import gateway, listener, route, rule
-from tests.support.mesh import Mesh
 from tests.support.processes import Child, free_port, wait_for_port
 from tests.support.waiting import eventually
 
@@ -84,7 +84,7 @@ def fronts(tmp_path_factory):
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (limits[1], limits[1]))
     folder = tmp_path_factory.mktemp("slow")
-    with closing(Mesh(folder, "--default-intention", "allow")) as mesh:
+    with closing(DevMesh(folder, "--default-intention", "allow")) as mesh:
         ports = {it: free_port() for it in ("weft", "weft, streaming", "nginx")}
         apps = {it: free_port() for it in ("buffered", "streamed", "nginx")}
         for name, port in apps.items():

@@ -14,8 +14,8 @@ from pathlib import Path
 import jwt
 from cryptography.hazmat.primitives.asymmetric import rsa
 
+from tests.proving.booted_mesh import BootedMesh, each
 from tests.proving.image import on_debian_13
-from tests.proving.mesh import Mesh, each
 from tests.support import oidc_provider
 
 PASSWORD = "proxy-password"
@@ -67,11 +67,11 @@ print({provider!r}.sign_in(sys.argv[1]), end="")
 """
 
 
-class Site:
+class CompanyNetwork:
     """All machines run, and none has Weft yet. The outside has an address for each of its names."""
 
     def __init__(self, inner, outer, tree):
-        self.mesh = Mesh(inner, tree, vms=("vm1", "vm2"))
+        self.mesh = BootedMesh(inner, tree, vms=("vm1", "vm2"))
         self.west = inner.host("west", on_debian_13(tree))
         self.hosts = [*self.mesh.hosts, self.west]
         self.edge, self.outside = inner.host("edge"), outer.host("outside")

@@ -22,7 +22,7 @@ from tests.proving.company.network import (
     PROXY,
     SHOP,
     SIDECAR_KEYS,
-    Site,
+    CompanyNetwork,
 )
 from tests.proving.scene import KEYS
 from tests.support import nspawn_container
@@ -45,7 +45,7 @@ def site(tmp_path_factory):
     logs = tmp_path_factory.mktemp("company")
     with image.folder() as folder, lan(folder) as inner, lan(folder, OUTSIDE_PREFIX) as outer:
         with_only_the_file(folder / "tree")
-        site = Site(inner, outer, folder / "tree")
+        site = CompanyNetwork(inner, outer, folder / "tree")
         try:
             install(site)
             yield site

@@ -10,7 +10,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.e2e.peering.sites import wait
+from tests.e2e.peering.clusters_on_hosts import wait
 from tests.proving.sites import judges
 from tests.proving.sites.clients import Client, calling
 from tests.proving.sites.ground import CALLERS, ground

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.e2e.peering import sites
-from tests.e2e.peering.sites import ROUTER, WAN, Unit, each, wait
+from tests.e2e.peering import clusters_on_hosts
+from tests.e2e.peering.clusters_on_hosts import ROUTER, WAN, Unit, each, wait
 from tests.proving.sites import app
 from tests.support.hosts import Host, Lan
 
@@ -58,7 +58,7 @@ listen gateways
 """
 
 
-class Site(sites.Site):
+class ClusterBehindNat(clusters_on_hosts.ClusterOnHosts):
     """West has HAProxy and a name with two addresses. The others have plain DNAT, which checks no health."""
 
     def __init__(self, name: str, network: Lan, router: Host) -> None:
@@ -170,7 +170,7 @@ class Site(sites.Site):
         host = max(self.gateways, key=lambda it: it.run("ss -Htn state established").count("\n"))
         return self.units[host.name]
 
-    def invite(self, east: "Site") -> None:
+    def invite(self, east: "ClusterBehindNat") -> None:
         self.entry(
             "exported-services", "default", Services=[{"Name": "orders", "Consumers": [{"Peer": "east"}]}]
         )
@@ -184,11 +184,11 @@ class Site(sites.Site):
 
 @dataclass(frozen=True)
 class Ground:
-    east: Site
-    west: Site
-    north: Site
+    east: ClusterBehindNat
+    west: ClusterBehindNat
+    north: ClusterBehindNat
 
-    def __iter__(self) -> Iterator[Site]:
+    def __iter__(self) -> Iterator[ClusterBehindNat]:
         return iter((self.east, self.west, self.north))
 
     def start(self) -> None:
@@ -197,9 +197,9 @@ class Ground:
             for host in site.hosts:
                 host.write("/etc/hosts", names, 0o644)
                 host.write("/etc/resolv.conf", "", 0o644)
-        each(Site.start, self)
+        each(ClusterBehindNat.start, self)
         each(lambda it: it[0].start_orders(it[1]), ((self.west, 3), (self.north, 2)))
-        each(Site.when_gateways_serve, self)
+        each(ClusterBehindNat.when_gateways_serve, self)
         each(lambda it: it.invite(self.east), (self.west, self.north))
         self.east.start_callers()
 
@@ -223,7 +223,7 @@ def ground(folder: Path) -> Iterator[Ground]:
             return stack.enter_context(contextlib.closing(Lan(folder / name, *prefix)))
 
         wan = network("routers", WAN)
-        yield Ground(*(Site(it, network(it), wan.host(it)) for it in ("east", "west", "north")))
+        yield Ground(*(ClusterBehindNat(it, network(it), wan.host(it)) for it in ("east", "west", "north")))
 
 
 @contextlib.contextmanager

@@ -7,7 +7,7 @@ from random import Random
 from tests.proving.client import TIMEOUT_S
 from tests.proving.judges import HEALS_WITHIN_S
 from tests.proving.sites import judges
-from tests.proving.sites.ground import CALLERS, Ground, Site
+from tests.proving.sites.ground import CALLERS, ClusterBehindNat, Ground
 from tests.proving.sites.judges import Allowance, Call
 
 
@@ -44,7 +44,7 @@ class Run:
         end = self._allowance.counted_from + judges.SERVED_WITHIN_S + TIMEOUT_S + 1 + by_s
         time.sleep(max(0.0, end - time.monotonic()))
 
-    def spread_over(self, site: Site) -> None:
+    def spread_over(self, site: ClusterBehindNat) -> None:
         """Waits until the calls from now on spread over the site's instances."""
         instances = [f"{site.name}/{it}" for it in site.instances]
         first = {caller: len(calls) for caller, calls in self.calls.items()}

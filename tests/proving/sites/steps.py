@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from tests.e2e.peering.sites import each, wait
+from tests.e2e.peering.clusters_on_hosts import each, wait
 from tests.proving.client import CALLS_PER_S
 from tests.proving.sites.ground import (
     DRAIN_TIMEOUT_S,
@@ -15,7 +15,7 @@ from tests.proving.sites.ground import (
     PEERING_PORT,
     UNEXPORTED,
     WEST_NAME,
-    Site,
+    ClusterBehindNat,
     dropping,
 )
 from tests.proving.sites.run import Run
@@ -144,7 +144,7 @@ def knock(run: Run) -> None:
                 run.find(f"at {address} of {site.name}, {text}")
 
 
-def _sni(site: Site, instance: str = "") -> str:
+def _sni(site: ClusterBehindNat, instance: str = "") -> str:
     domain = site.api("GET", "/v1/connect/ca/roots")["TrustDomain"]
     return instance_sni(
         domain, f"{site.name}/{site.server.name}/{instance or site.instances[0]}-sidecar-proxy"
@@ -169,7 +169,7 @@ def _west_serves(run: Run) -> None:
 
 
 @contextlib.contextmanager
-def _called(run: Run, name: str) -> Iterator[Site]:
+def _called(run: Run, name: str) -> Iterator[ClusterBehindNat]:
     """Meanwhile the calls pass this site's gateways. For north, west's instances are in maintenance."""
     west = run.ground.west
     resting = west.instances if name == "north" else []

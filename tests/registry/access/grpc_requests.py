@@ -5,8 +5,8 @@ from typing import Any
 
 import orjson
 
+from tests.registry.access.populated_registry import MANAGEMENT
 from tests.registry.access.requests import SERVICE_WRITE
-from tests.registry.access.world import MANAGEMENT
 from tests.support.enrolment import hello
 from tests.support.mesh_streams import csr
 from tests.support.registry import Client

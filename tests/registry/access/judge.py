@@ -34,9 +34,9 @@ from registry.catalog.tables.roots import ROOTS
 from registry.catalog.tables.services import SERVICES
 from registry.catalog.tables.sessions import SESSIONS
 from registry.catalog.tables.shared_roles import CONSENTS
+from tests.registry.access.populated_registry import TOKENS, PopulatedRegistry
 from tests.registry.access.requests import OPEN, Ask
 from tests.registry.access.rights import Rules
-from tests.registry.access.world import TOKENS, World
 
 OWNERS: Mapping[Table[Any], Callable[[Any], str]] = {
     NODES: lambda row: f"node:write {row.name}",
@@ -106,7 +106,7 @@ class Heard:
 class Judge:
     """Whoever is not in `rules` has no rights at all."""
 
-    def __init__(self, world: World, rules: Mapping[str, Rules] = TOKENS) -> None:
+    def __init__(self, world: PopulatedRegistry, rules: Mapping[str, Rules] = TOKENS) -> None:
         self._world = world
         self._rules = rules
         self._known: dict[tuple[str, str], bool] = {}

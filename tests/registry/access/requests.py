@@ -9,8 +9,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
+from tests.registry.access.populated_registry import HOME
 from tests.registry.access.rights import NOBODY
-from tests.registry.access.world import HOME
 
 OPEN = "open"
 """For everybody, whatever token they have."""

@@ -12,14 +12,22 @@ from registry.agent_sync.server_client import Trust
 from registry.processes.agent import AgentProcess, AgentSettings
 from tests.registry.access.asking import answer
 from tests.registry.access.judge import Judge
+from tests.registry.access.populated_registry import (
+    GONE,
+    HOME,
+    MANAGEMENT,
+    TOKENS,
+    PopulatedRegistry,
+    definition,
+    filled,
+)
 from tests.registry.access.requests import Ask, requests
-from tests.registry.access.world import GONE, HOME, MANAGEMENT, TOKENS, World, definition, filled
 
 NODE = "agate-node"
 
 
 @asynccontextmanager
-async def beside(world: World, directory: Path) -> AsyncIterator[World]:
+async def beside(world: PopulatedRegistry, directory: Path) -> AsyncIterator[PopulatedRegistry]:
     """The same world as an agent shows it, that has instances of its own of amber and of cobalt."""
     settings = AgentSettings(
         data_dir=directory,

@@ -5,14 +5,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.registry.access.populated_registry import MANAGEMENT, PopulatedRegistry, filled
 from tests.registry.access.requests import Ask, requests
-from tests.registry.access.world import MANAGEMENT, World, filled
 from tests.support.waiting import until
 
 SECRET = "secret-that-ends-soon"
 
 
-async def waiting(world: World, ask: Ask) -> str:
+async def waiting(world: PopulatedRegistry, ask: Ask) -> str:
     """The path of the read that waits for something newer than there is; "" where none can."""
     _, headers, _ = await world.client.call("GET", ask.path, X_Consul_Token=MANAGEMENT)
     known = {"index": headers.get("X-Consul-Index"), "hash": headers.get("X-Consul-ContentHash")}

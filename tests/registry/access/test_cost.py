@@ -21,8 +21,8 @@ from registry.rpc.server import REQUEST_BYTES_MAX
 from tests.registry.access.asking import answer
 from tests.registry.access.grpc_requests import REQUESTS, TOKEN_KEY
 from tests.registry.access.judge import Judge
+from tests.registry.access.populated_registry import filled
 from tests.registry.access.requests import Ask, requests
-from tests.registry.access.world import filled
 from tests.support.grpc_calls import call
 
 CALLS_MAX = {"anonymous": 40_000, "identity of a service": 250_000}

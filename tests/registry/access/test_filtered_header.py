@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from tests.registry.access.judge import Heard
+from tests.registry.access.populated_registry import PopulatedRegistry, filled
 from tests.registry.access.requests import Ask, requests
-from tests.registry.access.world import World, filled
 
 FILTERED = "X-Consul-Results-Filtered-By-ACLs"
 SILENT = (
@@ -41,7 +41,7 @@ async def test_acl_filtered_lists_set_results_filtered_header(tmp_path: Path) ->
         assert sifted > 20
 
 
-async def _heard(world: World, token: str, ask: Ask) -> Heard:
+async def _heard(world: PopulatedRegistry, token: str, ask: Ask) -> Heard:
     secret = world.secrets[token]
     headers = {"X_Consul_Token": secret} if secret else {}
     return Heard(*await world.client.call(ask.method, ask.path, ask.body, **headers))

@@ -12,9 +12,9 @@ import pytest
 from registry.rpc.permission import RULES
 from tests.registry.access.grpc_requests import AGENTS, REQUESTS, TOKEN_KEY, credential
 from tests.registry.access.judge import Heard, Judge
+from tests.registry.access.populated_registry import GONE, TOKENS, PopulatedRegistry, filled
 from tests.registry.access.requests import SERVICE_WRITE, Ask
 from tests.registry.access.rights import Rules
-from tests.registry.access.world import GONE, TOKENS, World, filled
 from tests.support.enrolment import channel as with_certificate
 from tests.support.grpc_calls import Code, call
 from weft.kernel.credential import METADATA_KEY as CREDENTIAL_KEY
@@ -42,7 +42,7 @@ class Caller(NamedTuple):
 
 
 @asynccontextmanager
-async def callers(world: World) -> AsyncIterator[list[Caller]]:
+async def callers(world: PopulatedRegistry) -> AsyncIterator[list[Caller]]:
     """All of TOKENS, GONE and PROVEN, and some who only say that they are one of these."""
     client = world.client
     minted = [await credential(client, colour) for colour in ("cobalt", "amber", "amber")]

@@ -16,8 +16,8 @@ from registry.errors import NotReady
 from registry.identity import admission
 from tests.registry.access.asking import answer
 from tests.registry.access.grpc_requests import MESH, REGISTRATION, REQUESTS, TOKEN_KEY, credential
+from tests.registry.access.populated_registry import PopulatedRegistry, filled
 from tests.registry.access.requests import OPEN, Ask, get, requests
-from tests.registry.access.world import World, filled
 from tests.support.grpc_calls import Code, call
 from tests.support.registry import mesh
 from weft.pb.mesh.v1 import mesh_pb2
@@ -36,7 +36,7 @@ SECRET = "secret-of-the-fired"
 
 
 class Follower:
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: PopulatedRegistry) -> None:
         self.world, self.log = world, world.client.registry.log
         self.is_cut_off = False
 
@@ -73,7 +73,7 @@ async def behind(directory, *, is_cut_off: bool) -> AsyncIterator[Follower]:
             yield follower
 
 
-def guarded(world: World) -> list[Ask]:
+def guarded(world: PopulatedRegistry) -> list[Ask]:
     """A request for each route that needs a token, without `?stale`."""
     asks = requests(world.ids, "amber")
     return [it for it in asks if it.needs != OPEN and "stale" not in it.path and not it.path.startswith(DNS)]

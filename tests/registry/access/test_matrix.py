@@ -13,8 +13,8 @@ import pytest
 from registry.api.routes import ROUTES, RouteTable
 from tests.registry.access.asking import answer
 from tests.registry.access.judge import Judge
+from tests.registry.access.populated_registry import GONE, TOKENS, PopulatedRegistry, filled
 from tests.registry.access.requests import requests
-from tests.registry.access.world import GONE, TOKENS, World, filled
 
 
 def test_access_matrix_covers_every_route() -> None:
@@ -74,7 +74,7 @@ async def test_data_hidden_by_acls_does_not_influence_responses(tmp_path: Path, 
     assert not judge.verdict, judge.verdict
 
 
-async def change_cobalt(world: World) -> None:
+async def change_cobalt(world: PopulatedRegistry) -> None:
     """All that can go does, its node is elsewhere and sick, and what is measured of it is more."""
     for ask in requests(world.ids, "cobalt"):
         if ask.takes_away("cobalt"):

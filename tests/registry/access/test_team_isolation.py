@@ -14,9 +14,9 @@ from registry.mesh.compile import Settings
 from sidecar.policy.compile import compile_snapshot
 from tests.registry.access.asking import answer
 from tests.registry.access.grpc_requests import REGISTRATION, REQUESTS, TOKEN_KEY, credential
+from tests.registry.access.populated_registry import HOME, filled
 from tests.registry.access.requests import Ask, requests
 from tests.registry.access.servers_rows import DELETIONS, WRITES
-from tests.registry.access.world import HOME, filled
 from tests.support.catalog import compile_proxy
 from tests.support.grpc_calls import call
 from tests.support.odd_entries import HARMLESS, UNUSABLE

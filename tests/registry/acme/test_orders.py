@@ -19,7 +19,7 @@ from registry.catalog.tables.acme_orders import (
     set_acme_order,
 )
 from tests.support.acl_registry import guarded_registry
-from tests.support.catalog import World, stamp
+from tests.support.catalog import MemoryCatalog, stamp
 from tests.support.external_programs import require
 from tests.support.forward_proxy import ForwardProxy
 from tests.support.ingress import gateway, listener, pair_for, route, rule, running_edge
@@ -48,7 +48,7 @@ def ordered(port=1, host="localhost", **more):
 
 
 def test_only_one_acme_order_runs_at_a_time():
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     for name in "ab":
         put(world, "acme-certificate", name, **ordered(host=name, Name=name))
     first = AcmeOrder("a", tried_ms=1000, is_running=True)

@@ -17,7 +17,17 @@ from registry.catalog.tables.retired_keys import RETIRED_KEYS
 from registry.catalog.tables.spare_certificates import SPARES
 from registry.config_entries.kinds import entry_from_json
 from registry.identity.certificate_keys import CertificateKeys
-from tests.support.acme import ACME, Authority, Site, chain_for, inline, ordered, presented, problem, site
+from tests.support.acme import (
+    ACME,
+    AcmeGateway,
+    Authority,
+    chain_for,
+    inline,
+    ordered,
+    presented,
+    problem,
+    site,
+)
 from tests.support.ingress import running_edge
 from tests.support.waiting import until
 from weft.kernel.site_certificates import parse_leaf
@@ -30,7 +40,7 @@ async def shop(tmp_path, monkeypatch):
     monkeypatch.setattr(renewer, "PROPAGATION_S", 0)
     monkeypatch.setattr("weft_cli.client.renewal.POLL_S", 0.02)
     async with running_edge(tmp_path) as edge:
-        it = Site(edge)
+        it = AcmeGateway(edge)
         it.authority = Authority()
         await it.authority.start(edge.stack)
         it.entry = lambda name, *hosts: ordered(name, *hosts, port=it.authority.port)

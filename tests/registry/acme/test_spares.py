@@ -19,13 +19,13 @@ from registry.levels import FeatureLevel
 from registry.mesh.gateways.ingress import ingress_plan
 from registry.mesh.gateways.ingress_certificates import port_certificates, unused_spares
 from tests.support.acme import ACME, DAY_S, chain_for, inline, naming, ordered
-from tests.support.catalog import World, stamp
+from tests.support.catalog import MemoryCatalog, stamp
 from tests.support.ingress import gateway
 
 OLD = inline("old", "a.test", "b.test")
 
 
-class Cluster(World):
+class CatalogWithSpares(MemoryCatalog):
     """After each command, it deletes the needless spares as the leader does."""
 
     level = FeatureLevel.RENEWAL
@@ -67,7 +67,7 @@ def names(*labels):
 
 @pytest.fixture
 def cluster():
-    it = Cluster.set_up()
+    it = CatalogWithSpares.set_up()
     it.change(ordered("one", "a.test", "b.test"), names("one"))
     it.first = it.issue("one")
     return it
@@ -75,7 +75,7 @@ def cluster():
 
 @pytest.mark.parametrize("steps", list(permutations([ordered("one", "a.test", "b.test"), names("one")])))
 def test_an_inline_certificate_serves_until_acme_has_issued(steps):
-    cluster = Cluster.set_up()
+    cluster = CatalogWithSpares.set_up()
     for it in OLD, names("old"), *steps, "inline-certificate/old":
         cluster.change(it)
         assert it is OLD or cluster.gets("a.test") == OLD["Certificate"]
@@ -136,7 +136,7 @@ def test_hostname_keeps_certificate_across_ports_but_not_across_gateways(cluster
 
 @pytest.mark.parametrize(("days", "stays"), [((1, 90), True), ((-9, -1), True), ((-80, 1), False)])
 def test_an_inline_certificate_is_replaced_only_by_a_valid_one(days, stays):
-    cluster = Cluster.set_up()
+    cluster = CatalogWithSpares.set_up()
     cluster.change(OLD, names("old"), new := inline("old", "a.test", days=days))
     assert cluster.gets("a.test") == (OLD if stays else new)["Certificate"]
     cluster.change("inline-certificate/old")

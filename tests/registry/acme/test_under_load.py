@@ -13,7 +13,7 @@ from itertools import count, cycle
 
 import pytest
 
-from tests.support.acme import DAY_S, Site, inline, ordered, site
+from tests.support.acme import DAY_S, AcmeGateway, inline, ordered, site
 from tests.support.ingress import pair_for, running_edge, trusting
 from tests.support.own_network import outside
 from tests.support.processes import free_port
@@ -137,7 +137,7 @@ class Visitors:
 @pytest.mark.parametrize("is_down", [False, True], ids=["up", "down"])
 async def test_no_handshake_fails_while_a_valid_certificate_exists(tmp_path, programs, is_down):
     async with running_edge(tmp_path) as edge:
-        shop, dns, edits = Site(edge), await start_dns(edge, programs), count()
+        shop, dns, edits = AcmeGateway(edge), await start_dns(edge, programs), count()
         pebble, brief = [await Pebble().start(edge, programs, dns, it) for it in (90 * DAY_S, BRIEF_S)]
 
         def entry(name, *hosts):

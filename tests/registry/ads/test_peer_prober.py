@@ -11,7 +11,7 @@ from registry.ads.peer_prober import Path, PeerProber, paths_to_probe
 from registry.xds.compile import compile_xds
 from registry.xds.planes import Plane
 from sidecar.proxy.client_hello import server_name
-from tests.registry.mesh.clusters import WEST
+from tests.registry.mesh.cluster_catalogs import WEST
 from tests.support.processes import free_port
 from tests.support.proxy_world import compiled
 from tests.support.waiting import until

@@ -62,7 +62,7 @@ class Relay:
 
 
 @dataclass
-class Site:
+class RelayedAgent:
     server: Client
     process: AgentProcess
     agent: Client
@@ -95,7 +95,7 @@ class Site:
 
 
 @asynccontextmanager
-async def site(folder: Path, relays: int = 1, **options: Any) -> AsyncIterator[Site]:
+async def site(folder: Path, relays: int = 1, **options: Any) -> AsyncIterator[RelayedAgent]:
     async with AsyncExitStack() as stack:
         server = await stack.enter_async_context(running_registry(**options))
         management = await bootstrap(server) if "acl" in options else ""
@@ -112,7 +112,7 @@ async def site(folder: Path, relays: int = 1, **options: Any) -> AsyncIterator[S
         await agent._sync.wait_synced()
         clients = Tasks()
         stack.push_async_callback(clients.close)
-        yield Site(server, agent, replace(server, registry=agent), made, clients, management)
+        yield RelayedAgent(server, agent, replace(server, registry=agent), made, clients, management)
 
 
 def api_of(process: Any) -> Api:

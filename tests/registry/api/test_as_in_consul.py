@@ -14,7 +14,7 @@ from registry.catalog.tables.kv import read_key, read_keys_under, set_kv
 from registry.catalog.tables.prepared_queries import PreparedQuery, find_query, set_query
 from tests.registry.api.parking import parked
 from tests.support.acl_registry import MANAGEMENT, guarded_registry
-from tests.support.catalog import World, stamp
+from tests.support.catalog import MemoryCatalog, stamp
 from tests.support.waiting import until
 
 NODE_ID = "aaaaaaaa-0000-0000-0000-000000000001"
@@ -33,7 +33,7 @@ async def test_watch_of_missing_key_wakes_when_key_in_same_directory_changes(cli
 
 @pytest.mark.parametrize("read", [read_key, read_keys_under])
 def test_unrelated_write_advances_missing_key_index_without_waking_watch(read):
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     world.do(set_kv(stamp(), "config/shop/greeting"))
     keys = set(read(world.state, "config/application/").keys)
     assert not keys & world.do(set_kv(stamp(), "locks/leader", b"far"))
@@ -124,7 +124,7 @@ async def test_prepared_query_names_are_case_insensitive(client):
 
 
 def test_stored_queries_differing_only_in_case_stay_distinct():
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     for number, name in enumerate(("q", "Q")):
         row = PreparedQuery(f"{NODE_ID[:-1]}{number}", name, definition=b'{"Service": {"Service": "web"}}')
         world.do(set_query(stamp(), row))

@@ -23,7 +23,7 @@ from tests.support.api_contract import (
     operations,
 )
 from tests.support.processes import free_port
-from tests.support.servers import TOKEN, Cluster, Server, running_servers
+from tests.support.servers import TOKEN, LoopbackServers, Server, running_servers
 
 PUBLIC = {key: it for key, it in operations().items() if not it.get("x-internal")}
 RIGHT = re.compile(r"(?<!\w)(?!membership)(\w+):=?(read|list|write)")
@@ -136,7 +136,7 @@ def test_membership_endpoints_match_openapi_schema(tmp_path):
 def test_rotation_endpoints_match_openapi_schema(tmp_path):
     ports = [f"--{kind}-port={free_port()}" for kind in ("http", "https", "grpc", "agent")]
     server = Server("s1", tmp_path, ("--init", "--dns-port=-1", *ports), port=free_port())
-    with closing(Cluster(tmp_path, [server])):
+    with closing(LoopbackServers(tmp_path, [server])):
         server.start()
         token = (server.data / "keys/management.token").read_text().strip()
         check(server, "POST", "/v1/operator/rotate-key", None, token)

@@ -18,7 +18,7 @@ from registry.identity.server_proof import ServerProof
 from registry.local_services.definitions import DefinitionPaths
 from tests.support.acl import acl_bootstrap
 from tests.support.acl_registry import MANAGEMENT, Guarded, guarded_registry
-from tests.support.catalog import World, stamp
+from tests.support.catalog import MemoryCatalog, stamp
 from tests.support.registry import Client, running_registry
 from tests.support.waiting import until
 from weft_cli.program import run
@@ -183,7 +183,7 @@ async def test_definition_file_services_are_reregistered_after_restore(
 
 def test_undecryptable_tokens_are_counted() -> None:
     """Those that were made before the operator's key was replaced; the CA's key is sealed anew then."""
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     world.do(bootstrap_acl(stamp(), acl_bootstrap(1)))
     found = decode_secret_tables(list(snapshot.encode(world.state)))
     assert undecryptable_tokens(found, operator_key.ephemeral_keyring()) == {"key": 1}

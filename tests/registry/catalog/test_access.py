@@ -26,7 +26,7 @@ from registry.catalog.tables.acl_tokens import (
 )
 from registry.catalog.tables.used_sign_ins import USED_SIGN_INS, UsedSignIn
 from registry.errors import Conflict, InvalidCommand, NotFound
-from tests.support.catalog import World, stamp
+from tests.support.catalog import MemoryCatalog, stamp
 from tests.support.token_rows import accessor, put, token
 
 P1, P2, R1, B1 = (f"{n}0000000-0000-4000-8000-000000000000" for n in "1234")
@@ -34,7 +34,7 @@ DAY_MS = 24 * 60 * 60 * 1000
 
 
 def test_one_command_writes_all_acl_kinds_and_advances_index() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     before = world.state.index_of(WATCH_ACL)
     put(
         world,
@@ -56,7 +56,7 @@ def test_one_command_writes_all_acl_kinds_and_advances_index() -> None:
 
 
 def test_token_update_keeps_immutable_fields() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     put(world, token(description="old"))
     first = get_token(world.state, accessor(1))
     assert first is not None
@@ -76,7 +76,7 @@ def test_token_update_keeps_immutable_fields() -> None:
 
 
 def test_create_rejects_existing_row_and_update_rejects_missing_row() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     put(world, Policy(P1, "p"), mode=Mode.CREATE)
     with pytest.raises(Conflict, match="already exists"):
         put(world, Policy(P1, "p"), mode=Mode.CREATE)
@@ -112,7 +112,7 @@ def test_create_rejects_existing_row_and_update_rejects_missing_row() -> None:
     ],
 )
 def test_invalid_acl_object_aborts_whole_command(row: Any, says: str) -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     put(world, token(1), Policy(P1, "p1"))
     before = world.state
     with pytest.raises(InvalidCommand, match=says):
@@ -121,7 +121,7 @@ def test_invalid_acl_object_aborts_whole_command(row: Any, says: str) -> None:
 
 
 def test_deleting_policy_keeps_its_tokens() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     put(world, Policy(P1, "p"), token(grants=Grants((P1,))))
     assert world.attempt(delete_acl(stamp(), policy=P1)).answer.value == "deleted"
     assert world.attempt(delete_acl(stamp(), policy=P1)).answer.value == ""
@@ -130,7 +130,7 @@ def test_deleting_policy_keeps_its_tokens() -> None:
 
 
 def test_deleting_auth_method_deletes_its_rules_and_tokens() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     put(world, AuthMethod("m", "jwt"), AuthMethod("n", "jwt"))
     put(world, BindingRule(B1, "m", "service", "x"), token(1, auth_method="m"), token(2, auth_method="n"))
     world.do(delete_acl(stamp(), auth_method="m"))
@@ -141,14 +141,14 @@ def test_deleting_auth_method_deletes_its_rules_and_tokens() -> None:
 
 
 def test_builtin_policy_and_anonymous_token_cannot_be_deleted() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     for row in ({"policy": GLOBAL_MANAGEMENT_ID}, {"token": ANONYMOUS_ACCESSOR}):
         with pytest.raises(InvalidCommand, match="not permitted"):
             world.do(delete_acl(stamp(), **row))
 
 
 def test_the_anonymous_token_may_be_given_policies() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     put(world, Policy(P1, "p"), Token(ANONYMOUS_ACCESSOR, grants=Grants((P1,))))
     found = get_token(world.state, ANONYMOUS_ACCESSOR)
     assert found is not None
@@ -156,7 +156,7 @@ def test_the_anonymous_token_may_be_given_policies() -> None:
 
 
 def test_acl_bootstrap_works_only_once_unless_reset() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     grants = Grants((GLOBAL_MANAGEMENT_ID,))
     with pytest.raises(InvalidCommand, match="must be a management token"):
         world.do(bootstrap_acl(stamp(), token(1)))
@@ -171,7 +171,7 @@ def test_acl_bootstrap_works_only_once_unless_reset() -> None:
 
 
 def test_sign_in_gives_one_token_and_is_forgotten_once_every_clock_has_passed_its_end() -> None:
-    world, sign_in = World.set_up(), UsedSignIn(100_000, b"id")
+    world, sign_in = MemoryCatalog.set_up(), UsedSignIn(100_000, b"id")
     world.do(set_acl(stamp(), [token(1)], sign_in=sign_in))
     world.do(expire(stamp(150_000)))
     with pytest.raises(Conflict, match="completed already"):
@@ -181,7 +181,7 @@ def test_sign_in_gives_one_token_and_is_forgotten_once_every_clock_has_passed_it
 
 
 def test_expiry_deletes_only_expired_tokens() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     put(world, token(1, expires_ms=100_000), token(2, expires_ms=200_000), token(3))
     world.do(expire(stamp(150_000)))
     assert [row.accessor_id for row in world.state[TOKENS].values()] == [accessor(2), accessor(3)]

@@ -23,34 +23,34 @@ from registry.catalog.tables.virtual_addresses import (
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.errors import LogCorrupt
 from registry.levels import FeatureLevel
-from tests.support.catalog import World, node, proxy, service, stamp
+from tests.support.catalog import MemoryCatalog, node, proxy, service, stamp
 
 RESOLVER = {"Kind": "service-resolver", "Name": "old"}
 
 
 @pytest.fixture
-def world() -> World:
+def world() -> MemoryCatalog:
     """Services of the mesh have addresses, and there is none yet."""
-    found = World.set_up()
+    found = MemoryCatalog.set_up()
     found.do(enable_addresses(stamp()))
     return found
 
 
 @pytest.fixture
-def resting(world: World) -> World:
+def resting(world: MemoryCatalog) -> MemoryCatalog:
     """Freed addresses are kept aside."""
     world.do(enable_reuse_delay(stamp()))
     return world
 
 
-def come(world: World, name: str, at_ms: int) -> str:
+def come(world: MemoryCatalog, name: str, at_ms: int) -> str:
     """The address of a service that enters the mesh."""
     row = proxy(name, name)
     world.do(register(stamp(at_ms), node(), [row]))
     return virtual_address(world.state, name)
 
 
-def go(world: World, name: str, at_ms: int) -> None:
+def go(world: MemoryCatalog, name: str, at_ms: int) -> None:
     world.do(deregister_services(stamp(at_ms), "n1", [f"{name}-sidecar-proxy"]))
 
 
@@ -59,14 +59,14 @@ def told(state: State) -> dict[str, str]:
 
 
 def test_no_address_is_assigned_before_feature_is_enabled() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     world.register(service("web-1", "web"), proxy("web-1", "web"))
     assert (told(world.state), virtual_address(world.state, "web")) == ({}, "")
     assert enable_addresses(stamp()).version == FeatureLevel.ADDRESSES
 
 
 def test_enabling_virtual_ips_assigns_them_to_existing_services_and_wakes_watches() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     world.register(proxy("web-1", "web"), proxy("web-2", "web"), proxy("api-1", "api"), service("db"))
     world.do(set_config_entry(stamp(), encode_entry(entry_from_json(RESOLVER))))
     touched = world.do(enable_addresses(stamp()))
@@ -75,7 +75,7 @@ def test_enabling_virtual_ips_assigns_them_to_existing_services_and_wakes_watche
     assert world.do(enable_addresses(stamp())) == frozenset()
 
 
-def test_address_is_reused_only_after_last_endpoint_is_gone(world: World) -> None:
+def test_address_is_reused_only_after_last_endpoint_is_gone(world: MemoryCatalog) -> None:
     world.register(proxy("web-1", "web"), proxy("web-2", "web"))
     world.register(proxy("api-1", "api"))
     assert told(world.state) == {"web": "240.0.0.1", "api": "240.0.0.2"}
@@ -89,7 +89,7 @@ def test_address_is_reused_only_after_last_endpoint_is_gone(world: World) -> Non
     assert told(world.state) == {}
 
 
-def test_native_and_config_only_services_get_addresses(world: World) -> None:
+def test_native_and_config_only_services_get_addresses(world: MemoryCatalog) -> None:
     world.register(service("native", connect_native=True))
     world.do(set_config_entry(stamp(), encode_entry(entry_from_json(RESOLVER))))
     assert set(told(world.state)) == {"native", "old"}
@@ -98,13 +98,13 @@ def test_native_and_config_only_services_get_addresses(world: World) -> None:
     assert set(told(world.state)) == {"native", "old"}, "it has an endpoint still"
 
 
-def test_changing_proxy_destination_frees_old_address(world: World) -> None:
+def test_changing_proxy_destination_frees_old_address(world: MemoryCatalog) -> None:
     world.register(proxy("it", "web"))
     world.register(proxy("it", "api"))
     assert told(world.state) == {"api": "240.0.0.1"}
 
 
-def test_snapshot_with_duplicate_virtual_address_is_rejected(world: World) -> None:
+def test_snapshot_with_duplicate_virtual_address_is_rejected(world: MemoryCatalog) -> None:
     world.register(proxy("web-1", "web"), proxy("api-1", "api"))
     rows = world.state[ADDRESSES]
     for key, row in rows.items():
@@ -114,7 +114,7 @@ def test_snapshot_with_duplicate_virtual_address_is_rejected(world: World) -> No
         snapshot.decode(snapshot.encode(world.state))
 
 
-def test_freed_address_is_quarantined_for_a_day(resting: World) -> None:
+def test_freed_address_is_quarantined_for_a_day(resting: MemoryCatalog) -> None:
     assert (come(resting, "web", 1000), come(resting, "api", 1000)) == ("240.0.0.1", "240.0.0.2")
     go(resting, "api", 2000)
     go(resting, "web", 3000)
@@ -125,7 +125,7 @@ def test_freed_address_is_quarantined_for_a_day(resting: World) -> None:
 
 
 @pytest.mark.parametrize("away_ms", [1, REUSE_DELAY_MS, 3 * REUSE_DELAY_MS])
-def test_returning_service_gets_its_old_address(resting: World, away_ms: int) -> None:
+def test_returning_service_gets_its_old_address(resting: MemoryCatalog, away_ms: int) -> None:
     come(resting, "api", 1000)
     assert come(resting, "web", 1000) == "240.0.0.2"
     go(resting, "api", 2000)
@@ -134,7 +134,7 @@ def test_returning_service_gets_its_old_address(resting: World, away_ms: int) ->
     assert come(resting, "db", 2000 + REUSE_DELAY_MS) == "240.0.0.1"
 
 
-def test_addresses_freed_before_upgrade_are_not_quarantined(world: World) -> None:
+def test_addresses_freed_before_upgrade_are_not_quarantined(world: MemoryCatalog) -> None:
     """Servers of older versions wrote down no time; so a snapshot of theirs has none."""
     for name in "abc":
         come(world, name, 1000)
@@ -151,7 +151,7 @@ def test_addresses_freed_before_upgrade_are_not_quarantined(world: World) -> Non
 
 
 def test_exhausted_pool_does_not_reuse_quarantined_address(
-    resting: World, monkeypatch: pytest.MonkeyPatch
+    resting: MemoryCatalog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("registry.catalog.tables.virtual_addresses.NUMBER_MAX", 1)
     come(resting, "web", 1000)
@@ -163,19 +163,19 @@ def test_exhausted_pool_does_not_reuse_quarantined_address(
 
 
 @pytest.mark.invariant("versions")
-def test_address_quarantine_requires_feature_level(resting: World) -> None:
+def test_address_quarantine_requires_feature_level(resting: MemoryCatalog) -> None:
     assert enable_reuse_delay(stamp()).version == FeatureLevel.REUSE_DELAY
     assert resting.do(enable_reuse_delay(stamp())) == frozenset()
 
 
 @pytest.mark.invariant("versions")
-def test_address_quarantine_adds_snapshot_table_that_old_versions_reject(resting: World) -> None:
+def test_address_quarantine_adds_snapshot_table_that_old_versions_reject(resting: MemoryCatalog) -> None:
     """It would give them to others at once. It refuses tables that it does not know."""
     tables = {decode_batch(record).table for record in list(snapshot.encode(resting.state))[1:]}
     assert "address_head" in tables
 
 
-def test_address_quarantine_survives_snapshot(resting: World) -> None:
+def test_address_quarantine_survives_snapshot(resting: MemoryCatalog) -> None:
     for name in "abc":
         come(resting, name, 1000)
     go(resting, "c", 2000)
@@ -196,7 +196,7 @@ def test_every_mesh_service_has_stable_unique_address(
     steps: list[tuple[bool, int, str]], began: int, rests: int
 ) -> None:
     """Against sets: whatever comes and goes, and whenever it began."""
-    world, meshed, held = World.set_up(), set[tuple[int, str]](), dict[str, str]()
+    world, meshed, held = MemoryCatalog.set_up(), set[tuple[int, str]](), dict[str, str]()
     for count, (comes, number, name) in enumerate(itertools.chain(steps, [(True, 0, "a")] * (began + 1))):
         if count == began:
             world.do(enable_addresses(stamp()))

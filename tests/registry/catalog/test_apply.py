@@ -82,7 +82,7 @@ from registry.errors import LogCorrupt, UnknownCommand
 from registry.intentions.entry import list_entries, read_entry
 from tests.support.acl import acl_bootstrap, acl_id, acl_rows
 from tests.support.catalog import (
-    World,
+    MemoryCatalog,
     check,
     digest,
     intention,
@@ -265,7 +265,7 @@ def _content(state: State) -> dict[str, object]:
 @given(st.lists(_commands, max_size=40))
 def test_any_state_round_trips_through_snapshot(steps: list[pb.Command]) -> None:
     """Also the secondary indexes, tombstones and answers: the restored server goes on identically."""
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     for step in steps:
         world.attempt(step)
     restored = snapshot.decode(snapshot.encode(world.state))
@@ -277,7 +277,7 @@ def test_any_state_round_trips_through_snapshot(steps: list[pb.Command]) -> None
 @given(st.lists(_commands, max_size=30))
 def test_query_index_advances_whenever_its_result_changes(steps: list[pb.Command]) -> None:
     """What a query answers may change only if its index moved, and one of its keys was touched."""
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     queries = [
         lambda state: read_service_nodes(state, "a"),
         lambda state: read_connect_nodes(state, "a"),
@@ -321,7 +321,7 @@ def test_query_index_advances_whenever_its_result_changes(steps: list[pb.Command
 
 def test_recreated_row_clears_its_tombstone() -> None:
     """Else it would be dropped by age while it is read, and a restored server would disagree."""
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     for time_ms in (2_000, 3_000):
         world.register(service("web-1", "web"))
         world.do(deregister_services(stamp(time_ms), "n1", ["web-1"]))
@@ -354,7 +354,7 @@ def test_a_known_command_with_any_content_never_raises(wild: tuple[int, bytes]) 
         check_supported(command)
     except (DecodeError, UnknownCommand):
         return
-    assert apply(World.set_up().state, command, 3).state.index == 3
+    assert apply(MemoryCatalog.set_up().state, command, 3).state.index == 3
 
 
 @pytest.mark.invariant("versions")
@@ -373,7 +373,7 @@ def test_unknown_command_halts_state_machine(encoded: bytes) -> None:
 
 
 def test_retried_command_gets_cached_result_without_reapplying() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     write = set_intention(stamp(), intention("a", "b"))
     first = world.attempt(write)
     world.do(delete_intention(stamp(), "a", "b"))
@@ -384,7 +384,7 @@ def test_retried_command_gets_cached_result_without_reapplying() -> None:
 
 
 def test_a_retry_of_a_refused_write_is_refused_again() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     write = update_check(stamp(), "n1", "c", "passing", "")
     first = world.attempt(write)
     world.register(check("c"))
@@ -395,7 +395,7 @@ def test_a_retry_of_a_refused_write_is_refused_again() -> None:
 def test_cached_command_results_are_evicted_by_age_and_count(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("registry.catalog.limits.RESULTS_PER_GENERATION", 4)
     monkeypatch.setattr("registry.catalog.limits.RESULT_GENERATIONS_MAX", 2)
-    world = World()
+    world = MemoryCatalog()
     writes = [expire(stamp()) for _ in range(20)]
     for write in writes:  # at the indexes 1 to 20, so the newest generation is index 20 alone
         world.do(write)
@@ -412,7 +412,7 @@ def test_restored_server_evicts_same_cached_command_results_as_original(
 ) -> None:
     monkeypatch.setattr("registry.catalog.limits.RESULTS_PER_GENERATION", 4)
     monkeypatch.setattr("registry.catalog.limits.RESULT_GENERATIONS_MAX", 2)
-    world = World()
+    world = MemoryCatalog()
     for _ in range(30):
         world.do(expire(stamp()))
         restored = snapshot.decode(snapshot.encode(world.state))
@@ -424,12 +424,12 @@ def test_restored_server_evicts_same_cached_command_results_as_original(
 
 
 def test_a_write_without_a_request_id_is_refused() -> None:
-    done = World().attempt(expire(Stamp(1, b"short")))
+    done = MemoryCatalog().attempt(expire(Stamp(1, b"short")))
     assert "request_id" in done.answer.message
 
 
 def test_earlier_state_view_is_unaffected_by_later_writes() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     old, content = world.state, _content(world.state)
     world.register(service("web-1", "web"), check("c", "web-1"))
     assert _content(old) == content
@@ -445,7 +445,7 @@ def test_undecodable_snapshot_raises_log_corrupt(damage: bytes) -> None:
 
 def _replay() -> str:
     """Digest of a snapshot after a fixed log that uses many sets and mappings."""
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     for number in range(60):
         name = f"s{number % 7}"
         meta = {f"k{it}": str(number) for it in range(5)}

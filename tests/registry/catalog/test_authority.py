@@ -24,7 +24,7 @@ from registry.catalog.tables.leaves import leaves_of, record_service_leaf, servi
 from registry.catalog.tables.revocations import WATCH_REVOCATIONS
 from registry.catalog.tables.roots import WATCH_ROOTS, read_roots
 from registry.errors import Conflict, InvalidCommand
-from tests.support.catalog import CLUSTER, World, read_revocations, root, service, set_roots, stamp
+from tests.support.catalog import CLUSTER, MemoryCatalog, read_revocations, root, service, set_roots, stamp
 
 HOUR_MS = 3_600_000
 SETTINGS = CaSettings(leaf_ttl_ms=HOUR_MS, root_ttl_ms=100 * HOUR_MS)
@@ -35,43 +35,43 @@ def sealed(key_id: str = "aa") -> SealedKey:
 
 
 @pytest.fixture
-def world() -> World:
+def world() -> MemoryCatalog:
     """With a root that signs."""
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     world.do(configure_ca(stamp(), SETTINGS))
     activate(world, "r1", "aa")
     return world
 
 
-def authority(world: World) -> Authority:
+def authority(world: MemoryCatalog) -> Authority:
     return read_authority(world.state).rows
 
 
-def index(world: World) -> int:
+def index(world: MemoryCatalog) -> int:
     return authority(world).indexes.modify
 
 
-def activate(world: World, name: str, key_id: str, time_ms: int = 1_000) -> None:
+def activate(world: MemoryCatalog, name: str, key_id: str, time_ms: int = 1_000) -> None:
     row = root(name, signing_key_id=key_id, intermediates_der=(b"cross",) if name != "r1" else ())
     world.do(activate_root(stamp(time_ms), row, sealed(key_id), index(world)))
 
 
-def ask(world: World) -> None:
+def ask(world: MemoryCatalog) -> None:
     world.do(configure_ca(stamp(), authority(world).settings, rotate=True))
 
 
-def active(world: World) -> dict[str, bool]:
+def active(world: MemoryCatalog) -> dict[str, bool]:
     return {row.id: row.active for row in read_roots(world.state).rows}
 
 
-def test_the_first_root_is_installed_once(world: World) -> None:
+def test_the_first_root_is_installed_once(world: MemoryCatalog) -> None:
     assert (active(world), authority(world).phase) == ({"r1": True}, Phase.STEADY)
     with pytest.raises(Conflict, match="not the next step"):
         activate(world, "r2", "bb")
 
 
 @pytest.mark.invariant("rotation")
-def test_rotation_keeps_old_root_until_its_last_leaf_expires(world: World) -> None:
+def test_rotation_keeps_old_root_until_its_last_leaf_expires(world: MemoryCatalog) -> None:
     epoch = world.state.roots_epoch
     ask(world)
     assert world.state.roots_epoch == epoch
@@ -89,7 +89,7 @@ def test_rotation_keeps_old_root_until_its_last_leaf_expires(world: World) -> No
 
 
 @pytest.mark.invariant("rotation")
-def test_old_root_retires_after_longest_lived_leaf(world: World) -> None:
+def test_old_root_retires_after_longest_lived_leaf(world: MemoryCatalog) -> None:
     world.do(record_service_leaf(stamp(), "web", 7, 50 * HOUR_MS, world.state.roots_epoch))
     ask(world)
     activate(world, "r2", "bb")
@@ -97,7 +97,7 @@ def test_old_root_retires_after_longest_lived_leaf(world: World) -> None:
 
 
 @pytest.mark.invariant("rotation")
-def test_ca_step_with_stale_index_is_rejected(world: World) -> None:
+def test_ca_step_with_stale_index_is_rejected(world: MemoryCatalog) -> None:
     old = index(world)
     ask(world)
     with pytest.raises(Conflict, match="read it again"):
@@ -108,7 +108,7 @@ def test_ca_step_with_stale_index_is_rejected(world: World) -> None:
         world.do(reseal_key(stamp(), sealed(), old))
 
 
-def test_rotation_request_is_idempotent_and_rejected_during_rotation(world: World) -> None:
+def test_rotation_request_is_idempotent_and_rejected_during_rotation(world: MemoryCatalog) -> None:
     ask(world)
     moved = index(world)
     ask(world)
@@ -119,12 +119,12 @@ def test_rotation_request_is_idempotent_and_rejected_during_rotation(world: Worl
 
 
 def test_rotation_is_rejected_before_first_root_exists() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     with pytest.raises(Conflict, match="no root yet"):
         ask(world)
 
 
-def test_mismatched_key_or_trust_domain_is_rejected(world: World) -> None:
+def test_mismatched_key_or_trust_domain_is_rejected(world: MemoryCatalog) -> None:
     ask(world)
     with pytest.raises(InvalidCommand, match="not the key of the root"):
         world.do(activate_root(stamp(), root("r2", signing_key_id="bb"), sealed("aa"), index(world)))
@@ -135,7 +135,7 @@ def test_mismatched_key_or_trust_domain_is_rejected(world: World) -> None:
         world.do(activate_root(stamp(), other, sealed("bb"), index(world)))
 
 
-def test_resealing_key_keeps_roots_epoch(world: World) -> None:
+def test_resealing_key_keeps_roots_epoch(world: MemoryCatalog) -> None:
     epoch = world.state.roots_epoch
     anew = replace(sealed(), sealed_by="op2", ciphertext=b"anew")
     world.do(reseal_key(stamp(), anew, index(world)))
@@ -143,13 +143,13 @@ def test_resealing_key_keeps_roots_epoch(world: World) -> None:
     assert world.state.roots_epoch == epoch
 
 
-def test_legacy_set_roots_is_rejected_once_ca_key_is_replicated(world: World) -> None:
+def test_legacy_set_roots_is_rejected_once_ca_key_is_replicated(world: MemoryCatalog) -> None:
     with pytest.raises(Conflict, match="belong to the CA's rotation"):
         world.do(set_roots(stamp(), [root("r9")], world.state.roots_epoch))
 
 
 def test_existing_root_can_be_activated_with_its_key() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     world.do(set_roots(stamp(), [root("r1", signing_key_id="aa")], 0))
     with pytest.raises(Conflict, match="another root already"):
         world.do(activate_root(stamp(), root("r2", signing_key_id="bb"), sealed("bb"), 0))
@@ -167,12 +167,12 @@ def test_existing_root_can_be_activated_with_its_key() -> None:
         ({"csr_per_s_max": 10_001}, "CSRMaxPerSecond"),
     ],
 )
-def test_settings_out_of_bounds_are_refused(world: World, changes: dict[str, int], said: str) -> None:
+def test_settings_out_of_bounds_are_refused(world: MemoryCatalog, changes: dict[str, int], said: str) -> None:
     with pytest.raises(InvalidCommand, match=said):
         world.do(configure_ca(stamp(), replace(SETTINGS, **changes)))
 
 
-def test_ca_state_survives_snapshot(world: World) -> None:
+def test_ca_state_survives_snapshot(world: MemoryCatalog) -> None:
     ask(world)
     activate(world, "r2", "bb")
     records = list(snapshot.encode(world.state))
@@ -188,7 +188,7 @@ def test_ca_commands_require_newer_feature_level() -> None:
 
 
 @pytest.mark.invariant("revocation")
-def test_service_leaf_is_revoked_with_last_instance(world: World) -> None:
+def test_service_leaf_is_revoked_with_last_instance(world: MemoryCatalog) -> None:
     world.register(service("web-1", "web"), service("web-2", "web"))
     world.do(record_service_leaf(stamp(), "web", 7, 100_000, world.state.roots_epoch))
     world.do(deregister_services(stamp(), "n1", ["web-1"]))
@@ -202,6 +202,6 @@ def test_service_leaf_is_revoked_with_last_instance(world: World) -> None:
 
 
 @pytest.mark.invariant("rotation")
-def test_service_leaf_with_wrong_roots_epoch_is_rejected(world: World) -> None:
+def test_service_leaf_with_wrong_roots_epoch_is_rejected(world: MemoryCatalog) -> None:
     with pytest.raises(Conflict, match="sign again"):
         world.do(record_service_leaf(stamp(), "web", 7, 100_000, world.state.roots_epoch + 1))

@@ -17,7 +17,7 @@ from registry.config_entries.canary import ServiceCanary
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.errors import Conflict, ImpossibleChain, InvalidCommand
 from registry.levels import FeatureLevel
-from tests.support.catalog import World, stamp
+from tests.support.catalog import MemoryCatalog, stamp
 
 KIND = ServiceCanary.KIND
 NOW = 1_800_000_000_000
@@ -33,37 +33,39 @@ V1 = {"Kind": "service-splitter", "Name": "a", "Splits": [{"Weight": 100, "Servi
 ADVANCE, ROLL_BACK = Decision(Action.ADVANCE, "good"), Decision(Action.ROLL_BACK, "bad")
 
 
-def put(world: World, entry: dict[str, Any], time_ms: int = NOW) -> None:
+def put(world: MemoryCatalog, entry: dict[str, Any], time_ms: int = NOW) -> None:
     world.do(set_config_entry(stamp(time_ms), encode_entry(entry_from_json(entry))))
 
 
-def started(*entries: dict[str, Any], **fields: Any) -> World:
-    world = World.set_up()
+def started(*entries: dict[str, Any], **fields: Any) -> MemoryCatalog:
+    world = MemoryCatalog.set_up()
     for entry in (RESOLVER, *entries, CANARY | fields):
         put(world, entry)
     return world
 
 
-def row(world: World) -> ConfigEntry:
+def row(world: MemoryCatalog) -> ConfigEntry:
     found = read_config_entry(world.state, KIND, "a").rows
     assert found is not None
     return found
 
 
-def canary(world: World) -> ServiceCanary:
+def canary(world: MemoryCatalog) -> ServiceCanary:
     found = row(world).entry
     assert isinstance(found, ServiceCanary)
     return found
 
 
-def step(world: World, decision: Decision) -> None:
+def step(world: MemoryCatalog, decision: Decision) -> None:
     splitter, resolver = splitter_and_resolver(world.state, "a")
     move = moves.apply_decision(canary(world), decision, NOW, splitter, resolver)
     assert move is not None
     do(world, move)
 
 
-def do(world: World, move: Transition, index: int | None = None, splitter_index: int | None = None) -> None:
+def do(
+    world: MemoryCatalog, move: Transition, index: int | None = None, splitter_index: int | None = None
+) -> None:
     known = canary(world).state.splitter_index
     world.do(
         update_canary(
@@ -77,7 +79,7 @@ def do(world: World, move: Transition, index: int | None = None, splitter_index:
     )
 
 
-def weights(world: World) -> dict[str, float] | None:
+def weights(world: MemoryCatalog) -> dict[str, float] | None:
     splitter, _ = splitter_and_resolver(world.state, "a")
     return {split.subset: split.weight for split in splitter.splits} if splitter else None
 

@@ -20,7 +20,7 @@ from registry.catalog.tables.leaves import LEAVES, LeafRecord
 from registry.catalog.tables.nodes import NODES, Node
 from registry.catalog.tables.services import SERVICES, Proxy, Service, TaggedAddress, Upstream
 from registry.errors import LogCorrupt
-from tests.support.catalog import World, check, intention, node, root, service, set_roots, stamp
+from tests.support.catalog import MemoryCatalog, check, intention, node, root, service, set_roots, stamp
 
 _text = st.text(string.ascii_letters, max_size=3)
 _pairs = st.dictionaries(_text, _text, max_size=2).map(lambda it: dict(sorted(it.items())))
@@ -105,7 +105,7 @@ _ROW = {"name": [["n1"]], "address": [["10.0.0.1"]], "datacenter": [["dc1"]]}
     ],
 )
 def test_malformed_record_is_rejected(record: bytes, said: str) -> None:
-    head = next(snapshot.encode(World.set_up().state))
+    head = next(snapshot.encode(MemoryCatalog.set_up().state))
     with pytest.raises(LogCorrupt, match=said):
         snapshot.decode([head, record])
 
@@ -116,7 +116,7 @@ def test_missing_column_decodes_to_default() -> None:
 
 
 def _saved() -> list[bytes]:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     for number in range(20):
         world.register(service(f"s{number}", f"web{number % 3}"), check(f"c{number}", f"s{number}"))
     world.do(set_roots(stamp(), [root()], 0))

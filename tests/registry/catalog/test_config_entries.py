@@ -23,14 +23,14 @@ from registry.errors import Conflict, ImpossibleChain, InvalidCommand
 from registry.intentions.entry import read_entry as intentions_of
 from registry.intentions.match import match_destination
 from registry.levels import FeatureLevel
-from tests.support.catalog import World, intention, stamp
+from tests.support.catalog import MemoryCatalog, intention, stamp
 
 
-def _put(world: World, cas: int | None = None, **entry: Any) -> frozenset[Any]:
+def _put(world: MemoryCatalog, cas: int | None = None, **entry: Any) -> frozenset[Any]:
     return world.do(set_config_entry(stamp(), encode_entry(entry_from_json(entry)), cas))
 
 
-def _resolver(world: World, *subsets: str) -> frozenset[Any]:
+def _resolver(world: MemoryCatalog, *subsets: str) -> frozenset[Any]:
     return _put(world, Kind="service-resolver", Name="a", Subsets={it: {} for it in subsets})
 
 
@@ -40,7 +40,7 @@ SPLIT: dict[str, Any] = {"Kind": "service-splitter", "Name": "a", "Splits": ONLY
 
 def test_racing_writes_that_break_discovery_chain_are_rejected_by_fsm() -> None:
     """Both commands were fine when they were proposed."""
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     _resolver(world, "v1")
     _put(world, **SPLIT)
     before = world.state[CONFIG_ENTRIES]
@@ -52,7 +52,7 @@ def test_racing_writes_that_break_discovery_chain_are_rejected_by_fsm() -> None:
 
 
 def test_change_wakes_watchers_of_entry_and_kind() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     touched = _resolver(world, "v1")
     assert touched == {watch_config_kind("service-resolver"), watch_config_entry("service-resolver", "a")}
     assert _resolver(world, "v1") == frozenset()  # says the same
@@ -62,7 +62,7 @@ def test_change_wakes_watchers_of_entry_and_kind() -> None:
 
 
 def test_config_entry_cas_is_checked_by_fsm() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     _put(world, 0, Kind="mesh")
     with pytest.raises(Conflict):
         _put(world, 0, Kind="mesh")
@@ -73,7 +73,7 @@ def test_config_entry_cas_is_checked_by_fsm() -> None:
 
 
 def test_rewriting_identical_intention_keeps_its_row() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     world.do(set_intention(stamp(), intention("web", "a")))
     row = read_intention(world.state, "web", "a").rows
     entry: dict[str, Any] = {"Kind": "service-intentions", "Name": "a", "Meta": {"k": "v"}}
@@ -92,7 +92,7 @@ def test_intention_ids_are_deterministic() -> None:
     logs = []
     source = {"Name": "web", "Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": "/"}}]}
     for _ in range(2):
-        world = World.set_up()
+        world = MemoryCatalog.set_up()
         _put(world, Kind="service-intentions", Name="a", Sources=[source])
         logs.append(read_intention(world.state, "web", "a").rows)
     assert logs[0] == logs[1]
@@ -109,11 +109,11 @@ def test_config_entry_commands_carry_their_feature_level() -> None:
 )
 def test_non_canonical_entry_is_rejected(body: bytes) -> None:
     with pytest.raises(InvalidCommand):
-        World.set_up().do(set_config_entry(stamp(), body))
+        MemoryCatalog.set_up().do(set_config_entry(stamp(), body))
 
 
 def test_entries_survive_a_snapshot() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     _resolver(world, "v1")
     _put(world, **SPLIT)
     restored = snapshot.decode(snapshot.encode(world.state))

@@ -37,7 +37,7 @@ from registry.catalog.tables.nodes import NODES
 from registry.catalog.tables.services import Service
 from registry.errors import Conflict, CredentialRefused, InvalidCommand
 from tests.support.acl import acl_id
-from tests.support.catalog import World, digest, node, read_check, root, set_roots, stamp
+from tests.support.catalog import MemoryCatalog, digest, node, read_check, root, set_roots, stamp
 from weft.pb.catalog.v1.enrolment_pb2 import AgentLeaf
 
 ID, CODE = "0123456789abcdef", b"c" * 32
@@ -46,8 +46,8 @@ HOUR_MS = 3_600_000
 
 
 @pytest.fixture
-def world() -> World:
-    world = World.set_up()
+def world() -> MemoryCatalog:
+    world = MemoryCatalog.set_up()
     world.do(create_join_token(stamp(), token()))
     return world
 
@@ -67,7 +67,7 @@ def acl_token(n: int = 1, name: str = "vm-1") -> Token:
     return Token(acl_id(n), sealed, grants=Grants(node_identities=(NodeIdentity(name, "dc1"),)))
 
 
-def redeem(world: World, **given: Any) -> str:
+def redeem(world: MemoryCatalog, **given: Any) -> str:
     """The value of a redemption that must succeed."""
     fields = {"node": "vm-1", "key_digest": KEY, "leaf": leaf(), "acl_token": None, **given}
     token_id, code = fields.pop("token_id", ID), fields.pop("code", CODE)
@@ -76,11 +76,11 @@ def redeem(world: World, **given: Any) -> str:
     return done.answer.value
 
 
-def serials(world: World, name: str = "vm-1") -> list[int]:
+def serials(world: MemoryCatalog, name: str = "vm-1") -> list[int]:
     return [row.serial for row in leaves_of(world.state, agent_leaf_key(name))]
 
 
-def test_join_token_is_single_use(world: World) -> None:
+def test_join_token_is_single_use(world: MemoryCatalog) -> None:
     assert redeem(world, acl_token=acl_token()) == JOINED
     member = world.state[MEMBERS].get(("vm-1",))
     assert member is not None
@@ -93,7 +93,7 @@ def test_join_token_is_single_use(world: World) -> None:
 
 
 @pytest.mark.invariant("credentials")
-def test_only_same_key_can_redeem_token_again(world: World) -> None:
+def test_only_same_key_can_redeem_token_again(world: MemoryCatalog) -> None:
     redeem(world, acl_token=acl_token())
     assert redeem(world, leaf=leaf(8), acl_token=acl_token(2)) == AGAIN
     assert serials(world) == [7, 8]
@@ -104,7 +104,7 @@ def test_only_same_key_can_redeem_token_again(world: World) -> None:
 
 
 @pytest.mark.invariant("credentials")
-def test_join_fails_on_wrong_node_wrong_secret_or_expired_token(world: World) -> None:
+def test_join_fails_on_wrong_node_wrong_secret_or_expired_token(world: MemoryCatalog) -> None:
     refused: list[dict[str, Any]] = [
         {"node": "vm-2"},
         {"node": "vm-10"},
@@ -119,7 +119,7 @@ def test_join_fails_on_wrong_node_wrong_secret_or_expired_token(world: World) ->
 
 
 @pytest.mark.invariant("credentials")
-def test_unknown_token_and_wrong_secret_give_same_error(world: World) -> None:
+def test_unknown_token_and_wrong_secret_give_same_error(world: MemoryCatalog) -> None:
     said = set()
     for given in ({"token_id": "ffffffffffffffff"}, {"code": b"x" * 32}):
         with pytest.raises(CredentialRefused) as refusal:
@@ -129,7 +129,7 @@ def test_unknown_token_and_wrong_secret_give_same_error(world: World) -> None:
 
 
 def test_node_prefix_join_token_admits_one_new_node_with_matching_name() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     for number in range(3):
         row = token(id=f"{number:016x}", node="web-", prefix=True)
         world.do(create_join_token(stamp(), row))
@@ -142,14 +142,14 @@ def test_node_prefix_join_token_admits_one_new_node_with_matching_name() -> None
 
 
 @pytest.mark.invariant("server-identity")
-def test_agent_cannot_join_with_server_node_name(world: World) -> None:
+def test_agent_cannot_join_with_server_node_name(world: MemoryCatalog) -> None:
     row = Service("vm-1", SERVER_SERVICE, SERVER_SERVICE, "dc1", meta={ID_META: "s1"})
     world.register(row, on="vm-1")
     with pytest.raises(CredentialRefused, match="registry server"):
         redeem(world)
 
 
-def test_rejoining_revokes_previous_credentials_of_node(world: World) -> None:
+def test_rejoining_revokes_previous_credentials_of_node(world: MemoryCatalog) -> None:
     redeem(world, acl_token=acl_token())
     world.do(create_join_token(stamp(), token(id="f" * 16)))
     assert redeem(world, token_id="f" * 16, key_digest=OTHER_KEY, leaf=leaf(9), acl_token=acl_token(2))
@@ -161,7 +161,7 @@ def test_rejoining_revokes_previous_credentials_of_node(world: World) -> None:
 
 
 @pytest.mark.invariant("rotation")
-def test_join_rejected_by_ca_root_change_does_not_consume_token(world: World) -> None:
+def test_join_rejected_by_ca_root_change_does_not_consume_token(world: MemoryCatalog) -> None:
     world.do(set_roots(stamp(), [root("r1")], 0))
     with pytest.raises(Conflict, match="roots have changed"):
         redeem(world, leaf=leaf(epoch=2))
@@ -170,7 +170,7 @@ def test_join_rejected_by_ca_root_change_does_not_consume_token(world: World) ->
 
 
 @pytest.mark.invariant("credentials")
-def test_renewal_requires_valid_certificate(world: World) -> None:
+def test_renewal_requires_valid_certificate(world: MemoryCatalog) -> None:
     redeem(world)
     world.do(record_agent_leaf(stamp(), "vm-1", 7, leaf(8)))
     assert serials(world) == [7, 8]  # the old one goes on until it ends
@@ -182,7 +182,7 @@ def test_renewal_requires_valid_certificate(world: World) -> None:
 
 
 @pytest.mark.invariant("revocation")
-def test_removing_agent_revokes_all_its_credentials(world: World) -> None:
+def test_removing_agent_revokes_all_its_credentials(world: MemoryCatalog) -> None:
     redeem(world, acl_token=acl_token())
     world.register(on="vm-1")
     assert WATCH_MEMBERS in world.do(remove_agent(stamp(), "vm-1"))
@@ -195,7 +195,7 @@ def test_removing_agent_revokes_all_its_credentials(world: World) -> None:
     assert world.attempt(remove_agent(stamp(), "vm-1")).answer.value == ""
 
 
-def test_deleting_join_token_blocks_joins_but_keeps_members(world: World) -> None:
+def test_deleting_join_token_blocks_joins_but_keeps_members(world: MemoryCatalog) -> None:
     redeem(world)
     world.do(delete_join_token(stamp(), ID))
     assert world.state[MEMBERS].get(("vm-1",)) is not None
@@ -205,7 +205,7 @@ def test_deleting_join_token_blocks_joins_but_keeps_members(world: World) -> Non
 
 
 @pytest.mark.invariant("clocks")
-def test_join_token_expires_by_command_timestamp(world: World) -> None:
+def test_join_token_expires_by_command_timestamp(world: MemoryCatalog) -> None:
     assert not is_expiry_due(world.state, HOUR_MS - 1)
     assert is_expiry_due(world.state, HOUR_MS)
     assert world.do(expire(stamp(HOUR_MS))) == {WATCH_JOIN_TOKENS}
@@ -226,11 +226,11 @@ def test_join_token_expires_by_command_timestamp(world: World) -> None:
 )
 def test_invalid_join_token_error_gives_field(fields: dict[str, Any], named: str) -> None:
     with pytest.raises(InvalidCommand, match=named):
-        World.set_up().do(create_join_token(stamp(), token(**fields)))
+        MemoryCatalog.set_up().do(create_join_token(stamp(), token(**fields)))
 
 
 @pytest.mark.invariant("secrets")
-def test_join_token_repr_hides_secret(world: World) -> None:
+def test_join_token_repr_hides_secret(world: MemoryCatalog) -> None:
     assert repr(CODE) not in repr(world.state[JOIN_TOKENS].get((ID,)))
 
 
@@ -238,28 +238,28 @@ def test_join_token_repr_hides_secret(world: World) -> None:
 
 
 @pytest.fixture
-def member(world: World) -> World:
+def member(world: MemoryCatalog) -> MemoryCatalog:
     redeem(world)
     report(world, liveness.alive_report("vm-1", node("vm-1")))
     return world
 
 
-def report(world: World, *reports: Any, time_ms: int = 1_000) -> str:
+def report(world: MemoryCatalog, *reports: Any, time_ms: int = 1_000) -> str:
     done = world.attempt(liveness.report_agents(stamp(time_ms), reports))
     raise_if_refused(done.answer)
     return done.answer.value
 
 
-def status(world: World, name: str = "vm-1") -> str:
+def status(world: MemoryCatalog, name: str = "vm-1") -> str:
     found = read_check(world.state, name, NODE_ALIVE_ID).rows
     return found.status if found else ""
 
 
-def the_member(world: World) -> Any:
+def the_member(world: MemoryCatalog) -> Any:
     return world.state[MEMBERS].get(("vm-1",))
 
 
-def test_liveness_report_registers_node_only_for_joined_agent(member: World) -> None:
+def test_liveness_report_registers_node_only_for_joined_agent(member: MemoryCatalog) -> None:
     assert status(member) == "passing"
     assert report(member, liveness.alive_report("vm-1", None)) == "1"
     assert report(member, liveness.alive_report("stranger", node("stranger"))) == "0"
@@ -267,21 +267,21 @@ def test_liveness_report_registers_node_only_for_joined_agent(member: World) -> 
 
 
 @pytest.mark.invariant("rights")
-def test_liveness_report_can_register_only_reporting_node(world: World) -> None:
+def test_liveness_report_can_register_only_reporting_node(world: MemoryCatalog) -> None:
     redeem(world)
     assert report(world, liveness.alive_report("vm-1", node("n1"))) == "0"
     assert report(world, liveness.alive_report("vm-1", node("vm-1", address="0.0.0.0"))) == "0"
     assert world.state[NODES].get(("vm-1",)) is None
 
 
-def test_silent_agent_turns_critical_and_recovers_when_alive(member: World) -> None:
+def test_silent_agent_turns_critical_and_recovers_when_alive(member: MemoryCatalog) -> None:
     assert report(member, liveness.silent_report(the_member(member)), time_ms=5_000) == "1"
     assert (status(member), the_member(member).silent_ms) == ("critical", 5_000)
     assert report(member, liveness.alive_report("vm-1", None)) == "1"
     assert (status(member), the_member(member).silent_ms) == ("passing", 0)
 
 
-def test_stale_liveness_report_is_ignored(member: World) -> None:
+def test_stale_liveness_report_is_ignored(member: MemoryCatalog) -> None:
     late = liveness.silent_report(the_member(member))
     report(member, liveness.silent_report(the_member(member)))
     report(member, liveness.alive_report("vm-1", None))
@@ -289,7 +289,7 @@ def test_stale_liveness_report_is_ignored(member: World) -> None:
     assert status(member) == "passing"
 
 
-def test_reaped_node_can_return_while_certificate_is_valid(member: World) -> None:
+def test_reaped_node_can_return_while_certificate_is_valid(member: MemoryCatalog) -> None:
     report(member, liveness.silent_report(the_member(member)))
     assert report(member, liveness.reap_report(the_member(member)), time_ms=50_000) == "1"
     assert member.state[NODES].get(("vm-1",)) is None
@@ -297,7 +297,7 @@ def test_reaped_node_can_return_while_certificate_is_valid(member: World) -> Non
     assert status(member) == "passing"
 
 
-def test_reaping_node_with_expired_certificate_deletes_membership(world: World) -> None:
+def test_reaping_node_with_expired_certificate_deletes_membership(world: MemoryCatalog) -> None:
     redeem(world, acl_token=acl_token())
     report(world, liveness.alive_report("vm-1", node("vm-1")))
     report(world, liveness.silent_report(the_member(world)))
@@ -306,14 +306,14 @@ def test_reaping_node_with_expired_certificate_deletes_membership(world: World) 
     assert get_token(world.state, acl_id(1)) is None
 
 
-def test_join_tokens_and_members_survive_snapshot(member: World) -> None:
+def test_join_tokens_and_members_survive_snapshot(member: MemoryCatalog) -> None:
     again = decode(encode(member.state))
     assert list(again[MEMBERS].values()) == list(member.state[MEMBERS].values())
     assert list(again[JOIN_TOKENS_BY_END].items()) == list(member.state[JOIN_TOKENS_BY_END].items())
 
 
 def test_a_reusable_token_lets_in_any_number_of_new_nodes() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     world.do(create_join_token(stamp(), token(node="", prefix=True, reusable=True)))
     assert redeem(world, node="vm-1") == JOINED
     assert redeem(world, node="vm-1") == AGAIN, "the answer was lost"
@@ -326,11 +326,11 @@ def test_a_reusable_token_lets_in_any_number_of_new_nodes() -> None:
 
 def test_reusable_join_token_cannot_be_bound_to_single_node() -> None:
     with pytest.raises(InvalidCommand, match="Reusable"):
-        World.set_up().do(create_join_token(stamp(), token(reusable=True)))
+        MemoryCatalog.set_up().do(create_join_token(stamp(), token(reusable=True)))
 
 
 def test_a_reusable_token_may_last_for_years() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     long_ms = 9 * 365 * 24 * HOUR_MS
     world.do(create_join_token(stamp(), token(node="", prefix=True, reusable=True, expires_ms=long_ms)))
     with pytest.raises(InvalidCommand, match="720h"):

@@ -16,7 +16,7 @@ from registry.catalog.tables.experiments import (
 from registry.config_entries.inbound import Abort, FaultRule
 from registry.errors import Conflict, InvalidCommand
 from registry.mesh.compile import Settings, proxy_watch_keys
-from tests.support.catalog import World, compile_proxy, proxy, root, service, set_roots, stamp
+from tests.support.catalog import MemoryCatalog, compile_proxy, proxy, root, service, set_roots, stamp
 from tests.support.proxy_world import self_signed
 
 ENDS = "2001-09-09T01:46:41Z"  # 1,000,000,001 s
@@ -32,28 +32,30 @@ def experiment(name: str = "exp1", on: str = "orders", *stop_if: str, ends: str 
 
 
 @pytest.fixture
-def world() -> World:
-    world = World.set_up()
+def world() -> MemoryCatalog:
+    world = MemoryCatalog.set_up()
     world.do(set_roots(stamp(NOW_MS), [root(certificate_der=self_signed())], 0))
     world.register(service("orders-1", "orders"), proxy("orders-1", "orders"))
     return world
 
 
-def start(world: World, row: Experiment, now_ms: int = NOW_MS) -> None:
+def start(world: MemoryCatalog, row: Experiment, now_ms: int = NOW_MS) -> None:
     world.do(experiments.start_experiment(stamp(now_ms), row))
 
 
-def end(world: World, *names: str, reason: str = "stopped", index: int = 0, now_ms: int = NOW_MS) -> str:
+def end(
+    world: MemoryCatalog, *names: str, reason: str = "stopped", index: int = 0, now_ms: int = NOW_MS
+) -> str:
     endings = [(name, index) for name in names]
     return world.attempt(experiments.end_experiments(stamp(now_ms), endings, reason)).answer.value
 
 
-def faults(world: World) -> list[tuple[str, int]]:
+def faults(world: MemoryCatalog) -> list[tuple[str, int]]:
     found = compile_proxy(world.state, KEY, Settings(default_allow=False))["proxy"].proxy.faults
     return [(it.name, it.ends_unix_ms) for it in found]
 
 
-def test_fault_is_in_sidecar_config_until_experiment_ends(world: World) -> None:
+def test_fault_is_in_sidecar_config_until_experiment_ends(world: MemoryCatalog) -> None:
     start(world, experiment())
     assert faults(world) == [("exp1", NOW_MS + 1000)]
     assert end(world, "exp1", "another") == "exp1"
@@ -64,7 +66,7 @@ def test_fault_is_in_sidecar_config_until_experiment_ends(world: World) -> None:
     assert end(world, "exp1") == "", "it has ended already"
 
 
-def test_experiment_wakes_only_sidecars_of_its_service(world: World) -> None:
+def test_experiment_wakes_only_sidecars_of_its_service(world: MemoryCatalog) -> None:
     key = watch_experiments_on("orders")
     assert key in proxy_watch_keys(world.state, KEY)
     assert world.attempt(experiments.start_experiment(stamp(NOW_MS), experiment())).touched >= {key}
@@ -72,7 +74,7 @@ def test_experiment_wakes_only_sidecars_of_its_service(world: World) -> None:
     assert key not in other.touched
 
 
-def test_running_experiment_names_are_unique(world: World) -> None:
+def test_running_experiment_names_are_unique(world: MemoryCatalog) -> None:
     start(world, experiment())
     with pytest.raises(Conflict, match="runs already: stop it"):
         start(world, experiment())
@@ -99,12 +101,12 @@ def test_running_experiment_names_are_unique(world: World) -> None:
         (replace(experiment(), name="exp2"), "another name"),
     ],
 )
-def test_invalid_experiment_is_rejected(world: World, row: Experiment, says: str) -> None:
+def test_invalid_experiment_is_rejected(world: MemoryCatalog, row: Experiment, says: str) -> None:
     with pytest.raises(InvalidCommand, match=says):
         start(world, row)
 
 
-def test_experiment_count_is_limited(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_experiment_count_is_limited(world: MemoryCatalog, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("registry.catalog.tables.experiments.EXPERIMENTS_PER_SERVICE_MAX", 2)
     monkeypatch.setattr("registry.catalog.tables.experiments.EXPERIMENTS_MAX", 3)
     for name in ("exp1", "exp2"):
@@ -119,7 +121,7 @@ def test_experiment_count_is_limited(world: World, monkeypatch: pytest.MonkeyPat
     assert [it.name for it in world.state[EXPERIMENTS].values()] == ["exp2", "exp3", "exp4"]
 
 
-def test_ended_experiments_are_kept_for_an_hour(world: World) -> None:
+def test_ended_experiments_are_kept_for_an_hour(world: MemoryCatalog) -> None:
     start(world, experiment())
     over = NOW_MS + RETENTION_MS
     end(world, "exp1")
@@ -130,7 +132,7 @@ def test_ended_experiments_are_kept_for_an_hour(world: World) -> None:
     assert ("exp1",) not in world.state[EXPERIMENTS]
 
 
-def test_experiments_survive_snapshot(world: World) -> None:
+def test_experiments_survive_snapshot(world: MemoryCatalog) -> None:
     start(world, experiment("exp1", "orders", "error-rate>5%"))
     start(world, experiment("exp2", "audit"))
     end(world, "exp2")

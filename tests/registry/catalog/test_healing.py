@@ -33,7 +33,18 @@ from registry.catalog.tables.services import SERVICES
 from registry.catalog.tables.suspended_credentials import TTL_MS
 from registry.identity.holdings import count_unrecorded, made_by_token
 from tests.support import token_rows
-from tests.support.catalog import World, check, digest, node, proxy, root, server, service, set_roots, stamp
+from tests.support.catalog import (
+    MemoryCatalog,
+    check,
+    digest,
+    node,
+    proxy,
+    root,
+    server,
+    service,
+    set_roots,
+    stamp,
+)
 from tests.support.token_rows import accessor
 from weft.pb.catalog.v1.enrolment_pb2 import AgentLeaf
 
@@ -87,7 +98,7 @@ def revoked(world):
 
 
 def cluster():
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     world.do(set_roots(stamp(), [root()], 0))
     add_server(world, "s1", "10.0.0.1")
     token_rows.put(world, token_rows.token(1))
@@ -96,7 +107,7 @@ def cluster():
 
 
 def other_cluster():
-    world, name = World(), "99999999-2222-3333-4444-555555555555"
+    world, name = MemoryCatalog(), "99999999-2222-3333-4444-555555555555"
     world.do(init_cluster(stamp(), Cluster(name, "dc1", f"{name}.weft")))
     add_server(world, "s2", "10.0.0.2")
     return world

@@ -22,7 +22,7 @@ from registry.catalog.tables.kv import (
     watch_directory,
 )
 from registry.errors import InvalidCommand, InvalidSession
-from tests.support.catalog import World, stamp
+from tests.support.catalog import MemoryCatalog, stamp
 from weft.pb.catalog.v1.command_pb2 import Command
 
 KEYS = ("a", "a/", "a/b", "a/b/c", "a/bc", "b", "b/ç d", "%2F", "x.json")
@@ -75,7 +75,7 @@ _steps = st.lists(
 @settings(max_examples=150, deadline=None)
 @given(_steps)
 def test_kv_table_matches_dict_model(steps: list[tuple[object, ...]]) -> None:
-    world, oracle = World.set_up(), Oracle()
+    world, oracle = MemoryCatalog.set_up(), Oracle()
     for verb, *arguments in steps:
         index = world.state.index + 1
         expected = getattr(oracle, str(verb))(*arguments, index)
@@ -100,13 +100,13 @@ def _command(verb: str, key: object, *rest: object) -> Command:
     return delete_kv_tree(stamp(), str(key))
 
 
-def put(world: World, *keys: str) -> None:
+def put(world: MemoryCatalog, *keys: str) -> None:
     for key in keys:
         world.do(set_kv(stamp(), key, b"v"))
 
 
 def test_kv_delete_advances_index_of_its_own_prefix_only() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     put(world, "a/1", "a/2", "b/1")
     before_b = read_keys_under(world.state, "b/").index
     world.do(delete_kv(stamp(), "a/1"))
@@ -117,7 +117,7 @@ def test_kv_delete_advances_index_of_its_own_prefix_only() -> None:
 
 
 def test_prefix_watch_uses_narrowest_directory() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     put(world, "a/b/c")
     touched = world.do(set_kv(stamp(), "a/bc", b"v"))
     assert watch_directory("a/b") in touched
@@ -129,7 +129,7 @@ def test_prefix_watch_uses_narrowest_directory() -> None:
 
 
 def test_tombstone_expiry_never_lowers_index() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     put(world, "a/1", "a/2")
     world.do(delete_kv(stamp(), "a/2"))
     before = read_keys_under(world.state, "a/").index
@@ -140,7 +140,7 @@ def test_tombstone_expiry_never_lowers_index() -> None:
 
 
 def test_large_recursive_kv_delete_is_applied_incrementally() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     put(world, *(f"a/{n:04}" for n in range(300)))
     steps = apply_steps(world.state, delete_kv_tree(stamp(), "a/"), world.state.index + 1)
     count = sum(1 for _ in steps)
@@ -150,7 +150,7 @@ def test_large_recursive_kv_delete_is_applied_incrementally() -> None:
 
 
 def test_each_large_kv_value_gets_its_own_snapshot_record() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     for n in range(4):
         world.do(set_kv(stamp(), f"k{n}", bytes([n]) * KV_VALUE_BYTES_MAX))
     records = list(snapshot.encode(world.state))
@@ -161,14 +161,14 @@ def test_each_large_kv_value_gets_its_own_snapshot_record() -> None:
 @pytest.mark.parametrize("key", ["", "a/../b", "../a", " a", "a ", "x" * 2049])
 def test_ambiguous_keys_are_rejected(key: str) -> None:
     with pytest.raises(InvalidCommand, match=r"[Kk]ey"):
-        World.set_up().do(set_kv(stamp(), key))
+        MemoryCatalog.set_up().do(set_kv(stamp(), key))
 
 
 def test_oversized_value_is_rejected() -> None:
     with pytest.raises(InvalidCommand, match="is too large"):
-        World.set_up().do(set_kv(stamp(), "a", b"x" * (KV_VALUE_BYTES_MAX + 1)))
+        MemoryCatalog.set_up().do(set_kv(stamp(), "a", b"x" * (KV_VALUE_BYTES_MAX + 1)))
 
 
 def test_a_lock_needs_a_session() -> None:
     with pytest.raises(InvalidSession, match="invalid session"):
-        World.set_up().do(lock_kv(stamp(), "a", "11111111-2222-4333-8444-555555555555"))
+        MemoryCatalog.set_up().do(lock_kv(stamp(), "a", "11111111-2222-4333-8444-555555555555"))

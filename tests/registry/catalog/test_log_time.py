@@ -29,7 +29,7 @@ from registry.catalog.tables.virtual_addresses import (
     enable_reuse_delay,
 )
 from tests.support.acl import acl_id
-from tests.support.catalog import World, digest, node, proxy, service, stamp
+from tests.support.catalog import MemoryCatalog, digest, node, proxy, service, stamp
 from tests.support.released import EACH_RELEASE, FIRST_RELEASE, released_source
 from weft.pb.catalog.v1.enrolment_pb2 import AgentLeaf
 
@@ -40,13 +40,13 @@ KEY, SECRET, CODE = "dc1/n1/web", digest("secret"), b"c" * 32
 JUMPS = [2 * HOUR, 4 * DAY, 200 * DAY, 3650 * DAY]
 
 
-def settle(world: World, time_ms: int, ran_ms: int = 0) -> None:
+def settle(world: MemoryCatalog, time_ms: int, ran_ms: int = 0) -> None:
     row = world.state[LOG_TIME]
     world.do(settle_time(stamp(time_ms), ran_ms, row.index if row else 0))
 
 
-def with_leaf(*, settled: bool = True) -> World:
-    world = World.set_up()
+def with_leaf(*, settled: bool = True) -> MemoryCatalog:
+    world = MemoryCatalog.set_up()
     world.register(service("web"))
     world.do(mint_credential(stamp(NOW), KEY, SECRET))
     world.do(record_leaf(stamp(NOW), KEY, SECRET, 1, NOW + TTL))
@@ -55,13 +55,13 @@ def with_leaf(*, settled: bool = True) -> World:
     return world
 
 
-def make_join_token(world: World, time_ms: int, number: int = 1) -> tuple[str]:
+def make_join_token(world: MemoryCatalog, time_ms: int, number: int = 1) -> tuple[str]:
     row = JoinToken(f"{number:016x}", CODE, "vm", expires_ms=time_ms + HOUR)
     world.do(create_join_token(stamp(time_ms), row))
     return (row.id,)
 
 
-def make_acl_token(world: World, time_ms: int) -> tuple[str]:
+def make_acl_token(world: MemoryCatalog, time_ms: int) -> tuple[str]:
     """As the token of a new member."""
     [token_id] = make_join_token(world, time_ms, 99)
     row = Token(acl_id(1), SealedSecret(CODE, "key", b"n" * 12, b"sealed"), expires_ms=time_ms + HOUR)
@@ -74,7 +74,7 @@ def make_acl_token(world: World, time_ms: int) -> tuple[str]:
     return (row.accessor_id,)
 
 
-def revoked(world: World) -> set[int]:
+def revoked(world: MemoryCatalog) -> set[int]:
     return {row.serial for row in world.state[REVOCATIONS].values()}
 
 

@@ -19,13 +19,13 @@ from registry.catalog.tables.restore_parts import RESTORE_PARTS
 from registry.catalog.tables.services import SERVICES, WATCH_SERVICES, watch_service
 from registry.errors import Conflict, InvalidCommand
 from registry.levels import FeatureLevel
-from tests.support.catalog import CLUSTER, World, node, root, server, service, set_roots, stamp
+from tests.support.catalog import CLUSTER, MemoryCatalog, node, root, server, service, set_roots, stamp
 from weft.pb.catalog.v1.command_pb2 import Command
 
 ID, OTHER_ID = b"a" * 16, b"b" * 16
 
 
-def restore(world: World, records: list[bytes], parts: int = 3) -> frozenset[WatchKey]:
+def restore(world: MemoryCatalog, records: list[bytes], parts: int = 3) -> frozenset[WatchKey]:
     size = -(-len(records) // parts)
     runs = [records[at : at + size] for at in range(0, len(records), size)]
     for number, run in enumerate(runs[:-1]):
@@ -33,15 +33,15 @@ def restore(world: World, records: list[bytes], parts: int = 3) -> frozenset[Wat
     return world.do(restore_part(stamp(), ID, len(runs) - 1, runs[-1], digest_of(records)))
 
 
-def refused(world: World, command: Command, kind: type[Exception], text: str) -> None:
+def refused(world: MemoryCatalog, command: Command, kind: type[Exception], text: str) -> None:
     done = world.attempt(command)
     with pytest.raises(kind, match=text):
         raise_if_refused(done.answer)
 
 
-def saved() -> tuple[World, list[bytes]]:
+def saved() -> tuple[MemoryCatalog, list[bytes]]:
     """A cluster with a service, and its snapshot."""
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     world.register(service("web"))
     world.do(set_roots(stamp(), [root()], 0))
     return world, list(snapshot.encode(world.state))
@@ -83,7 +83,7 @@ def test_restore_advances_roots_epoch() -> None:
 
 def test_restore_adopts_cluster_identity_of_snapshot() -> None:
     _, records = saved()
-    world = World()
+    world = MemoryCatalog()
     world.do(init_cluster(stamp(), replace(CLUSTER, id="2" * 8 + CLUSTER.id[8:], trust_domain="other.weft")))
     restore(world, records)
     assert world.state.cluster == CLUSTER
@@ -113,11 +113,11 @@ def test_incomplete_snapshot_changes_nothing() -> None:
 
 
 def test_a_snapshot_of_another_datacenter_is_refused() -> None:
-    other = World()
+    other = MemoryCatalog()
     other.do(init_cluster(stamp(), Cluster(CLUSTER.id, "east", "east.weft")))
     records = list(snapshot.encode(other.state))
     refused(
-        World.set_up(),
+        MemoryCatalog.set_up(),
         restore_part(stamp(), ID, 0, records, digest_of(records)),
         InvalidCommand,
         "is of east",
@@ -125,7 +125,7 @@ def test_a_snapshot_of_another_datacenter_is_refused() -> None:
 
 
 def test_autopilot_configuration_supports_cas() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     world.do(configure_autopilot(stamp(), AutopilotConfig(min_quorum=5)))
     row = world.state[AUTOPILOT]
     assert (row.min_quorum, row.indexes.modify) == (5, world.state.index)
@@ -135,7 +135,7 @@ def test_autopilot_configuration_supports_cas() -> None:
 
 
 def test_autopilot_cas_zero_succeeds_only_once() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     first = configure_autopilot(stamp(), AutopilotConfig(min_quorum=5), 0)
     assert first.version == FeatureLevel.AUTOPILOT_DEFAULTS
     world.do(first)
@@ -154,7 +154,7 @@ def test_autopilot_cas_zero_succeeds_only_once() -> None:
     ],
 )
 def test_out_of_range_autopilot_setting_is_rejected(settings: AutopilotConfig, name: str) -> None:
-    refused(World.set_up(), configure_autopilot(stamp(), settings), InvalidCommand, name)
+    refused(MemoryCatalog.set_up(), configure_autopilot(stamp(), settings), InvalidCommand, name)
 
 
 def test_snapshot_rows_are_counted_by_table() -> None:

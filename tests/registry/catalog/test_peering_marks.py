@@ -24,7 +24,7 @@ from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.errors import InvalidCommand
 from registry.intentions import match
 from registry.levels import FeatureLevel
-from tests.support.catalog import World, check, intention, node, proxy, service, stamp
+from tests.support.catalog import MemoryCatalog, check, intention, node, proxy, service, stamp
 from tests.support.released import READ_SNAPSHOTS, released_source
 
 OURS, THEIRS = Upstream("orders", 9000), Upstream("orders", 9001, destination_peer="west")
@@ -42,7 +42,7 @@ COMMANDS = {
 
 
 def after(*commands):
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     for command in commands:
         world.do(command)
     return world

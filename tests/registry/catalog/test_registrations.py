@@ -32,7 +32,7 @@ from registry.catalog.tables.services import (
     watch_service,
 )
 from registry.errors import Conflict, InvalidCommand, NotFound
-from tests.support.catalog import World, check, node, proxy, read_check, service, stamp
+from tests.support.catalog import MemoryCatalog, check, node, proxy, read_check, service, stamp
 
 T = TypeVar("T")
 
@@ -43,11 +43,11 @@ def there(found: Read[T | None]) -> T:
 
 
 @pytest.fixture
-def world() -> World:
-    return World.set_up()
+def world() -> MemoryCatalog:
+    return MemoryCatalog.set_up()
 
 
-def test_registration_round_trips(world: World) -> None:
+def test_registration_round_trips(world: MemoryCatalog) -> None:
     row = service(
         "web-1",
         "web",
@@ -70,7 +70,7 @@ def test_registration_round_trips(world: World) -> None:
     assert read_service_names(world.state).rows == {"web": ("v1", "v2")}
 
 
-def test_deregistration_advances_service_index(world: World) -> None:
+def test_deregistration_advances_service_index(world: MemoryCatalog) -> None:
     world.register(service("web-1", "web"), check("c", "web-1"))
     before = read_service_nodes(world.state, "web")
     world.do(deregister_services(stamp(), "n1", ["web-1"]))
@@ -80,7 +80,7 @@ def test_deregistration_advances_service_index(world: World) -> None:
     assert read_checks_by_status(world.state).rows == ()
 
 
-def test_service_index_ignores_changes_to_other_services(world: World) -> None:
+def test_service_index_ignores_changes_to_other_services(world: MemoryCatalog) -> None:
     world.register(service("web-1", "web"), service("db-1", "db"))
     before = read_service_nodes(world.state, "web").index
     touched = world.register(service("db-2", "db"), check("c", "db-1"))
@@ -90,13 +90,13 @@ def test_service_index_ignores_changes_to_other_services(world: World) -> None:
 
 
 def test_an_index_is_never_zero() -> None:
-    empty = World().state
+    empty = MemoryCatalog().state
     assert read_service_nodes(empty, "web").index >= 1
     assert read_nodes(empty).index >= 1
     assert read_roots(empty).index >= 1
 
 
-def test_identical_registration_changes_no_index(world: World) -> None:
+def test_identical_registration_changes_no_index(world: MemoryCatalog) -> None:
     rows = (service("web-1", "web", tags=("a",)), check("c", "web-1"))
     world.register(*rows)
     before = read_service_nodes(world.state, "web")
@@ -104,7 +104,7 @@ def test_identical_registration_changes_no_index(world: World) -> None:
     assert read_service_nodes(world.state, "web") == before
 
 
-def test_proxy_check_update_wakes_only_related_watches(world: World) -> None:
+def test_proxy_check_update_wakes_only_related_watches(world: MemoryCatalog) -> None:
     world.register(service("web-1", "web"), proxy("web-1", "web"), check("p", "web-1-sidecar-proxy"))
     touched = world.do(update_check(stamp(), "n1", "p", "critical", "refused"))
     assert touched == {
@@ -115,14 +115,14 @@ def test_proxy_check_update_wakes_only_related_watches(world: World) -> None:
     }
 
 
-def test_critical_node_check_affects_all_services_on_node(world: World) -> None:
+def test_critical_node_check_affects_all_services_on_node(world: MemoryCatalog) -> None:
     world.register(service("web-1", "web"), service("db-1", "db"))
     touched = world.register(check("disk", status="critical"))
     assert {watch_service("web"), watch_service("db")} <= touched
     assert [entry.status for entry in read_service_nodes(world.state, "db").rows] == ["critical"]
 
 
-def test_renamed_instance_is_removed_from_old_service(world: World) -> None:
+def test_renamed_instance_is_removed_from_old_service(world: MemoryCatalog) -> None:
     world.register(service("x", "web"), check("c", "x"))
     touched = world.register(service("x", "api", tags=("new",)))
     assert {watch_service("web"), watch_service("api"), WATCH_SERVICES} <= touched
@@ -130,7 +130,7 @@ def test_renamed_instance_is_removed_from_old_service(world: World) -> None:
     assert there(read_check(world.state, "n1", "c")).service_name == "api"
 
 
-def test_update_keeps_create_index_and_advances_modify_index(world: World) -> None:
+def test_update_keeps_create_index_and_advances_modify_index(world: MemoryCatalog) -> None:
     world.register(service("web-1", "web"))
     first = there(read_service(world.state, "n1", "web-1")).service.indexes
     world.register(service("web-1", "web", tags=("t",)))
@@ -138,7 +138,7 @@ def test_update_keeps_create_index_and_advances_modify_index(world: World) -> No
     assert second == (first.create, world.state.index)
 
 
-def test_replace_checks_drops_unlisted_checks(world: World) -> None:
+def test_replace_checks_drops_unlisted_checks(world: MemoryCatalog) -> None:
     world.register(service("web-1", "web"), check("a", "web-1"), check("b", "web-1"), check("disk"))
     world.do(
         register(
@@ -148,14 +148,14 @@ def test_replace_checks_drops_unlisted_checks(world: World) -> None:
     assert [it.id for it in read_node_checks(world.state, "n1").rows] == ["b", "disk"]
 
 
-def test_moved_check_no_longer_affects_old_service(world: World) -> None:
+def test_moved_check_no_longer_affects_old_service(world: MemoryCatalog) -> None:
     world.register(service("a"), service("b"), check("c", "a", "critical"))
     world.register(check("c", "b", "critical"))
     assert [entry.status for entry in read_service_nodes(world.state, "a").rows] == ["passing"]
     assert [entry.status for entry in read_service_nodes(world.state, "b").rows] == ["critical"]
 
 
-def test_deregistering_node_removes_its_services_and_checks(world: World) -> None:
+def test_deregistering_node_removes_its_services_and_checks(world: MemoryCatalog) -> None:
     world.register(service("web-1", "web"), check("c", "web-1"), check("disk"))
     touched = world.do(deregister_node(stamp(), "n1"))
     assert {WATCH_NODES, WATCH_SERVICES, watch_service("web"), WATCH_CHECKS} <= touched
@@ -163,7 +163,7 @@ def test_deregistering_node_removes_its_services_and_checks(world: World) -> Non
     assert not (*world.state[SERVICES].values(), *world.state[CHECKS].values())
 
 
-def test_registration_is_all_or_nothing(world: World) -> None:
+def test_registration_is_all_or_nothing(world: MemoryCatalog) -> None:
     before = world.state
     done = world.attempt(register(stamp(), node("n2"), [service("ok", on="n2"), service("", on="n2")]))
     assert done.answer.code
@@ -172,7 +172,7 @@ def test_registration_is_all_or_nothing(world: World) -> None:
     assert read_nodes(world.state).index == read_nodes(before).index
 
 
-def test_stale_modify_index_is_rejected(world: World) -> None:
+def test_stale_modify_index_is_rejected(world: MemoryCatalog) -> None:
     world.register(service("web-1", "web"), check("ttl", "web-1"))
     seen = there(read_check(world.state, "n1", "ttl")).indexes.modify
     world.do(update_check(stamp(), "n1", "ttl", "warning", ""))
@@ -196,7 +196,7 @@ def test_stale_modify_index_is_rejected(world: World) -> None:
         register(stamp(), node(), [], [check("c", "nope")]),
     ],
 )
-def test_command_on_missing_row_raises_not_found(world: World, command: object) -> None:
+def test_command_on_missing_row_raises_not_found(world: MemoryCatalog, command: object) -> None:
     with pytest.raises(NotFound):
         world.do(command)  # type: ignore[arg-type]
 
@@ -223,6 +223,6 @@ def test_command_on_missing_row_raises_not_found(world: World, command: object) 
         (check("c", output="x" * 5000), "Output"),
     ],
 )
-def test_invalid_registration_error_names_the_field(world: World, row: object, field: str) -> None:
+def test_invalid_registration_error_names_the_field(world: MemoryCatalog, row: object, field: str) -> None:
     with pytest.raises(InvalidCommand, match=field):
         world.register(row)  # type: ignore[arg-type]

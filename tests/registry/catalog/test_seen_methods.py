@@ -8,7 +8,7 @@ from registry.catalog.tables import seen_calls
 from registry.catalog.tables.seen_calls import SEEN_METHODS, record_calls
 from registry.changes.methods.record import gets_only_grpc
 from registry.config_entries.fields import DAY_MS
-from tests.support.catalog import World, stamp
+from tests.support.catalog import MemoryCatalog, stamp
 from weft.pb.catalog.v1.change_pb2 import NoteCalls
 
 
@@ -22,7 +22,7 @@ def record(world):
 
 
 def test_methods_and_gaps_survive_a_snapshot_and_expire_after_32_days():
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     note(world, 0, "a.B/Daily", "a.B/Once", has_unnamed=True)
     note(world, 1, "a.B/Daily")
     world.state = snapshot.decode(snapshot.encode(world.state))
@@ -35,7 +35,7 @@ def test_methods_and_gaps_survive_a_snapshot_and_expire_after_32_days():
 @pytest.mark.parametrize("limit", ["METHODS_MAX", "METHODS_PER_DESTINATION_MAX", "METHODS_PER_PAIR_MAX"])
 def test_method_past_a_limit_is_recorded_as_a_gap(monkeypatch, limit):
     monkeypatch.setattr(seen_calls, limit, 1)
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     for _ in range(2):
         note(world, 0, "a.B/First")
     assert record(world) == (["a.B/First"], True)

@@ -37,30 +37,30 @@ from registry.catalog.tables.sessions import (
 )
 from registry.errors import Conflict, InvalidCommand, InvalidSession, SessionRefused
 from tests.support.acl import acl_id as uuid
-from tests.support.catalog import World, check, node, service, stamp
+from tests.support.catalog import MemoryCatalog, check, node, service, stamp
 
 
-def create(world: World, n: int = 1, on: str = "n1", **fields: Any) -> str:
+def create(world: MemoryCatalog, n: int = 1, on: str = "n1", **fields: Any) -> str:
     world.do(create_session(stamp(), Session(uuid(n), on, **fields)))
     return uuid(n)
 
 
-def lock(world: World, key: str, session: str, time_ms: int = 1_000) -> bool:
+def lock(world: MemoryCatalog, key: str, session: str, time_ms: int = 1_000) -> bool:
     return world.attempt(lock_kv(stamp(time_ms), key, session, b"v")).answer.value == "true"
 
 
-def unlock(world: World, key: str, session: str) -> bool:
+def unlock(world: MemoryCatalog, key: str, session: str) -> bool:
     return world.attempt(unlock_kv(stamp(), key, session, b"w")).answer.value == "true"
 
 
-def row(world: World, key: str) -> KeyValue:
+def row(world: MemoryCatalog, key: str) -> KeyValue:
     found = read_key(world.state, key).rows
     assert found is not None
     return found
 
 
 def test_lock_is_exclusive_and_lock_index_counts_acquisitions() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     first, second = create(world, 1), create(world, 2)
     assert lock(world, "a", first)
     assert (row(world, "a").session, row(world, "a").lock_index) == (first, 1)
@@ -78,7 +78,7 @@ def test_lock_is_exclusive_and_lock_index_counts_acquisitions() -> None:
 
 
 def test_locks_of_ended_session_can_be_acquired_after_lock_delay() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     first, second = create(world, 1, lock_delay_ms=15_000), create(world, 2)
     lock(world, "a", first)
     touched = world.do(end_session(stamp(1_000), first))
@@ -93,7 +93,7 @@ def test_locks_of_ended_session_can_be_acquired_after_lock_delay() -> None:
 
 
 def test_delete_behavior_removes_held_keys_when_session_ends() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     session = create(world, 1, behavior=DELETE, lock_delay_ms=0)
     lock(world, "a", session)
     lock(world, "b", session)
@@ -107,7 +107,7 @@ def test_delete_behavior_removes_held_keys_when_session_ends() -> None:
 
 @pytest.mark.parametrize("how", ["critical", "check gone", "service gone", "node gone"])
 def test_session_is_invalidated_with_its_node_or_checks(how: str) -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     world.register(service("web"), check("alive"), check("up", "web"), check("other", status="critical"))
     session = create(world, 1, node_checks=("alive",), service_checks=("up",))
     bystander = create(world, 2)
@@ -130,7 +130,7 @@ def test_session_is_invalidated_with_its_node_or_checks(how: str) -> None:
 
 @pytest.mark.invariant("clocks")
 def test_session_is_not_ended_if_its_index_has_changed() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     session = create(world)
     created = world.state.index
     with pytest.raises(Conflict):
@@ -154,7 +154,7 @@ def test_session_is_not_ended_if_its_index_has_changed() -> None:
     ],
 )
 def test_invalid_session_is_rejected(fields: dict[str, Any], error: type[Exception], says: str) -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     world.register(check("bad", status="critical"))
     with pytest.raises(error, match=says):
         create(world, 1, **fields)
@@ -162,7 +162,7 @@ def test_invalid_session_is_rejected(fields: dict[str, Any], error: type[Excepti
 
 def test_lock_count_per_session_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("registry.catalog.tables.kv.LOCKS_PER_SESSION_MAX", 3)
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     session = create(world)
     assert all(lock(world, key, session) for key in "abc")
     with pytest.raises(InvalidCommand, match="holds 3 locks already"):
@@ -204,7 +204,7 @@ _held = st.sampled_from("abc")
     )
 )
 def test_every_lock_belongs_to_live_session(steps: list[tuple[str, str, str]]) -> None:
-    world, model = World.set_up(), Model()
+    world, model = MemoryCatalog.set_up(), Model()
     world.do(register(stamp(), node("n2")))
     for verb, session, what in steps:
         match verb:

@@ -16,7 +16,7 @@ from registry.catalog.tables.services import SERVICES, service_to_pb
 from registry.catalog.tables.sessions import Session, create_session
 from registry.errors import InvalidCommand, TransactionRefused
 from tests.support.acl import acl_id
-from tests.support.catalog import World, check, node, service, stamp
+from tests.support.catalog import MemoryCatalog, check, node, service, stamp
 from weft.pb.catalog.v1 import txn_pb2 as pb
 from weft.pb.catalog.v1.kv_pb2 import KvOp
 
@@ -35,13 +35,13 @@ def row(verb: str, what: Any, index: int = 0) -> pb.TxnOp:
     return pb.TxnOp(check=check_to_pb(what), verb=number, index=index)
 
 
-def do(world: World, *ops: pb.TxnOp) -> list[pb.TxnResult]:
+def do(world: MemoryCatalog, *ops: pb.TxnOp) -> list[pb.TxnResult]:
     done = world.attempt(command(stamp(), pb.Txn(ops=ops)))
     assert not done.answer.code, done.answer.message
     return txn.decode_results(done.answer.value)
 
 
-def failures(world: World, *ops: pb.TxnOp) -> txn.Failures:
+def failures(world: MemoryCatalog, *ops: pb.TxnOp) -> txn.Failures:
     before = world.state
     done = world.attempt(command(stamp(), pb.Txn(ops=ops)))
     assert done.answer.code, done.answer
@@ -117,7 +117,7 @@ class Oracle:
 @given(st.lists(st.lists(_ops, max_size=6), max_size=6))
 @pytest.mark.system
 def test_transaction_is_atomic(transactions: list[list[tuple[str, str, Any]]]) -> None:
-    world, oracle = World.set_up(), Oracle()
+    world, oracle = MemoryCatalog.set_up(), Oracle()
     for steps in transactions:
         ops = [
             kv(verb, key, what) if isinstance(what, bytes) else kv(verb, key, index=what or 0)
@@ -133,7 +133,7 @@ def test_transaction_is_atomic(transactions: list[list[tuple[str, str, Any]]]) -
 
 
 def test_transaction_mixes_catalog_and_kv_operations() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     results = do(
         world,
         row("SET", node("n2")),
@@ -159,7 +159,7 @@ def test_transaction_mixes_catalog_and_kv_operations() -> None:
 
 
 def test_transaction_supports_lock_and_session_check_operations() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     session, other = acl_id(1), acl_id(2)
     for each in (session, other):
         world.do(create_session(stamp(), Session(each, "n1")))
@@ -184,7 +184,7 @@ def test_transaction_supports_lock_and_session_check_operations() -> None:
 
 
 def test_operation_count_and_read_size_are_limited() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     done = world.attempt(command(stamp(), pb.Txn(ops=[kv("GET_TREE", "")] * 129)))
     with pytest.raises(InvalidCommand, match=r"too many operations \(129 > 128\)"):
         world.do(command(stamp(), pb.Txn(ops=[kv("GET_TREE", "")] * 129)))
@@ -197,7 +197,7 @@ def test_operation_count_and_read_size_are_limited() -> None:
 
 
 def test_large_txn_results_are_not_cached_for_retries() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     world.do(set_kv(stamp(), "big", b"x" * limits.RESULT_VALUE_CHARS_MAX))
     write = command(stamp(), pb.Txn(ops=[kv("GET", "big"), kv("SET", "a", b"1")]))
     assert len(world.attempt(write).answer.value) > limits.RESULT_VALUE_CHARS_MAX

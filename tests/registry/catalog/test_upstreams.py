@@ -8,11 +8,11 @@ from registry.catalog.proxy_config import read_upstream
 from registry.catalog.tables.services import Upstream
 from registry.config_entries.service_defaults import Limits, PassiveHealthCheck, UpstreamConfig
 from registry.errors import InvalidCommand
-from tests.support.catalog import World, proxy
+from tests.support.catalog import MemoryCatalog, proxy
 
 
 def _register(*upstreams: Upstream) -> None:
-    World.set_up().register(proxy("web-1", "web", upstreams=upstreams))
+    MemoryCatalog.set_up().register(proxy("web-1", "web", upstreams=upstreams))
 
 
 @pytest.mark.parametrize(

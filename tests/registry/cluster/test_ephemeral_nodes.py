@@ -24,7 +24,7 @@ from registry.liveness.leases import LeaseTable
 from registry.liveness.limits import DEFAULT_TIMEOUTS
 from registry.replica.port import Status
 from registry.replica.writer import Writer
-from tests.support.catalog import World, digest, node, server, service, stamp
+from tests.support.catalog import MemoryCatalog, digest, node, server, service, stamp
 from weft.kernel.aio import Tasks
 from weft.kernel.lineage import Lineage
 from weft.pb.agent.v1.agent_pb2 import Ending, Hello
@@ -36,11 +36,11 @@ LEAVING = Ending(is_leaving=True)
 MINUTE = 60
 
 
-class Site:
+class LeaderAndFollower:
     """The leader s1 and the follower s2 share one catalog. All agents and sidecars connect to s2."""
 
     def __init__(self) -> None:
-        self.world, self.term, self.lost_s = World.set_up(), 1, 0.0
+        self.world, self.term, self.lost_s = MemoryCatalog.set_up(), 1, 0.0
         self.sidecars: set[str] = set()
         self.envoys: set[str] = set()
         self.probed: list[str] = []
@@ -143,9 +143,9 @@ class Site:
 
 
 @pytest.fixture
-async def site() -> AsyncIterator[Site]:
+async def site() -> AsyncIterator[LeaderAndFollower]:
     """It has run for a minute, with the ephemeral node vm-1 and the ordinary node vm-steady."""
-    site, tasks = Site(), Tasks()
+    site, tasks = LeaderAndFollower(), Tasks()
     tasks.spawn(site.leader.run(), "leader")
     tasks.spawn(site.leader.probe_silent_nodes(), "probes")
     tasks.spawn(site.follower.run(), "follower")

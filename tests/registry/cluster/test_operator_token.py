@@ -25,7 +25,7 @@ from registry.replica.membership import MemberStatus
 from registry.replica.port import Result
 from registry.replica.writer import Writer
 from tests.support.acl import acl_id
-from tests.support.catalog import World, node, service, stamp
+from tests.support.catalog import MemoryCatalog, node, service, stamp
 from weft.kernel.clock import SystemClock
 from weft.kernel.errors import Unavailable
 
@@ -34,10 +34,10 @@ KEYS = Keyring([OperatorKey(b"k" * 32)])
 
 
 @dataclass
-class Cluster:
+class ServersWithTokenFiles:
     """Servers on one log, each with a token file of its own."""
 
-    world: World = field(default_factory=World.set_up)
+    world: MemoryCatalog = field(default_factory=MemoryCatalog.set_up)
     servers: dict[str, tuple[Authenticator, OperatorToken]] = field(default_factory=dict)
 
     async def propose(self, command: Any) -> Result:
@@ -82,8 +82,8 @@ class Cluster:
 
 
 @pytest.fixture
-async def cluster() -> Cluster:
-    found = Cluster()
+async def cluster() -> ServersWithTokenFiles:
+    found = ServersWithTokenFiles()
     for name in "abc":
         await found.start(name, OLD)
     await found.look()
@@ -91,7 +91,9 @@ async def cluster() -> Cluster:
 
 
 @pytest.mark.parametrize("leader", "abc")
-async def test_old_token_works_until_all_servers_have_new_one(cluster: Cluster, leader: str) -> None:
+async def test_old_token_works_until_all_servers_have_new_one(
+    cluster: ServersWithTokenFiles, leader: str
+) -> None:
     assert cluster.works(OLD) == [*"abc"]
     for name in "ab":
         await cluster.start(name, NEW)
@@ -103,7 +105,9 @@ async def test_old_token_works_until_all_servers_have_new_one(cluster: Cluster, 
     assert (cluster.works(OLD), cluster.works(NEW)) == ([], [*"abc"])
 
 
-async def test_old_management_token_stays_valid_while_any_server_reports_none(cluster: Cluster) -> None:
+async def test_old_management_token_stays_valid_while_any_server_reports_none(
+    cluster: ServersWithTokenFiles,
+) -> None:
     """One of an earlier version, or one without a token file."""
     for name, token, tells in (("a", NEW, True), ("b", NEW, True), ("c", NEW, False), ("c", "", True)):
         await cluster.start(name, token, tells=tells)
@@ -112,7 +116,7 @@ async def test_old_management_token_stays_valid_while_any_server_reports_none(cl
 
 
 async def test_leader_logs_servers_with_different_token(
-    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+    cluster: ServersWithTokenFiles, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for name in "ab":
         await cluster.start(name, NEW)
@@ -124,14 +128,16 @@ async def test_leader_logs_servers_with_different_token(
     assert NEW not in line
 
 
-async def test_reverting_token_file_makes_old_management_token_valid_again(cluster: Cluster) -> None:
+async def test_reverting_token_file_makes_old_management_token_valid_again(
+    cluster: ServersWithTokenFiles,
+) -> None:
     for name, token in (("a", NEW), ("b", NEW), ("c", NEW), ("b", OLD)):
         await cluster.start(name, token)
         await cluster.look()
     assert cluster.works(OLD) == cluster.works(NEW) == [*"abc"]
 
 
-async def test_api_created_management_token_survives_file_rotation(cluster: Cluster) -> None:
+async def test_api_created_management_token_survives_file_rotation(cluster: ServersWithTokenFiles) -> None:
     """Though it may do the same and is called the same."""
     box = cluster.servers["a"][0].secret_box(cluster.world.state)
     secret = "made-by-hand-with-the-api"
@@ -148,7 +154,7 @@ async def test_api_created_management_token_survives_file_rotation(cluster: Clus
     assert (cluster.works(secret), cluster.works(OLD)) == ([*"abc"], [])
 
 
-async def test_configured_token_disables_acl_bootstrap(cluster: Cluster) -> None:
+async def test_configured_token_disables_acl_bootstrap(cluster: ServersWithTokenFiles) -> None:
     """Also after it has gone from the files."""
     assert cluster.world.state[ACL_HEAD].bootstrap_index
 
@@ -165,7 +171,9 @@ async def test_token_mac_depends_on_operator_key() -> None:
     assert not any(OLD in code or code in token.accessor_id.replace("-", "") for code in codes)
 
 
-async def test_a_replaced_token_is_deleted_only_after_its_revocation_is_stored(cluster: Cluster) -> None:
+async def test_a_replaced_token_is_deleted_only_after_its_revocation_is_stored(
+    cluster: ServersWithTokenFiles,
+) -> None:
     for name in "abc":
         await cluster.start(name, NEW)
     store = AsyncMock(side_effect=[Unavailable("no majority"), None])

@@ -7,7 +7,7 @@ import pytest
 
 from registry.catalog.tables.credentials import mint_credential, record_leaf
 from registry.cluster.proxy_prober import ProxyProber
-from tests.support.catalog import World, digest, service, stamp
+from tests.support.catalog import MemoryCatalog, digest, service, stamp
 from tests.support.pki import Domain
 from weft.kernel import tls
 
@@ -25,7 +25,7 @@ async def test_only_a_handshake_with_the_instances_own_leaf_counts(holder, runni
     leaf = {"successor": ours.leaf(), "stranger": theirs.leaf()}.get(holder, own)  # theirs has our serial
     context = tls.server_context(leaf.chain_pem, leaf.key_pem, [ours.root_pem])
     async with await asyncio.start_server(print, "127.0.0.1", 0, ssl=context) as proxy:
-        world, port = World.set_up(), proxy.sockets[0].getsockname()[1]
+        world, port = MemoryCatalog.set_up(), proxy.sockets[0].getsockname()[1]
         world.register(service("web", on="vm-1", address="127.0.0.1", port=port), on="vm-1")
         world.do(mint_credential(stamp(), INSTANCE, digest("web")))
         world.do(record_leaf(stamp(), INSTANCE, digest("web"), own.issued.serial, NEVER_MS))

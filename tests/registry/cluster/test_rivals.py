@@ -10,7 +10,7 @@ from registry.agent_join.errors import OldServer
 from registry.agent_join.known_lineage import FILE, KnownLineage
 from registry.catalog.tables.last_restore import with_recovery
 from registry.cluster.rivals import REMEMBER_S, Rivals
-from tests.support.catalog import World
+from tests.support.catalog import MemoryCatalog
 from tests.support.registry import running_registry, service
 from tests.support.waiting import until
 from weft.kernel.lineage import Lineage
@@ -22,7 +22,7 @@ OLD, NEW = Lineage("a.consul"), Lineage("a.consul", "branch", 5000)
 
 
 def test_servers_of_both_sides_report_each_other_once_and_forget_a_stopped_one():
-    state, now = World.set_up().state, [0.0]
+    state, now = MemoryCatalog.set_up().state, [0.0]
     recovered = with_recovery(state, "s2", "branch", 5000)
     old = Rivals(lambda: state, lambda: "old:8502", lambda: now[0])
     new = Rivals(lambda: recovered, lambda: "new:8502", lambda: now[0])

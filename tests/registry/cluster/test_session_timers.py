@@ -10,14 +10,14 @@ from registry.cluster.session_timers import SessionTimers
 from registry.errors import NotReady
 from registry.replica.port import Status
 from tests.support.acl import acl_id
-from tests.support.catalog import World, stamp
+from tests.support.catalog import MemoryCatalog, stamp
 
 
 @dataclass
 class Lead:
     """A log whose leader and clock the test sets."""
 
-    world: World = field(default_factory=World.set_up)
+    world: MemoryCatalog = field(default_factory=MemoryCatalog.set_up)
     now: float = 100.0
     found: Status = field(default_factory=lambda: Status("me", (), True, 1, 1, True, term=1))
 

@@ -13,7 +13,7 @@ from registry.catalog.tables.authority import read_authority
 from registry.errors import InvalidCommand
 from registry.processes.settings import AclSettings
 from tests.support.acl_registry import bootstrap, make
-from tests.support.catalog import World, stamp
+from tests.support.catalog import MemoryCatalog, stamp
 from tests.support.registry import running_registry
 from tests.support.token_rows import accessor, put, token
 from tests.support.waiting import until
@@ -53,7 +53,7 @@ async def test_acl_tokens_work_after_old_operator_key_is_removed(tmp_path, monke
 
 
 def test_reseal_skips_concurrently_changed_or_deleted_tokens():
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     put(world, *map(token, (1, 2, 3, 4)))
     seals = {1: 11, 2: 12, 3: 13, 4: 11}  # the last one would take the code of the first
     rows = [replace(get_token(world.state, accessor(n)), secret=token(to).secret) for n, to in seals.items()]

@@ -9,7 +9,7 @@ from registry.config_entries.inverted import KINDS, find_affected_matches
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.config_entries.schema import to_document
 from registry.processes.upgrade import log_changed_rules
-from tests.support.catalog import World, stamp
+from tests.support.catalog import MemoryCatalog, stamp
 
 OTHER = {"Name": "x-team", "Exact": "blue", "Invert": True}
 MISSING = {"Name": "x-team", "Present": True, "Invert": True}
@@ -88,7 +88,7 @@ def test_upgrade_check_reports_rules_whose_meaning_changes(case: str) -> None:
 def test_rules_made_more_permissive_by_upgrade_are_logged_in_one_line(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     log_changed_rules(world.state)
     assert capsys.readouterr().out == ""
     many = [permission("deny", {**OTHER, "Name": f"x-{number}"}) for number in range(25)]

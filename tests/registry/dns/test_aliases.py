@@ -6,7 +6,7 @@ from registry.agent_sync.dns import RemoteAnswers
 from registry.catalog.tables.virtual_addresses import enable_reuse_delay
 from registry.dns.answer import AnswerOptions
 from tests.support.agent_dns import Agent, FakeServers
-from tests.support.catalog import World, proxy, stamp
+from tests.support.catalog import MemoryCatalog, proxy, stamp
 from tests.support.dns import Resolver, rcode, texts
 from weft_cli.options.dns import parse_aliases
 
@@ -14,7 +14,7 @@ ALIASES = parse_aliases(["Old.example.=orders", "shop.local", "far.example=order
 
 
 def test_server_resolves_aliases_and_refuses_other_external_names():
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     world.do(enable_reuse_delay(stamp()))
     world.register(proxy("1", "orders"), proxy("2", "shop.local"))
     ask = Resolver(lambda: world.state, AnswerOptions(aliases=ALIASES)).ask

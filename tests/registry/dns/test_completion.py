@@ -27,7 +27,7 @@ from registry.dns.recursor import Recursors
 from registry.dns.server import DnsServer
 from registry.dns.settings import Recursor
 from registry.errors import NoServers
-from tests.support.catalog import World, service
+from tests.support.catalog import MemoryCatalog, service
 from tests.support.dns import Resolver, prepared, rcode
 
 HOST = "127.0.0.1"
@@ -49,7 +49,7 @@ ADDRESSES = {
 
 
 def catalog() -> State:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     world.register(*(service(name, address=address) for name, address in ADDRESSES.items()))
     for at in range(LOOKUPS_MAX + 6):
         world.register(service(f"h{at}", "hosts", address=f"h{at}.example"))

@@ -17,7 +17,7 @@ from registry.api.http.query import Query
 from registry.catalog.cross_table.registrations import deregister_services, register
 from registry.catalog.tables.services import SERVICES
 from registry.dns.answer import AnswerOptions
-from tests.support.catalog import World, check, node, proxy, service, stamp
+from tests.support.catalog import MemoryCatalog, check, node, proxy, service, stamp
 from tests.support.dns import Resolver, rcode, texts
 
 NAMES = ("web", "api", "web-sidecar-proxy")
@@ -68,7 +68,7 @@ def test_dns_answers_match_health_api(
 ) -> None:
     policy = "".join(f'{kind} "{label}" {{ policy = "{access}" }}\n' for kind, label, access in rules)
     caller = Caller(Authorizer([parse_rules(policy)], default_allow=default_allow))
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     for at, name in enumerate(HOSTS):
         world.do(register(stamp(), node(name, address=f"10.0.0.{at + 1}")))
     asked = Resolver(lambda: world.state, AnswerOptions(only_passing=only_passing), caller)
@@ -83,7 +83,7 @@ def test_dns_answers_match_health_api(
                 compare(world, caller, asked, only_passing, name, full, health.service_health, tag)
 
 
-def change(world: World, row: Row) -> None:
+def change(world: MemoryCatalog, row: Row) -> None:
     name = f"{row.name}-{row.at}"
     if not row.stays:
         if world.state[SERVICES].get((row.on, name)):
@@ -96,7 +96,7 @@ def change(world: World, row: Row) -> None:
 
 
 def compare(
-    world: World,
+    world: MemoryCatalog,
     caller: Caller,
     asked: Resolver,
     only_passing: bool,

@@ -2,14 +2,14 @@
 
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.config_entries.kinds import encode_entry, entry_from_json
-from tests.support.catalog import World, check, service, stamp
+from tests.support.catalog import MemoryCatalog, check, service, stamp
 from tests.support.dns import Resolver, caller, texts
 
 RIGHTS = [f'{it} {{ policy = "read" }}' for it in ('service "web"', 'service "edge"', 'node "n1"')]
 
 
 def test_ingress_lookup_returns_healthy_gateways_subject_to_acls():
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     gateways = [service(f"edge-{n}", "edge", kind="ingress-gateway", address=f"10.2.0.{n}") for n in (1, 2)]
     world.register(*gateways, check("down", "edge-2", "critical"))
     listener = {"Port": 8443, "Protocol": "tcp", "Services": [{"Name": "web"}]}

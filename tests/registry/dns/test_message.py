@@ -18,14 +18,14 @@ from hypothesis import strategies as st
 
 from registry.dns import limits, message
 from registry.dns.message import HEADER, Transport
-from tests.support.catalog import World, check, service
+from tests.support.catalog import MemoryCatalog, check, service
 from tests.support.dns import Resolver, rcode, texts
 
 UDP, TCP = Transport.UDP, Transport.TCP
 
 
-def many(count: int) -> World:
-    world = World.set_up()
+def many(count: int) -> MemoryCatalog:
+    world = MemoryCatalog.set_up()
     for at in range(count):
         world.register(service(f"web-{at}", "web", address=f"10.1.{at // 250}.{at % 250 + 1}"))
     return world
@@ -215,7 +215,7 @@ _instances = st.lists(
 def test_arbitrary_catalog_yields_valid_responses(
     instances: list[tuple[str, str, str, list[str], int]], kind: str, transport: Transport
 ) -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     for at, (name, address, status, tags, weight) in enumerate(instances):
         row = service(f"i{at}", name, address=address, tags=tuple(tags), weight_warning=weight)
         world.register(row, check(f"c{at}", f"i{at}", status))

@@ -7,14 +7,14 @@ from registry.acl.caller import Caller
 from registry.acl.rules import parse_rules
 from registry.catalog import snapshot
 from registry.catalog.tables.virtual_addresses import enable_reuse_delay, virtual_address
-from tests.support.catalog import World, check, proxy, service, stamp
+from tests.support.catalog import MemoryCatalog, check, proxy, service, stamp
 from tests.support.dns import Resolver, prepared, rcode, texts
 from tests.support.imports import PEER_ADDRESS, drop_peer, put_import
 
 
 @pytest.fixture
 def world():
-    made = World.set_up()
+    made = MemoryCatalog.set_up()
     made.do(enable_reuse_delay(stamp()))
     made.register(service("orders-1", "orders"), proxy("orders-1", "orders"))
     put_import(made, "west", "orders", tags=("v1",))
@@ -92,7 +92,7 @@ def test_imported_service_virtual_ip_is_local_and_not_reused_immediately(world):
 
 
 def test_existing_imports_get_virtual_addresses_when_enabled():
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     put_import(world, "west", "orders")
     world.do(enable_reuse_delay(stamp()))
     assert virtual_address(world.state, "orders@west") == "240.0.0.1"

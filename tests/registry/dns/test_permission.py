@@ -20,7 +20,7 @@ from registry.dns.message import Transport
 from registry.dns.names import Kind
 from registry.dns.resolver import Denial, DnsResolver
 from registry.identity.errors import TokenUnknown
-from tests.support.catalog import CLUSTER, World, proxy, service, stamp
+from tests.support.catalog import CLUSTER, MemoryCatalog, proxy, service, stamp
 from tests.support.dns import caller, nobody, prepared
 
 NAMES: dict[Kind, tuple[str, ...]] = {
@@ -68,7 +68,7 @@ ALLOWED = {
 
 
 def filled() -> State:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     world.register(service("web-1", "web", tags=("v1",)), service("web-2", "web", address="10.1.0.2"))
     world.register(proxy("web-1", "web"), service("consul", "consul"))
     world.do(prepared("q", {"Service": "web"}))
@@ -86,7 +86,7 @@ def filled() -> State:
 
 def empty() -> State:
     """A cluster with a name, and nothing in it."""
-    world = World()
+    world = MemoryCatalog()
     world.do(init_cluster(stamp(), CLUSTER))
     return world.state
 

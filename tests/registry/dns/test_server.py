@@ -29,7 +29,7 @@ from registry.identity.errors import TokenUnknown
 from registry.limits.guard import Limits
 from registry.limits.refusals import Limit
 from registry.limits.settings import LimitSettings, Mode, RequestRates
-from tests.support.catalog import World, service
+from tests.support.catalog import MemoryCatalog, service
 from tests.support.dns import nobody, rcode, texts
 from tests.support.waiting import until
 from weft.kernel.errors import PortTaken
@@ -39,7 +39,7 @@ DEADLINE_S = 20.0
 
 
 def catalog() -> State:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     world.register(service("web-1", "web"), service("ext", address="db.example.com"))
     for at in range(10):
         some = range(at * 60, at * 60 + 60)

@@ -15,7 +15,7 @@ from registry.catalog.state import State
 from registry.identity.agent_auth import AgentAuthenticator
 from registry.identity.errors import Unauthenticated
 from registry.identity.rotation import root_row
-from tests.support.catalog import CLUSTER, World, set_roots, stamp
+from tests.support.catalog import CLUSTER, MemoryCatalog, set_roots, stamp
 from weft.kernel.spiffe import AgentId, SpiffeId
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
@@ -57,7 +57,7 @@ def shown(
 
 
 def state(*roots: x509.Certificate) -> State:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     rows = [root_row(DOMAIN, root, ()) for root in roots]
     if rows:
         world.do(set_roots(stamp(), rows[:1], 0))
@@ -115,7 +115,7 @@ def test_root_change_applies_to_next_verification() -> None:
     judge = AgentAuthenticator(lambda: found[0], At())
     before = judge.roots_pem()
     judge.authenticate(shown(OWN, OWN_KEY, AGENT))
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     for epoch, root in enumerate((OWN, OTHER)):
         world.do(set_roots(stamp(), [root_row(DOMAIN, root, ())], epoch))
     found[0] = world.state

@@ -18,7 +18,7 @@ from registry.identity.current_secrets import CurrentSecrets
 from registry.identity.join_text import JoinText, ServerJoinText
 from registry.identity.management import ManagementToken, derive_accessor
 from registry.identity.server_proof import ServerProof
-from tests.support.catalog import World, stamp
+from tests.support.catalog import MemoryCatalog, stamp
 from weft.kernel.clock import utc_now
 from weft.kernel.errors import ConfigError
 
@@ -46,7 +46,7 @@ def in_force(held):
 @pytest.mark.invariant("secrets")
 @pytest.mark.parametrize("file", [FIRST.rotating, ONE])
 def test_newer_secrets_in_log_override_stale_file(file):
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     held = server(world, file)
     publish(world, THREE)
     world.state = decode(encode(world.state))
@@ -56,7 +56,7 @@ def test_newer_secrets_in_log_override_stale_file(file):
 
 
 def test_older_secrets_in_log_do_not_override_newer_file():
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     held = server(world, THREE)
     publish(world, ONE)
     assert in_force(held) == (THREE.key, THREE.token)
@@ -64,13 +64,13 @@ def test_older_secrets_in_log_do_not_override_newer_file():
 
 
 def test_persisted_secrets_override_stale_config_file_at_startup():
-    held = server(World.set_up(), THREE, given=ONE)
+    held = server(MemoryCatalog.set_up(), THREE, given=ONE)
     assert in_force(held) == (THREE.key, THREE.token)
     assert held.new_key() is None
 
 
 def test_retired_key_no_longer_authenticates_servers():
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     proof = ServerProof(server(world).keyring, lambda: world.state)
     _, old = proof.metadata()
     publish(world, TWO)
@@ -79,7 +79,7 @@ def test_retired_key_no_longer_authenticates_servers():
 
 
 def test_replicated_secrets_decrypt_only_with_server_root_key():
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     publish(world, TWO)
     other = replace(ClusterSecrets.new("dc1", "", utc_now()), rotating=ONE)
     held = CurrentSecrets(lambda: world.state, Keyring([ONE.key]), None, other)
@@ -88,7 +88,7 @@ def test_replicated_secrets_decrypt_only_with_server_root_key():
 
 
 def test_concurrent_rotations_conflict():
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     before = world.state[SECRETS]
     publish(world, TWO)
     with pytest.raises(Conflict):
@@ -117,7 +117,7 @@ def server_token(world, ttl_ms=60_000):
 
 
 def test_server_join_token_is_single_use_and_not_for_agents():
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     row, text = server_token(world)
     assert ServerJoinText.parse(f"{text}\n", "a file") == text
     assert not row.allows_node("vm1")
@@ -132,7 +132,7 @@ def test_server_join_token_is_single_use_and_not_for_agents():
 
 
 def test_management_token_rotation_deletes_server_join_tokens():
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     publish(world, ONE)
     server_token(world)
     publish(world, TWO)
@@ -140,7 +140,7 @@ def test_management_token_rotation_deletes_server_join_tokens():
 
 
 def test_expired_and_unverifiable_join_tokens_are_not_listed():
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     row, _ = server_token(world)
 
     def listed(keyring, now_ms):

@@ -22,7 +22,7 @@ from registry.identity.signing_key import SigningKey
 from registry.processes.server import Registry
 from registry.processes.settings import ServerSettings
 from registry.replica.writer import Writer
-from tests.support.catalog import CLUSTER, World, read_revocations, set_roots, stamp
+from tests.support.catalog import CLUSTER, MemoryCatalog, read_revocations, set_roots, stamp
 from tests.support.fake_log import Server
 from tests.support.pki import Domain, csr
 from tests.support.registry import Client, mesh, running_registry
@@ -162,7 +162,7 @@ async def test_new_operator_key_reseals_ca_key(tmp_path: Path) -> None:
 
 async def test_legacy_ca_key_file_is_migrated_into_log() -> None:
     """As a data directory from before keys were in the log has it."""
-    world, domain = World.set_up(), Domain(CLUSTER.trust_domain, datetime.now(UTC))
+    world, domain = MemoryCatalog.set_up(), Domain(CLUSTER.trust_domain, datetime.now(UTC))
     row = root_row(CLUSTER.trust_domain, domain.root, ())
     world.do(set_roots(stamp(), [row], 0))
     server, signing = Server(world), SigningKey(operator_key.ephemeral_keyring())

@@ -26,7 +26,7 @@ from registry.catalog.tables.roots import ROOTS, active_root
 from registry.identity.rotation import Rotation
 from registry.identity.signing_key import SigningKey
 from registry.replica.writer import Writer
-from tests.support.catalog import CLUSTER, World, stamp
+from tests.support.catalog import CLUSTER, MemoryCatalog, stamp
 from tests.support.fake_log import Server
 from weft.kernel.errors import WeftError
 from weft.kernel.spiffe import SpiffeId
@@ -56,11 +56,11 @@ class Clock:
 
 
 @dataclass
-class Mesh:
+class LeavesAndBundles:
     """Leaves in use and the bundles that peers may hold: the one in force and the one before."""
 
     clock: Clock
-    world: World = field(default_factory=World.set_up)
+    world: MemoryCatalog = field(default_factory=MemoryCatalog.set_up)
     leaves: list[tuple[list[bytes], datetime]] = field(default_factory=list)
     bundles: list[list[bytes]] = field(default_factory=list)
     serials: "itertools.count[int]" = field(default_factory=lambda: itertools.count(1))
@@ -105,7 +105,7 @@ async def settle(rotation: Rotation) -> None:
 
 async def live(attempts: list[tuple[int, str, int, bool]]) -> None:
     clock = Clock()
-    mesh = Mesh(clock)
+    mesh = LeavesAndBundles(clock)
     servers = [Server(mesh.world) for _ in range(3)]
     drivers = [
         Rotation(server, Writer(server, clock, os.urandom), SigningKey(KEYRING), os.urandom)

@@ -25,7 +25,7 @@ from registry.mesh.dead_ends import RouteCheck
 from registry.mesh.origins import inbound_origins
 from registry.peering.status import export_mismatches
 from sidecar.policy.authorize import Authorizer
-from tests.registry.mesh.clusters import Gateway, Site
+from tests.registry.mesh.cluster_catalogs import ClusterCatalog, Gateway
 from tests.support.catalog import intention, proxy, service, stamp
 from tests.support.released import READ_SNAPSHOTS, SECOND_RELEASE, released_source
 from weft.kernel.peers import qualified, split_source
@@ -45,21 +45,21 @@ def source(rule: str) -> dict:
     return dict(zip(("Name", "Peer", "SamenessGroup"), split_source(key), strict=True)) | SAYS[says]
 
 
-def intend(site: Site, destination: str, *rules: str) -> None:
+def intend(site: ClusterCatalog, destination: str, *rules: str) -> None:
     site.put("service-intentions", destination, Sources=list(map(source, rules)))
 
 
-def group(site: Site, name: str, *peers: str, **more) -> None:
+def group(site: ClusterCatalog, name: str, *peers: str, **more) -> None:
     members = [{"Peer": it} if it else {"Partition": "default"} for it in peers]
     site.put("sameness-group", name, Members=members, **more)
 
 
 @pytest.fixture
-def east() -> Site:
+def east() -> ClusterCatalog:
     """It exports web to west and north. The group a has both, and b has west. Its default is allow."""
-    site = Site("east")
+    site = ClusterCatalog("east")
     for peer in ("west", "north"):
-        site.sync(Site(peer))
+        site.sync(ClusterCatalog(peer))
     group(site, "a", "west", "north")
     group(site, "b", "west")
     consumers = [{"Peer": "west"}, {"Peer": "north"}]
@@ -68,7 +68,7 @@ def east() -> Site:
     return site
 
 
-def verdicts(site: Site, name: str = "cart") -> str:
+def verdicts(site: ClusterCatalog, name: str = "cart") -> str:
     """On calls to web from this cluster, west and north. The sidecar and the registry must agree."""
     inbound, found = site.sidecar().inbound, []
     for peer in ("", "west", "north"):
@@ -131,17 +131,17 @@ def test_sidecar_rules_track_sameness_group_and_export_changes(east):
 
 
 def test_sameness_group_intention_applies_to_member_only_after_peering():
-    east = Site("east")
+    east = ClusterCatalog("east")
     group(east, "a", "west")
     east.export("web", to="west")
     intend(east, "web", "cart@group:a allow")
     assert not east.sidecar().inbound.rules
-    east.sync(Site("west"))
+    east.sync(ClusterCatalog("west"))
     assert verdicts(east) == "allow allow deny"
 
 
 def test_sameness_group_intention_applies_to_local_member_without_peering():
-    site = Site("east")
+    site = ClusterCatalog("east")
     site.world.register(service("out", kind=TERMINATING_GATEWAY), service("pay", address="api.pay.example"))
     site.put("terminating-gateway", "out", Services=[{"Name": "pay"}])
     group(site, "a", "west")
@@ -155,7 +155,7 @@ def test_sameness_group_intention_applies_to_local_member_without_peering():
 
 
 def test_transparent_proxy_infers_upstreams_from_sameness_group_intentions():
-    site = Site("east")
+    site = ClusterCatalog("east")
     site.world.do(enable_reuse_delay(stamp()))
     site.world.register(proxy("web-1", "web", mode="transparent"))
     intend(site, "*", "* deny")
@@ -272,7 +272,7 @@ def test_old_servers_cannot_load_sameness_group_intentions(tmp_path):
         set_intention(stamp(), intention("b@group:a", "web")),
         *(delete_intention(stamp(), it, "web") for it in ("a@group:a", "b@group:a")),
     )
-    site, snapshots = Site("east"), []
+    site, snapshots = ClusterCatalog("east"), []
     for command in commands:
         assert command.version == FeatureLevel.SITES
         site.world.do(command)

@@ -11,14 +11,14 @@ from registry.catalog.tables.intentions import (
 from registry.errors import InvalidCommand
 from registry.intentions.match import check, list_all, match_destination, match_source
 from registry.intentions.precedence import precedence
-from tests.support.catalog import World, intention, stamp
+from tests.support.catalog import MemoryCatalog, intention, stamp
 
 ALL = [("web", "db", True), ("*", "db", False), ("web", "*", False), ("*", "*", True), ("db", "web", True)]
 
 
 @pytest.fixture
-def world() -> World:
-    world = World.set_up()
+def world() -> MemoryCatalog:
+    world = MemoryCatalog.set_up()
     for row in ALL:
         world.do(set_intention(stamp(), intention(*row)))
     return world
@@ -28,7 +28,7 @@ def _pairs(read: object) -> list[str]:
     return [f"{row.source}-{row.destination}" for row in read.rows]  # type: ignore[attr-defined]
 
 
-def test_match_lists_applicable_intentions_by_precedence(world: World) -> None:
+def test_match_lists_applicable_intentions_by_precedence(world: MemoryCatalog) -> None:
     assert _pairs(match_destination(world.state, "db")) == ["web-db", "*-db", "web-*", "*-*"]
     assert _pairs(match_destination(world.state, "other")) == ["web-*", "*-*"]
     assert _pairs(match_destination(world.state, "*")) == ["web-*", "*-*"]
@@ -47,7 +47,7 @@ def test_match_lists_applicable_intentions_by_precedence(world: World) -> None:
     ],
 )
 def test_matching_intention_with_highest_precedence_wins(
-    world: World, source: str, destination: str, allowed: bool, decider: int
+    world: MemoryCatalog, source: str, destination: str, allowed: bool, decider: int
 ) -> None:
     decision = check(world.state, source, destination, default_allow=not allowed).rows
     assert decision.allowed is allowed
@@ -56,12 +56,12 @@ def test_matching_intention_with_highest_precedence_wins(
 
 
 def test_default_policy_applies_when_no_intention_matches() -> None:
-    state = World.set_up().state
+    state = MemoryCatalog.set_up().state
     for default in (True, False):
         assert check(state, "a", "b", default_allow=default).rows == (default, None)
 
 
-def test_intention_change_wakes_only_affected_watches(world: World) -> None:
+def test_intention_change_wakes_only_affected_watches(world: MemoryCatalog) -> None:
     before = {name: match_destination(world.state, name) for name in ("db", "web")}
     touched = world.do(set_intention(stamp(), intention("api", "db")))
     assert touched & set(before["db"].keys)
@@ -73,7 +73,7 @@ def test_intention_change_wakes_only_affected_watches(world: World) -> None:
     assert wildcard & set(before["web"].keys)
 
 
-def test_updated_intention_keeps_id_and_creation_time(world: World) -> None:
+def test_updated_intention_keeps_id_and_creation_time(world: MemoryCatalog) -> None:
     old = read_intention(world.state, "web", "db").rows
     done = world.attempt(set_intention(stamp(time_ms=5_000), intention("web", "db", allow=False)))
     new = read_intention(world.state, "web", "db").rows
@@ -83,7 +83,7 @@ def test_updated_intention_keeps_id_and_creation_time(world: World) -> None:
     assert done.answer.value == old.id
 
 
-def test_delete_advances_index_and_is_idempotent(world: World) -> None:
+def test_delete_advances_index_and_is_idempotent(world: MemoryCatalog) -> None:
     delete = world.attempt(delete_intention(stamp(), "web", "db"))
     assert delete.answer.value == "deleted"
     assert read_intention(world.state, "web", "db").index == world.state.index
@@ -91,7 +91,7 @@ def test_delete_advances_index_and_is_idempotent(world: World) -> None:
     assert (again.answer.code, again.answer.value, again.touched) == (0, "", frozenset())
 
 
-def test_invalid_service_names_are_rejected(world: World) -> None:
+def test_invalid_service_names_are_rejected(world: MemoryCatalog) -> None:
     for source, destination in (("", "db"), ("web", "a/b"), ("w*", "db"), ("web", "x" * 129)):
         with pytest.raises(InvalidCommand):
             world.do(set_intention(stamp(), intention(source, destination)))

@@ -237,7 +237,7 @@ def test_failure_detector_forgets_removed_agents() -> None:
 
 
 @dataclass
-class World:
+class LivenessSimulation:
     """Steps of 0.1 s. Agents behave as `agent_join.keepalive` does, in what counts here."""
 
     seed: int
@@ -328,7 +328,7 @@ class World:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_server_failures_never_cause_live_agents_to_be_marked_failed(seed: int) -> None:
-    world = World(seed)
+    world = LivenessSimulation(seed)
 
     def nobody_else() -> None:
         assert world.silent() <= world.dead, f"seed {seed}, at {world.now:.1f} s"

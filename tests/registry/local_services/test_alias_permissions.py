@@ -21,7 +21,7 @@ from registry.local_services.registrar import Registrar
 from registry.processes.settings import AclSettings
 from tests.registry.local_services.probing import becomes
 from tests.support.acl_registry import bootstrap, make
-from tests.support.catalog import World, check, proxy, service
+from tests.support.catalog import MemoryCatalog, check, proxy, service
 from tests.support.registry import Client, running_registry
 
 RULES = 'service "web" { policy = "write" } service "open" { policy = "read" }'
@@ -44,7 +44,7 @@ def follows(target: str, node: str = "") -> Check:
     ],
 )
 def test_alias_check_target_hidden_by_acls_is_reported_as_missing(target: str, node: str, says: str) -> None:
-    world, may = World.set_up(), Authorizer([parse_rules(RULES)], default_allow=False)
+    world, may = MemoryCatalog.set_up(), Authorizer([parse_rules(RULES)], default_allow=False)
     for on in ("n1", "n2"):
         for name in ("open", "hidden"):
             row = replace(check(name, name, "critical", on=on), output="full")
@@ -56,7 +56,7 @@ def test_alias_check_target_hidden_by_acls_is_reported_as_missing(target: str, n
 
 def test_alias_of_own_or_proxied_service_needs_no_permission() -> None:
     """By their names: the id that a proxy claims to stand for may be another service's."""
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     rows = [service("web"), service("p1", "payments"), proxy("web", "web"), proxy("p1", "web")]
     world.register(*rows)
     for claimed, status in (("web", PASSING), ("p1", CRITICAL)):

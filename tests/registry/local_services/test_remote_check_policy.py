@@ -32,7 +32,7 @@ from tests.registry.local_services.probing import (
     output_of,
     register,
 )
-from tests.support.catalog import World, node, server, service, stamp
+from tests.support.catalog import MemoryCatalog, node, server, service, stamp
 from tests.support.registry import Client
 
 
@@ -55,7 +55,7 @@ def test_remotely_registered_check_reaches_only_registered_addresses(address: st
 
 def test_allowed_hosts_are_service_and_node_addresses() -> None:
     row = Check("n1", "c", "c", service_id="web")
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     world.register(service("web", address="10.0.0.7"))
     assert registered_hosts(world.state, row) == {"10.0.0.7", node("n1").address}
     assert registered_hosts(world.state, replace(row, node="n2")) == frozenset()
@@ -174,7 +174,7 @@ def test_remote_check_address_restriction_requires_feature_level() -> None:
     row = Check("n1", "c", "c", definition=CheckDefinition(tcp="10.0.0.1:1"))
 
     def registered(*levels: int) -> Any:
-        world = World.set_up()
+        world = MemoryCatalog.set_up()
         for n, level in enumerate(levels):
             world.register(replace(server(f"s{n}", level), node=f"s{n}"), on=f"s{n}")
         (bound,) = who.restrict([row], (), world.state)

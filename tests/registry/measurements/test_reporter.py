@@ -18,7 +18,7 @@ from registry.measurements.tally import Edge
 from registry.measurements.verdict import intentions_apply
 from sidecar.control_plane.measurements import LoadMeter
 from sidecar.telemetry.stats import OUTCOME, Direction, Telemetry
-from tests.support.catalog import World, intention, proxy, read_instance, service, stamp
+from tests.support.catalog import MemoryCatalog, intention, proxy, read_instance, service, stamp
 from tests.support.imports import put_import
 from tests.support.tallies import message
 
@@ -26,20 +26,20 @@ V1, V2 = "v1.orders.default.default.dc1", "v2.orders.default.default.dc1"
 SUBSETS = {name: {"Filter": f"Service.Meta.version == {name}"} for name in ("v1", "v2")}
 
 
-def write(world: World, kind: str, **fields: Any) -> None:
+def write(world: MemoryCatalog, kind: str, **fields: Any) -> None:
     body = encode_entry(entry_from_json({"Kind": kind, "Name": "orders", **fields}))
     world.do(set_config_entry(stamp(), body))
 
 
-def registered(world: World, name: str, service_id: str, version: str = "") -> None:
+def registered(world: MemoryCatalog, name: str, service_id: str, version: str = "") -> None:
     meta = {"version": version}
     world.register(service(service_id, name, meta=meta), replace(proxy(service_id, name), meta=meta))
 
 
 @pytest.fixture
-def world() -> World:
+def world() -> MemoryCatalog:
     """web may call orders, whose v2 is on trial."""
-    made = World.set_up()
+    made = MemoryCatalog.set_up()
     registered(made, "web", "web-1")
     registered(made, "orders", "orders-1", "v1")
     registered(made, "orders", "orders-2", "v2")
@@ -52,7 +52,7 @@ def world() -> World:
 class Sidecar:
     """`credential` names its application's instance or itself."""
 
-    def __init__(self, world: World, credential: str, *, default_allow: bool = False) -> None:
+    def __init__(self, world: MemoryCatalog, credential: str, *, default_allow: bool = False) -> None:
         row = read_instance(world.state, f"dc1/n1/{credential}").rows
         assert row is not None
         self._world = world
@@ -75,28 +75,28 @@ class Sidecar:
 
 
 @pytest.mark.parametrize("credential", ["web-1", "web-1-sidecar-proxy"])
-def test_calls_to_canary_service_record_reporting_instance(world: World, credential: str) -> None:
+def test_calls_to_canary_service_record_reporting_instance(world: MemoryCatalog, credential: str) -> None:
     web = Sidecar(world, credential)
     assert web.calls("orders", V2) == Edge(False, "web", "orders", "default", V2, "dc1/n1/web-1")
     assert web.calls("orders", V1) == Edge(False, "web", "orders", "default", V1, "dc1/n1/web-1")
 
 
 @pytest.mark.parametrize("credential", ["orders-2", "orders-2-sidecar-proxy"])
-def test_inbound_calls_are_attributed_to_instance_subset(world: World, credential: str) -> None:
+def test_inbound_calls_are_attributed_to_instance_subset(world: MemoryCatalog, credential: str) -> None:
     assert Sidecar(world, credential).called_by("web") == Edge(
         True, "web", "orders", "", V2, "dc1/n1/orders-2"
     )
     assert Sidecar(world, "orders-1").called_by("web").target == V1
 
 
-def test_subset_attribution_follows_reregistration(world: World) -> None:
+def test_subset_attribution_follows_reregistration(world: MemoryCatalog) -> None:
     sidecar = Sidecar(world, "orders-2")
     assert (sidecar.called_by("web") or Edge(True, "", "")).target == V2
     registered(world, "orders", "orders-2", "v1")
     assert sidecar.called_by("web").target == V1
 
 
-def test_reports_of_calls_denied_by_intentions_are_ignored(world: World) -> None:
+def test_reports_of_calls_denied_by_intentions_are_ignored(world: MemoryCatalog) -> None:
     registered(world, "stranger", "stranger-1")
     stranger = Sidecar(world, "stranger-1")
     assert stranger.calls("orders", V2) is None
@@ -105,7 +105,7 @@ def test_reports_of_calls_denied_by_intentions_are_ignored(world: World) -> None
     assert stranger.calls("orders", V2) is not None, "from now on"
 
 
-def test_intention_check_uses_final_route_target(world: World) -> None:
+def test_intention_check_uses_final_route_target(world: MemoryCatalog) -> None:
     web = Sidecar(world, "web-1")
     assert web.calls("shop", V2) is not None
     assert web.calls("orders", "stock.default.default.dc1") is None
@@ -144,7 +144,7 @@ def test_unauthorized_reports_on_canary_without_instances_are_ignored(world):
     assert Sidecar(world, "stranger-1").is_heard("ordres", "", {503: 5})
 
 
-def test_calls_under_l7_intention_are_counted_if_any_permission_allows(world: World) -> None:
+def test_calls_under_l7_intention_are_counted_if_any_permission_allows(world: MemoryCatalog) -> None:
     def only(action: str) -> None:
         said = {"Action": action, "HTTP": {"PathPrefix": "/"}}
         row = replace(intention("web", "orders"), permissions_json=canonical_json([said]))
@@ -157,27 +157,27 @@ def test_calls_under_l7_intention_are_counted_if_any_permission_allows(world: Wo
     assert web.calls("orders", V2) is not None
 
 
-def test_default_policy_decides_if_calls_without_intention_are_counted(world: World) -> None:
+def test_default_policy_decides_if_calls_without_intention_are_counted(world: MemoryCatalog) -> None:
     assert Sidecar(world, "web-1").calls("stock") is None
     assert Sidecar(world, "web-1", default_allow=True).calls("stock") == Edge(
         False, "web", "stock", "default"
     )
 
 
-def test_calls_from_canary_to_itself_are_not_independent_evidence(world: World) -> None:
+def test_calls_from_canary_to_itself_are_not_independent_evidence(world: MemoryCatalog) -> None:
     world.do(set_intention(stamp(), intention("orders", "orders")))
     itself, other = (Sidecar(world, it).calls("orders", V2) for it in ("orders-2", "orders-1"))
     assert itself is not None and itself.reporter == ""
     assert other is not None and other.reporter == "dc1/n1/orders-1"
 
 
-def test_egress_reports_skip_intention_check(world: World) -> None:
+def test_egress_reports_skip_intention_check(world: MemoryCatalog) -> None:
     assert Sidecar(world, "web-1").calls("egress") is not None
     assert Sidecar(world, "web-1").calls("other") is not None
     assert Sidecar(world, "orders-2").called_by("other") == Edge(True, "other", "orders"), "nobody's word"
 
 
-def test_reporting_instance_is_recorded_while_stop_condition_needs_it(world: World) -> None:
+def test_reporting_instance_is_recorded_while_stop_condition_needs_it(world: MemoryCatalog) -> None:
     fault = canonical_json({"Name": "e", "Abort": {"HTTPStatus": 503}, "EndsAt": "1970-01-01T01:00:00Z"})
     row = Experiment("e", "orders", fault, 10**13, stop_if=("error-rate>5%", "stock p99>1s"))
     registered(world, "orders", "orders-3", "v3")  # of neither side of the canary
@@ -189,7 +189,7 @@ def test_reporting_instance_is_recorded_while_stop_condition_needs_it(world: Wor
     assert Sidecar(world, "orders-3").called_by("web") == Edge(True, "web", "orders")
 
 
-def test_intention_decision_cache_is_bounded(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_intention_decision_cache_is_bounded(world: MemoryCatalog, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "PAIRS_MAX", 10)
     rules = CatalogCache(default_allow=True)
     for number in range(100):
@@ -198,7 +198,7 @@ def test_intention_decision_cache_is_bounded(world: World, monkeypatch: pytest.M
 
 
 @pytest.mark.invariant("peer-names")
-def test_peer_services_are_counted_separately_from_local_ones(world: World) -> None:
+def test_peer_services_are_counted_separately_from_local_ones(world: MemoryCatalog) -> None:
     web, orders = Sidecar(world, "web-1"), Sidecar(world, "orders-2", default_allow=True)
     theirs = "v2.orders.default.default.external.west"
     assert web.calls("orders", theirs) is None
@@ -209,7 +209,7 @@ def test_peer_services_are_counted_separately_from_local_ones(world: World) -> N
     assert orders.called_by("web@east").source == "web@east"
 
 
-def test_service_named_other_is_not_taken_for_the_overflow(world: World) -> None:
+def test_service_named_other_is_not_taken_for_the_overflow(world: MemoryCatalog) -> None:
     assert not intentions_apply(world.state, "other", "orders")
     registered(world, "other", "other-1")
     assert intentions_apply(world.state, "other", "orders") and intentions_apply(world.state, "web", "other")

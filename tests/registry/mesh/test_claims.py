@@ -14,7 +14,7 @@ from registry.levels import FeatureLevel
 from registry.mesh.compile import ALL_FEATURES, ProxyCompiler
 from registry.mesh.matching import jwt_to_pb
 from sidecar.policy.explain import explain_inbound
-from tests.registry.mesh.clusters import KEY, SETTINGS, Site
+from tests.registry.mesh.cluster_catalogs import KEY, SETTINGS, ClusterCatalog
 from tests.sidecar.gateways.jwt_rules import CLAIM_TESTS, CLAIM_VALUES, PROVIDER, bearing, requires
 from tests.support.catalog import stamp
 from tests.support.released import FOURTH_RELEASE, released_source
@@ -39,7 +39,7 @@ def _permitting(*permissions):
 
 
 def site_with(test, place="entry"):
-    site = Site("east")
+    site = ClusterCatalog("east")
     site.put("jwt-provider", "idp", **PROVIDER)
     site.put("service-defaults", "web", Protocol="http")
     site.put("service-intentions", "web", **PLACES[place](requires(test)))

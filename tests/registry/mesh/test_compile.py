@@ -22,7 +22,7 @@ from registry.mesh.compile import ProxyCompiler, Settings, proxy_watch_keys
 from sidecar.policy.compile import compile_snapshot
 from tests.support.catalog import (
     CLUSTER,
-    World,
+    MemoryCatalog,
     check,
     compile_proxy,
     digest,
@@ -47,8 +47,8 @@ ORDERS = Upstream(
 
 
 @pytest.fixture
-def world() -> World:
-    world = World.set_up()
+def world() -> MemoryCatalog:
+    world = MemoryCatalog.set_up()
     world.do(set_roots(stamp(), [root(certificate_der=self_signed())], 0))
     world.register(service("web-1", "web"), proxy("web-1", "web", upstreams=(ORDERS,)))
     for number in (2, 1):
@@ -66,16 +66,16 @@ def world() -> World:
     return world
 
 
-def _compiled(world: World, key: str = KEY) -> dict[str, pb.Resource]:
+def _compiled(world: MemoryCatalog, key: str = KEY) -> dict[str, pb.Resource]:
     return compile_proxy(world.state, key, DENY)
 
 
-def _health(world: World) -> list[tuple[str, bool, int]]:
+def _health(world: MemoryCatalog) -> list[tuple[str, bool, int]]:
     found = _compiled(world)[f"endpoints/{TARGET}"].endpoints.endpoints
     return [(it.service_id, it.healthy, it.weight) for it in found]
 
 
-def test_proxy_compiles_to_expected_resources(world: World) -> None:
+def test_proxy_compiles_to_expected_resources(world: MemoryCatalog) -> None:
     found = _compiled(world)
     assert sorted(found) == [
         f"bundle/{CLUSTER.trust_domain}",
@@ -103,7 +103,7 @@ def test_proxy_compiles_to_expected_resources(world: World) -> None:
     assert (target.balance, target.max_pending_requests) == (pb.Target.BALANCE_ROUND_ROBIN, 7)
 
 
-def test_sidecar_accepts_compiled_resources(world: World) -> None:
+def test_sidecar_accepts_compiled_resources(world: MemoryCatalog) -> None:
     """Both sides of the contract, with an upstream on a socket and a bare application."""
     socket = Upstream("cache", local_bind_socket_path="/run/cache.sock", local_bind_socket_mode="0660")
     world.register(proxy("web-1", "web", upstreams=(ORDERS, socket)))
@@ -122,7 +122,7 @@ def test_dotted_service_name_does_not_collide_with_subset() -> None:
     assert TargetRef("v2.orders", "", "dc1").id != TargetRef("orders", "v2", "dc1").id
 
 
-def test_service_id_and_its_proxy_id_compile_to_same_resources(world: World) -> None:
+def test_service_id_and_its_proxy_id_compile_to_same_resources(world: MemoryCatalog) -> None:
     by_proxy = _compiled(world, f"{KEY}-sidecar-proxy")
     by_application = _compiled(world)
     assert {name: it.version for name, it in by_proxy.items() if name != "proxy"} == {
@@ -132,13 +132,13 @@ def test_service_id_and_its_proxy_id_compile_to_same_resources(world: World) -> 
 
 
 @pytest.mark.parametrize("key", ["dc1/n1/nope", "dc2/n1/web-1", "dc1/n1/bare", "", "/"])
-def test_instance_without_sidecar_raises_not_found(world: World, key: str) -> None:
+def test_instance_without_sidecar_raises_not_found(world: MemoryCatalog, key: str) -> None:
     world.register(service("bare"))
     with pytest.raises(NotFound):
         _compiled(world, key)
 
 
-def test_endpoints_are_in_a_stable_order_with_their_addresses(world: World) -> None:
+def test_endpoints_are_in_a_stable_order_with_their_addresses(world: MemoryCatalog) -> None:
     found = _compiled(world)[f"endpoints/{TARGET}"].endpoints.endpoints
     assert [(it.instance_key, it.address, it.port) for it in found] == [
         ("dc1/n1/orders-1-sidecar-proxy", "10.0.0.1", 21000),
@@ -147,7 +147,7 @@ def test_endpoints_are_in_a_stable_order_with_their_addresses(world: World) -> N
 
 
 @pytest.mark.invariant("ejection")
-def test_a_dead_application_behind_a_live_sidecar_is_unhealthy(world: World) -> None:
+def test_a_dead_application_behind_a_live_sidecar_is_unhealthy(world: MemoryCatalog) -> None:
     assert _health(world) == [("orders-1", True, 1), ("orders-2", True, 1)]
     world.do(update_check(stamp(), "n1", "app1", "critical", "refused"))
     assert _health(world) == [("orders-1", False, 1), ("orders-2", True, 1)]
@@ -162,7 +162,9 @@ def test_a_dead_application_behind_a_live_sidecar_is_unhealthy(world: World) -> 
         (check("own", "orders-2", "warning", on="n2"), True),
     ],
 )
-def test_health_is_the_worst_of_node_proxy_and_application(world: World, row: object, healthy: bool) -> None:
+def test_health_is_the_worst_of_node_proxy_and_application(
+    world: MemoryCatalog, row: object, healthy: bool
+) -> None:
     world.register(row, on="n2")  # type: ignore[arg-type]
     assert _health(world) == [("orders-1", True, 1), ("orders-2", healthy, 1)]
 
@@ -175,7 +177,7 @@ def test_health_is_the_worst_of_node_proxy_and_application(world: World, row: ob
         check(SERVICE_MAINTENANCE + "orders-2-sidecar-proxy", "orders-2-sidecar-proxy", "critical", on="n2"),
     ],
 )
-def test_instance_in_maintenance_is_omitted_from_endpoints(world: World, row: Check) -> None:
+def test_instance_in_maintenance_is_omitted_from_endpoints(world: MemoryCatalog, row: Check) -> None:
     """Not listed as unhealthy: callers then let open streams end, and never fall back to it."""
     world.register(row, on="n2")
     assert _health(world) == [("orders-1", True, 1)]
@@ -183,7 +185,7 @@ def test_instance_in_maintenance_is_omitted_from_endpoints(world: World, row: Ch
     assert _health(world) == [("orders-1", True, 1), ("orders-2", True, 1)]
 
 
-def test_maintenance_sets_proxy_draining_flag(world: World) -> None:
+def test_maintenance_sets_proxy_draining_flag(world: MemoryCatalog) -> None:
     own = "web-1-sidecar-proxy"
     assert not _compiled(world)["proxy"].proxy.draining
     world.register(check(SERVICE_MAINTENANCE + own, own, "critical"))
@@ -193,7 +195,7 @@ def test_maintenance_sets_proxy_draining_flag(world: World) -> None:
     assert not _compiled(world)["proxy"].proxy.draining
 
 
-def test_warning_status_uses_warning_weight(world: World) -> None:
+def test_warning_status_uses_warning_weight(world: MemoryCatalog) -> None:
     sidecar = replace(proxy("orders-2", "orders", "n2"), weight_passing=9, weight_warning=0)
     world.register(sidecar, on="n2")
     assert _health(world)[1] == ("orders-2", True, 9)
@@ -201,7 +203,7 @@ def test_warning_status_uses_warning_weight(world: World) -> None:
     assert _health(world)[1] == ("orders-2", False, 0)
 
 
-def test_intentions_are_ordered_by_precedence_and_include_default(world: World) -> None:
+def test_intentions_are_ordered_by_precedence_and_include_default(world: MemoryCatalog) -> None:
     for source, destination, allow in (
         ("*", "*", True),
         ("api", "web", False),
@@ -221,7 +223,7 @@ def test_intentions_are_ordered_by_precedence_and_include_default(world: World) 
 
 
 @pytest.mark.invariant("revocation")
-def test_revoked_leaves_reach_every_proxy(world: World) -> None:
+def test_revoked_leaves_reach_every_proxy(world: MemoryCatalog) -> None:
     world.do(mint_credential(stamp(), "dc1/n1/orders-1", digest("s")))
     world.do(record_leaf(stamp(), "dc1/n1/orders-1", digest("s"), 0xABCD, 5_500))
     world.do(deregister_services(stamp(), "n1", ["orders-1"]))
@@ -232,7 +234,7 @@ def test_revoked_leaves_reach_every_proxy(world: World) -> None:
         )  # fmt: skip
 
 
-def test_proxy_with_hostname_address_binds_all_interfaces(world: World) -> None:
+def test_proxy_with_hostname_address_binds_all_interfaces(world: MemoryCatalog) -> None:
     world.do(register(stamp(), node(address="host.example")))
     assert _compiled(world)["proxy"].proxy.public_address == "0.0.0.0"
     bound = proxy("web-1", "web", config_json=b'{"bind_address":"127.0.0.7","bind_port":4000}')
@@ -241,7 +243,7 @@ def test_proxy_with_hostname_address_binds_all_interfaces(world: World) -> None:
     assert (proxied.public_address, proxied.public_port) == ("127.0.0.7", 4000)
 
 
-def test_resource_version_depends_only_on_content(world: World) -> None:
+def test_resource_version_depends_only_on_content(world: MemoryCatalog) -> None:
     before = {name: it.version for name, it in _compiled(world).items()}
     world.do(update_check(stamp(), "n1", "app1", "critical", ""))
     changed = {name: it.version for name, it in _compiled(world).items()}
@@ -296,11 +298,11 @@ _steps = st.one_of(
 )
 
 
-def _app_port(world: World) -> int:
+def _app_port(world: MemoryCatalog) -> int:
     return _compiled(world)["proxy"].proxy.app_port
 
 
-def test_sidecar_local_service_port_defaults_to_instance_port(world: World) -> None:
+def test_sidecar_local_service_port_defaults_to_instance_port(world: MemoryCatalog) -> None:
     row = proxy("web-1", "web")
     assert row.proxy is not None
     silent = replace(row, proxy=replace(row.proxy, local_port=0))
@@ -317,7 +319,7 @@ def test_sidecar_local_service_port_defaults_to_instance_port(world: World) -> N
     assert _app_port(world) == 0
 
 
-def _versions(world: World, key: str) -> dict[str, str] | None:
+def _versions(world: MemoryCatalog, key: str) -> dict[str, str] | None:
     try:
         return {name: it.version for name, it in _compiled(world, key).items()}
     except NotFound:
@@ -329,7 +331,7 @@ def _versions(world: World, key: str) -> dict[str, str] | None:
 @pytest.mark.system
 def test_proxy_config_changes_only_when_a_watched_dependency_changes(steps: list[Command]) -> None:
     """So that a proxy none of whose keys moved need not be compiled again."""
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     world.do(set_roots(stamp(), [root()], 0))
     for it in ("web-1", "orders-1"):
         world.register(service(it, it[:-2]), proxy(it, it[:-2], upstreams=(Upstream("orders", 1),)))
@@ -338,7 +340,7 @@ def test_proxy_config_changes_only_when_a_watched_dependency_changes(steps: list
         for key in (KEY, f"{KEY}-sidecar-proxy"):
             before, keys = _versions(world, key), proxy_watch_keys(world.state, key)
             assert lasting.watch_keys(world.state, key) == keys  # with what it has kept
-            trial = World(world.state)
+            trial = MemoryCatalog(world.state)
             touched = trial.attempt(step).touched
             if not touched & keys:
                 assert _versions(trial, key) == before
@@ -347,7 +349,7 @@ def test_proxy_config_changes_only_when_a_watched_dependency_changes(steps: list
 
 
 def test_shared_resources_are_compiled_once() -> None:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     world.do(set_roots(stamp(), [root()], 0))
     for it in ("web-1", "web-2"):
         world.register(service(it, "web"), proxy(it, "web", upstreams=(Upstream("orders", 1),)))
@@ -375,7 +377,7 @@ def test_shared_resources_are_compiled_once() -> None:
 @given(st.lists(_steps, max_size=15))
 @pytest.mark.system
 def test_cached_compile_equals_fresh_compile(steps: list[Command]) -> None:
-    world, compiler = World.set_up(), ProxyCompiler(DENY)
+    world, compiler = MemoryCatalog.set_up(), ProxyCompiler(DENY)
     world.do(set_roots(stamp(), [root()], 0))
     for it in ("web-1", "orders-1"):
         world.register(service(it, it[:-2]), proxy(it, it[:-2], upstreams=(Upstream("orders", 1),)))

@@ -13,7 +13,7 @@ from registry.catalog.tables.services import Upstream, watch_connect
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.mesh.compile import ProxyCompiler, Settings, proxy_watch_keys
 from sidecar.policy.compile import compile_snapshot
-from tests.support.catalog import CLUSTER, World, intention, proxy, stamp
+from tests.support.catalog import CLUSTER, MemoryCatalog, intention, proxy, stamp
 from tests.support.proxy_world import KEY, ORDERS, add_instance, compiled, put, world
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
@@ -29,7 +29,7 @@ def instances(found: dict[str, pb.Resource], target: str) -> list[str]:
     return [row.service_id for row in rows]
 
 
-def test_canary_splitter_steps_compile_to_route_weights(world: World) -> None:
+def test_canary_splitter_steps_compile_to_route_weights(world: MemoryCatalog) -> None:
     put(
         world, "service-resolver", "orders",
         DefaultSubset="v1",
@@ -55,7 +55,7 @@ def test_canary_splitter_steps_compile_to_route_weights(world: World) -> None:
     assert splits(compiled(world)["upstream/orders"].upstream.routes[0]) == [(10_000, "v2.orders")]
 
 
-def test_router_compiles_retries_mirrors_and_header_edits(world: World) -> None:
+def test_router_compiles_retries_mirrors_and_header_edits(world: MemoryCatalog) -> None:
     put(
         world, "service-router", "orders",
         Routes=[
@@ -110,7 +110,7 @@ def test_router_compiles_retries_mirrors_and_header_edits(world: World) -> None:
     assert (last.name, last.HasField("match"), last.HasField("retry")) == ("default", False, False)
 
 
-def test_nested_splitters_are_flattened_with_merged_header_edits(world: World) -> None:
+def test_nested_splitters_are_flattened_with_merged_header_edits(world: MemoryCatalog) -> None:
     outer = {"Weight": 33.33, "RequestHeaders": {"Set": {"side": "a", "outer": "1"}}, "Service": "audit"}
     inner = [{"Weight": 50, "RequestHeaders": {"Set": {"side": "b"}}}, {"Weight": 50, "Service": "web"}]
     put(world, "service-splitter", "orders", Splits=[outer, {"Weight": 66.67}])
@@ -121,7 +121,7 @@ def test_nested_splitters_are_flattened_with_merged_header_edits(world: World) -
     assert sum(it.weight for it in route.splits) == 10_000
 
 
-def test_failover_targets_keep_order_and_remote_datacenter_has_no_endpoints(world: World) -> None:
+def test_failover_targets_keep_order_and_remote_datacenter_has_no_endpoints(world: MemoryCatalog) -> None:
     put(
         world, "service-resolver", "orders",
         Failover={"*": {"Targets": [{"Service": "audit"}, {"Datacenter": "dc2"}]}},
@@ -135,14 +135,14 @@ def test_failover_targets_keep_order_and_remote_datacenter_has_no_endpoints(worl
     assert found["target/orders.default.default.dc2"].target.datacenter == "dc2"
 
 
-def test_only_passing_treats_warning_as_unhealthy(world: World) -> None:
+def test_only_passing_treats_warning_as_unhealthy(world: MemoryCatalog) -> None:
     put(world, "service-resolver", "orders", DefaultSubset="ok", Subsets={"ok": {"OnlyPassing": True}})
     world.do(update_check(stamp(), "orders1", "app-orders-1", "warning", ""))
     rows = compiled(world)["endpoints/ok.orders.default.default.dc1"].endpoints.endpoints
     assert [row.healthy for row in rows] == [False, True, True]
 
 
-def test_more_specific_upstream_config_overrides_defaults(world: World) -> None:
+def test_more_specific_upstream_config_overrides_defaults(world: MemoryCatalog) -> None:
     put(
         world,
         "proxy-defaults",
@@ -186,7 +186,7 @@ def test_more_specific_upstream_config_overrides_defaults(world: World) -> None:
     assert (other.connect_timeout_ms, other.max_pending_requests, other.max_connections) == (100, 1, 9)
 
 
-def test_inbound_rules_reach_the_proxies_of_their_service_only(world: World) -> None:
+def test_inbound_rules_reach_the_proxies_of_their_service_only(world: MemoryCatalog) -> None:
     put(world, "service-defaults", "web", Protocol="http", MaxInboundConnections=5, LocalRequestTimeoutMs=900)
     put(
         world,
@@ -225,7 +225,7 @@ def test_inbound_rules_reach_the_proxies_of_their_service_only(world: World) -> 
     assert (len(other.faults), other.normalization.merge_slashes) == (0, True)
 
 
-def test_jwt_requirements_include_their_providers(world: World) -> None:
+def test_jwt_requirements_include_their_providers(world: MemoryCatalog) -> None:
     put(world, "jwt-provider", "okta", Issuer="i", JSONWebKeySet={"Remote": {"URI": "https://a.example/k"}})
     put(world, "jwt-provider", "other", JSONWebKeySet={"Remote": {"URI": "https://b.example/k"}})
     put(
@@ -254,7 +254,7 @@ def test_jwt_requirements_include_their_providers(world: World) -> None:
     assert snapshot.inbound.admission.jwt[0].provider == "okta"
 
 
-def test_jwt_is_required_even_when_no_intention_matches(world: World) -> None:
+def test_jwt_is_required_even_when_no_intention_matches(world: MemoryCatalog) -> None:
     """By the service's own entry, or else by the one for all services."""
     for name in ("narrow", "wide"):
         put(
@@ -271,7 +271,7 @@ def test_jwt_is_required_even_when_no_intention_matches(world: World) -> None:
         assert f"jwt-provider/{provider}" in found
 
 
-def test_egress_config_uses_global_or_per_proxy_port(world: World) -> None:
+def test_egress_config_uses_global_or_per_proxy_port(world: MemoryCatalog) -> None:
     put(
         world,
         "egress",
@@ -289,7 +289,7 @@ def test_egress_config_uses_global_or_per_proxy_port(world: World) -> None:
     assert compiled(world)["egress"].egress.bind_port == 9100
 
 
-def test_egress_rule_is_sent_only_to_proxies_of_its_source_services(world: World) -> None:
+def test_egress_rule_is_sent_only_to_proxies_of_its_source_services(world: MemoryCatalog) -> None:
     def rules(*sources: str) -> list[str]:
         paying = {"Name": "pay", "Hosts": ["pay.example"], "Sources": list(sources)}
         put(world, "egress", "global", BindPort=9000, Rules=[{"Name": "all", "Hosts": ["a.example"]}, paying])
@@ -299,7 +299,7 @@ def test_egress_rule_is_sent_only_to_proxies_of_its_source_services(world: World
     assert rules("billing", "web") == rules() == ["all", "pay"]
 
 
-def test_protocol_is_unspecified_unless_declared(world: World) -> None:
+def test_protocol_is_unspecified_unless_declared(world: MemoryCatalog) -> None:
     assert compiled(world)["upstream/audit"].upstream.protocol == pb.PROTOCOL_UNSPECIFIED
     put(world, "service-defaults", "audit", Protocol="tcp")
     put(world, "proxy-defaults", "global", Config={"protocol": "http2"})
@@ -309,7 +309,7 @@ def test_protocol_is_unspecified_unless_declared(world: World) -> None:
     assert found["proxy"].proxy.app_protocol == pb.PROTOCOL_HTTP2
 
 
-def test_endpoints_carry_instance_locality(world: World) -> None:
+def test_endpoints_carry_instance_locality(world: MemoryCatalog) -> None:
     add_instance(world, "audit", 5, locality_json=b'{"Region":"eu","Zone":"a"}')
     rows = compiled(world)["endpoints/audit.default.default.dc1"].endpoints.endpoints
     assert [row.locality.zone for row in rows] == ["", "a"]
@@ -331,7 +331,7 @@ CHANGES: list[tuple[str, dict[str, Any], bool]] = [
 
 @pytest.mark.parametrize(("entry", "fields", "is_read"), CHANGES)
 def test_config_entry_change_wakes_only_affected_proxies(
-    world: World, entry: str, fields: dict[str, Any], is_read: bool
+    world: MemoryCatalog, entry: str, fields: dict[str, Any], is_read: bool
 ) -> None:
     before, keys = compiled(world), proxy_watch_keys(world.state, KEY)
     kind, name = entry.split("/")
@@ -345,7 +345,7 @@ def test_config_entry_change_wakes_only_affected_proxies(
         }
 
 
-def test_proxy_watch_keys_are_updated_when_discovery_chain_changes(world: World) -> None:
+def test_proxy_watch_keys_are_updated_when_discovery_chain_changes(world: MemoryCatalog) -> None:
     lasting = ProxyCompiler(Settings(False))
     assert watch_connect("billing") not in lasting.watch_keys(world.state, KEY)
     put(world, "service-resolver", "orders", Redirect={"Service": "billing"})
@@ -355,7 +355,7 @@ def test_proxy_watch_keys_are_updated_when_discovery_chain_changes(world: World)
     assert watch_connect("orders") not in keys
 
 
-def test_dotted_service_name_does_not_collide_with_subset(world: World) -> None:
+def test_dotted_service_name_does_not_collide_with_subset(world: MemoryCatalog) -> None:
     world.register(proxy("web-1", "web", upstreams=(Upstream("v2.orders", 9000), ORDERS)))
     put(world, "service-resolver", "orders", DefaultSubset="v2", Subsets={"v2": {}})
     found = compiled(world)
@@ -367,7 +367,7 @@ def test_dotted_service_name_does_not_collide_with_subset(world: World) -> None:
 
 
 @pytest.mark.parametrize("minimum", [0, 2048])
-def test_minimum_ring_size_is_clamped_to_maximum(world: World, minimum: int) -> None:
+def test_minimum_ring_size_is_clamped_to_maximum(world: MemoryCatalog, minimum: int) -> None:
     ring = {"MinimumRingSize": minimum, "MaximumRingSize": 512}
     put(world, "service-resolver", "orders", LoadBalancer={"Policy": "ring_hash", "RingHashConfig": ring})
     assert compiled(world)["target/orders.default.default.dc1"].target.ring_size_min == 512

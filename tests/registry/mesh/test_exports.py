@@ -13,13 +13,22 @@ from registry.mesh.exports import export_problems, export_service, exported_name
 from registry.mesh.import_rules import ENDPOINTS_MAX, validate_import
 from sidecar.policy.compile import compile_snapshot
 from sidecar.policy.routing import RouteRule
-from tests.registry.mesh.clusters import HOME, KEY, SETTINGS, SUBSETS, Site, joined, route, shares
+from tests.registry.mesh.cluster_catalogs import (
+    HOME,
+    KEY,
+    SETTINGS,
+    SUBSETS,
+    ClusterCatalog,
+    joined,
+    route,
+    shares,
+)
 from tests.support.catalog import CLUSTER, check, compile_proxy, service
 from weft.kernel.peers import instance_sni
 from weft.pb.peering.v1.exports_pb2 import ExportedService
 
 
-def exported(site: Site, name: str = "orders") -> ExportedService:
+def exported(site: ClusterCatalog, name: str = "orders") -> ExportedService:
     return export_service(site.world.state, "east", name).rows
 
 
@@ -72,7 +81,7 @@ def test_export_tracks_health_and_leaks_no_private_data() -> None:
 
 
 def test_sameness_group_consumer_expands_to_members() -> None:
-    west = Site("west")
+    west = ClusterCatalog("west")
     west.put(
         "exported-services", "default", Services=[{"Name": "web", "Consumers": [{"SamenessGroup": "g"}]}]
     )

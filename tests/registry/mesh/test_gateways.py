@@ -10,7 +10,7 @@ from registry.catalog.tables.roots import ROOTS
 from registry.catalog.tables.services import TERMINATING_GATEWAY
 from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.kinds import entry_from_json
-from tests.registry.mesh.clusters import SUBSETS, WEST, Gateway, Site, fall_sick, joined
+from tests.registry.mesh.cluster_catalogs import SUBSETS, WEST, ClusterCatalog, Gateway, fall_sick, joined
 from tests.support.catalog import check, proxy, root, service
 from tests.support.pki import csr
 from tests.support.proxy_world import add_instance
@@ -122,7 +122,7 @@ async def test_a_mesh_gateway_gets_no_leaf():
 @pytest.fixture
 def site():
     """web's calls to orders lead to pay, which is outside."""
-    site = Site("east")
+    site = ClusterCatalog("east")
     site.world.register(service("out", kind=TERMINATING_GATEWAY), service("pay", address="api.pay.example"))
     site.put("service-resolver", Redirect={"Service": "pay"})
     site.sidecar()

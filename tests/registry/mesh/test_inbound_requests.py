@@ -12,7 +12,7 @@ from registry.mesh.compile import ALL_FEATURES
 from registry.mesh.targets import NEVER
 from registry.xds.names import CLUSTER
 from registry.xds.planes import XDS_FEATURES, Plane
-from tests.registry.mesh.clusters import Gateway, Site
+from tests.registry.mesh.cluster_catalogs import ClusterCatalog, Gateway
 from tests.support.catalog import service, stamp
 from tests.support.xds_resources import xds
 from weft.kernel.peers import REQUEST_LIMIT, SHEDDING
@@ -22,8 +22,8 @@ LIMITS = [{"MaxInboundRequests": 4}, {"Ports": [{"Name": "admin", "MaxInboundReq
 TCP = "has no effect on TCP; use MaxInboundConnections"
 
 
-def site_with_ports() -> Site:
-    site = Site("east")
+def site_with_ports() -> ClusterCatalog:
+    site = ClusterCatalog("east")
     site.world.register(service("web-1", "web", port=8080, ports=PORTS))
     return site
 
@@ -79,7 +79,7 @@ def test_envoy_and_grpc_report_the_setting_and_get_no_circuit_breaker(plane, sai
 
 @pytest.mark.parametrize("features", [XDS_FEATURES, ALL_FEATURES - {SHEDDING}])
 def test_caller_that_would_eject_for_shed_calls_ejects_only_if_its_entry_says_so(features):
-    site = Site("east")
+    site = ClusterCatalog("east")
 
     def failures(features):
         targets = site.sidecar(features).targets.values()
@@ -96,7 +96,7 @@ def test_caller_that_would_eject_for_shed_calls_ejects_only_if_its_entry_says_so
 
 @pytest.mark.invariant("settings")
 def test_write_warns_of_a_request_limit_that_no_port_uses():
-    site = Site("east")
+    site = ClusterCatalog("east")
     assert ignored(site, MaxInboundRequests=4) == {}
     assert ignored(site, MaxInboundRequests=4, Protocol="tcp") == {"MaxInboundRequests": TCP}
     site = site_with_ports()
@@ -110,7 +110,7 @@ def test_write_warns_of_a_request_limit_that_no_port_uses():
 
 @pytest.mark.invariant("settings")
 def test_egress_gateway_gets_no_request_limit_and_the_write_warns():
-    site = Site("east")
+    site = ClusterCatalog("east")
     site.world.register(service("out", kind="terminating-gateway"), service("db", port=8080, ports=PORTS))
     site.put("terminating-gateway", "out", Services=[{"Name": "db"}])
     assert ignored(site, "db", **LIMITS[0], **LIMITS[1]) == {

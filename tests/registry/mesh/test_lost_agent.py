@@ -14,7 +14,7 @@ from registry.mesh.absence import WHILE_AWAY
 from registry.mesh.endpoints import endpoint_health, endpoints
 from registry.mesh.gateways.egress_links import external_endpoints
 from registry.observe.canaries import _serves_unchecked, has_instances
-from tests.registry.mesh.clusters import HOME, WEST, Gateway, Site, joined
+from tests.registry.mesh.cluster_catalogs import HOME, WEST, ClusterCatalog, Gateway, joined
 from tests.support.catalog import check
 
 LOST = check(NODE_ALIVE_ID, "", "critical")
@@ -46,7 +46,7 @@ def verdict(it):
     ],
 )
 def test_only_the_agents_absence_makes_an_endpoint_unknown(checks, usually, only_passing):
-    world = Site("east").world
+    world = ClusterCatalog("east").world
     fail(world, 1, *checks)
     assert verdict(endpoints(world.state, "orders").endpoints[0]) == usually
     assert verdict(endpoints(world.state, "orders", Subset(only_passing=True)).endpoints[0]) == only_passing
@@ -54,7 +54,7 @@ def test_only_the_agents_absence_makes_an_endpoint_unknown(checks, usually, only
 
 
 def test_egress_gateway_uses_an_unknown_external_instance_only_as_the_last_resort():
-    world = (site := Site("east")).world
+    world = (site := ClusterCatalog("east")).world
 
     def healthy():
         return [it.service_id for it in external_endpoints(world.state, "orders", "") if it.healthy]
@@ -68,7 +68,7 @@ def test_egress_gateway_uses_an_unknown_external_instance_only_as_the_last_resor
 
 
 def test_maintenance_excludes_an_instance_whose_agent_is_lost():
-    world = Site("east").world
+    world = ClusterCatalog("east").world
     fail(world, 1, LOST, check(NODE_MAINTENANCE, "", "critical"))
     assert [it.service_id for it in endpoints(world.state, "orders").endpoints] == ["orders-2"]
 
@@ -115,7 +115,7 @@ def test_alias_check_passes_on_only_its_own_agents_absence(node, others, is_unkn
 
 @pytest.mark.parametrize("good_calls", [0, 1])
 def test_canary_counts_an_unknown_version_as_up_only_while_it_serves(good_calls):
-    world, version, meter = Site("east").world, Version("orders", Subset(), HOME), Mock()
+    world, version, meter = ClusterCatalog("east").world, Version("orders", Subset(), HOME), Mock()
     lose_both(world)
     meter.recent().reconcile().failures.good = good_calls
     assert not has_instances(world.state, version)

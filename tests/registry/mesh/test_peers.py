@@ -20,7 +20,7 @@ from registry.mesh import outbound, peer_trust
 from registry.mesh.compile import ProxyCompiler
 from registry.mesh.view import build_view
 from sidecar.policy.authorize import Authorizer
-from tests.registry.mesh.clusters import (
+from tests.registry.mesh.cluster_catalogs import (
     HOME,
     NORTH,
     ROOT,
@@ -28,7 +28,7 @@ from tests.registry.mesh.clusters import (
     SUBSETS,
     UPSTREAMS,
     WEST,
-    Site,
+    ClusterCatalog,
     joined,
     route,
     shares,
@@ -43,7 +43,7 @@ OLD: frozenset[str] = frozenset()
 TO_WEST = {"*": {"Targets": [{"Peer": "west"}]}}
 
 
-def allows(site: Site, other: Site, name: str) -> bool:
+def allows(site: ClusterCatalog, other: ClusterCatalog, name: str) -> bool:
     inbound = site.sidecar().inbound
     return (
         Authorizer(inbound.rules, inbound.default_allow).decide(SpiffeId(other.domain, "dc1", name)).allowed
@@ -101,7 +101,7 @@ def test_peer_revocations_and_leaf_age_limit_reach_sidecar(monkeypatch: pytest.M
 
 
 def test_peer_upstream_tracks_peering_creation_and_deletion() -> None:
-    east, west = Site("east"), Site("west")
+    east, west = ClusterCatalog("east"), ClusterCatalog("west")
     assert east.sidecar().targets[WEST].instances == ()
     assert "no peering west" in east.trouble()
     east.sync(west)
@@ -122,7 +122,7 @@ def test_peer_upstream_tracks_peering_creation_and_deletion() -> None:
     assert list(east.sidecar().bundles) == [east.domain]
 
 
-def with_canary() -> Site:
+def with_canary() -> ClusterCatalog:
     east, west = joined()
     west.put("service-resolver", Subsets=SUBSETS, LoadBalancer={"Policy": "random"})
     west.put(
@@ -252,9 +252,9 @@ def test_gateway_mode_of_registration_overrides_service_defaults() -> None:
 MEMBERS = [{"Peer": "west"}, {"Peer": "north"}]
 
 
-def with_group() -> Site:
-    east = Site("east")
-    for site, round_trip_ms in ((Site("west"), 80), (Site("north"), 10)):
+def with_group() -> ClusterCatalog:
+    east = ClusterCatalog("east")
+    for site, round_trip_ms in ((ClusterCatalog("west"), 80), (ClusterCatalog("north"), 10)):
         site.export("orders")
         site.put("sameness-group", "shops", Members=[{"Peer": "east"}])
         east.sync(site, round_trip_ms)
@@ -305,7 +305,7 @@ def command(kind: str, **fields: Any) -> Any:
 
 
 def test_only_one_sameness_group_can_be_default_for_failover() -> None:
-    east = Site("east")
+    east = ClusterCatalog("east")
     east.put("sameness-group", "shops", Members=MEMBERS, DefaultForFailover=True)
     with pytest.raises(InvalidCommand, match='"shops" is the default already'):
         dry_run(east.world.state, command("sameness-group", Members=MEMBERS, DefaultForFailover=True))

@@ -5,16 +5,16 @@ import pytest
 from registry.catalog.cross_table.registrations import register
 from registry.catalog.tables.nodes import NODES
 from registry.mesh.compile import ProxyCompiler, Settings
-from tests.support.catalog import World, proxy, service, stamp
+from tests.support.catalog import MemoryCatalog, proxy, service, stamp
 from tests.support.proxy_world import KEY
 from tests.support.proxy_world import world as world
 
 
-def zone(world: World, compiler: ProxyCompiler, key: str = KEY) -> str:
+def zone(world: MemoryCatalog, compiler: ProxyCompiler, key: str = KEY) -> str:
     return compiler.resources(world.state, key)["proxy"].proxy.locality.zone
 
 
-def test_proxy_claiming_foreign_instance_does_not_get_its_locality(world: World) -> None:
+def test_proxy_claiming_foreign_instance_does_not_get_its_locality(world: MemoryCatalog) -> None:
     world.register(
         service("db-1", "db", locality_json=b'{"Region":"eu","Zone":"secret"}'), proxy("db-1", "thief")
     )
@@ -23,7 +23,7 @@ def test_proxy_claiming_foreign_instance_does_not_get_its_locality(world: World)
 
 
 @pytest.mark.invariant("caches")
-def test_application_locality_change_reaches_proxy(world: World) -> None:
+def test_application_locality_change_reaches_proxy(world: MemoryCatalog) -> None:
     """Though nothing of the proxy has changed."""
     compiler = ProxyCompiler(Settings(default_allow=False))
     assert zone(world, compiler) == ""

@@ -10,7 +10,7 @@ from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.kinds import decode_entry, encode_entry, entry_from_json
 from registry.levels import FeatureLevel
 from sidecar.config.ingress import ClientTimeouts
-from tests.registry.mesh.clusters import HOME, Gateway, Site
+from tests.registry.mesh.cluster_catalogs import HOME, ClusterCatalog, Gateway
 from tests.support.catalog import service, stamp
 from tests.support.ingress import gateway, listener, route, rule
 
@@ -31,7 +31,7 @@ def defaults(**fields):
 
 
 def test_service_defaults_stream_settings_reach_sidecar_config():
-    site = Site("east")
+    site = ClusterCatalog("east")
 
     def settings():
         found = site.sidecar()
@@ -57,7 +57,7 @@ def test_stream_setting_below_minimum_is_rejected(said):
 
 @pytest.mark.parametrize("kind", ["ingress-gateway", "api-gateway"])
 def test_a_listener_overrides_the_client_timeouts_of_its_gateway(kind):
-    site = Site("east")
+    site = ClusterCatalog("east")
     site.world.register(service("edge", kind=kind))
     edge = Gateway(site, "edge")
 
@@ -78,7 +78,7 @@ def test_listeners_sharing_port_must_have_same_client_timeouts():
 
 
 def test_keep_slashes_setting_reaches_ingress_gateway_config():
-    site = Site("east")
+    site = ClusterCatalog("east")
     site.world.register(service("edge", kind="ingress-gateway"))
     site.put("ingress-gateway", "edge", Listeners=[port(80)])
     edge = Gateway(site, "edge")

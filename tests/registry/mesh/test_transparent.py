@@ -14,8 +14,8 @@ from registry.local_services.errors import InvalidDefinition
 from registry.local_services.service_definition import NodeRef, parse_service
 from registry.mesh import transparent
 from registry.mesh.compile import ALL_FEATURES
-from tests.registry.mesh.clusters import Site, joined
-from tests.support.catalog import World, intention, node, proxy, stamp
+from tests.registry.mesh.cluster_catalogs import ClusterCatalog, joined
+from tests.support.catalog import MemoryCatalog, intention, node, proxy, stamp
 
 
 def web(*upstreams, **settings):
@@ -29,7 +29,7 @@ def intend(site, source, destination, allow=True):
 
 @pytest.fixture
 def site():
-    made = Site("east")
+    made = ClusterCatalog("east")
     made.world.do(enable_reuse_delay(stamp()))
     made.world.register(web())
     return made
@@ -103,7 +103,7 @@ def test_egress_proxy_is_disabled_when_transparent_port_conflicts(site):
 
 
 def test_older_command_version_still_rejects_transparent_mode():
-    world, command = World.set_up(), register(stamp(), node(), [web()])
+    world, command = MemoryCatalog.set_up(), register(stamp(), node(), [web()])
     world.do(enable_reuse_delay(stamp()))
     assert command.version == FeatureLevel.TRANSPARENT
     command.version -= 1
@@ -129,7 +129,7 @@ def test_older_command_version_still_rejects_transparent_mode():
 )
 def test_invalid_transparent_proxy_settings_are_rejected(settings, problem):
     with pytest.raises(InvalidCommand, match=problem):
-        World.set_up().register(web(**settings))
+        MemoryCatalog.set_up().register(web(**settings))
 
 
 def test_upstream_without_local_bind_port_requires_transparent_mode():

@@ -14,7 +14,7 @@ from registry.mesh.compile import Settings
 from registry.mesh.exports import export_service
 from registry.mesh.validation import check_instance
 from sidecar.policy.compile import compile_snapshot
-from tests.registry.mesh.clusters import HOME, Site, joined, route
+from tests.registry.mesh.cluster_catalogs import HOME, ClusterCatalog, joined, route
 from tests.registry.xds.random_entries import random_view, write
 from tests.support.catalog import compile_proxy, proxy
 from tests.support.odd_entries import HARMLESS, UNUSABLE, resolver, router
@@ -25,7 +25,7 @@ from weft.proxy_rules.budget import PROXY_BUDGET
 
 @pytest.fixture
 def site():
-    return Site("east")
+    return ClusterCatalog("east")
 
 
 def provider(keys):

@@ -7,18 +7,18 @@ from registry.catalog.tables.intentions import set_intention
 from registry.errors import NotFound
 from registry.mesh.compile import ProxyCompiler, Settings
 from registry.mesh.view import View, build_view
-from tests.support.catalog import World, check, intention, node, stamp
+from tests.support.catalog import MemoryCatalog, check, intention, node, stamp
 from tests.support.proxy_world import KEY, put
 from tests.support.proxy_world import world as world
 
 ORDERS = "orders.default.default.dc1"
 
 
-def shown(world: World, service: str = "web", instance: str = "") -> View:
+def shown(world: MemoryCatalog, service: str = "web", instance: str = "") -> View:
     return build_view(world.state, ProxyCompiler(Settings(default_allow=False)), service, instance)
 
 
-def test_proxy_view_shows_which_config_entry_set_each_setting(world: World) -> None:
+def test_proxy_view_shows_which_config_entry_set_each_setting(world: MemoryCatalog) -> None:
     put(
         world, "service-resolver", "orders",
         DefaultSubset="v1", LoadBalancer={"Policy": "maglev"}, Failover={"*": {"Service": "audit"}},
@@ -52,14 +52,14 @@ def test_proxy_view_shows_which_config_entry_set_each_setting(world: World) -> N
     assert "service-defaults/web UpstreamConfig.Overrides[audit]" in found["use/audit.default.default.dc1"]
 
 
-def test_shared_nested_splitter_is_listed_once(world: World) -> None:
+def test_shared_nested_splitter_is_listed_once(world: MemoryCatalog) -> None:
     for name, behind in ("c", "xy"), ("a", "cx"), ("b", "cy"), ("orders", "ab"):
         put(world, "service-splitter", name, Splits=[{"Weight": 50, "Service": it} for it in behind])
     found = shown(world).origins["split/orders/default"]
     assert found == [f"service-splitter/{it}" for it in ("orders", "a", "c", "b")]
 
 
-def test_view_shows_source_of_intentions_limits_and_faults(world: World) -> None:
+def test_view_shows_source_of_intentions_limits_and_faults(world: MemoryCatalog) -> None:
     row = intention("web", "orders")
     world.do(set_intention(stamp(), row))
     put(world, "service-rate-limits", "orders", Limits=[{"Name": "all", "RequestsPerSecond": 5}])
@@ -71,7 +71,7 @@ def test_view_shows_source_of_intentions_limits_and_faults(world: World) -> None
     assert found["fault/exp1"] == ["service-faults/orders Faults"]
 
 
-def test_view_lists_excluded_instances_with_reason(world: World) -> None:
+def test_view_lists_excluded_instances_with_reason(world: MemoryCatalog) -> None:
     put(world, "service-resolver", "orders", Subsets={"v2": {"Filter": "Service.Meta.version == v2"}})
     put(world, "service-splitter", "orders", Splits=[{"Weight": 100, "ServiceSubset": "v2"}])
     sick = check("app-orders-3", "orders-3", "critical", "orders3")
@@ -85,7 +85,7 @@ def test_view_lists_excluded_instances_with_reason(world: World) -> None:
     ]
 
 
-def test_view_covers_one_instance_and_tracks_its_dependencies(world: World) -> None:
+def test_view_covers_one_instance_and_tracks_its_dependencies(world: MemoryCatalog) -> None:
     found = shown(world, instance="web-1")
     assert (found.instance_key, found.others) == (f"{KEY}-sidecar-proxy", (f"{KEY}-sidecar-proxy",))
     assert found.resources.keys() >= {"proxy", "intentions", "upstream/orders", f"target/{ORDERS}"}
@@ -94,7 +94,7 @@ def test_view_covers_one_instance_and_tracks_its_dependencies(world: World) -> N
             shown(world, service, instance)
 
 
-def test_proxy_view_of_node_hidden_by_acls_raises_not_found(world: World) -> None:
+def test_proxy_view_of_node_hidden_by_acls_raises_not_found(world: MemoryCatalog) -> None:
     compiler = ProxyCompiler(Settings(default_allow=False))
     own = shown(world).instance_key.split("/")[1]
     assert build_view(world.state, compiler, "web", reads=lambda node: node == own).instance_key

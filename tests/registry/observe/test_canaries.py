@@ -17,7 +17,7 @@ from registry.measurements.reporter import Report
 from registry.measurements.tally import Edge, Tally
 from registry.measurements.wire import encode_report, parse_server_calls, parse_sidecar_calls
 from registry.observe import canaries as operator
-from tests.registry.api.mesh.reporting import Mesh, follower_of, to, told, trouble
+from tests.registry.api.mesh.reporting import ReportingSidecars, follower_of, to, told, trouble
 from tests.support.canaries import CANARY, SPLITTER, V2, V2_ITSELF, bad, prepared, write
 from tests.support.canary_steps import canary, step_of
 from tests.support.clocks import DAY_S, moved_system_clock
@@ -143,7 +143,7 @@ async def test_caller_reports_need_no_confirmation_during_upgrade() -> None:
 
 async def test_follower_forwards_open_stream_counts() -> None:
     async with running_registry() as client:
-        found, (follower, _) = await step_of(client), follower_of(Mesh(client))
+        found, (follower, _) = await step_of(client), follower_of(ReportingSidecars(client))
         streams = Tally()
         streams.open = 12
         for _ in range(2):
@@ -251,7 +251,7 @@ async def test_stop_condition_on_downstream_service_rolls_back_canary():
 
 async def test_canary_waits_and_rolls_back_while_all_instances_fail_a_callers_check():
     async with running_registry() as client:
-        found, mesh = await step_of(client), Mesh(client)
+        found, mesh = await step_of(client), ReportingSidecars(client)
         await mesh.sidecar("orders", "second")
         web = await mesh.sidecar("web")
         failed = [trouble("orders", it, state="check_failed") for it in ("orders", "second")]

@@ -22,7 +22,7 @@ from sidecar.policy.compile import compile_snapshot
 from sidecar.telemetry.stats import Telemetry
 from tests.support.peering import Cable, accept, export, imported, invite, join, shown
 from tests.support.processes import free_port
-from tests.support.proxy_engines import Mesh
+from tests.support.proxy_engines import EngineMesh
 from tests.support.registry import TIMEOUT_S, running_registry
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
@@ -48,7 +48,7 @@ class Gateway:
         }
         wan = {"wan": {"Address": HOST, "Port": self.wan_port}}
         await self.client.put("/v1/agent/service/register", said | {"TaggedAddresses": wan})
-        self.compiler, self.key, mesh = ProxyCompiler(Settings(False)), f"dc1/n1/{self.id}", Mesh()
+        self.compiler, self.key, mesh = ProxyCompiler(Settings(False)), f"dc1/n1/{self.id}", EngineMesh()
         parts = {
             "tls": mesh.tls("web"),
             "telemetry": Telemetry(),

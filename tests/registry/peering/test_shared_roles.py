@@ -12,7 +12,7 @@ from registry.catalog.tables.peer_health import health_of
 from registry.identity.imported_tokens import shared_digest
 from tests.support.acl import acl_id
 from tests.support.acl_registry import MANAGEMENT, guarded_registry
-from tests.support.oidc_site import Site, running_provider
+from tests.support.oidc_registry import OidcRegistry, running_provider
 from tests.support.peering import accept, ends, hand_driven, invite
 from tests.support.shared_roles import (
     ACCEPT,
@@ -306,7 +306,7 @@ async def test_peer_cannot_overwrite_or_reference_local_acl_objects():
 
 
 async def test_sign_in_at_a_provider_works_at_the_peer_under_the_persons_name(pair, weft, tmp_path):
-    site = Site(pair.home.client)
+    site = OidcRegistry(pair.home.client)
     async with running_provider(tmp_path) as site.provider:
         method = {"Name": "corp", "Type": "oidc", "TokenLocality": "global", "Config": site.provider.config()}
         await acl(pair.home, "auth-method", method)

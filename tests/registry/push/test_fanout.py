@@ -14,7 +14,7 @@ from registry.mesh import outbound
 from registry.mesh.compile import ALL_FEATURES, Settings
 from registry.push.shedding import count_to_shed
 from tests.support.catalog import (
-    World,
+    MemoryCatalog,
     check,
     digest,
     intention,
@@ -39,7 +39,7 @@ SUBSETS = {it: {"Filter": f"Service.Meta.version == {it}"} for it in ("v1", "v2"
 
 @pytest.fixture
 def world():
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     world.do(set_roots(stamp(), [root()], 0))
     world.do(enable_reuse_delay(stamp()))
     world.register(service("web-1", "web"), proxy("web-1", "web", upstreams=UPSTREAMS))

@@ -15,7 +15,7 @@ from registry.raft.messages import (
     VoteReply,
 )
 from registry.raft.ready import Role
-from tests.support.raft import Cluster, Lone, filled, step_down
+from tests.support.raft import Lone, RaftGroup, filled, step_down
 
 # Pre-vote
 
@@ -61,7 +61,7 @@ def test_pre_candidate_reverts_to_follower_when_majority_rejects() -> None:
 
 
 def test_partitioned_server_rejoins_without_disrupting_leader() -> None:
-    cluster = Cluster()
+    cluster = RaftGroup()
     cluster.elect("a")
     cluster.cut_off("c")
     cluster.tick(100)
@@ -103,7 +103,7 @@ def test_follower_with_live_leader_grants_no_vote(question: Message) -> None:
 
 
 def test_leader_with_quorum_ignores_vote_requests() -> None:
-    cluster = Cluster()
+    cluster = RaftGroup()
     leader = cluster.elect("a")
     cluster.tick(50)
     leader.node.step(Vote("c", "a", 7, 9, 9))
@@ -139,7 +139,7 @@ def test_leader_stickiness_survives_term_change() -> None:
 
 def test_a_leader_without_a_majority_steps_down() -> None:
     """Thesis 6.2, within an election timeout."""
-    cluster = Cluster("abcde")
+    cluster = RaftGroup("abcde")
     leader = cluster.elect("a")
     cluster.cut_off("a", "b")
     cluster.tick(9, "a", "b")
@@ -149,7 +149,7 @@ def test_a_leader_without_a_majority_steps_down() -> None:
 
 
 def test_leader_with_bare_majority_keeps_leadership() -> None:
-    cluster = Cluster("abcde")
+    cluster = RaftGroup("abcde")
     leader = cluster.elect("a")
     cluster.cut_off("a", "b", "c")
     cluster.tick(50, "a", "b", "c")
@@ -157,7 +157,7 @@ def test_leader_with_bare_majority_keeps_leadership() -> None:
 
 
 def test_learners_do_not_count_for_check_quorum() -> None:
-    cluster = Cluster("abc", "de")
+    cluster = RaftGroup("abc", "de")
     leader = cluster.elect("a")
     cluster.cut_off("a", "d", "e")
     cluster.tick(10, "a", "d", "e")
@@ -166,7 +166,7 @@ def test_learners_do_not_count_for_check_quorum() -> None:
 
 def test_leader_steps_down_immediately_after_long_pause() -> None:
     """All ticks of the pause are delivered before the messages that wait."""
-    cluster = Cluster()
+    cluster = RaftGroup()
     leader = cluster.elect("a")
     leader.node.tick(10)
     assert leader.node.role is Role.FOLLOWER
@@ -174,7 +174,7 @@ def test_leader_steps_down_immediately_after_long_pause() -> None:
 
 def test_a_leader_of_an_old_term_learns_of_the_new_one_from_a_reply() -> None:
     """Rule: every reply carries its term. Who was made a candidate in vain is not stuck above its leader."""
-    cluster = Cluster()
+    cluster = RaftGroup()
     cluster.elect("a")
     cluster.cut_off("c")
     cluster["c"].node.step(TimeoutNow("a", "c", 1))
@@ -191,7 +191,7 @@ def test_a_leader_of_an_old_term_learns_of_the_new_one_from_a_reply() -> None:
 
 
 def test_learner_and_unconfigured_server_never_start_election() -> None:
-    cluster = Cluster("a", "b")
+    cluster = RaftGroup("a", "b")
     cluster.add("x")
     cluster.tick(100, "b", "x")
     assert [cluster[name].node.role for name in "bx"] == [Role.FOLLOWER] * 2
@@ -201,7 +201,7 @@ def test_learner_and_unconfigured_server_never_start_election() -> None:
 
 def test_removed_server_does_not_depose_leader() -> None:
     """Thesis 4.2.3: it never learns of its removal, times out for ever, and nobody minds."""
-    cluster = Cluster("abc")
+    cluster = RaftGroup("abc")
     leader = cluster.elect("a")
     cluster.drop = lambda message: "c" in (message.from_, message.to)
     leader.node.propose_config(Change(ChangeKind.REMOVE, "c"))
@@ -215,7 +215,7 @@ def test_removed_server_does_not_depose_leader() -> None:
 
 
 def test_reply_from_removed_server_does_not_depose_leader() -> None:
-    cluster = Cluster("abc")
+    cluster = RaftGroup("abc")
     leader = cluster.elect("a")
     leader.node.propose_config(Change(ChangeKind.REMOVE, "c"))
     cluster.settle()
@@ -225,7 +225,7 @@ def test_reply_from_removed_server_does_not_depose_leader() -> None:
 
 def test_cluster_elects_leader_while_old_leaders_removal_is_uncommitted() -> None:
     """Thesis 4.2.2: a has the longer log, so b cannot win; a is not in its own newest configuration."""
-    cluster = Cluster("ab")
+    cluster = RaftGroup("ab")
     leader = cluster.elect("a")
     cluster.cut_off("a")
     leader.node.propose_config(Change(ChangeKind.REMOVE, "a"))
@@ -245,7 +245,7 @@ def test_a_single_voter_is_elected_on_its_first_tick() -> None:
 
 
 def test_stepped_down_leader_waits_before_campaigning() -> None:
-    cluster = Cluster()
+    cluster = RaftGroup()
     leader = cluster.elect("a")
     step_down(leader.node)
     cluster.settle()

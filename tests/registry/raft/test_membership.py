@@ -7,19 +7,19 @@ from registry.raft.errors import Busy, ChangeRefused, NotLeader
 from registry.raft.limits import Limits
 from registry.raft.messages import AppendReply
 from registry.raft.ready import Role
-from tests.support.raft import Cluster, Lone, filled
+from tests.support.raft import Lone, RaftGroup, filled
 
 ADD, PROMOTE, DEMOTE, REMOVE = ChangeKind
 
 
-def change(cluster: Cluster, kind: ChangeKind, name: str) -> None:
+def change(cluster: RaftGroup, kind: ChangeKind, name: str) -> None:
     (leader,) = cluster.leaders()
     cluster[leader].node.propose_config(Change(kind, name))
     cluster.settle()
 
 
 def test_a_cluster_grows_from_one_to_five_and_shrinks_again() -> None:
-    cluster = Cluster("a")
+    cluster = RaftGroup("a")
     cluster.elect("a")
     for number, name in enumerate("bcde"):
         cluster.add(name)
@@ -38,7 +38,7 @@ def test_a_cluster_grows_from_one_to_five_and_shrinks_again() -> None:
 def test_config_change_takes_effect_on_append() -> None:
     """Thesis 4.1: "A server always uses the latest configuration in its log, regardless of whether the entry
     is committed." """
-    cluster = Cluster()
+    cluster = RaftGroup()
     leader = cluster.elect("a")
     leader.node.propose_config(Change(ADD, "d"))
     assert leader.node.config == Config.from_ids("abc", "d")
@@ -47,7 +47,7 @@ def test_config_change_takes_effect_on_append() -> None:
 
 
 def test_config_change_is_rejected_until_previous_one_commits() -> None:
-    cluster = Cluster()
+    cluster = RaftGroup()
     leader = cluster.elect("a")
     index = leader.node.propose_config(Change(ADD, "d"))
     with pytest.raises(ChangeRefused, match="previous membership change"):
@@ -70,7 +70,7 @@ def test_config_change_is_rejected_until_leader_commits_entry_in_its_term() -> N
 
 def test_a_learner_that_is_far_behind_is_not_promoted() -> None:
     """Thesis 4.2.1"""
-    cluster = Cluster("abc", "d", limits=Limits(promote_lag_entries_max=2))
+    cluster = RaftGroup("abc", "d", limits=Limits(promote_lag_entries_max=2))
     leader = cluster.elect("a")
     cluster.cut_off("d")
     cluster.write(b"1", b"2", b"3")
@@ -83,7 +83,7 @@ def test_a_learner_that_is_far_behind_is_not_promoted() -> None:
 
 
 def test_learners_do_not_count_for_commit() -> None:
-    cluster = Cluster("ab", "cde")
+    cluster = RaftGroup("ab", "cde")
     leader = cluster.elect("a")
     cluster.cut_off("b")
     leader.node.propose([b"x"])
@@ -92,7 +92,7 @@ def test_learners_do_not_count_for_commit() -> None:
 
 
 def test_uncommitted_config_change_is_reverted_on_truncation() -> None:
-    cluster = Cluster()
+    cluster = RaftGroup()
     old = cluster.elect("a")
     cluster.cut_off("a")
     old.node.propose_config(Change(REMOVE, "c"))
@@ -109,7 +109,7 @@ def test_uncommitted_config_change_is_reverted_on_truncation() -> None:
 @pytest.mark.parametrize("kind", [REMOVE, DEMOTE])
 def test_removed_leader_leads_until_removal_commits(kind: ChangeKind) -> None:
     """Thesis 4.2.2: it does not count itself, and steps down once the change is committed."""
-    cluster = Cluster()
+    cluster = RaftGroup()
     leader = cluster.elect("a")
     cluster.cut_off("b")
     leader.node.propose_config(Change(kind, "a"))
@@ -124,7 +124,7 @@ def test_removed_leader_leads_until_removal_commits(kind: ChangeKind) -> None:
 
 
 def test_leader_of_two_node_cluster_can_be_removed() -> None:
-    cluster = Cluster("ab")
+    cluster = RaftGroup("ab")
     cluster.elect("a")
     change(cluster, REMOVE, "a")
     assert cluster.leaders() == ["b"]
@@ -133,7 +133,7 @@ def test_leader_of_two_node_cluster_can_be_removed() -> None:
 
 
 def test_config_change_is_rejected_on_follower_and_during_transfer() -> None:
-    cluster = Cluster()
+    cluster = RaftGroup()
     leader = cluster.elect("a")
     with pytest.raises(NotLeader):
         cluster["b"].node.propose_config(Change(ADD, "d"))
@@ -143,7 +143,7 @@ def test_config_change_is_rejected_on_follower_and_during_transfer() -> None:
 
 
 def test_config_at_returns_membership_at_each_index() -> None:
-    cluster = Cluster()
+    cluster = RaftGroup()
     leader = cluster.elect("a")
     change(cluster, ADD, "d")
     change(cluster, PROMOTE, "d")
@@ -155,7 +155,7 @@ def test_config_at_returns_membership_at_each_index() -> None:
 
 
 def test_membership_survives_restart() -> None:
-    cluster = Cluster()
+    cluster = RaftGroup()
     cluster.elect("a")
     change(cluster, ADD, "d")
     cluster["b"].restart()

@@ -18,7 +18,7 @@ from registry.raft.messages import (
 )
 from registry.raft.ready import Role
 from registry.raft.server import Server
-from tests.support.raft import Cluster, Lone, filled
+from tests.support.raft import Lone, RaftGroup, filled
 
 FIVE = "abcde"
 
@@ -222,7 +222,7 @@ def test_an_entry_is_committed_once_a_majority_has_it() -> None:
 def test_committing_an_entry_commits_all_before_it() -> None:
     """§5.3: "This also commits all preceding entries in the leader's log, including entries created by
     previous leaders." """
-    cluster = Cluster(())
+    cluster = RaftGroup(())
     for name, terms in zip("abc", ([1, 1, 2], [1], []), strict=True):
         cluster.add(name, filled(terms, term=2))
     cluster.elect("a")
@@ -293,7 +293,7 @@ FIGURE_7 = {
 def test_figure_7_divergent_follower_logs_converge_to_leaders_log(follower: str) -> None:
     """§5.3, figure 7: "the leader handles inconsistencies by forcing the followers' logs to duplicate its
     own" - in at most one exchange per conflicting term."""
-    cluster = Cluster(())
+    cluster = RaftGroup(())
     voters = ("l", "v", follower)
     terms = [1, 1, 1, 4, 4, 5, 5, 6, 6, 6]
     cluster.add("l", filled(terms, voters=voters, term=7))
@@ -338,9 +338,9 @@ def test_a_voter_denies_its_vote_when_its_own_log_is_more_up_to_date(
         assert getattr(answer, "granted", None) is granted
 
 
-def figure_8(c_log: list[int]) -> Cluster:
+def figure_8(c_log: list[int]) -> RaftGroup:
     """Figure 8 (c): a (S1) may be elected again in term 4; index 2 of term 2 is on a majority."""
-    cluster = Cluster(())
+    cluster = RaftGroup(())
     logs = {"a": [1, 2], "b": [1, 2], "c": c_log, "d": [1], "e": [1, 3]}
     for name, terms in logs.items():
         cluster.add(name, filled(terms, voters=FIVE, term=3))
@@ -394,7 +394,7 @@ def test_a_new_leader_appends_a_no_op() -> None:
 
 def test_term_vote_and_log_survive_restart() -> None:
     """Figure 2: currentTerm, votedFor and log survive a restart; nothing else is needed."""
-    cluster = Cluster()
+    cluster = RaftGroup()
     cluster.elect("a")
     cluster.write(b"x")
     member = cluster["a"]

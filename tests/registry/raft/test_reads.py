@@ -6,7 +6,7 @@ from registry.raft.errors import Busy, NotLeader
 from registry.raft.limits import Limits
 from registry.raft.messages import AppendReply, Heartbeat, HeartbeatReply
 from registry.raft.ready import Read, Role
-from tests.support.raft import Cluster, Lone, filled
+from tests.support.raft import Lone, RaftGroup, filled
 
 
 def leading(limits: Limits | None = None) -> Lone:
@@ -69,7 +69,7 @@ def test_a_read_waits_for_the_first_commit_of_the_term() -> None:
 
 
 def test_partitioned_leader_does_not_serve_reads() -> None:
-    cluster = Cluster()
+    cluster = RaftGroup()
     old = cluster.elect("a")
     cluster.cut_off("a")
     old.node.read(7)
@@ -82,7 +82,7 @@ def test_partitioned_leader_does_not_serve_reads() -> None:
 
 
 def test_read_on_follower_fails_with_leader_hint() -> None:
-    cluster = Cluster()
+    cluster = RaftGroup()
     cluster.elect("a")
     with pytest.raises(NotLeader, match="ask a") as refused:
         cluster["b"].node.read(1)
@@ -143,7 +143,7 @@ def test_leader_lease_expires_before_election_timeout_despite_clock_drift() -> N
 
 
 def test_a_lease_needs_a_majority() -> None:
-    cluster = Cluster("abcde")
+    cluster = RaftGroup("abcde")
     leader = cluster.elect("a")
     cluster.tick(1)
     cluster.cut_off("a", "b")
@@ -166,7 +166,7 @@ def test_there_is_no_lease_before_the_first_commit_of_the_term() -> None:
 
 
 def test_only_a_leader_has_a_lease() -> None:
-    cluster = Cluster()
+    cluster = RaftGroup()
     cluster.elect("a")
     assert cluster["b"].node.lease_read(0) is None
 

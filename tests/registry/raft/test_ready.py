@@ -13,7 +13,7 @@ from registry.raft.messages import (
     VoteReply,
 )
 from registry.raft.ready import Ready, Role
-from tests.support.raft import Cluster, Lone, filled
+from tests.support.raft import Lone, RaftGroup, filled
 from weft.kernel.errors import InvariantBroken
 
 
@@ -59,7 +59,7 @@ def test_leader_sends_appends_before_persisting_entries_locally() -> None:
 
 def test_leader_persists_term_and_vote_before_sending_appends() -> None:
     """A single voter leads at once, its term is not on disk yet: its learner hears of it only afterwards."""
-    cluster = Cluster("a", "d")
+    cluster = RaftGroup("a", "d")
     node = cluster["a"].node
     node.tick()
     plan = node.ready()
@@ -123,7 +123,7 @@ def test_committed_entries_are_delivered_once_and_only_when_persisted() -> None:
 
 
 def test_committed_entries_are_delivered_in_bounded_batches() -> None:
-    cluster = Cluster("a")
+    cluster = RaftGroup("a")
     cluster.limits = cluster.limits.__class__(committed_bytes_max=100)
     cluster.add("a", cluster["a"].storage)
     cluster.tick(1)
@@ -152,7 +152,7 @@ def test_advancing_ready_out_of_order_is_rejected() -> None:
 
 
 def test_ready_returns_none_on_idle_node() -> None:
-    cluster = Cluster()
+    cluster = RaftGroup()
     cluster.elect("a")
     assert [member.node.ready() for member in cluster.members.values()] == [None] * 3
 
@@ -195,7 +195,7 @@ def test_soft_state_change_is_reported_once() -> None:
 
 
 def test_status_reports_role_and_peer_progress() -> None:
-    cluster = Cluster("ab", "d")
+    cluster = RaftGroup("ab", "d")
     leader = cluster.elect("a")
     cluster.write(b"x")
     cluster.tick(1)

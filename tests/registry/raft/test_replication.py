@@ -17,7 +17,7 @@ from registry.raft.messages import (
     Message,
 )
 from registry.raft.ready import Role
-from tests.support.raft import Cluster, Lone, filled
+from tests.support.raft import Lone, RaftGroup, filled
 from weft.kernel.errors import InvariantBroken
 
 SMALL = Limits(
@@ -83,7 +83,7 @@ def test_uncommitted_bytes_are_bounded() -> None:
 
 
 def test_follower_rejects_proposals() -> None:
-    cluster = Cluster()
+    cluster = RaftGroup()
     cluster.elect("a")
     with pytest.raises(NotLeader, match="ask a"):
         cluster["b"].node.propose([b"x"])
@@ -203,7 +203,7 @@ def test_second_leader_in_same_term_raises_invariant_error() -> None:
 
 def test_replication_survives_lost_duplicated_and_reordered_messages() -> None:
     rng = random.Random(3)
-    cluster = Cluster(limits=SMALL)
+    cluster = RaftGroup(limits=SMALL)
     cluster.elect("a")
     for number in range(60):
         if cluster.leaders() == ["a"]:

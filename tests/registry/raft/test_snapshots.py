@@ -11,7 +11,7 @@ from registry.raft.messages import (
     SnapshotMeta,
     SnapshotReply,
 )
-from tests.support.raft import Cluster, Lone, filled
+from tests.support.raft import Lone, RaftGroup, filled
 
 LIMITS = Limits(chunk_bytes_max=4)
 META = SnapshotMeta(5, 2, Config.from_ids("abc"))
@@ -178,7 +178,7 @@ def test_second_snapshot_is_ignored_during_install() -> None:
 
 
 def test_new_server_catches_up_by_snapshot_after_compaction() -> None:
-    cluster = Cluster("a", "d", limits=LIMITS)
+    cluster = RaftGroup("a", "d", limits=LIMITS)
     cluster.members["d"].storage = MemoryStorage()
     cluster["d"].start()
     cluster.elect("a")

@@ -5,7 +5,7 @@ import pytest
 from registry.raft.errors import Busy, ChangeRefused, NotLeader
 from registry.raft.messages import AppendReply, TimeoutNow
 from registry.raft.ready import Role
-from tests.support.raft import Cluster, Lone, filled
+from tests.support.raft import Lone, RaftGroup, filled
 
 
 def leading() -> Lone:
@@ -17,7 +17,7 @@ def leading() -> Lone:
 
 
 def test_leadership_transfers_to_requested_server() -> None:
-    cluster = Cluster("abcde")
+    cluster = RaftGroup("abcde")
     cluster.elect("a")
     cluster.write(b"x")
     assert cluster["a"].node.transfer("d") == "d"
@@ -85,14 +85,14 @@ def test_leader_lease_resumes_if_transfer_aborts_before_timeoutnow_is_sent() -> 
 
 @pytest.mark.parametrize("to", ["a", "x", "d"])
 def test_transfer_target_must_be_another_voter(to: str) -> None:
-    cluster = Cluster("abc", "d")
+    cluster = RaftGroup("abc", "d")
     cluster.elect("a")
     with pytest.raises(ChangeRefused, match="no other voter"):
         cluster["a"].node.transfer(to)
 
 
 def test_single_voter_cannot_transfer() -> None:
-    cluster = Cluster("a")
+    cluster = RaftGroup("a")
     cluster.tick()
     with pytest.raises(ChangeRefused, match="found no other voter;"):
         cluster["a"].node.transfer()

@@ -19,7 +19,7 @@ from registry.replica.errors import PeerRefused
 from registry.replica.receiver import decode_state
 from registry.replica.replica import Replica
 from registry.replica.slicing import run_in_slices
-from tests.support.catalog import World, node, server, service, stamp
+from tests.support.catalog import MemoryCatalog, node, server, service, stamp
 
 META = SnapshotMeta(1, 1, EMPTY_CONFIG)
 
@@ -51,7 +51,7 @@ class Turns:
 
 
 def _saved(server_id: str = "") -> list[bytes]:
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     if server_id:
         world.register(server(server_id))
     for number in range(40):

@@ -13,7 +13,7 @@ from registry.config_entries.api_rules import parse_client_entry
 from registry.config_entries.kinds import encode_entry
 from registry.errors import CommandRefused
 from registry.mesh import validation
-from tests.registry.mesh.clusters import SUBSETS, joined
+from tests.registry.mesh.cluster_catalogs import SUBSETS, joined
 from tests.support.catalog import proxy, stamp
 from tests.support.proxy_world import add_instance, compiled
 from tests.support.tokens import jwks

@@ -8,7 +8,7 @@ from registry.xds.intentions import INTENTIONS
 from registry.xds.names import CLUSTER, EXTENSION, LISTENER, PUBLIC_LISTENER, ROUTE, SERVER_LISTENER_TEMPLATE
 from registry.xds.planes import Plane, UnsupportedProxy
 from registry.xds.routes import routes_name
-from tests.registry.mesh.clusters import HOME, SUBSETS, WEST, joined
+from tests.registry.mesh.cluster_catalogs import HOME, SUBSETS, WEST, joined
 from tests.registry.xds.random_entries import KEYS, random_view
 from tests.support.catalog import proxy
 from tests.support.proxy_world import add_instance, compiled

@@ -6,7 +6,7 @@ import pytest
 
 from registry.xds.endpoints import CHECKED_MAX
 from registry.xds.names import CLUSTER
-from tests.registry.mesh.clusters import HOME, WEST, Site, fall_sick
+from tests.registry.mesh.cluster_catalogs import HOME, WEST, ClusterCatalog, fall_sick
 from tests.support.proxy_world import add_instance
 from tests.support.xds_resources import cluster_of, dialled, endpoints_of, sites, xds
 from weft.pb.vendor.envoy.v3.cluster_pb2 import Cluster
@@ -25,7 +25,7 @@ def pings_s(cluster):
 
 def test_each_peer_instance_is_separate_envoy_endpoint_via_local_gateway():
     east, west = sites("10.2.0.1")
-    north = Site("north")
+    north = ClusterCatalog("north")
     north.export("orders")
     north.gateway("10.3.0.1")
     east.gateway("10.1.9.9")

@@ -14,7 +14,7 @@ from sidecar.policy.compile import compile_snapshot
 from sidecar.telemetry.stats import Telemetry
 from tests.support import resources
 from tests.support.processes import free_port
-from tests.support.proxy_engines import Mesh
+from tests.support.proxy_engines import EngineMesh
 from tests.support.waiting import unchanged, until
 from weft.kernel.peers import cluster_sni, instance_sni, target_sni, tunnel_name
 from weft.pb.mesh.v1 import mesh_pb2 as pb
@@ -83,7 +83,7 @@ class Rig:
         return compile_snapshot(found, 1)
 
     async def start(self, **settings):
-        mesh = Mesh()
+        mesh = EngineMesh()
         parts = {
             "tls": mesh.tls("web"),
             "telemetry": Telemetry(),

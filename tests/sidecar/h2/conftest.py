@@ -4,13 +4,13 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from tests.support.proxy_engines import Mesh, Plain
+from tests.support.proxy_engines import EngineMesh, Plain
 from tests.support.wire import App, EchoApp
 
 
 @pytest.fixture
-async def mesh() -> AsyncIterator[Mesh]:
-    running = Mesh()
+async def mesh() -> AsyncIterator[EngineMesh]:
+    running = EngineMesh()
     yield running
     await running.close()
 
@@ -31,7 +31,7 @@ async def echo() -> AsyncIterator[EchoApp]:
 
 
 @pytest.fixture
-async def plain(mesh: Mesh, app: App) -> AsyncIterator[Plain]:
+async def plain(mesh: EngineMesh, app: App) -> AsyncIterator[Plain]:
     """A caller's plaintext connection and the application's, with one switch between them."""
     running = await Plain.start(mesh, app)
     yield running

@@ -14,7 +14,7 @@ import pytest
 from sidecar.config.snapshot import Address
 from sidecar.proxy.outbound import OutboundManager
 from sidecar.telemetry.stats import Telemetry
-from tests.support.proxy_engines import Mesh, abort_callers
+from tests.support.proxy_engines import EngineMesh, abort_callers
 from tests.support.waiting import until
 from tests.support.wire import GRPC
 
@@ -122,7 +122,7 @@ async def test_h2_library_receives_every_byte_without_protocol_error(seed: int) 
     """Tiny and huge windows, padding, odd sizes, tables of any size: thirty calls at once."""
     rng = random.Random(seed)
     loop = asyncio.get_running_loop()
-    mesh = Mesh()
+    mesh = EngineMesh()
     servers: list[Peer] = []
 
     def serve() -> Peer:

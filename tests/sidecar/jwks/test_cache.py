@@ -15,7 +15,7 @@ from sidecar.policy import jwks_refresh
 from sidecar.telemetry.counters import KEY_FETCHES
 from sidecar.telemetry.stats import Direction
 from tests.support.key_server import KeyServer, answer
-from tests.support.proxy_engines import Mesh
+from tests.support.proxy_engines import EngineMesh
 from tests.support.scripted import Calls, Peer, get, serves, status_of
 from tests.support.service import Service, rule
 from tests.support.tokens import asks, jwks, provider, token
@@ -37,7 +37,7 @@ async def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterat
 
 @pytest.fixture
 async def service() -> AsyncIterator[Service]:
-    mesh = Mesh()
+    mesh = EngineMesh()
     running = await Service(mesh, Peer(mesh, serves(), plain=True)).start()
     yield running
     running.close()

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from tests.support.cross_cluster_proxies import Border, two_clusters
-from tests.support.proxy_engines import Mesh, Plain
+from tests.support.proxy_engines import EngineMesh, Plain
 from tests.support.scripted import Peer, serves
 from tests.support.service import Service
 from tests.support.two_subsets import Versions
@@ -13,8 +13,8 @@ from tests.support.wire import App, EchoApp
 
 
 @pytest.fixture
-async def mesh() -> AsyncIterator[Mesh]:
-    running = Mesh()
+async def mesh() -> AsyncIterator[EngineMesh]:
+    running = EngineMesh()
     yield running
     await running.close()
 
@@ -35,21 +35,21 @@ async def echo() -> AsyncIterator[EchoApp]:
 
 
 @pytest.fixture
-async def service(mesh: Mesh) -> AsyncIterator[Service]:
+async def service(mesh: EngineMesh) -> AsyncIterator[Service]:
     running = await Service(mesh, Peer(mesh, serves(), plain=True)).start()
     yield running
     running.close()
 
 
 @pytest.fixture
-async def versions(mesh: Mesh) -> AsyncIterator[Versions]:
+async def versions(mesh: EngineMesh) -> AsyncIterator[Versions]:
     running = await Versions(mesh).start()
     yield running
     running.close()
 
 
 @pytest.fixture
-async def plain(mesh: Mesh, app: App) -> AsyncIterator[Plain]:
+async def plain(mesh: EngineMesh, app: App) -> AsyncIterator[Plain]:
     """A caller's plaintext connection and the application's, with one switch between them."""
     running = await Plain.start(mesh, app)
     yield running

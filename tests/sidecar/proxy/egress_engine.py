@@ -6,12 +6,12 @@ from collections.abc import AsyncIterator
 
 from sidecar.config.snapshot import Egress, EgressRule
 from sidecar.proxy.engine import Engine
-from tests.support.proxy_engines import LOOPBACK, Mesh
+from tests.support.proxy_engines import LOOPBACK, EngineMesh
 
 
 @contextlib.asynccontextmanager
 async def proxy(*rules: EgressRule, default_allow: bool = False) -> AsyncIterator[Engine]:
-    mesh = Mesh()
+    mesh = EngineMesh()
     try:
         egress = Egress(LOOPBACK, rules, default_allow)
         yield await mesh.engine(dataclasses.replace(mesh.snapshot("web"), egress=egress))

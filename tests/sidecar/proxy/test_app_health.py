@@ -7,8 +7,8 @@ import pytest
 
 from sidecar.config.snapshot import AppPolicy
 from sidecar.config.traffic import HealthCheck, ProbeKind
-from tests.sidecar.proxy.world import health
-from tests.support.proxy_engines import Mesh, inbound_port, outbound_port
+from tests.sidecar.proxy.engine_with_peers import health
+from tests.support.proxy_engines import EngineMesh, inbound_port, outbound_port
 from tests.support.scripted import Calls, Peer, get, grpc, serves, silent, status_of
 from tests.support.service import Service
 from tests.support.waiting import until
@@ -40,7 +40,7 @@ async def test_requests_are_refused_while_app_is_unhealthy(service: Service, kin
     assert status_of(await calls.make(get())) == "0"
 
 
-async def test_callers_fail_over_from_unhealthy_app_without_errors(mesh: Mesh) -> None:
+async def test_callers_fail_over_from_unhealthy_app_without_errors(mesh: EngineMesh) -> None:
     """The instance's sidecar tells a new caller before its first call."""
     well = [[False], [True]]
     apps = [await Peer(mesh, health(it, ProbeKind.HTTP, n), plain=True).start() for n, it in enumerate(well)]

@@ -11,7 +11,7 @@ from sidecar.config.snapshot import Address, Rule
 from sidecar.h2.errors import ErrorCode
 from sidecar.proxy.engine import Engine
 from tests.support.pki import Domain
-from tests.support.proxy_engines import Mesh, inbound_port, outbound_port, with_rules
+from tests.support.proxy_engines import EngineMesh, inbound_port, outbound_port, with_rules
 from tests.support.waiting import until
 from tests.support.wire import GRPC, HEAD_OK, App, Wire, dial
 from weft.kernel.tls import client_context
@@ -26,12 +26,12 @@ def _allow(source: str) -> Rule:
 
 
 @pytest.fixture
-async def orders(mesh: Mesh, app: App) -> Engine:
+async def orders(mesh: EngineMesh, app: App) -> Engine:
     return await mesh.engine(mesh.snapshot("orders", app=Address("127.0.0.1", app.port)))
 
 
 @pytest.fixture
-async def web(mesh: Mesh, orders: Engine) -> AsyncIterator[Wire]:
+async def web(mesh: EngineMesh, orders: Engine) -> AsyncIterator[Wire]:
     """A caller with web's certificate."""
     wire = await dial(inbound_port(orders), ssl=mesh.tls("web").client)
     yield wire
@@ -40,7 +40,7 @@ async def web(mesh: Mesh, orders: Engine) -> AsyncIterator[Wire]:
 
 @pytest.mark.invariant("deny")
 async def test_a_deny_ends_open_streams_with_permission_denied(
-    mesh: Mesh, orders: Engine, web: Wire, app: App
+    mesh: EngineMesh, orders: Engine, web: Wire, app: App
 ) -> None:
     """Before an answer: trailers only. In the middle: trailers. The application is told; web must go."""
     web.headers(1)
@@ -63,7 +63,7 @@ async def test_a_deny_ends_open_streams_with_permission_denied(
 
 @pytest.mark.invariant("deny")
 async def test_deny_leaves_other_callers_streams_open(
-    mesh: Mesh, orders: Engine, web: Wire, app: App
+    mesh: EngineMesh, orders: Engine, web: Wire, app: App
 ) -> None:
     web.headers(1)
     behind = await app.wire()
@@ -74,7 +74,9 @@ async def test_deny_leaves_other_callers_streams_open(
     assert not web.goaways
 
 
-async def test_a_denied_request_never_reaches_the_application(mesh: Mesh, web: Wire, orders: Engine) -> None:
+async def test_a_denied_request_never_reaches_the_application(
+    mesh: EngineMesh, web: Wire, orders: Engine
+) -> None:
     orders.swap_snapshot(with_rules(orders.snapshot, _deny("*")))
     again = await dial(inbound_port(orders), ssl=mesh.tls("web").client)
     again.headers(1)
@@ -88,7 +90,7 @@ async def test_a_denied_request_never_reaches_the_application(mesh: Mesh, web: W
 
 @pytest.mark.invariant("caches")
 async def test_cached_decision_is_not_shared_between_identities(
-    mesh: Mesh, orders: Engine, web: Wire, app: App
+    mesh: EngineMesh, orders: Engine, web: Wire, app: App
 ) -> None:
     """The same octets from web and from billing: the verdict is the connection's own."""
     orders.swap_snapshot(with_rules(orders.snapshot, _deny("billing"), _allow("web")))
@@ -105,7 +107,7 @@ async def test_cached_decision_is_not_shared_between_identities(
 
 @pytest.mark.invariant("caches")
 async def test_new_snapshot_invalidates_cached_decisions(
-    mesh: Mesh, orders: Engine, web: Wire, app: App
+    mesh: EngineMesh, orders: Engine, web: Wire, app: App
 ) -> None:
     web.headers(1)
     behind = await app.wire()
@@ -117,7 +119,7 @@ async def test_new_snapshot_invalidates_cached_decisions(
 
 
 @pytest.mark.invariant("caller")
-async def test_client_supplied_xfcc_header_is_replaced(mesh: Mesh, web: Wire, app: App) -> None:
+async def test_client_supplied_xfcc_header_is_replaced(mesh: EngineMesh, web: Wire, app: App) -> None:
     """However it is sent, x-forwarded-client-cert from outside goes no further."""
     name = "x-forwarded-client-cert"
     for sid in range(1, 17, 4):
@@ -143,15 +145,15 @@ async def _refused(port: int, context: ssl.SSLContext) -> bool:
     return not wire.frames
 
 
-def _stranger(mesh: Mesh, domain: Domain) -> ssl.SSLContext:
+def _stranger(mesh: EngineMesh, domain: Domain) -> ssl.SSLContext:
     leaf = domain.leaf("web")
     return client_context(leaf.chain_pem, leaf.key_pem, [mesh.domain.root_pem])
 
 
 @pytest.mark.invariant("trust-domain")
-async def test_other_trust_domain_cannot_issue_local_identities(mesh: Mesh, app: App) -> None:
+async def test_other_trust_domain_cannot_issue_local_identities(mesh: EngineMesh, app: App) -> None:
     """dc2's root is trusted, for dc2: it proves nothing about dc1."""
-    dc2 = Mesh("dc2.weft")
+    dc2 = EngineMesh("dc2.weft")
     both = {**mesh.domain.bundle, **dc2.domain.bundle}
     snapshot = mesh.snapshot("orders", app=Address("127.0.0.1", app.port))
     orders = await mesh.engine(
@@ -166,7 +168,7 @@ async def test_other_trust_domain_cannot_issue_local_identities(mesh: Mesh, app:
 
 
 async def test_untrusted_expired_or_missing_certificate_is_rejected(
-    mesh: Mesh, orders: Engine, app: App
+    mesh: EngineMesh, orders: Engine, app: App
 ) -> None:
     """A root that nobody knows, a leaf that has ended, no certificate at all."""
     assert await _refused(inbound_port(orders), _stranger(mesh, Domain("dc9.weft", now=mesh.domain.now)))
@@ -183,7 +185,7 @@ async def test_untrusted_expired_or_missing_certificate_is_rejected(
 
 @pytest.mark.invariant("revocation")
 async def test_revoking_leaf_certificate_closes_its_connections(
-    mesh: Mesh, orders: Engine, web: Wire, app: App
+    mesh: EngineMesh, orders: Engine, web: Wire, app: App
 ) -> None:
     web.headers(1)
     behind = await app.wire()
@@ -197,7 +199,7 @@ async def test_revoking_leaf_certificate_closes_its_connections(
 
 @pytest.mark.invariant("trust-domain")
 async def test_removing_root_closes_connections_that_chain_to_it(
-    mesh: Mesh, orders: Engine, web: Wire
+    mesh: EngineMesh, orders: Engine, web: Wire
 ) -> None:
     await web.pinged()
     other = Domain("dc1.weft", now=mesh.domain.now)
@@ -206,7 +208,7 @@ async def test_removing_root_closes_connections_that_chain_to_it(
 
 
 async def test_new_connections_use_new_certificate_after_rotation(
-    mesh: Mesh, orders: Engine, web: Wire
+    mesh: EngineMesh, orders: Engine, web: Wire
 ) -> None:
     await web.pinged()
     before = web.transport.get_extra_info("ssl_object").getpeercert(True)
@@ -223,7 +225,9 @@ async def test_new_connections_use_new_certificate_after_rotation(
 
 
 @pytest.mark.invariant("expiry")
-async def test_connections_drain_before_certificate_expiry(mesh: Mesh, orders: Engine, app: App) -> None:
+async def test_connections_drain_before_certificate_expiry(
+    mesh: EngineMesh, orders: Engine, app: App
+) -> None:
     """They are drained in time, and cut at the end."""
     wire = await dial(inbound_port(orders), ssl=mesh.tls("web", ttl=timedelta(minutes=10)).client)
     wire.headers(1)
@@ -235,7 +239,7 @@ async def test_connections_drain_before_certificate_expiry(mesh: Mesh, orders: E
     await until(lambda: wire.closed, "it is cut")
 
 
-async def test_upstream_with_wrong_spiffe_id_is_rejected(mesh: Mesh, app: App) -> None:
+async def test_upstream_with_wrong_spiffe_id_is_rejected(mesh: EngineMesh, app: App) -> None:
     """The endpoint's certificate is sound, but it is billing's."""
     impostor = await mesh.engine(mesh.snapshot("billing", app=Address("127.0.0.1", app.port)))
     engine = await mesh.engine(mesh.snapshot("web", upstreams=[mesh.upstream("orders", [impostor])]))
@@ -252,7 +256,7 @@ async def test_upstream_with_wrong_spiffe_id_is_rejected(mesh: Mesh, app: App) -
     ("expired", "cause"),
     [("orders", "certificate has expired"), ("web", "the certificate of this sidecar has expired")],
 )
-async def test_error_identifies_expired_certificate(mesh: Mesh, expired: str, cause: str) -> None:
+async def test_error_identifies_expired_certificate(mesh: EngineMesh, expired: str, cause: str) -> None:
     tls = {name: mesh.tls(name) for name in ("orders", "web")}
     mesh.domain.now -= timedelta(days=2)
     tls[expired] = mesh.tls(expired)

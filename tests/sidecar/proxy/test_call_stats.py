@@ -25,7 +25,7 @@ from sidecar.workers.stats_deltas import DeltaMerger, DeltaSource
 from tests.support.http1 import SOCKET, aiohttp_app, calling, raw_app
 from tests.support.proxy_engines import (
     Clock,
-    Mesh,
+    EngineMesh,
     all_to,
     outbound_port,
     seconds_pass,
@@ -87,10 +87,10 @@ def outcomes(*calls: Measurement) -> Counter[str]:
     return +found
 
 
-class World:
+class ReportingEngines:
     """web calls orders. `caller` and `callee` are their reports."""
 
-    def __init__(self, mesh: Mesh, is_worker: bool) -> None:
+    def __init__(self, mesh: EngineMesh, is_worker: bool) -> None:
         self.mesh, self._is_worker = mesh, is_worker
         self.clock = mesh.clock = StillClock()
         self.closing = ExitStack()
@@ -137,8 +137,8 @@ class World:
 
 
 @pytest.fixture(params=["alone", "worker"])
-async def world(mesh: Mesh, request: pytest.FixtureRequest) -> AsyncIterator[World]:
-    made = World(mesh, request.param == "worker")
+async def world(mesh: EngineMesh, request: pytest.FixtureRequest) -> AsyncIterator[ReportingEngines]:
+    made = ReportingEngines(mesh, request.param == "worker")
     with made.closing:
         yield made
 
@@ -168,7 +168,9 @@ def breaks_off(code: int) -> Answer:
         ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", 12, "failed"),
     ],
 )
-async def test_status_counts_as_the_client_takes_it(world: World, path: str, status: int, word: str):
+async def test_status_counts_as_the_client_takes_it(
+    world: ReportingEngines, path: str, status: int, word: str
+):
     await (await world.start(refuses(status))).make(grpc(path))
     sent, received = await world.caller.ended(), await world.callee.ended()
     (by_caller,) = received.methods[0].by_caller
@@ -180,7 +182,7 @@ async def test_status_counts_as_the_client_takes_it(world: World, path: str, sta
 
 
 @pytest.mark.parametrize("word", ["failed", "cancelled"])
-async def test_cancelled_stream_fails_only_if_the_server_ends_it(world: World, word: str):
+async def test_cancelled_stream_fails_only_if_the_server_ends_it(world: ReportingEngines, word: str):
     def answer(wire: Wire, sid: int) -> None:
         begins(wire, sid)
         if word == "failed":
@@ -197,7 +199,7 @@ async def test_cancelled_stream_fails_only_if_the_server_ends_it(world: World, w
 @pytest.mark.parametrize(("waits_s", "word"), [(0.14, "cancelled"), (0.16, "given_up")])
 @pytest.mark.parametrize("way", ["reset", "lost connection", "HTTP/1.1"])
 async def test_client_disconnect_after_long_wait_counts_as_abandoned_call(
-    world: World, way: str, waits_s: float, word: str
+    world: ReportingEngines, way: str, waits_s: float, word: str
 ):
     calls = await world.start(silent)
     async with calling(world.port) as (_, writer):
@@ -222,7 +224,9 @@ async def test_client_disconnect_after_long_wait_counts_as_abandoned_call(
 
 
 @pytest.mark.parametrize(("status", "word"), [("200", "cancelled"), ("503", "failed")])
-async def test_disconnect_after_response_headers_is_counted_by_status(world: World, status: str, word: str):
+async def test_disconnect_after_response_headers_is_counted_by_status(
+    world: ReportingEngines, status: str, word: str
+):
     calls = await world.start(lambda wire, sid: wire.headers(sid, [(":status", status)]))
     sid = calls.begin(get(), b"")
     await until(lambda: calls.wire.heard(sid).blocks, "the head has come")
@@ -244,7 +248,7 @@ async def test_disconnect_after_response_headers_is_counted_by_status(world: Wor
     ],
     ids=["reset", "reset within", "calmed within", "crash within"],
 )
-async def test_call_aborted_by_server_counts_as_failed(world: World, app: Answer, fields: Any):
+async def test_call_aborted_by_server_counts_as_failed(world: ReportingEngines, app: Answer, fields: Any):
     await (await world.start(app)).make(fields)
     line = await world.agree_on("failed")
     if fields == get():
@@ -254,7 +258,7 @@ async def test_call_aborted_by_server_counts_as_failed(world: World, app: Answer
 
 
 @pytest.mark.parametrize("ender", ["server", "lost connection"])
-async def test_call_ending_at_deadline_counts_as_deadline_exceeded(world: World, ender: str):
+async def test_call_ending_at_deadline_counts_as_deadline_exceeded(world: ReportingEngines, ender: str):
     """grpc-go's server resets such a call."""
     calls = await world.start(silent)
     calls.begin(grpc(grpc_timeout="100S"))
@@ -268,7 +272,9 @@ async def test_call_ending_at_deadline_counts_as_deadline_exceeded(world: World,
 
 
 @pytest.mark.parametrize("app", [silent, begins], ids=["unanswered", "answered"])
-async def test_call_aborted_by_drain_counts_as_failed_but_not_against_instance(world: World, app: Answer):
+async def test_call_aborted_by_drain_counts_as_failed_but_not_against_instance(
+    world: ReportingEngines, app: Answer
+):
     (await world.start(app)).begin()
     await world.arrived()
     await world.web.drain(0.05)
@@ -306,7 +312,7 @@ async def test_response_stalled_before_content_length_is_reached_counts_as_unans
     await world.agree_on(word)
 
 
-async def test_download_stalled_by_client_is_not_counted_as_waiting_for_server(world: World):
+async def test_download_stalled_by_client_is_not_counted_as_waiting_for_server(world: ReportingEngines):
     senders = []
 
     async def unsent() -> int:
@@ -332,13 +338,15 @@ async def test_download_stalled_by_client_is_not_counted_as_waiting_for_server(w
                 still = 0 if any(it.response_bytes for it in told) else still + 1
 
 
-async def test_grpc_response_without_trailers_counts_as_failed(world: World):
+async def test_grpc_response_without_trailers_counts_as_failed(world: ReportingEngines):
     await (await world.start(answers(200, b"body"))).make()
     await world.agree_on("failed")
 
 
 @pytest.mark.parametrize(("rest", "word"), [(b"", "cancelled"), (b"no size\r\n", "client_error")])
-async def test_broken_upload_is_not_counted_as_service_failure(world: World, rest: bytes, word: str):
+async def test_broken_upload_is_not_counted_as_service_failure(
+    world: ReportingEngines, rest: bytes, word: str
+):
     await world.start(silent)
     async with calling(world.port) as (reader, writer):
         writer.write(b"PUT / HTTP/1.1\r\nhost: orders\r\ntransfer-encoding: chunked\r\n\r\n" + rest)
@@ -347,7 +355,7 @@ async def test_broken_upload_is_not_counted_as_service_failure(world: World, res
     assert outcomes(*(await world.caller.ended()).calls) == {word: 1}
 
 
-async def test_retries_over_budget_are_logged_once(world: World):
+async def test_retries_over_budget_are_logged_once(world: ReportingEngines):
     peer = await world.peer(refuses(14))
     calls = await world.call([peer.port], retry=dataclasses.replace(RETRY, budget_percent=0, budget_min=0))
     with capture_logs() as logs:
@@ -355,7 +363,7 @@ async def test_retries_over_budget_are_logged_once(world: World):
     assert [(it["event"], it["destination"]) for it in logs] == [("retry over budget", "orders")]
 
 
-async def test_cancellation_during_retry_backoff_counts_as_abandoned_call(world: World):
+async def test_cancellation_during_retry_backoff_counts_as_abandoned_call(world: ReportingEngines):
     peer = await world.peer(refuses(14))
     calls = await world.call([peer.port], retry=RETRY)
     sid = calls.begin()
@@ -371,7 +379,7 @@ async def test_cancellation_during_retry_backoff_counts_as_abandoned_call(world:
 # --- what stays open ---
 
 
-async def test_inflight_calls_appear_in_every_report_until_they_finish(world: World):
+async def test_inflight_calls_appear_in_every_report_until_they_finish(world: ReportingEngines):
     calls = await world.start(silent)
     first, _ = calls.begin(grpc("/a.B/Hangs")), calls.begin(grpc("/a.B/Watch"))
     await world.arrived(2)
@@ -397,7 +405,7 @@ async def test_inflight_calls_appear_in_every_report_until_they_finish(world: Wo
     assert not world.callee.take().ListFields()
 
 
-async def test_upload_counts_as_waiting_for_server_only_when_stalled(world: World):
+async def test_upload_counts_as_waiting_for_server_only_when_stalled(world: ReportingEngines):
     calls = await world.start(silent)
     calls.wire.headers(1, grpc())
     for sends, waiting in ((True, 0), (True, 0), (False, 1)):
@@ -409,7 +417,9 @@ async def test_upload_counts_as_waiting_for_server_only_when_stalled(world: Worl
 
 
 @pytest.mark.parametrize("is_pooled", [True, False])
-async def test_tcp_connection_counts_as_open_but_not_as_waiting_for_server(world: World, is_pooled: bool):
+async def test_tcp_connection_counts_as_open_but_not_as_waiting_for_server(
+    world: ReportingEngines, is_pooled: bool
+):
     async def doubles(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while data := await reader.read(99):
             writer.write(data * 2)
@@ -433,7 +443,9 @@ async def test_tcp_connection_counts_as_open_but_not_as_waiting_for_server(world
 
 
 @pytest.mark.parametrize(("caller", "word"), [("left", "ok"), ("reads on", "failed"), ("stays", "failed")])
-async def test_a_tcp_reset_is_a_failure_only_if_the_caller_sees_it(world: World, caller: str, word: str):
+async def test_a_tcp_reset_is_a_failure_only_if_the_caller_sees_it(
+    world: ReportingEngines, caller: str, word: str
+):
     """PostgreSQL exits at psql's Terminate, and leaves its TLS close_notify unread."""
 
     async def postgres(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -454,7 +466,7 @@ async def test_a_tcp_reset_is_a_failure_only_if_the_caller_sees_it(world: World,
         assert outcomes(*(await world.callee.ended()).calls) == {"ok": 1}
 
 
-async def test_tcp_connection_counts_as_waiting_after_client_closes_on_hung_server(world: World):
+async def test_tcp_connection_counts_as_waiting_after_client_closes_on_hung_server(world: ReportingEngines):
     listener = world.closing.enter_context(socket.create_server(("127.0.0.1", 0)))
     await world.start(Address(*listener.getsockname()), Protocol.TCP)
     async with calling(world.port) as (_, writer):
@@ -466,7 +478,7 @@ async def test_tcp_connection_counts_as_waiting_after_client_closes_on_hung_serv
         await until(lambda: [it.waiting for it in side.take().calls] == [1], "it waits")  # noqa: B023
 
 
-async def test_connection_closed_by_new_deny_counts_as_denied_not_failed(world: World):
+async def test_connection_closed_by_new_deny_counts_as_denied_not_failed(world: ReportingEngines):
     async def echoes(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while data := await reader.read(99):
             writer.write(data)
@@ -487,7 +499,7 @@ async def test_connection_closed_by_new_deny_counts_as_denied_not_failed(world: 
         assert (outcomes(call), call.reasons) == ({"client_error": 1}, {"denied": 1}) and not told.instances
 
 
-async def test_websocket_counts_as_open_and_its_bytes_are_reported(world: World):
+async def test_websocket_counts_as_open_and_its_bytes_are_reported(world: ReportingEngines):
     async with aiohttp_app() as app:
         await world.start(app, Protocol.HTTP)
         async with calling(world.port) as (reader, writer):
@@ -505,7 +517,7 @@ async def test_websocket_counts_as_open_and_its_bytes_are_reported(world: World)
 
 
 @pytest.mark.parametrize(("sent", "word"), [(GET, "given_up"), (b"\0\1\2", "cancelled")], ids=["HTTP", "TCP"])
-async def test_instance_with_hung_sidecar_is_reported(world: World, sent: bytes, word: str):
+async def test_instance_with_hung_sidecar_is_reported(world: ReportingEngines, sent: bytes, word: str):
     """Nobody accepts, so the handshake never ends. A TCP client that closes has not given up."""
     listener = world.closing.enter_context(socket.create_server(("127.0.0.1", 0)))
     await world.call([listener.getsockname()[1]])
@@ -520,7 +532,7 @@ async def test_instance_with_hung_sidecar_is_reported(world: World, sent: bytes,
     assert [(it.instance, it.failed) for it in told.instances] == [(FIRST, 1)] * (word == "given_up")
 
 
-async def test_an_ejection_is_reported_and_logged_until_the_instance_returns(world: World):
+async def test_an_ejection_is_reported_and_logged_until_the_instance_returns(world: ReportingEngines):
     bad, good = await world.peer(answers(503)), await world.peer(answers(200))
     calls = await world.call([bad.port, good.port], EjectionPolicy(consecutive_failures=3, base_s=30))
     pool = world.web.pools[target_id("orders")]
@@ -545,14 +557,14 @@ async def test_an_ejection_is_reported_and_logged_until_the_instance_returns(wor
 
 
 @pytest.mark.parametrize("state", [State.BUSY, State.NOT_RESPONDING, State.CHECK_FAILED])
-async def test_state_of_an_instance_is_reported(world: World, state: State):
+async def test_state_of_an_instance_is_reported(world: ReportingEngines, state: State):
     await world.call([(await world.peer(serves())).port])
     world.web.pools[target_id("orders")].endpoints[FIRST].health.on_report(state, world.clock.now)
     (it,) = world.caller.take().instances
     assert (it.instance, it.state, it.is_ejected) == (FIRST, state, False)
 
 
-async def test_busy_instances_do_not_crowd_others_out_of_a_report(world: World):
+async def test_busy_instances_do_not_crowd_others_out_of_a_report(world: ReportingEngines):
     await world.call([])
     states = {f"a{it}": "busy" for it in range(2 * stats.INSTANCES_MAX)} | {"z": "ejected"}
     world.web.telemetry.gauge_sources.append(
@@ -563,7 +575,7 @@ async def test_busy_instances_do_not_crowd_others_out_of_a_report(world: World):
     assert found == ["ejected", "", *["busy"] * stats.BUSY_MAX]
 
 
-async def test_each_failed_connection_attempt_counts_once(world: World):
+async def test_each_failed_connection_attempt_counts_once(world: ReportingEngines):
     good = await world.peer(serves())
     calls = await world.call([1, good.port])
     pool = world.web.pools[target_id("orders")]
@@ -573,7 +585,7 @@ async def test_each_failed_connection_attempt_counts_once(world: World):
     assert [(it.instance, it.failed) for it in told.instances] == [(FIRST, 1)] and told.calls[0].retries == 1
 
 
-async def test_failed_mirrors_are_all_reported_and_logged_once(world: World):
+async def test_failed_mirrors_are_all_reported_and_logged_once(world: ReportingEngines):
     peer = await world.peer(serves())
     calls = await world.call([peer.port], mirrors=(Mirror(target_id("orders", "shadow"), 1_000_000),))
     with capture_logs() as logs:
@@ -583,7 +595,7 @@ async def test_failed_mirrors_are_all_reported_and_logged_once(world: World):
     assert [(it["event"], it["problem"]) for it in logs] == [("mirror failed", "no healthy instance")]
 
 
-async def test_unknown_and_denied_grpc_methods_do_not_fill_method_table(world: World):
+async def test_unknown_and_denied_grpc_methods_do_not_fill_method_table(world: ReportingEngines):
     calls = await world.start(serves())
     allowed = world.orders.snapshot
     many = stats.METHODS_MAX + 1
@@ -603,7 +615,7 @@ async def test_unknown_and_denied_grpc_methods_do_not_fill_method_table(world: W
     assert [it.method for it in world.callee.take().methods] == ["other"]
 
 
-async def test_caller_is_grpc_only_until_it_makes_another_call(world: World):
+async def test_caller_is_grpc_only_until_it_makes_another_call(world: ReportingEngines):
     calls = await world.start(serves())
     for _ in range(3):
         await calls.make(grpc("/a.B/Real"))
@@ -614,7 +626,9 @@ async def test_caller_is_grpc_only_until_it_makes_another_call(world: World):
     assert (len(told.methods), told.grpc_only_callers) == (1, "")
 
 
-async def test_idle_methods_are_evicted_from_full_table(world: World, monkeypatch: pytest.MonkeyPatch):
+async def test_idle_methods_are_evicted_from_full_table(
+    world: ReportingEngines, monkeypatch: pytest.MonkeyPatch
+):
     monkeypatch.setattr(stats, "METHODS_MAX", 1)
     monkeypatch.setattr(stats, "UNPROVEN_METHODS_MAX", 0)
     calls = await world.start(serves())
@@ -625,7 +639,7 @@ async def test_idle_methods_are_evicted_from_full_table(world: World, monkeypatc
     assert named == ["a.B/Old", "other", "a.B/New", "other", "a.B/Old"]
 
 
-async def test_methods_that_only_answer_not_found_are_named_with_their_caller(world: World):
+async def test_methods_that_only_answer_not_found_are_named_with_their_caller(world: ReportingEngines):
     calls = await world.start(refuses(5))
     names = [f"a.B/Find{it}" for it in range(stats.UNPROVEN_METHODS_MAX + 1)]
     for name in names:

@@ -12,7 +12,7 @@ from sidecar.config.traffic import RetryPolicy
 from sidecar.proxy.socket_options import reset_at_close
 from tests.sidecar.proxy.upgrades import SOCKET
 from tests.support.http1 import Pair, aiohttp_app, calling, pair, raw_app
-from tests.support.proxy_engines import Mesh, cuts, with_rules
+from tests.support.proxy_engines import EngineMesh, cuts, with_rules
 from tests.support.scripted import Answer, Calls, Peer, answers, get, grpc, in_turn, refuses, resets, silent
 from tests.support.service import allow, prefix, rule
 from tests.support.waiting import until
@@ -34,7 +34,7 @@ async def _calls(there: Pair) -> AsyncIterator[Calls]:
 
 @contextlib.asynccontextmanager
 async def _http2_app(answer: Answer) -> AsyncIterator[Pair]:
-    app = await Peer(Mesh(), answer, plain=True).start()
+    app = await Peer(EngineMesh(), answer, plain=True).start()
     try:
         async with pair(Address("127.0.0.1", app.port), app_protocol=Protocol.GRPC) as there:
             yield there

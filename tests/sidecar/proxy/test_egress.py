@@ -15,7 +15,7 @@ from sidecar.telemetry.stats import REFUSED_HOSTS_MAX
 from tests.sidecar.proxy.egress_engine import proxy
 from tests.support.handshake import hello
 from tests.support.http1 import aiohttp_app, raw_app
-from tests.support.proxy_engines import LOOPBACK, Mesh
+from tests.support.proxy_engines import LOOPBACK, EngineMesh
 from tests.support.waiting import until
 
 NAME = EgressRule("by name", "localhost")
@@ -133,7 +133,7 @@ async def test_egress_listener_follows_config_entry() -> None:
 async def test_sidecars_on_same_machine_share_egress_port() -> None:
     """One serves it for all; when that one ends, another does."""
     async with aiohttp_app() as app:
-        first, second = Mesh(), Mesh()
+        first, second = EngineMesh(), EngineMesh()
         try:
             one = await first.engine(
                 dataclasses.replace(first.snapshot("web"), egress=Egress(LOOPBACK, (ADDRESS,), False))

@@ -22,7 +22,7 @@ from sidecar.config.traffic import (
 from sidecar.policy.admit import RefusalKind
 from sidecar.policy.explain import OutboundExplanation, build_request, explain_inbound, explain_outbound
 from sidecar.proxy.engine import Engine
-from tests.support.proxy_engines import DOMAIN, LOOPBACK, Mesh, inbound_port, outbound_port, target_id
+from tests.support.proxy_engines import DOMAIN, LOOPBACK, EngineMesh, inbound_port, outbound_port, target_id
 from tests.support.scripted import Calls, Peer, serves, status_of
 from tests.support.wire import dial
 
@@ -102,7 +102,7 @@ class Random(random.Random):
 class Pair(NamedTuple):
     """web's engine, and three subsets of orders: two peers each, of which v1 has a sick one."""
 
-    mesh: Mesh
+    mesh: EngineMesh
     web: Engine
     orders: Engine
     targets: tuple[Target, ...]
@@ -123,7 +123,7 @@ SOME = target_id("orders", "v1")
 
 
 @pytest.fixture
-async def pair(mesh: Mesh) -> AsyncIterator[Pair]:
+async def pair(mesh: EngineMesh) -> AsyncIterator[Pair]:
     """v3 is a real sidecar with intentions, v1 and v2 are scripted peers that say who they are."""
     app = Peer(mesh, serves("v3"), plain=True)
     await app.start()
@@ -187,7 +187,7 @@ async def test_explanations_match_proxy_behavior(pair: Pair, seed: int) -> None:
     assert seen >= {"v1-0", "v2-0", "v2-1", "v3", "403"}, "the cases reach everything"
 
 
-async def test_unmatched_request_is_explained_with_failed_conditions(mesh: Mesh) -> None:
+async def test_unmatched_request_is_explained_with_failed_conditions(mesh: EngineMesh) -> None:
     only = Route("orders/0", (Split(10_000, SOME),), HttpMatch(TextKind.PREFIX, "/a"))
     upstream = Upstream("orders", LOOPBACK, (only,), SOME)
     snapshot = dataclasses.replace(
@@ -199,7 +199,7 @@ async def test_unmatched_request_is_explained_with_failed_conditions(mesh: Mesh)
     assert (found.route, [it.unmet for it in found.tried]) == (None, ["path begins with /a"])
 
 
-async def test_explanation_lists_excluded_instances_and_failover_target(mesh: Mesh) -> None:
+async def test_explanation_lists_excluded_instances_and_failover_target(mesh: EngineMesh) -> None:
     """Of a target without a healthy instance the first fail-over target that has one answers."""
     others = (target_id("orders", "v2"), target_id("orders", "v3"))
     sick = mesh.target("orders", [1], "v1", failover=others)

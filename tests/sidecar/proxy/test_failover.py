@@ -13,10 +13,10 @@ RETRY = RetryPolicy(2, frozenset((RetryOn.UNAVAILABLE,)))
 REFUSED_STREAM = 7
 
 
-class World:
+class FailoverInstances:
     """Three instances at home, which fail over to one in west."""
 
-    async def start(self, border: Border, answer=None, retry=None, **settings) -> "World":
+    async def start(self, border: Border, answer=None, retry=None, **settings) -> "FailoverInstances":
         self.border = border
         self.ours = await border.instances(border.east, 3, answer)
         (self.theirs,) = await border.instances(border.west, 1)
@@ -45,7 +45,7 @@ class World:
 @pytest.mark.invariant("failover")
 @pytest.mark.parametrize("deregistered", [False, True])
 async def test_local_traffic_share_follows_local_health(border: Border, deregistered: bool) -> None:
-    world = await World().start(border, panic_percent=50)
+    world = await FailoverInstances().start(border, panic_percent=50)
     for count, within in ((3, 0), (0, 0), (1, 45), (2, 45), (3, 0)):
         world.healthy(count, deregistered=deregistered)
         served = await world.served(300)
@@ -59,7 +59,7 @@ async def test_local_traffic_share_follows_local_health(border: Border, deregist
 async def test_retried_calls_succeed_when_all_local_instances_die(
     border: Border, dying: str, attempts_max: int
 ) -> None:
-    world = await World().start(border, silent, replace(RETRY, attempts_max=attempts_max))
+    world = await FailoverInstances().start(border, silent, replace(RETRY, attempts_max=attempts_max))
     begun = await world.held(60)
     for peer in world.ours:
         if dying == "sidecars":
@@ -74,7 +74,7 @@ async def test_retried_calls_succeed_when_all_local_instances_die(
 
 
 async def test_first_call_fails_over_before_registry_marks_instances_down(border: Border) -> None:
-    world = await World().start(border)
+    world = await FailoverInstances().start(border)
     for peer in world.ours:
         peer.close()
     assert await world.served(1) == {"west": 1}
@@ -82,7 +82,7 @@ async def test_first_call_fails_over_before_registry_marks_instances_down(border
 
 @pytest.mark.invariant("failover")
 async def test_cross_cluster_retries_stay_within_budget(border: Border) -> None:
-    world = await World().start(border, silent, RETRY)
+    world = await FailoverInstances().start(border, silent, RETRY)
     world.theirs.answer = silent
     await world.held(30)
     for peer in world.ours:
@@ -93,13 +93,15 @@ async def test_cross_cluster_retries_stay_within_budget(border: Border) -> None:
 
 
 async def test_retry_stays_local_while_more_attempts_remain(border: Border) -> None:
-    world = await World().start(border, retry=replace(RETRY, attempts_max=3), balance="round_robin")
+    world = await FailoverInstances().start(
+        border, retry=replace(RETRY, attempts_max=3), balance="round_robin"
+    )
     world.ours[0].answer = refuses(14)
     assert await world.served(3) == {"east": 3}
 
 
 async def test_restart_clears_instance_ejection(border: Border) -> None:
-    world = await World().start(border, refuses(14), balance="round_robin")
+    world = await FailoverInstances().start(border, refuses(14), balance="round_robin")
     await world.served(15)
     assert await world.served(1) == {"west": 1}
     assert world.pool.series.ejected == 3
@@ -111,7 +113,7 @@ async def test_restart_clears_instance_ejection(border: Border) -> None:
 
 @pytest.mark.parametrize("fault", ["unreachable", "unexported"])
 async def test_traffic_stays_local_when_peer_is_unavailable(border: Border, fault: str) -> None:
-    world = await World().start(border)
+    world = await FailoverInstances().start(border)
     world.healthy(1)
     for relay in border.relays:
         relay.flowing.clear()
@@ -126,7 +128,9 @@ async def test_traffic_stays_local_when_peer_is_unavailable(border: Border, faul
 
 
 async def test_hash_affinity_keeps_user_in_one_cluster_during_partial_failover(border: Border) -> None:
-    world = await World().start(border, balance="ring_hash", hash=(HashInput(HashKind.HEADER, "user"),))
+    world = await FailoverInstances().start(
+        border, balance="ring_hash", hash=(HashInput(HashKind.HEADER, "user"),)
+    )
     world.healthy(1)
     places = {tuple(served_by(await world.calls.many(6, grpc(user=n)))) for n in range(20)}
     assert places == {("east",), ("west",)}
@@ -134,7 +138,7 @@ async def test_hash_affinity_keeps_user_in_one_cluster_during_partial_failover(b
 
 @pytest.mark.invariant("peer-names")
 async def test_failover_responses_are_counted_under_peer_target(border: Border) -> None:
-    world = await World().start(border)
+    world = await FailoverInstances().start(border)
     world.healthy(1)
     served = await world.served(60)
     series = border.web.telemetry.all_series.values()
@@ -144,7 +148,7 @@ async def test_failover_responses_are_counted_under_peer_target(border: Border) 
 
 
 async def test_ejected_instances_serve_when_peer_has_no_instances(border: Border) -> None:
-    world = await World().start(border, refuses(14), balance="round_robin")
+    world = await FailoverInstances().start(border, refuses(14), balance="round_robin")
     await world.served(15)
     assert await world.served(1) == {"west": 1}
     border.change(world.away, instances=())
@@ -155,7 +159,7 @@ async def test_ejected_instances_serve_when_peer_has_no_instances(border: Border
 
 @pytest.mark.invariant("ejection")
 async def test_page_that_is_broken_in_both_clusters_causes_no_failover(border: Border) -> None:
-    world = await World().start(border, refuses(13), balance="round_robin")
+    world = await FailoverInstances().start(border, refuses(13), balance="round_robin")
     world.theirs.answer = refuses(13)
     for _ in range(30):
         await world.served(1)
@@ -164,6 +168,6 @@ async def test_page_that_is_broken_in_both_clusters_causes_no_failover(border: B
 
 @pytest.mark.parametrize("attempts_max", [2, 3])
 async def test_last_attempt_goes_to_peer_cluster(border: Border, attempts_max) -> None:
-    world = await World().start(border, refuses(14), replace(RETRY, attempts_max=attempts_max))
+    world = await FailoverInstances().start(border, refuses(14), replace(RETRY, attempts_max=attempts_max))
     assert await world.served(1) == {"west": 1}
     assert sum(len(it.seen) for it in world.ours) == attempts_max - 1

@@ -9,7 +9,7 @@ from sidecar.config.snapshot import Address, Rule
 from sidecar.config.traffic import HttpMatch, PeerDomain
 from sidecar.control_plane.measurements import LoadMeter
 from tests.support.cross_cluster_proxies import Border
-from tests.support.proxy_engines import Mesh, inbound_port
+from tests.support.proxy_engines import EngineMesh, inbound_port
 from tests.support.scripted import Calls, Peer, serves
 from tests.support.waiting import until
 from tests.support.wire import dial
@@ -71,7 +71,7 @@ async def test_peer_connection_closes_when_no_longer_trusted(border: Border, cha
     if change == "revoked":
         engine.rotate_tls(west.tls("orders", revoked=frozenset((conn.tls_peer.serial_key,))))
     elif change == "unpeered":
-        engine.rotate_tls(Mesh.tls(west, "orders"))
+        engine.rotate_tls(EngineMesh.tls(west, "orders"))
     else:
         west.clock.ahead_s = 700 if change == "too old" else 0
         engine.rotate_tls(west.tls("orders", leaf_age_max_s=600))

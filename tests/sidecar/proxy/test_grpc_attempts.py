@@ -7,8 +7,8 @@ import pytest
 from sidecar.config.traffic import EjectionPolicy, RetryOn
 from sidecar.h2.errors import ErrorCode
 from sidecar.policy.timeouts import parse_timeout
-from tests.sidecar.proxy.world import on
-from tests.sidecar.proxy.world import world as world
+from tests.sidecar.proxy.engine_with_peers import on
+from tests.sidecar.proxy.engine_with_peers import world as world
 from tests.support.proxy_engines import outbound_port, pair
 from tests.support.scripted import Calls, answers, get, grpc, in_turn, refuses, resets, serves, silent
 from tests.support.wire import dial

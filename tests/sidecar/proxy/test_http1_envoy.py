@@ -13,7 +13,7 @@ from bench.pki import Leaf
 from bench.processes import free_port, listening
 from sidecar.config.snapshot import Protocol
 from tests.support.http1 import aiohttp_app, pair, port_to
-from tests.support.proxy_engines import Mesh, inbound_port
+from tests.support.proxy_engines import EngineMesh, inbound_port
 
 pytestmark = pytest.mark.system
 
@@ -25,7 +25,7 @@ def stack() -> Iterator[ExitStack]:
         yield stack
 
 
-def _leaf(mesh: Mesh, service: str, directory: Path) -> tuple[Leaf, str]:
+def _leaf(mesh: EngineMesh, service: str, directory: Path) -> tuple[Leaf, str]:
     """Files of a leaf of the mesh, and of its root."""
     made = mesh.domain.leaf(service)
     chain, key, root = (directory / f"{service}.{kind}" for kind in ("pem", "key", "root"))
@@ -72,7 +72,7 @@ async def _attach(port: int) -> None:
 
 
 async def test_websocket_passes_from_weft_sidecar_to_envoy(stack: ExitStack, tmp_path: Path) -> None:
-    mesh, port = Mesh(), free_port()
+    mesh, port = EngineMesh(), free_port()
     leaf, root = _leaf(mesh, "orders", tmp_path)
     async with aiohttp_app() as app:
         _start(stack, tmp_path, envoy_config.inbound(port, app.port, leaf, root, "", "http"), port)

@@ -9,7 +9,7 @@ from sidecar.h2 import settings
 from sidecar.http1 import websocket
 from sidecar.proxy.upstream import SIDECAR_SETTINGS
 from tests.support.http1 import calling, pair, port_to, raw_app
-from tests.support.proxy_engines import Mesh, inbound_port
+from tests.support.proxy_engines import EngineMesh, inbound_port
 from tests.support.waiting import until
 from tests.support.wire import App, Header, dial
 
@@ -33,7 +33,7 @@ STREAMS = 3  # SETTINGS_MAX_CONCURRENT_STREAMS
 @pytest.mark.parametrize(("streams", "seen"), [(100, KEY), (2048, None)], ids=["Envoy", "a sidecar"])
 async def test_websocket_key_is_forwarded_only_to_non_weft_proxies(streams: int, seen: str | None) -> None:
     """Sidecars make one, and older ones add it to what came: they are known by their SETTINGS."""
-    mesh = Mesh()
+    mesh = EngineMesh()
     peer = await App((STREAMS, streams), ssl=mesh.tls("orders").server).start()
     try:
         async with calling(await port_to(mesh, peer.port)) as (reader, writer):

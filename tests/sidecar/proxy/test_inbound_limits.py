@@ -5,7 +5,7 @@ import dataclasses
 
 from sidecar.config.snapshot import Address, AppPolicy, Protocol
 from tests.support.http1 import aiohttp_app, pair, raw_app
-from tests.support.proxy_engines import Mesh, outbound_port
+from tests.support.proxy_engines import EngineMesh, outbound_port
 from tests.support.scripted import Calls, answers, get, grpc, serves, silent
 from tests.support.service import Service, rule
 from tests.support.waiting import until
@@ -145,7 +145,7 @@ async def test_header_size_limit_can_be_raised_and_lowered(service: Service) -> 
     ]
 
 
-async def test_header_size_limit_applies_to_http1_and_outbound_requests(mesh: Mesh) -> None:
+async def test_header_size_limit_applies_to_http1_and_outbound_requests(mesh: EngineMesh) -> None:
     async with aiohttp_app() as app, pair(app, app_protocol=Protocol.HTTP) as there:
         lines = b"".join(b"x-%d: %s\r\n" % (at, b"v" * KB) for at in range(5))
         request = b"GET /seen HTTP/1.1\r\nHost: a\r\nConnection: close\r\n" + lines + b"\r\n"

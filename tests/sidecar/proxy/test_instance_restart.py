@@ -7,21 +7,21 @@ import pytest
 from sidecar.config.traffic import RetryOn, RetryPolicy
 from sidecar.policy import instance_wait
 from sidecar.proxy import pool
-from tests.sidecar.proxy.world import World, on, world
+from tests.sidecar.proxy.engine_with_peers import EngineWithPeers, on, world
 from tests.support.scripted import get, in_turn, refuses, serves, silent, status_of
 from tests.support.waiting import until
 
 __all__ = ["world"]
 
 
-async def _kill(world: World, number: int = 0) -> None:
+async def _kill(world: EngineWithPeers, number: int = 0) -> None:
     """Ends a sidecar, and has the caller's notice."""
     world.peers[number].close()
     endpoint = list(world.pool.endpoints.values())[number]
     await until(lambda: not endpoint.conns, "the connection is gone")
 
 
-def _say(world: World, **changes: object) -> None:
+def _say(world: EngineWithPeers, **changes: object) -> None:
     """The registry says so of all instances."""
     target = world.destination.target
     instances = tuple(dataclasses.replace(it, **changes) for it in target.instances)  # type: ignore[arg-type]
@@ -29,13 +29,15 @@ def _say(world: World, **changes: object) -> None:
     world.engine.swap_snapshot(dataclasses.replace(world.engine.snapshot, targets={target.id: changed}))
 
 
-async def _refused(world: World, times: int = 2) -> None:
+async def _refused(world: EngineWithPeers, times: int = 2) -> None:
     before = world.pool.series.connect_failures
     await until(lambda: world.pool.series.connect_failures >= before + times, "connections are refused")
 
 
 @pytest.mark.parametrize("retry", [None, on(RetryOn.UNAVAILABLE)], ids=["plain", "with retries"])
-async def test_calls_wait_while_sole_instance_restarts(world: World, retry: RetryPolicy | None) -> None:
+async def test_calls_wait_while_sole_instance_restarts(
+    world: EngineWithPeers, retry: RetryPolicy | None
+) -> None:
     calls = await world.calls(serves(), retry=retry)
     assert await calls.status() == "0"
     await _kill(world)
@@ -48,7 +50,7 @@ async def test_calls_wait_while_sole_instance_restarts(world: World, retry: Retr
     world.check_nothing_left()
 
 
-async def test_waiting_for_instance_uses_no_retry_attempt(world: World) -> None:
+async def test_waiting_for_instance_uses_no_retry_attempt(world: EngineWithPeers) -> None:
     calls = await world.calls(in_turn(refuses(14), refuses(14), serves()), retry=on(RetryOn.UNAVAILABLE))
     await _kill(world)
     sid = calls.begin()
@@ -57,7 +59,7 @@ async def test_waiting_for_instance_uses_no_retry_attempt(world: World) -> None:
     assert status_of(await calls.wire.over(sid)) == "0"
 
 
-async def test_calls_wait_while_sole_instance_is_critical(world: World) -> None:
+async def test_calls_wait_while_sole_instance_is_critical(world: EngineWithPeers) -> None:
     calls = await world.calls(serves())
     assert await calls.status() == "0"
     await _kill(world)
@@ -72,7 +74,7 @@ async def test_calls_wait_while_sole_instance_is_critical(world: World) -> None:
     world.check_nothing_left()
 
 
-async def test_waiting_call_reaches_instance_at_new_address(world: World) -> None:
+async def test_waiting_call_reaches_instance_at_new_address(world: EngineWithPeers) -> None:
     calls = await world.calls(serves())
     assert await calls.status() == "0"
     await _kill(world)
@@ -92,7 +94,7 @@ async def test_waiting_call_reaches_instance_at_new_address(world: World) -> Non
 
 
 async def test_calls_wait_while_the_only_instance_is_replaced(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    world: EngineWithPeers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(instance_wait, "RESTART_WAIT_S", 0.0)
     calls = await world.calls(serves())
@@ -110,7 +112,7 @@ async def test_calls_wait_while_the_only_instance_is_replaced(
 
 
 async def test_calls_wait_for_instance_that_dies_in_panic_mode(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    world: EngineWithPeers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(instance_wait, "REPLACEMENT_WAIT_S", 0.0)
     calls = await world.calls(serves(), panic_percent=100)
@@ -125,7 +127,7 @@ async def test_calls_wait_for_instance_that_dies_in_panic_mode(
     assert status_of(await calls.wire.over(sid)) == "0"
 
 
-async def test_calls_wait_only_once_per_outage(world: World, virtual_clock) -> None:
+async def test_calls_wait_only_once_per_outage(world: EngineWithPeers, virtual_clock) -> None:
     calls = await world.calls(serves())
     assert await calls.status() == "0"
     await _kill(world)
@@ -147,7 +149,7 @@ async def test_calls_wait_only_once_per_outage(world: World, virtual_clock) -> N
     world.check_nothing_left()
 
 
-async def test_live_instance_is_found_among_many_dead_ones(world: World) -> None:
+async def test_live_instance_is_found_among_many_dead_ones(world: EngineWithPeers) -> None:
     calls = await world.calls(*[serves()] * 5, balance="round_robin")
     for number in range(4):
         await _kill(world, number)
@@ -156,7 +158,7 @@ async def test_live_instance_is_found_among_many_dead_ones(world: World) -> None
     world.check_nothing_left()
 
 
-async def test_waiting_calls_obey_pending_limit_and_timeout(world: World) -> None:
+async def test_waiting_calls_obey_pending_limit_and_timeout(world: EngineWithPeers) -> None:
     calls = await world.calls(serves(), pending_max=2, timeout_s=0.2)
     await _kill(world)
     assert sorted([status_of(heard) for heard in await calls.many(4)]) == ["14", "14", "4", "4"]
@@ -164,7 +166,7 @@ async def test_waiting_calls_obey_pending_limit_and_timeout(world: World) -> Non
     world.check_nothing_left()
 
 
-async def test_cancelled_call_leaves_wait_queue(world: World) -> None:
+async def test_cancelled_call_leaves_wait_queue(world: EngineWithPeers) -> None:
     calls = await world.calls(serves())
     await _kill(world)
     sid = calls.begin()
@@ -175,7 +177,7 @@ async def test_cancelled_call_leaves_wait_queue(world: World) -> None:
 
 
 @pytest.mark.invariant("retries")
-async def test_request_sent_to_dying_instance_is_not_retried(world: World) -> None:
+async def test_request_sent_to_dying_instance_is_not_retried(world: EngineWithPeers) -> None:
     calls = await world.calls(silent)
     sid = calls.begin()
     await until(lambda: world.peers[0].seen, "it arrives")
@@ -187,7 +189,7 @@ async def test_request_sent_to_dying_instance_is_not_retried(world: World) -> No
     assert len(world.peers[0].seen) == 2
 
 
-async def test_waiting_call_fails_when_destination_is_removed(world: World) -> None:
+async def test_waiting_call_fails_when_destination_is_removed(world: EngineWithPeers) -> None:
     calls = await world.calls(serves())
     await _kill(world)
     sid = calls.begin()

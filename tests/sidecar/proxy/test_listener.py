@@ -10,14 +10,14 @@ import pytest
 
 from sidecar.config.snapshot import Address
 from sidecar.proxy.listener import Listener
-from tests.support.proxy_engines import Mesh, inbound_port, outbound_port, to
+from tests.support.proxy_engines import EngineMesh, inbound_port, outbound_port, to
 from tests.support.waiting import until
 from tests.support.wire import PREFACE as CLIENT_PREFACE
 from tests.support.wire import App, EchoApp, Wire, dial, settings
 from weft.kernel.errors import EnvironmentProblem, PortTaken
 
 
-async def test_error_names_port_in_use(mesh: Mesh) -> None:
+async def test_error_names_port_in_use(mesh: EngineMesh) -> None:
     with socket.socket() as other:
         other.bind(("127.0.0.1", 0))
         other.listen()
@@ -34,7 +34,7 @@ async def test_binding_non_local_address_fails() -> None:
 
 @pytest.mark.invariant("loopback")
 async def test_upstream_unix_socket_gets_configured_file_mode(
-    mesh: Mesh, echo: EchoApp, tmp_path: Path
+    mesh: EngineMesh, echo: EchoApp, tmp_path: Path
 ) -> None:
     """A socket left behind is replaced, one that answers is not; closing removes it."""
     path = tmp_path / "orders.sock"
@@ -55,7 +55,7 @@ async def test_upstream_unix_socket_gets_configured_file_mode(
     assert not path.exists()
 
 
-async def test_a_new_inbound_address_replaces_the_old(mesh: Mesh, app: App) -> None:
+async def test_a_new_inbound_address_replaces_the_old(mesh: EngineMesh, app: App) -> None:
     orders = await mesh.engine(mesh.snapshot("orders", app=Address("127.0.0.1", app.port)))
     before = inbound_port(orders)
     with socket.socket() as free:
@@ -71,7 +71,7 @@ async def test_a_new_inbound_address_replaces_the_old(mesh: Mesh, app: App) -> N
         await dial(before, ssl=mesh.tls("web").client)
 
 
-async def test_changing_listener_address_keeps_existing_connections(mesh: Mesh, echo: EchoApp) -> None:
+async def test_changing_listener_address_keeps_existing_connections(mesh: EngineMesh, echo: EchoApp) -> None:
     orders = await mesh.engine(mesh.snapshot("orders", app=Address("127.0.0.1", echo.port)))
     web = await mesh.engine(mesh.snapshot("web", upstreams=[mesh.upstream("orders", [orders])]))
     caller = await dial(outbound_port(web))
@@ -85,7 +85,7 @@ async def test_changing_listener_address_keeps_existing_connections(mesh: Mesh, 
     caller.close()
 
 
-async def test_a_port_that_was_taken_is_bound_once_it_is_free(mesh: Mesh, echo: EchoApp) -> None:
+async def test_a_port_that_was_taken_is_bound_once_it_is_free(mesh: EngineMesh, echo: EchoApp) -> None:
     orders = await mesh.engine(mesh.snapshot("orders", app=Address("127.0.0.1", echo.port)))
     web = await mesh.engine(mesh.snapshot("web"))
     with socket.socket() as other:

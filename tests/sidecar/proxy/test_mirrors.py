@@ -10,7 +10,7 @@ from sidecar.config.traffic import Mirror
 from sidecar.proxy import mirror
 from sidecar.proxy.engine import Engine
 from sidecar.telemetry.counters import MIRRORED
-from tests.support.proxy_engines import Mesh, all_to, outbound_port, target_id
+from tests.support.proxy_engines import EngineMesh, all_to, outbound_port, target_id
 from tests.support.scripted import Calls, Peer, answers, grpc, resets, serves, silent, status_of
 from tests.support.waiting import until
 from tests.support.wire import Wire, dial
@@ -21,7 +21,7 @@ SHADOW = target_id("orders", "shadow")
 class Mirrored:
     """web's engine, orders, and a shadow of it that gets copies."""
 
-    def __init__(self, mesh: Mesh) -> None:
+    def __init__(self, mesh: EngineMesh) -> None:
         self.mesh = mesh
         self.real = Peer(mesh, serves("real"))
         self.shadow = Peer(mesh, serves("shadow"))
@@ -54,7 +54,7 @@ class Mirrored:
 
 
 @pytest.fixture
-async def mirrored(mesh: Mesh) -> AsyncIterator[Mirrored]:
+async def mirrored(mesh: EngineMesh) -> AsyncIterator[Mirrored]:
     running = Mirrored(mesh)
     yield running
     running.close()

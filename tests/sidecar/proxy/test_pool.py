@@ -8,7 +8,7 @@ import pytest
 from sidecar.config.snapshot import Address, EjectionPolicy
 from sidecar.h2.errors import ErrorCode
 from sidecar.proxy.engine import Engine
-from tests.support.proxy_engines import Mesh, inbound_port, outbound_port, to
+from tests.support.proxy_engines import EngineMesh, inbound_port, outbound_port, to
 from tests.support.waiting import until
 from tests.support.wire import (
     GOAWAY,
@@ -28,18 +28,18 @@ UNAVAILABLE = "14"
 
 
 @pytest.fixture(params=["plain", "featured"])
-async def mesh(request: pytest.FixtureRequest) -> AsyncIterator[Mesh]:
+async def mesh(request: pytest.FixtureRequest) -> AsyncIterator[EngineMesh]:
     """All of this holds whatever else routes and targets ask for."""
-    running = Mesh(featured=request.param == "featured")
+    running = EngineMesh(featured=request.param == "featured")
     yield running
     await running.close()
 
 
-async def _orders(mesh: Mesh, port: int) -> Engine:
+async def _orders(mesh: EngineMesh, port: int) -> Engine:
     return await mesh.engine(mesh.snapshot("orders", app=Address("127.0.0.1", port)))
 
 
-async def _web(mesh: Mesh, *peers: Engine | int, **settings: object) -> Engine:
+async def _web(mesh: EngineMesh, *peers: Engine | int, **settings: object) -> Engine:
     upstream = mesh.upstream("orders", peers, **settings)
     return await mesh.engine(mesh.snapshot("web", upstreams=[upstream]))
 
@@ -53,7 +53,7 @@ async def _call(caller: Wire, sid: int, body: bytes = b"body") -> str:
     return heard.blocks[-1]["grpc-status"]
 
 
-def _peer(mesh: Mesh, *values: tuple[int, int]) -> App:
+def _peer(mesh: EngineMesh, *values: tuple[int, int]) -> App:
     """A hand-driven orders sidecar."""
     return App(*values, ssl=mesh.tls("orders").server)
 
@@ -66,7 +66,7 @@ def _free_port() -> int:
         return int(bound.getsockname()[1])
 
 
-async def test_no_healthy_instance_gives_clear_error(mesh: Mesh) -> None:
+async def test_no_healthy_instance_gives_clear_error(mesh: EngineMesh) -> None:
     web = await _web(mesh)
     caller = await dial(outbound_port(web))
     caller.headers(1)
@@ -78,7 +78,7 @@ async def test_no_healthy_instance_gives_clear_error(mesh: Mesh) -> None:
     caller.close()
 
 
-async def test_dead_instance_causes_retry_and_is_ejected(mesh: Mesh, echo: EchoApp) -> None:
+async def test_dead_instance_causes_retry_and_is_ejected(mesh: EngineMesh, echo: EchoApp) -> None:
     """No call fails: each goes once more, to the other instance."""
     alive = await _orders(mesh, echo.port)
     ejection = EjectionPolicy(consecutive_failures=2, base_s=30)
@@ -93,7 +93,7 @@ async def test_dead_instance_causes_retry_and_is_ejected(mesh: Mesh, echo: EchoA
 
 
 @pytest.mark.invariant("ejection")
-async def test_instance_with_dead_app_and_live_sidecar_is_ejected(mesh: Mesh, echo: EchoApp) -> None:
+async def test_instance_with_dead_app_and_live_sidecar_is_ejected(mesh: EngineMesh, echo: EchoApp) -> None:
     """Its sidecar answers REFUSED_STREAM, which is safe to send elsewhere and counts."""
     alive, dead = await _orders(mesh, echo.port), await _orders(mesh, _free_port())
     ejection = EjectionPolicy(consecutive_failures=2, base_s=30)
@@ -108,14 +108,16 @@ async def test_instance_with_dead_app_and_live_sidecar_is_ejected(mesh: Mesh, ec
         wire.close()
 
 
-async def test_call_fails_with_unavailable_when_sole_instance_is_dead(mesh: Mesh) -> None:
+async def test_call_fails_with_unavailable_when_sole_instance_is_dead(mesh: EngineMesh) -> None:
     web = await _web(mesh, await _orders(mesh, _free_port()))
     caller = await dial(outbound_port(web))
     assert await _call(caller, 1) == UNAVAILABLE
     caller.close()
 
 
-async def test_instance_returning_errors_is_ejected_and_later_restored(mesh: Mesh, echo: EchoApp) -> None:
+async def test_instance_returning_errors_is_ejected_and_later_restored(
+    mesh: EngineMesh, echo: EchoApp
+) -> None:
     """UNAVAILABLE from the application reaches the caller, and counts."""
     sick = await App().start()
     alive, failing = await _orders(mesh, echo.port), await _orders(mesh, sick.port)
@@ -144,7 +146,9 @@ async def test_instance_returning_errors_is_ejected_and_later_restored(mesh: Mes
     caller.close()
 
 
-async def test_streams_above_goaway_last_id_are_retried_on_other_instance(mesh: Mesh, echo: EchoApp) -> None:
+async def test_streams_above_goaway_last_id_are_retried_on_other_instance(
+    mesh: EngineMesh, echo: EchoApp
+) -> None:
     """RFC 9113 section 6.8: with the body that was sent already."""
     leaving, alive = await _peer(mesh).start(), await _orders(mesh, echo.port)
     web = await _web(mesh, leaving.port, balance="round_robin")
@@ -174,7 +178,7 @@ async def test_streams_above_goaway_last_id_are_retried_on_other_instance(mesh: 
 
 
 @pytest.mark.invariant("retries")
-async def test_partly_buffered_body_is_not_retried(mesh: Mesh, echo: EchoApp) -> None:
+async def test_partly_buffered_body_is_not_retried(mesh: EngineMesh, echo: EchoApp) -> None:
     refusing, alive = await _peer(mesh).start(), await _orders(mesh, echo.port)
     web = await _web(mesh, refusing.port)
     caller = await dial(outbound_port(web))
@@ -193,7 +197,7 @@ async def test_partly_buffered_body_is_not_retried(mesh: Mesh, echo: EchoApp) ->
     caller.close()
 
 
-async def test_a_lost_connection_is_not_retried(mesh: Mesh, echo: EchoApp) -> None:
+async def test_a_lost_connection_is_not_retried(mesh: EngineMesh, echo: EchoApp) -> None:
     """The instance may have processed the request."""
     breaking, alive = await _peer(mesh).start(), await _orders(mesh, echo.port)
     web = await _web(mesh, breaking.port, alive, balance="round_robin")
@@ -209,7 +213,7 @@ async def test_a_lost_connection_is_not_retried(mesh: Mesh, echo: EchoApp) -> No
     caller.close()
 
 
-async def test_requests_queue_at_max_concurrent_streams(mesh: Mesh) -> None:
+async def test_requests_queue_at_max_concurrent_streams(mesh: EngineMesh) -> None:
     """Four connections of two streams; the rest waits in order, and beyond the bound is refused."""
     app = await App((3, 2)).start()
     engine = await mesh.engine(mesh.snapshot("orders", app=Address("127.0.0.1", app.port)))
@@ -236,7 +240,7 @@ async def test_requests_queue_at_max_concurrent_streams(mesh: Mesh) -> None:
 
 
 @pytest.mark.parametrize("body", [b"", b"x" * 40_000])
-async def test_queued_request_keeps_its_body(mesh: Mesh, body: bytes) -> None:
+async def test_queued_request_keeps_its_body(mesh: EngineMesh, body: bytes) -> None:
     """The application comes up only later; nothing of the request is lost meanwhile."""
     app = EchoApp((3, 1))
     await app.start()
@@ -257,7 +261,7 @@ async def test_queued_request_keeps_its_body(mesh: Mesh, body: bytes) -> None:
 
 
 @pytest.mark.invariant("drain")
-async def test_drain_sends_two_goaways(mesh: Mesh, app: App) -> None:
+async def test_drain_sends_two_goaways(mesh: EngineMesh, app: App) -> None:
     """What is open ends well, what comes between the two is served, what comes after may go elsewhere."""
     orders = await _orders(mesh, app.port)
     caller = await dial(inbound_port(orders), ssl=mesh.tls("web").client)
@@ -285,7 +289,7 @@ async def test_drain_sends_two_goaways(mesh: Mesh, app: App) -> None:
     assert app.requests() == 2
 
 
-async def test_connection_is_replaced_before_stream_ids_run_out(mesh: Mesh, echo: EchoApp) -> None:
+async def test_connection_is_replaced_before_stream_ids_run_out(mesh: EngineMesh, echo: EchoApp) -> None:
     orders = await _orders(mesh, echo.port)
     caller = await dial(inbound_port(orders), ssl=mesh.tls("web").client)
     assert await _call(caller, 1) == "0"
@@ -298,7 +302,7 @@ async def test_connection_is_replaced_before_stream_ids_run_out(mesh: Mesh, echo
     caller.close()
 
 
-async def test_upstream_listeners_close_and_open_as_upstreams_change(mesh: Mesh, echo: EchoApp) -> None:
+async def test_upstream_listeners_close_and_open_as_upstreams_change(mesh: EngineMesh, echo: EchoApp) -> None:
     orders = await _orders(mesh, echo.port)
     web = await _web(mesh, orders)
     caller = await dial(outbound_port(web))
@@ -313,7 +317,9 @@ async def test_upstream_listeners_close_and_open_as_upstreams_change(mesh: Mesh,
 
 
 @pytest.mark.invariant("drain")
-async def test_upstream_connection_is_unused_until_settings_frame_arrives(mesh: Mesh, echo: EchoApp) -> None:
+async def test_upstream_connection_is_unused_until_settings_frame_arrives(
+    mesh: EngineMesh, echo: EchoApp
+) -> None:
     """A TLS 1.3 handshake that succeeded for us says nothing: the server may refuse our certificate yet."""
     mute = _peer(mesh)
     mute.setup = lambda wire: setattr(wire, "_preface", b"")
@@ -328,7 +334,7 @@ async def test_upstream_connection_is_unused_until_settings_frame_arrives(mesh: 
     caller.close()
 
 
-async def test_streams_are_reset_at_process_buffer_limit(mesh: Mesh, app: App) -> None:
+async def test_streams_are_reset_at_process_buffer_limit(mesh: EngineMesh, app: App) -> None:
     """Over it, the stream that would park more is ended; what it held is given back."""
     orders = await _orders(mesh, app.port)
     orders.outbox.buffered_max = 100_000
@@ -347,7 +353,7 @@ async def test_streams_are_reset_at_process_buffer_limit(mesh: Mesh, app: App) -
     await until(lambda: orders.outbox.buffered == 0, "all is given back")
 
 
-async def test_large_request_is_retried_after_each_goaway_from_app(mesh: Mesh) -> None:
+async def test_large_request_is_retried_after_each_goaway_from_app(mesh: EngineMesh) -> None:
     """nginx ends each connection after a number of requests."""
     app = await App().start()
     engine = await mesh.engine(mesh.snapshot("orders", app=Address("127.0.0.1", app.port)))
@@ -370,7 +376,7 @@ async def test_large_request_is_retried_after_each_goaway_from_app(mesh: Mesh) -
     caller.close()
 
 
-async def test_request_requeued_by_goaway_precedes_newer_requests(mesh: Mesh) -> None:
+async def test_request_requeued_by_goaway_precedes_newer_requests(mesh: EngineMesh) -> None:
     app = await App((3, 1)).start()
     engine = await mesh.engine(mesh.snapshot("orders", app=Address("127.0.0.1", app.port)))
     engine.app._connections_max = 1

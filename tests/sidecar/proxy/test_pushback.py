@@ -6,8 +6,8 @@ import pytest
 
 from sidecar.config.traffic import RetryOn, RetryPolicy
 from sidecar.policy.retry import pushback_s
-from tests.sidecar.proxy.world import QUICK, World
-from tests.sidecar.proxy.world import world as world
+from tests.sidecar.proxy.engine_with_peers import QUICK, EngineWithPeers
+from tests.sidecar.proxy.engine_with_peers import world as world
 from tests.support.scripted import Answer, answers, get, grpc, in_turn, refuses, serves
 from tests.support.waiting import until
 from tests.support.wire import HEAD_OK, Wire
@@ -29,7 +29,9 @@ def pushes(*values: str) -> Answer:
 @pytest.mark.parametrize(
     "said", ["-1", "-2147483648", "soon", "", "1.5", "1e3", "007", "+5", "0x1", "99999999999"]
 )
-async def test_negative_or_invalid_pushback_stops_retries_and_is_forwarded(world: World, said: str) -> None:
+async def test_negative_or_invalid_pushback_stops_retries_and_is_forwarded(
+    world: EngineWithPeers, said: str
+) -> None:
     calls = await world.calls(in_turn(pushes(said), serves()), retry=POLICY)
     heard = await calls.make(grpc())
     assert heard.blocks[-1]["grpc-status"] == "14"
@@ -38,12 +40,12 @@ async def test_negative_or_invalid_pushback_stops_retries_and_is_forwarded(world
     world.check_nothing_left()
 
 
-async def test_duplicate_pushback_stops_retries(world: World) -> None:
+async def test_duplicate_pushback_stops_retries(world: EngineWithPeers) -> None:
     calls = await world.calls(in_turn(pushes("1", "1"), serves()), retry=POLICY)
     assert await calls.status(grpc()) == "14"
 
 
-async def test_pushback_overrides_backoff(world: World) -> None:
+async def test_pushback_overrides_backoff(world: EngineWithPeers) -> None:
     """By its own wait the sidecar would try again after up to an hour."""
     calls = await world.calls(in_turn(pushes("0"), pushes("1"), serves()), retry=SLOW)
     assert await calls.status(grpc()) == "0"
@@ -51,7 +53,7 @@ async def test_pushback_overrides_backoff(world: World) -> None:
     world.check_nothing_left()
 
 
-async def test_long_pushback_is_honored(world: World) -> None:
+async def test_long_pushback_is_honored(world: EngineWithPeers) -> None:
     calls = await world.calls(in_turn(pushes("200000"), serves()), retry=POLICY)
     calls.begin(grpc())
     await until(lambda: world.pool.series.retries == 1, "another attempt is due")
@@ -61,14 +63,14 @@ async def test_long_pushback_is_honored(world: World) -> None:
     assert 100 < left_s <= 200
 
 
-async def test_pushback_does_not_exceed_max_attempts(world: World) -> None:
+async def test_pushback_does_not_exceed_max_attempts(world: EngineWithPeers) -> None:
     calls = await world.calls(pushes("0"), retry=POLICY)
     heard = await calls.make(grpc())
     assert heard.blocks[-1][PUSHBACK] == "0"
     assert len(world.peers[0].seen) == POLICY.attempts_max
 
 
-async def test_backoff_resets_after_pushback(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_backoff_resets_after_pushback(world: EngineWithPeers, monkeypatch: pytest.MonkeyPatch) -> None:
     asked = []
 
     def backoff_s(policy: RetryPolicy, retry: int, draw: float) -> float:
@@ -85,7 +87,7 @@ async def test_backoff_resets_after_pushback(world: World, monkeypatch: pytest.M
 
 @pytest.mark.parametrize(("said", "limit"), [("5000", "1S"), ("400000", "")])
 async def test_pushback_beyond_deadline_or_limit_is_passed_to_client(
-    world: World, said: str, limit: str
+    world: EngineWithPeers, said: str, limit: str
 ) -> None:
     """The deadline would come first, or the request would have to be held for too long."""
     calls = await world.calls(pushes(said), retry=POLICY)
@@ -94,7 +96,7 @@ async def test_pushback_beyond_deadline_or_limit_is_passed_to_client(
     assert world.pool.series.retries == 0
 
 
-async def test_pushback_is_ignored_for_plain_http(world: World) -> None:
+async def test_pushback_is_ignored_for_plain_http(world: EngineWithPeers) -> None:
     def answer(wire: Wire, sid: int) -> None:
         wire.headers(sid, ((":status", "503"), (PUSHBACK, "-1")), end=True)
 

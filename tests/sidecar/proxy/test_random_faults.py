@@ -9,7 +9,7 @@ import pytest
 from sidecar.config.snapshot import Route, Split
 from sidecar.config.traffic import EjectionPolicy, HashInput, HashKind, Mirror, RetryOn, RetryPolicy, Target
 from sidecar.policy.balancers import POLICIES
-from tests.sidecar.proxy.world import World, world
+from tests.sidecar.proxy.engine_with_peers import EngineWithPeers, world
 from tests.support.proxy_engines import Destination, outbound_port
 from tests.support.scripted import Answer, Calls, Peer, answers, get, grpc, refuses, resets, serves, silent
 from tests.support.waiting import until
@@ -58,7 +58,7 @@ def any_of(chance: random.Random) -> Answer:
 class Disorder:
     """What changes while requests are under way."""
 
-    def __init__(self, world: World, chance: random.Random) -> None:
+    def __init__(self, world: EngineWithPeers, chance: random.Random) -> None:
         self.world = world
         self.chance = chance
 
@@ -146,7 +146,9 @@ async def drive(calls: Calls, chance: random.Random) -> None:
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.system) for seed in range(1, 8))])
-async def test_every_request_finishes_without_leaks_under_random_faults(world: World, seed: int) -> None:
+async def test_every_request_finishes_without_leaks_under_random_faults(
+    world: EngineWithPeers, seed: int
+) -> None:
     chance = random.Random(seed)
     disorder = Disorder(world, chance)
     await disorder.start()

@@ -6,7 +6,7 @@ import dataclasses
 import pytest
 
 from sidecar.config.traffic import EjectionPolicy, RetryOn, RetryPolicy
-from tests.sidecar.proxy.world import NEVER_EJECT, ORDERS, QUICK, World, on, world
+from tests.sidecar.proxy.engine_with_peers import NEVER_EJECT, ORDERS, QUICK, EngineWithPeers, on, world
 from tests.support.proxy_engines import to
 from tests.support.scripted import (
     Answer,
@@ -41,7 +41,7 @@ CONDITIONS: dict[str, tuple[Answer, RetryOn, tuple[tuple[str, str], ...], str]] 
 
 
 @pytest.mark.parametrize("case", CONDITIONS)
-async def test_response_matching_retry_on_is_retried(world: World, case: str) -> None:
+async def test_response_matching_retry_on_is_retried(world: EngineWithPeers, case: str) -> None:
     failing, word, fields, status = CONDITIONS[case]
     calls = await world.calls(in_turn(failing, failing, serves()), retry=on(word))
     assert await calls.status(fields) == "0"
@@ -53,7 +53,7 @@ async def test_response_matching_retry_on_is_retried(world: World, case: str) ->
 
 
 @pytest.mark.parametrize("case", CONDITIONS)
-async def test_response_not_matching_retry_on_is_forwarded(world: World, case: str) -> None:
+async def test_response_not_matching_retry_on_is_forwarded(world: EngineWithPeers, case: str) -> None:
     failing, word, fields, status = CONDITIONS[case]
     others = frozenset(RetryOn) - {word, RetryOn.SERVER_ERROR, RetryOn.GATEWAY_ERROR}
     calls = await world.calls(failing, retry=dataclasses.replace(QUICK, on=others))
@@ -61,13 +61,13 @@ async def test_response_not_matching_retry_on_is_forwarded(world: World, case: s
     assert len(world.peers[0].seen) == 1
 
 
-async def test_listed_status_codes_are_retried(world: World) -> None:
+async def test_listed_status_codes_are_retried(world: EngineWithPeers) -> None:
     policy = dataclasses.replace(QUICK, status_codes=frozenset((404,)))
     calls = await world.calls(in_turn(answers(404), answers(404), answers(200)), retry=policy)
     assert await calls.status(get()) == "200"
 
 
-async def test_reset_is_retried_with_retry_on_reset(world: World) -> None:
+async def test_reset_is_retried_with_retry_on_reset(world: EngineWithPeers) -> None:
     calls = await world.calls(in_turn(resets(2), serves()), retry=on(RetryOn.RESET))
     assert await calls.status() == "0"
     world.peers[0].answer = resets(2)
@@ -75,27 +75,27 @@ async def test_reset_is_retried_with_retry_on_reset(world: World) -> None:
     world.check_nothing_left()
 
 
-async def test_lost_connection_is_retried_with_retry_on_reset(world: World) -> None:
+async def test_lost_connection_is_retried_with_retry_on_reset(world: EngineWithPeers) -> None:
     calls = await world.calls(lambda wire, _sid: wire.close(), serves(), retry=on(RetryOn.RESET))
     assert [await calls.status() for _ in range(6)] == ["0"] * 6
     world.check_nothing_left()
 
 
-async def test_retry_prefers_another_instance(world: World) -> None:
+async def test_retry_prefers_another_instance(world: EngineWithPeers) -> None:
     calls = await world.calls(refuses(14), serves("good"), retry=on(RetryOn.UNAVAILABLE, attempts_max=2))
     assert [(await calls.make()).data for _ in range(20)] == [b"good"] * 20
     assert world.peers[0].seen
     world.check_nothing_left()
 
 
-async def test_retries_try_every_instance_before_repeating_one(world: World) -> None:
+async def test_retries_try_every_instance_before_repeating_one(world: EngineWithPeers) -> None:
     policy = on(RetryOn.UNAVAILABLE, attempts_max=4, budget_min=30)
     calls = await world.calls(refuses(14), refuses(14), refuses(14), serves(), retry=policy)
     assert [await calls.status() for _ in range(10)] == ["0"] * 10
 
 
 @pytest.mark.invariant("retries")
-async def test_no_retry_after_response_headers(world: World) -> None:
+async def test_no_retry_after_response_headers(world: EngineWithPeers) -> None:
     def begins_and_fails(wire: Wire, sid: int) -> None:
         wire.headers(sid, ((":status", "200"), ("content-type", "application/grpc")))
         wire.headers(sid, (("grpc-status", "14"),), end=True)
@@ -107,7 +107,7 @@ async def test_no_retry_after_response_headers(world: World) -> None:
 
 
 @pytest.mark.invariant("retries")
-async def test_no_retry_after_interim_response(world: World) -> None:
+async def test_no_retry_after_interim_response(world: EngineWithPeers) -> None:
     def hints_and_fails(wire: Wire, sid: int) -> None:
         wire.headers(sid, ((":status", "103"),))
         wire.headers(sid, ((":status", "503"),), end=True)
@@ -117,7 +117,7 @@ async def test_no_retry_after_interim_response(world: World) -> None:
 
 
 @pytest.mark.invariant("retries")
-async def test_body_over_buffer_limit_is_not_retried(world: World) -> None:
+async def test_body_over_buffer_limit_is_not_retried(world: EngineWithPeers) -> None:
     calls = await world.calls(
         in_turn(refuses(14), serves()), retry=on(RetryOn.UNAVAILABLE, body_bytes_max=2000)
     )
@@ -128,7 +128,7 @@ async def test_body_over_buffer_limit_is_not_retried(world: World) -> None:
 
 
 async def test_retry_after_early_response_sends_complete_body(
-    world: World,
+    world: EngineWithPeers,
 ) -> None:
     """The rest of the body goes to the second instance behind what the first one got."""
 
@@ -148,7 +148,7 @@ async def test_retry_after_early_response_sends_complete_body(
     world.check_nothing_left()
 
 
-async def test_cancellation_during_backoff_stops_retry(world: World) -> None:
+async def test_cancellation_during_backoff_stops_retry(world: EngineWithPeers) -> None:
     slow = on(RetryOn.UNAVAILABLE, backoff_base_s=30.0, backoff_max_s=30.0)
     calls = await world.calls(refuses(14), retry=slow)
     world.engine.pools[ORDERS].random = lambda: 0.9
@@ -161,7 +161,7 @@ async def test_cancellation_during_backoff_stops_retry(world: World) -> None:
     assert len(world.peers[0].seen) == 1
 
 
-async def test_retry_survives_config_change_during_backoff(world: World) -> None:
+async def test_retry_survives_config_change_during_backoff(world: EngineWithPeers) -> None:
     policy = on(RetryOn.UNAVAILABLE, backoff_base_s=0.2, backoff_max_s=0.2)
     calls = await world.calls(refuses(14), retry=policy)
     world.pool.random = lambda: 0.99
@@ -176,7 +176,7 @@ async def test_retry_survives_config_change_during_backoff(world: World) -> None
     world.check_nothing_left()
 
 
-async def test_error_response_racing_client_disconnect_leaks_nothing(world: World) -> None:
+async def test_error_response_racing_client_disconnect_leaks_nothing(world: EngineWithPeers) -> None:
     calls = await world.calls(silent, retry=on(*RetryOn))
     sid = calls.begin()
     behind = await world.peers[0].wire()
@@ -189,7 +189,7 @@ async def test_error_response_racing_client_disconnect_leaks_nothing(world: Worl
     world.check_nothing_left()
 
 
-async def test_goaway_is_retried_under_retry_policy(world: World) -> None:
+async def test_goaway_is_retried_under_retry_policy(world: EngineWithPeers) -> None:
     calls = await world.calls(silent, serves(), retry=on(RetryOn.UNAVAILABLE))
     world.pool.random = lambda: 0.0
     sid = calls.begin()
@@ -201,7 +201,7 @@ async def test_goaway_is_retried_under_retry_policy(world: World) -> None:
     world.check_nothing_left()
 
 
-async def test_per_try_timeout_triggers_retry(world: World) -> None:
+async def test_per_try_timeout_triggers_retry(world: EngineWithPeers) -> None:
     calls = await world.calls(silent, serves(), retry=on(RetryOn.GATEWAY_ERROR, per_try_s=0.05))
     for endpoint in world.pool.live:  # or the handshake would count against the first attempts
         assert await world.pool.ensure_connected(endpoint, 10.0)
@@ -211,7 +211,7 @@ async def test_per_try_timeout_triggers_retry(world: World) -> None:
     world.check_nothing_left()
 
 
-async def test_all_attempts_timing_out_gives_deadline_exceeded(world: World) -> None:
+async def test_all_attempts_timing_out_gives_deadline_exceeded(world: EngineWithPeers) -> None:
     calls = await world.calls(silent, retry=on(RetryOn.DEADLINE_EXCEEDED, per_try_s=0.2))
     for endpoint in world.pool.live:  # or the first attempt might end during the handshake
         assert await world.pool.ensure_connected(endpoint, 10.0)
@@ -222,7 +222,7 @@ async def test_all_attempts_timing_out_gives_deadline_exceeded(world: World) -> 
 
 
 @pytest.mark.system
-async def test_retry_budget_caps_load_in_total_outage(world: World) -> None:
+async def test_retry_budget_caps_load_in_total_outage(world: EngineWithPeers) -> None:
     """Load on instances that all fail grows by a fifth at most."""
     policy = RetryPolicy(5, frozenset((RetryOn.UNAVAILABLE,)), budget_percent=20, budget_min=0)
     calls = await world.calls(refuses(14), refuses(14), refuses(14), retry=policy)
@@ -245,7 +245,9 @@ async def test_retry_budget_caps_load_in_total_outage(world: World) -> None:
     world.check_nothing_left()
 
 
-async def test_failing_instance_is_ejected_and_retries_hide_its_errors(world: World, virtual_clock) -> None:
+async def test_failing_instance_is_ejected_and_retries_hide_its_errors(
+    world: EngineWithPeers, virtual_clock
+) -> None:
     """Three instances, one of which fails half of its requests: it is out within two seconds, and with
     retries nobody notices, before or after."""
     policy = on(RetryOn.INTERNAL, budget_min=10)  # calls come in bursts of 20
@@ -273,7 +275,7 @@ async def test_failing_instance_is_ejected_and_retries_hide_its_errors(world: Wo
     world.check_nothing_left()
 
 
-async def test_route_without_policy_does_not_retry_error_response(world: World) -> None:
+async def test_route_without_policy_does_not_retry_error_response(world: EngineWithPeers) -> None:
     calls = await world.calls(refuses(14))
     assert await calls.status() == "14"
     assert len(world.peers[0].seen) == 1

@@ -15,7 +15,7 @@ from sidecar.config.traffic import (
     QueryMatch,
     TextKind,
 )
-from tests.support.proxy_engines import Mesh, all_to
+from tests.support.proxy_engines import EngineMesh, all_to
 from tests.support.scripted import Calls, get, grpc, serves, silent, status_of
 from tests.support.two_subsets import V1, V2, Versions
 
@@ -191,5 +191,5 @@ async def test_inflight_request_finishes_under_old_routes(versions: Versions) ->
     assert calls.wire.heard(sid).data == b"v1"
 
 
-def test_single_target_route_helper_assigns_full_weight(mesh: Mesh) -> None:
+def test_single_target_route_helper_assigns_full_weight(mesh: EngineMesh) -> None:
     assert all_to(mesh.target("orders", [])).splits[0].weight == 10_000

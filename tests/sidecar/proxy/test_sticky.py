@@ -7,7 +7,7 @@ import pytest
 from sidecar.config.snapshot import Route, Split, Upstream
 from sidecar.config.traffic import HashInput, HashKind, HeaderEdits, RetryOn
 from sidecar.policy.explain import build_request, explain_outbound
-from tests.sidecar.proxy.world import NEVER_EJECT, on, world
+from tests.sidecar.proxy.engine_with_peers import NEVER_EJECT, on, world
 from tests.support.proxy_engines import LOOPBACK, outbound_port
 from tests.support.scripted import Calls, Peer, answers, get, grpc, serves, silent
 from tests.support.two_subsets import V1, V2

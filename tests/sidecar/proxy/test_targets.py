@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from sidecar.config.traffic import HashInput, HashKind, HealthCheck, Locality, ProbeKind
-from tests.sidecar.proxy.world import World, health, world
+from tests.sidecar.proxy.engine_with_peers import EngineWithPeers, health, world
 from tests.support.proxy_engines import outbound_port, to
 from tests.support.scripted import Calls, Peer, get, serves, silent, status_of
 from tests.support.waiting import until
@@ -18,7 +18,9 @@ USER = (HashInput(HashKind.HEADER, "x-user"),)
 
 
 @pytest.mark.parametrize("balance", ["ring_hash", "maglev"])
-async def test_hash_affinity_survives_removal_of_another_instance(world: World, balance: str) -> None:
+async def test_hash_affinity_survives_removal_of_another_instance(
+    world: EngineWithPeers, balance: str
+) -> None:
     calls = await world.calls(
         serves("0"), serves("1"), serves("2"), balance=balance, hash=USER, ring_size_min=1024
     )
@@ -35,7 +37,7 @@ async def test_hash_affinity_survives_removal_of_another_instance(world: World, 
     assert moved <= len(kept) // (20 if balance == "ring_hash" else 4)
 
 
-async def test_generated_cookie_pins_client_to_instance(world: World) -> None:
+async def test_generated_cookie_pins_client_to_instance(world: EngineWithPeers) -> None:
     cookie = HashInput(HashKind.COOKIE, "side", cookie_generate=True, cookie_ttl_s=60, cookie_path="/")
     calls = await world.calls(serves("0"), serves("1"), serves("2"), balance="ring_hash", hash=(cookie,))
     for _ in range(12):
@@ -47,20 +49,20 @@ async def test_generated_cookie_pins_client_to_instance(world: World) -> None:
         assert again.data == first.data and "set-cookie" not in again.blocks[0]
 
 
-async def test_hash_can_use_source_address_or_query_parameter(world: World) -> None:
+async def test_hash_can_use_source_address_or_query_parameter(world: EngineWithPeers) -> None:
     both = (HashInput(HashKind.QUERY, "q", terminal=True), HashInput(HashKind.SOURCE))
     calls = await world.calls(serves("0"), serves("1"), serves("2"), balance="ring_hash", hash=both)
     assert len({(await calls.make(get("/"))).data for _ in range(12)}) == 1
     assert len({(await calls.make(get(f"/?q={number}"))).data for number in range(30)}) == 3
 
 
-async def test_non_hash_balancers_reach_every_instance(world: World) -> None:
+async def test_non_hash_balancers_reach_every_instance(world: EngineWithPeers) -> None:
     for settings in ({"balance": "random"}, {"choice_count": 3}, {"balance": "round_robin"}):
         calls = await world.calls(serves("0"), serves("1"), serves("2"), **settings)
         assert len({heard.data for heard in await calls.many(60)}) == 3
 
 
-async def test_weights_are_respected(world: World) -> None:
+async def test_weights_are_respected(world: EngineWithPeers) -> None:
     calls = await world.calls(serves("0"), serves("1"), balance="random")
     target = world.destination.target
     heavy = dataclasses.replace(
@@ -71,7 +73,7 @@ async def test_weights_are_respected(world: World) -> None:
     assert 330 <= count[b"0"] <= 390, count
 
 
-async def test_nearest_locality_with_healthy_instance_is_used(world: World) -> None:
+async def test_nearest_locality_with_healthy_instance_is_used(world: EngineWithPeers) -> None:
     calls = await world.calls(serves("zone"), serves("region"), serves("far"), by_locality=True)
     target = world.destination.target
     places = (Locality("eu", "a"), Locality("eu", "b"), Locality("us", "a"))
@@ -84,7 +86,7 @@ async def test_nearest_locality_with_healthy_instance_is_used(world: World) -> N
         assert {heard.data for heard in await calls.many(20)} == {expected}
 
 
-async def test_panic_mode_routes_to_unhealthy_instances_too(world: World) -> None:
+async def test_panic_mode_routes_to_unhealthy_instances_too(world: EngineWithPeers) -> None:
     calls = await world.calls(serves("0"), serves("1"), serves("2"), panic_percent=50)
     target = world.destination.target
 
@@ -101,7 +103,7 @@ async def test_panic_mode_routes_to_unhealthy_instances_too(world: World) -> Non
     assert {heard.data for heard in await calls.many(40)} == {b"0", b"1", b"2"}
 
 
-async def test_slow_start_ramps_up_traffic_to_new_instance(world: World) -> None:
+async def test_slow_start_ramps_up_traffic_to_new_instance(world: EngineWithPeers) -> None:
     calls = await world.calls(serves("old"), slow_start_s=60.0, balance="random")
     await calls.make()
     new = await Peer(world.mesh, serves("new")).start()
@@ -120,7 +122,7 @@ async def test_slow_start_ramps_up_traffic_to_new_instance(world: World) -> None
 # --- circuit breakers --------------------------------------------------------------------------------
 
 
-async def test_concurrent_requests_are_limited(world: World) -> None:
+async def test_concurrent_requests_are_limited(world: EngineWithPeers) -> None:
     calls = await world.calls(silent, requests_max=3)
     sids = [calls.begin() for _ in range(5)]
     await until(lambda: sum(calls.wire.heard(sid).ended for sid in sids) == 2, "two are refused")
@@ -138,7 +140,7 @@ async def test_concurrent_requests_are_limited(world: World) -> None:
     assert not calls.wire.heard(calls.begin()).ended
 
 
-async def test_waiting_requests_are_bounded(world: World) -> None:
+async def test_waiting_requests_are_bounded(world: EngineWithPeers) -> None:
     calls = await world.calls(serves(), pending_max=2)
     heard = await calls.many(5)  # before there is a connection
     assert sorted(map(status_of, heard)) == ["0", "0", "14", "14", "14"]
@@ -146,7 +148,7 @@ async def test_waiting_requests_are_bounded(world: World) -> None:
     world.check_nothing_left()
 
 
-async def test_full_queue_evicts_requests_of_heaviest_client(world: World) -> None:
+async def test_full_queue_evicts_requests_of_heaviest_client(world: EngineWithPeers) -> None:
     calls = await world.calls(serves(), pending_max=4)
     await calls.make()
     (endpoint,) = world.pool.endpoints.values()
@@ -167,7 +169,7 @@ async def test_full_queue_evicts_requests_of_heaviest_client(world: World) -> No
     world.check_nothing_left()
 
 
-async def test_requests_share_connection_at_max_connections_limit(world: World) -> None:
+async def test_requests_share_connection_at_max_connections_limit(world: EngineWithPeers) -> None:
     calls = await world.calls(serves("0"), serves("1"), serves("2"), connections_max=1)
     heard = await calls.many(30)
     assert {status_of(it) for it in heard} == {"0"} and len({it.data for it in heard}) == 1
@@ -176,7 +178,7 @@ async def test_requests_share_connection_at_max_connections_limit(world: World) 
     world.check_nothing_left()
 
 
-async def test_connection_limit_gives_specific_error(world: World) -> None:
+async def test_connection_limit_gives_specific_error(world: EngineWithPeers) -> None:
     calls = await world.calls(serves("0"), connections_max=1)
     world.pool._connections_max = -1
     heard = await calls.make()
@@ -188,7 +190,9 @@ async def test_connection_limit_gives_specific_error(world: World) -> None:
 
 
 @pytest.mark.parametrize("kind", [ProbeKind.GRPC, ProbeKind.HTTP])
-async def test_instance_failing_health_check_gets_no_requests(world: World, kind: ProbeKind) -> None:
+async def test_instance_failing_health_check_gets_no_requests(
+    world: EngineWithPeers, kind: ProbeKind
+) -> None:
     states = [[True], [False]]
     what = "s" if kind is ProbeKind.GRPC else "/health"
     check = HealthCheck(kind, what, 0.05, 5.0, unhealthy_threshold=2, healthy_threshold=2)
@@ -209,7 +213,7 @@ async def test_instance_failing_health_check_gets_no_requests(world: World, kind
     assert len(world.pool.live) == 2  # nobody is sick where nobody asks
 
 
-async def test_health_check_timeout_marks_instance_unhealthy(world: World) -> None:
+async def test_health_check_timeout_marks_instance_unhealthy(world: EngineWithPeers) -> None:
     check = HealthCheck(ProbeKind.HTTP, "/health", 0.05, 0.1, unhealthy_threshold=2)
     await world.calls(silent, serves("1"), health_check=check)
     await until(lambda: world.states == ["check_failed", "serving"], "it is found out")
@@ -220,7 +224,7 @@ async def test_health_check_timeout_marks_instance_unhealthy(world: World) -> No
     assert world.engine.outbox.buffered == 0
 
 
-async def test_tcp_health_check_removes_dead_instance(world: World) -> None:
+async def test_tcp_health_check_removes_dead_instance(world: EngineWithPeers) -> None:
     check = HealthCheck(ProbeKind.TCP, "", 0.05, 1.0, unhealthy_threshold=2, healthy_threshold=1)
     calls = await world.calls(serves("0"), serves("1"), health_check=check)
     await until(lambda: all(it.conns for it in world.pool.endpoints.values()), "both are reached")
@@ -229,7 +233,7 @@ async def test_tcp_health_check_removes_dead_instance(world: World) -> None:
     assert {heard.data for heard in await calls.many(10)} == {b"0"}
 
 
-async def test_upstream_health_checks_stop_on_proxy_shutdown(world: World) -> None:
+async def test_upstream_health_checks_stop_on_proxy_shutdown(world: EngineWithPeers) -> None:
     check = HealthCheck(ProbeKind.HTTP, "/health", 0.02, 5.0)
     await world.calls(silent, health_check=check)
     await until(lambda: world.peers[0].seen, "a question")

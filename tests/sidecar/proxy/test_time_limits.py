@@ -7,7 +7,7 @@ import pytest
 from sidecar.config.traffic import RetryOn
 from sidecar.policy.timeouts import format_timeout, has_expired, parse_timeout
 from sidecar.proxy.deadlines import on_timer
-from tests.sidecar.proxy.world import World, on, world
+from tests.sidecar.proxy.engine_with_peers import EngineWithPeers, on, world
 from tests.support.scripted import get, grpc, serves, silent, status_of
 from tests.support.waiting import until
 from tests.support.wire import HEAD_OK, TRAILERS_OK, Wire
@@ -20,7 +20,7 @@ def seconds(head: dict[str, str]) -> float:
     return parse_timeout(head["grpc-timeout"].encode())
 
 
-async def test_route_timeout_fails_request_and_cancels_upstream(world: World) -> None:
+async def test_route_timeout_fails_request_and_cancels_upstream(world: EngineWithPeers) -> None:
     calls = await world.calls(silent, timeout_s=0.05)
     heard = await calls.make(grpc())
     assert heard.blocks[0]["grpc-status"] == "4"
@@ -31,7 +31,7 @@ async def test_route_timeout_fails_request_and_cancels_upstream(world: World) ->
     world.check_nothing_left()
 
 
-async def test_grpc_timeout_is_honoured(world: World) -> None:
+async def test_grpc_timeout_is_honoured(world: EngineWithPeers) -> None:
     """However the field is encoded: as a literal beside the head, or in the table."""
     calls = await world.calls(silent)
     for value in ("50m", "50000u", "50m", "60m"):
@@ -72,14 +72,14 @@ def test_deadline_check_tolerates_rounding_and_read_delay(timeout_s, early_s, la
     assert (has_expired(timeout_s, early_s), has_expired(timeout_s, late_s)) == (False, True)
 
 
-async def test_call_with_distant_deadline_succeeds(world: World) -> None:
+async def test_call_with_distant_deadline_succeeds(world: EngineWithPeers) -> None:
     calls = await world.calls(serves())
     assert await calls.status(grpc(grpc_timeout="30S")) == "0"
     assert seconds(world.peers[0].heads[0]) <= 30
     world.check_nothing_left()
 
 
-async def test_remaining_timeout_is_propagated_upstream(world: World) -> None:
+async def test_remaining_timeout_is_propagated_upstream(world: EngineWithPeers) -> None:
     """The shorter of the caller's deadline and the route's time-out."""
     policy = on(RetryOn.UNAVAILABLE, per_try_s=5.0)
     calls = await world.calls(serves(), timeout_s=20.0)
@@ -92,14 +92,14 @@ async def test_remaining_timeout_is_propagated_upstream(world: World) -> None:
     assert round(seconds(world.peers[0].heads[0])) == 20
 
 
-async def test_connection_wait_is_deducted_from_grpc_timeout(world: World) -> None:
+async def test_connection_wait_is_deducted_from_grpc_timeout(world: EngineWithPeers) -> None:
     calls = await world.calls(serves())
     await calls.make(grpc(grpc_timeout="30S"))  # the first request of all waits for the handshake
     assert 20 < seconds(world.peers[0].heads[0]) < 30
     assert len(world.peers[0].seen[0].fields) == len(grpc(grpc_timeout="30S"))  # said once
 
 
-async def test_queued_request_times_out(world: World) -> None:
+async def test_queued_request_times_out(world: EngineWithPeers) -> None:
     calls = await world.calls(serves(), timeout_s=0.05)
     peer = world.peers[0]
     peer.close()
@@ -108,7 +108,7 @@ async def test_queued_request_times_out(world: World) -> None:
     world.check_nothing_left()
 
 
-async def test_timeout_mid_response_ends_stream_with_trailers(world: World) -> None:
+async def test_timeout_mid_response_ends_stream_with_trailers(world: EngineWithPeers) -> None:
     def begins(wire: Wire, sid: int) -> None:
         wire.headers(sid, HEAD_OK)
         wire.data(sid, b"some")
@@ -123,7 +123,7 @@ async def test_timeout_mid_response_ends_stream_with_trailers(world: World) -> N
     assert (status_of(heard), heard.data, len(heard.blocks)) == ("4", b"some", 2)
 
 
-async def test_idle_timeout_closes_only_inactive_streams(world: World) -> None:
+async def test_idle_timeout_closes_only_inactive_streams(world: EngineWithPeers) -> None:
     """Both are as old; bytes of either side count, also where they come in whole windows."""
     calls = await world.calls(silent, idle_s=0.3)
     quiet, busy = calls.begin(grpc()), 3
@@ -145,7 +145,7 @@ async def test_idle_timeout_closes_only_inactive_streams(world: World) -> None:
     world.check_nothing_left()
 
 
-async def test_many_concurrent_grpc_deadlines_all_expire(world: World) -> None:
+async def test_many_concurrent_grpc_deadlines_all_expire(world: EngineWithPeers) -> None:
     calls = await world.calls(silent)
     sids = [calls.begin(grpc(grpc_timeout=f"{200 + number % 50}m"), body=b"") for number in range(900)]
     statuses = [status_of(await calls.wire.over(sid)) for sid in sids]

@@ -16,7 +16,7 @@ class Waiting:
     due: float = NEVER
 
 
-class World:
+class TimerDriver:
     def __init__(self) -> None:
         loop = asyncio.get_running_loop()
         self.outbox = Outbox(loop.time, loop.call_soon)
@@ -43,7 +43,7 @@ class World:
 
 
 async def test_deadlines_fire_in_time_order() -> None:
-    world = World()
+    world = TimerDriver()
     late, early, latest = world.add(0.2), world.add(0.05), world.add(30.0)
     await until(lambda: len(world.ended) == 2, "two moments come")
     assert world.ended == [early, late]
@@ -52,7 +52,7 @@ async def test_deadlines_fire_in_time_order() -> None:
 
 
 async def test_timer_scans_only_once_when_all_requests_have_finished() -> None:
-    world = World()
+    world = TimerDriver()
     for _ in range(1000):
         world.add(0.05)
     world.running.clear()
@@ -61,7 +61,7 @@ async def test_timer_scans_only_once_when_all_requests_have_finished() -> None:
 
 
 async def test_far_future_deadline_does_not_overflow_timer() -> None:
-    world = World()
+    world = TimerDriver()
     world.add(3.6e11)
     soon = world.add(0.01)
     await until(lambda: world.ended == [soon], "the near one")
@@ -97,7 +97,7 @@ async def test_delay_between_deadline_scans_depends_on_cpu_time_not_wall_time(
 
 
 async def test_expiry_callback_fires_only_once() -> None:
-    world = World()
+    world = TimerDriver()
     world.timers._expired = lambda waiting, now: world.ended.append(waiting)  # type: ignore[arg-type]
     stubborn = world.add(0.01)
     await until(lambda: world.ended, "it is told")

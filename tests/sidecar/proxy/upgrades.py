@@ -9,7 +9,7 @@ from sidecar.config.snapshot import EgressRule, Protocol
 from sidecar.proxy.engine import EGRESS
 from tests.sidecar.proxy.egress_engine import proxy
 from tests.support.http1 import Pair, pair, port_to, raw_app
-from tests.support.proxy_engines import Mesh
+from tests.support.proxy_engines import EngineMesh
 from tests.support.scripted import Answer, Peer
 
 UPGRADE = b"Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n"
@@ -76,7 +76,7 @@ async def way(sidecars: int, answer: bytes) -> AsyncIterator[Way]:
 @contextlib.asynccontextmanager
 async def scripted_peer(answer: Answer) -> AsyncIterator[tuple[Peer, int]]:
     """Another sidecar, and the port of ours through which an HTTP/1.1 caller reaches it."""
-    mesh = Mesh()
+    mesh = EngineMesh()
     peer = await Peer(mesh, answer).start()
     try:
         yield peer, await port_to(mesh, peer.port)

@@ -93,8 +93,8 @@ class ShuffledRounds(RoundRobin):
 
 
 @cache
-def _mesh() -> proxy_engines.Mesh:
-    return proxy_engines.Mesh()
+def _mesh() -> proxy_engines.EngineMesh:
+    return proxy_engines.EngineMesh()
 
 
 class Weft(Side):

@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from tests.registry.api.mesh.reporting import Mesh, Sidecar, told, trouble
+from tests.registry.api.mesh.reporting import ReportingSidecars, Sidecar, told, trouble
 from tests.support.registry import running_registry
 from tests.weft_cli.commands.explaining import explain
 
@@ -15,7 +15,7 @@ __all__ = ["explain"]
 @pytest.fixture
 async def mesh():
     async with running_registry() as client:
-        mesh = Mesh(client)
+        mesh = ReportingSidecars(client)
         upstreams = {"Upstreams": [{"DestinationName": "orders", "LocalBindPort": 9200}]}
         for service_id in ("web", "job", *(f"orders-{it}" for it in range(1, 5))):
             name = service_id.split("-")[0]

@@ -7,7 +7,7 @@ import pytest
 
 from registry.processes.settings import AclSettings
 from tests.support.acl_registry import bootstrap, make
-from tests.support.mesh import in_thread
+from tests.support.dev_mesh import in_thread
 from tests.support.registry import running_registry, service
 from weft_cli.program import run
 

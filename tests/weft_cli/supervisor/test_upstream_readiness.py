@@ -4,12 +4,12 @@ from dataclasses import replace
 
 from sidecar.admin.pages import _snapshot_json
 from sidecar.config.traffic import PeerDomain
-from tests.support.proxy_engines import Mesh
+from tests.support.proxy_engines import EngineMesh
 from weft_cli.supervisor.upstream_readiness import unready_upstreams
 
 
 def test_peer_upstream_is_awaited_only_once_peered() -> None:
-    mesh = Mesh()
+    mesh = EngineMesh()
     abroad = mesh.upstream("orders", [], peer="west").named("orders@west")
     snapshot = mesh.snapshot("web", upstreams=[abroad, mesh.upstream("stock", [])])
     assert unready_upstreams(_snapshot_json(snapshot)) == ["stock"]
@@ -18,7 +18,7 @@ def test_peer_upstream_is_awaited_only_once_peered() -> None:
 
 
 def test_an_upstream_that_can_fail_over_is_not_awaited() -> None:
-    mesh = Mesh()
+    mesh = EngineMesh()
     spare = mesh.target("spare", [1])
     orders = mesh.upstream("orders", [], failover=(spare.id,))
     assert unready_upstreams(_snapshot_json(mesh.snapshot("web", upstreams=[orders], targets=[spare]))) == []

@@ -15,7 +15,7 @@ from tests.support import tokens
 from tests.support.acl_registry import MANAGEMENT
 from tests.support.logs import json_lines
 from tests.support.mock_oidc import CLIENT, DISCOVERY, REDIRECT, SECRET
-from tests.support.oidc_site import CLIENT_FIELDS, METHOD, running_provider, running_site
+from tests.support.oidc_registry import CLIENT_FIELDS, METHOD, running_provider, running_site
 from tests.support.waiting import until
 
 

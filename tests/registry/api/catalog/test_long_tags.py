@@ -16,7 +16,7 @@ from registry.local_services.service_definition import NodeRef
 from registry.peering import limits
 from registry.peering.outbox import Outbox
 from registry.replica.etcd.limits import REQUEST_BYTES_MAX
-from tests.support.catalog import World, check, node, service, stamp
+from tests.support.catalog import MemoryCatalog, check, node, service, stamp
 from tests.support.peering import export, imported, peered
 from tests.support.registry import registration
 from weft.pb.peering.v1.exports_pb2 import ExportedService
@@ -65,12 +65,12 @@ def test_older_feature_level_still_rejects_long_tags(tags, said):
     command = register(stamp(), node(), [service("web", tags=tags)])
     assert command.version == FeatureLevel.LONG_TAGS
     command.version = FeatureLevel.LONG_TAGS - 1
-    assert World.set_up().attempt(command).answer.message == said
+    assert MemoryCatalog.set_up().attempt(command).answer.message == said
     assert register(stamp(), node(), [service("web", tags=("x" * 240,) * 64)]).version == 1
 
 
 def test_largest_tags_fit_in_log_commands_and_snapshot():
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     for name in "abcde":
         world.register(service(name, tags=LARGEST), *(check(f"{name}{n}", name) for n in range(5)))
     for services, checks in split_into_batches(world.state[SERVICES].values(), world.state[CHECKS].values()):

@@ -23,7 +23,7 @@ from registry.config_entries.schema import fields_of, read
 from registry.config_entries.settings import declared_effects
 from registry.mesh.compile import ProxyCompiler, Settings
 from tests.guards.samples import LISTENER, OBJECTS, SUBSETS, leaves, values_for
-from tests.registry.mesh.clusters import joined
+from tests.registry.mesh.cluster_catalogs import joined
 from tests.sidecar.gateways.jwt_rules import PROVIDER, asks
 from tests.support.catalog import proxy, service, stamp
 from tests.support.ingress import SHOP

@@ -21,7 +21,7 @@ from registry.measurements.preview import Effect
 from registry.mesh.compile import ProxyCompiler, Settings
 from sidecar.policy.compile import compile_snapshot
 from tests.guards.samples import leaves, pairs
-from tests.registry.mesh.clusters import joined
+from tests.registry.mesh.cluster_catalogs import joined
 from tests.support.catalog import proxy, service
 from tests.support.changes import entry
 from tests.support.proxy_world import KEY

@@ -16,7 +16,7 @@ from registry.api.routes import ROUTES
 from registry.catalog.health import read_service_nodes
 from registry.catalog.state import State
 from registry.processes.settings import AclSettings
-from tests.support.catalog import World, service
+from tests.support.catalog import MemoryCatalog, service
 from tests.support.registry import Client, running_registry
 
 PATH = "/v1/health/service/:service"
@@ -32,7 +32,7 @@ def found(state: State, body: object = None) -> ReadResult:
 
 
 def test_response_is_cached_until_its_data_changes() -> None:
-    world, kept = World.set_up(), ReadCache()
+    world, kept = MemoryCatalog.set_up(), ReadCache()
     world.register(service("web-1", "web"))
     kept.put(key(), found(world.state), left_out=True, pretty=False)
     world.register(service("db-1", "db"))
@@ -67,7 +67,7 @@ def test_cache_entries_and_bytes_are_bounded(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(read_cache, "ENTRIES_MAX", 3)
     monkeypatch.setattr(read_cache, "BYTES_MAX", 1000)
     monkeypatch.setattr(read_cache, "ENTRY_BYTES_MAX", 600)
-    state, kept = World.set_up().state, ReadCache()
+    state, kept = MemoryCatalog.set_up().state, ReadCache()
     for number in range(10):
         kept.put(key(name=str(number)), found(state), left_out=False, pretty=False)
         kept.get(key(name="0"), state)

@@ -20,7 +20,7 @@ from weft.pb.mesh.v1.observe_pb2 import Ended, InstanceTrouble, Measurement, Mea
 _NUMBERS = count(1)
 
 
-class Mesh:
+class ReportingSidecars:
     def __init__(self, client):
         self.client, self.aggregator = client, client.registry.aggregator
         self.now = self.aggregator.now() + 1.5 - time.time() % 1  # answers round to seconds: avoid their ends

@@ -6,7 +6,16 @@ import pytest
 
 from registry.measurements import gauges
 from registry.observe import aggregator
-from tests.registry.api.mesh.reporting import Mesh, by, follower_of, measured, pick, to, told, trouble
+from tests.registry.api.mesh.reporting import (
+    ReportingSidecars,
+    by,
+    follower_of,
+    measured,
+    pick,
+    to,
+    told,
+    trouble,
+)
 from tests.support.mesh_streams import WEB, begun
 from tests.support.waiting import until
 from weft.pb.mesh.v1.observe_pb2 import Observation
@@ -16,7 +25,7 @@ PREVIEW = "intention-preview?source=web&destination=db&action=deny"
 
 @pytest.fixture
 def mesh(client):
-    return Mesh(client)
+    return ReportingSidecars(client)
 
 
 @pytest.fixture(params=["leader", "follower"])

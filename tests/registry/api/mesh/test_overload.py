@@ -2,12 +2,12 @@
 
 import pytest
 
-from tests.registry.api.mesh.reporting import Mesh, by, follower_of, pick, to, told
+from tests.registry.api.mesh.reporting import ReportingSidecars, by, follower_of, pick, to, told
 
 
 @pytest.fixture
 def mesh(client):
-    return Mesh(client)
+    return ReportingSidecars(client)
 
 
 @pytest.fixture(params=["leader", "follower"])

@@ -10,7 +10,16 @@ from registry.api.mesh import service as mesh_service
 from registry.measurements import flows, wire
 from registry.measurements.errors import InvalidMeasurement
 from registry.processes.settings import AclSettings
-from tests.registry.api.mesh.reporting import Mesh, by, follower_of, measured, pick, to, told, trouble
+from tests.registry.api.mesh.reporting import (
+    ReportingSidecars,
+    by,
+    follower_of,
+    measured,
+    pick,
+    to,
+    told,
+    trouble,
+)
 from tests.support.acl_registry import bootstrap, make
 from tests.support.registry import running_registry
 from weft.kernel.instance_states import State
@@ -20,7 +29,7 @@ WELL, SICK = {"ok": 10}, {"ok": 6, "failed": 4}
 
 @pytest.fixture
 def mesh(client):
-    return Mesh(client)
+    return ReportingSidecars(client)
 
 
 @pytest.fixture
@@ -28,7 +37,7 @@ async def guarded():
     """Its client holds the management token."""
     async with running_registry(acl=AclSettings()) as client:
         client.http.headers["X-Consul-Token"] = await bootstrap(client)
-        yield Mesh(client)
+        yield ReportingSidecars(client)
 
 
 async def hold_token(mesh, rules):

@@ -12,12 +12,12 @@ from registry.measurements.tally import Edge
 from registry.observe import traffic
 from registry.observe.experiments import Experiments
 from registry.processes.settings import AclSettings
-from tests.registry.api.mesh.reporting import Mesh, follower_of
+from tests.registry.api.mesh.reporting import ReportingSidecars, follower_of
 from tests.support.acl_registry import bootstrap, make
 from tests.support.canaries import V2
 from tests.support.canary_steps import step_of
+from tests.support.dev_mesh import in_thread
 from tests.support.experiments import INBOUND, one, start
-from tests.support.mesh import in_thread
 from tests.support.mesh_streams import ORDERS, WEB, begun
 from tests.support.registry import running_registry
 from tests.support.tallies import message, tally
@@ -31,7 +31,7 @@ from weft_cli.views.top import render_screen
 
 @pytest.fixture
 def mesh(client):
-    return Mesh(client)
+    return ReportingSidecars(client)
 
 
 async def test_intention_change_updates_live_graph_but_not_traffic_history(mesh, monkeypatch):
@@ -99,7 +99,7 @@ async def test_graph_response_is_cached_per_permission_set(monkeypatch):
     )
     monkeypatch.setattr(traffic, "CHEAP_TALLIES_MAX", 0)
     async with running_registry(acl=AclSettings()) as client:
-        mesh, management = Mesh(client), await bootstrap(client)
+        mesh, management = ReportingSidecars(client), await bootstrap(client)
         rules = 'service_prefix "o" { policy = "read" intentions = "deny" }'
         await make(client, management, "/v1/acl/policy", {"Name": "some", "Rules": rules})
         token = await make(client, management, "/v1/acl/token", {"Policies": [{"Name": "some"}]})

@@ -12,7 +12,7 @@ from registry.catalog.tables.intentions import set_intention
 from registry.catalog.tables.seen_calls import SEEN_CALLS, record_calls
 from registry.config_entries.fields import DAY_MS
 from registry.errors import Conflict, InvalidCommand
-from tests.support.catalog import World, intention, node, server, stamp
+from tests.support.catalog import MemoryCatalog, intention, node, server, stamp
 from weft.pb.catalog.v1.change_pb2 import ApplyEntries, Author, ChangeWatch, EntryWrite, NoteCalls
 
 
@@ -35,7 +35,7 @@ def apply(world, name, **fields):
 @pytest.mark.parametrize(("limit", "value"), [("CHANGES_MAX", 3), ("REVISIONS_MAX", 3), ("BYTES_MAX", 120)])
 def test_oldest_changes_are_pruned_unless_under_rollback_watch(monkeypatch, limit, value):
     monkeypatch.setattr(history, limit, value)
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     apply(world, "a", watch=ChangeWatch(duration_ms=5000))
     for name in "bcdef":
         apply(world, name)
@@ -52,7 +52,7 @@ def test_oldest_changes_are_pruned_unless_under_rollback_watch(monkeypatch, limi
 
 
 def test_write_records_no_history_while_older_server_exists():
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     for level, version, changes in (28, 1, 0), (29, 29, 1):
         world.do(register(stamp(), node(), [server("s1", level)]))
         do(world, set_intention(stamp(), intention(f"web{level}", "orders")))
@@ -60,14 +60,14 @@ def test_write_records_no_history_while_older_server_exists():
 
 
 def test_write_uses_old_format_while_server_is_joining():
-    world, command = World.set_up(), set_intention(stamp(), intention("web", "orders", allow=False))
+    world, command = MemoryCatalog.set_up(), set_intention(stamp(), intention("web", "orders", allow=False))
     world.do(register(stamp(), node(), [server("s1")]))
     history.add_author(world.state, command, Author(), ["s1", "s2"])
     assert (command.version, command.HasField("author")) == (1, False)
 
 
 def test_recorded_caller_callee_pairs_expire_after_32_days():
-    world = World.set_up()
+    world = MemoryCatalog.set_up()
     world.do(record_calls(stamp(), [NoteCalls.Pair(source="job", destination="orders")]))
     world.state = snapshot.decode(snapshot.encode(world.state))
     for days, pairs in (31.9, 1), (32.1, 0):

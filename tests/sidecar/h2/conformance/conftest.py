@@ -5,11 +5,11 @@ from collections.abc import AsyncIterator
 import pytest
 
 from tests.support.link import Link
-from tests.support.proxy_engines import Mesh
+from tests.support.proxy_engines import EngineMesh
 
 
 async def _link(request: pytest.FixtureRequest) -> AsyncIterator[Link]:
-    mesh = Mesh()
+    mesh = EngineMesh()
     link = await Link.start(request.param, mesh)
     yield link
     await link.close()

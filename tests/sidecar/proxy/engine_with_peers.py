@@ -8,7 +8,7 @@ import pytest
 from sidecar.config.traffic import EjectionPolicy, ProbeKind, RetryOn, RetryPolicy
 from sidecar.proxy.engine import Engine
 from sidecar.proxy.pool import Pool
-from tests.support.proxy_engines import Destination, Mesh, all_to, outbound_port, target_id
+from tests.support.proxy_engines import Destination, EngineMesh, all_to, outbound_port, target_id
 from tests.support.scripted import Answer, Calls, Peer, answers, serves
 from tests.support.wire import Wire, dial
 
@@ -21,10 +21,10 @@ def on(*words: RetryOn, **settings: object) -> RetryPolicy:
     return dataclasses.replace(QUICK, on=frozenset(words), **settings)  # type: ignore[arg-type]
 
 
-class World:
+class EngineWithPeers:
     """web's engine and peers behind it."""
 
-    def __init__(self, mesh: Mesh) -> None:
+    def __init__(self, mesh: EngineMesh) -> None:
         self.mesh = mesh
         self.peers: list[Peer] = []
         self._all_peers: list[Peer] = []
@@ -78,8 +78,8 @@ class World:
 
 
 @pytest.fixture
-async def world(mesh: Mesh) -> AsyncIterator[World]:
-    running = World(mesh)
+async def world(mesh: EngineMesh) -> AsyncIterator[EngineWithPeers]:
+    running = EngineWithPeers(mesh)
     yield running
     running.close()
 

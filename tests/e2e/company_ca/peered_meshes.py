@@ -11,7 +11,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from tests.e2e.data_planes.apps import GrpcApp
-from tests.e2e.data_planes.mesh import LANGUAGES, PROXIES, START_S, Column, Link, Mesh
+from tests.e2e.data_planes.data_plane_mesh import LANGUAGES, PROXIES, START_S, Column, DataPlaneMesh, Link
 from tests.support.processes import free_port
 from tests.support.released import RELEASES, released_weft
 from tests.support.waiting import eventually
@@ -21,7 +21,7 @@ ANSWERS = ("a", "ok")  # of an application, and of a proxyless server
 AFTER_CLOSING_S = 1.0
 
 
-class Cluster(Mesh):
+class PeeredDataPlaneMesh(DataPlaneMesh):
     """Today's sidecar and Envoy call all `planes`. The others call today's sidecar and their own kind.
 
     `abroad` are the peer's services, as `PLANE@PEER`.
@@ -73,7 +73,7 @@ class Cluster(Mesh):
         self.entry("service-intentions", "*", Sources=[it | {"Action": "allow"} for it in sources])
 
 
-class East(Cluster):
+class East(PeeredDataPlaneMesh):
     """The cluster that moves to the company's root."""
 
     planes = ("weft", "oldest", "newest", "envoy", *LANGUAGES)
@@ -92,7 +92,7 @@ class East(Cluster):
         self._open_channels("ingress")
 
 
-class West(Cluster):
+class West(PeeredDataPlaneMesh):
     """The peer, which keeps its own root."""
 
     planes = ("weft", "newest", "envoy")

@@ -6,8 +6,8 @@ import pytest
 
 from registry.config_entries.kinds import KINDS
 from tests.changes.folder import PORTS, working_folder
-from tests.changes.site import STRICT, running_site
 from tests.changes.trials import UNDONE_WITHIN_S
+from tests.changes.working_mesh import STRICT, running_site
 from tests.support.ingress import certificate
 from tests.support.tiers import long_except
 

@@ -13,7 +13,7 @@ METHOD = "/v1/acl/auth-method/corp"
 CLIENT_FIELDS = {"AuthMethod": "corp", "ClientNonce": "of-this-client"}
 
 
-class Site(Guarded):
+class OidcRegistry(Guarded):
     async def post(self, step, **fields):
         status, text = await self.call("POST", f"/v1/acl/oidc/{step}", CLIENT_FIELDS | fields, "")
         return status, json.loads(text) if status < 300 else text
@@ -55,6 +55,6 @@ async def running_site(provider, **settings):
     async with running_registry(
         acl=AclSettings(management=ManagementToken(MANAGEMENT)), **settings
     ) as client:
-        site = Site(client)
+        site = OidcRegistry(client)
         site.provider = provider
         yield site

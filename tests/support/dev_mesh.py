@@ -73,7 +73,7 @@ class Member:
         return True
 
 
-class Mesh:
+class DevMesh:
     """`flags` go to `weft dev`, which `weft` runs. Everything started ends with `close`."""
 
     def __init__(self, folder: Path, *flags: str, weft: Sequence[str] = WEFT) -> None:

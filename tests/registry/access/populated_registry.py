@@ -86,7 +86,7 @@ TOKENS: dict[str, Rules] = {
 
 
 @dataclass
-class World:
+class PopulatedRegistry:
     """`secrets` of tokens by their names in TOKENS and GONE; `ids` of what the registry has named itself;
     `words` are what only those may be told who have the right beside them."""
 
@@ -135,7 +135,7 @@ class World:
 
 
 @asynccontextmanager
-async def filled(directory: Path, *, default_allow: bool) -> AsyncIterator[World]:
+async def filled(directory: Path, *, default_allow: bool) -> AsyncIterator[PopulatedRegistry]:
     """A running registry with all its rows."""
     management, audit = ManagementToken(MANAGEMENT), directory / "audit.log"
     acl = AclSettings(default_allow, management, key_list_policy=not default_allow)
@@ -147,13 +147,13 @@ async def filled(directory: Path, *, default_allow: bool) -> AsyncIterator[World
         patch.object(agents, "TICK_S", 3600.0),
     ):
         async with running_registry(acl=acl, node_name=HOME, **settings) as client:
-            world = World(client, default_allow, audit)
+            world = PopulatedRegistry(client, default_allow, audit)
             with ExitStack() as sidecars:
                 await _fill(world, directory, sidecars)
                 yield world
 
 
-async def _fill(world: World, directory: Path, sidecars: ExitStack) -> None:
+async def _fill(world: PopulatedRegistry, directory: Path, sidecars: ExitStack) -> None:
     registry = world.client.registry
     now = registry.aggregator._now()
     registry.aggregator._now = lambda: now  # what was measured stays the newest
@@ -174,7 +174,7 @@ async def _fill(world: World, directory: Path, sidecars: ExitStack) -> None:
     _, _, world.ids["snapshot"] = await world.client.call("GET", "/v1/snapshot", X_Consul_Token=MANAGEMENT)
 
 
-async def _catalog(world: World, colour: str, number: int) -> None:
+async def _catalog(world: PopulatedRegistry, colour: str, number: int) -> None:
     """A node with an instance, its sidecar and a check. What is amber also runs on cobalt's node."""
     node, service = f"{colour}-node", f"{colour}-svc"
     world.words |= {
@@ -229,7 +229,7 @@ def _instance(colour: str, number: int) -> dict[str, Any]:
     }
 
 
-async def _agent(world: World, colour: str, number: int) -> None:
+async def _agent(world: PopulatedRegistry, colour: str, number: int) -> None:
     """An instance that the agent itself keeps and checks."""
     world.words[f"note-{colour}-svc"] = f"service:read {colour}-svc"
     await world.write("PUT", "/v1/agent/service/register", definition(colour, number))
@@ -247,7 +247,7 @@ def definition(colour: str, number: int) -> dict[str, Any]:
     }
 
 
-async def _rows(world: World, colour: str, number: int) -> None:
+async def _rows(world: PopulatedRegistry, colour: str, number: int) -> None:
     """Keys, a session, an event, a query, an intention."""
     node, service, key = f"{colour}-node", f"{colour}-svc", f"{colour}-key"
     event, query = f"{colour}-event", f"{colour}-query"
@@ -287,7 +287,7 @@ async def _rows(world: World, colour: str, number: int) -> None:
         world.ids[f"{colour}-{kind}"] = base64.urlsafe_b64encode(asked).decode().rstrip("=")
 
 
-async def _acl(world: World, colour: str) -> None:
+async def _acl(world: PopulatedRegistry, colour: str) -> None:
     """A row of each table of the access control list, and a join token."""
     kinds = ("policy", "role", "method", "rule", "token", "join")
     world.words |= {f"{colour}-{kind}": "acl:read" for kind in kinds}
@@ -307,7 +307,7 @@ async def _acl(world: World, colour: str) -> None:
     world.ids[f"{colour}-join"] = (await world.write("PUT", "/v1/join-token", wish))["ID"]
 
 
-async def _mesh(world: World, colour: str, number: int, sidecars: ExitStack) -> None:
+async def _mesh(world: PopulatedRegistry, colour: str, number: int, sidecars: ExitStack) -> None:
     """Config entries, a canary, an experiment, a sidecar that subscribes, and calls that were measured."""
     service, registry = f"{colour}-svc", world.client.registry
     own = f"service:read {service}"
@@ -336,7 +336,7 @@ async def _mesh(world: World, colour: str, number: int, sidecars: ExitStack) -> 
     world.measure(service, other, 100 * number)
 
 
-async def _member(world: World, colour: str, directory: Path) -> None:
+async def _member(world: PopulatedRegistry, colour: str, directory: Path) -> None:
     """An agent that has joined."""
     node = f"{colour}-vm"
     world.words[node] = f"operator:read | acl:read | node:read {node}"
@@ -347,7 +347,7 @@ async def _member(world: World, colour: str, directory: Path) -> None:
     world.secrets["agent" if colour == "amber" else node] = member.acl_secret
 
 
-async def _links(world: World) -> None:
+async def _links(world: PopulatedRegistry) -> None:
     """What rows of one colour say of another."""
     world.words["jade-svc"] += " | service:read amber-svc"
     world.words["amber-svc"] += " | service:read jade-svc | service:read cobalt-svc | acl:read"
@@ -360,7 +360,7 @@ async def _links(world: World) -> None:
     )
 
 
-async def _imported_token(world: World) -> None:
+async def _imported_token(world: PopulatedRegistry) -> None:
     """Its role and its ceiling have only amber and acl:write in common."""
     granted, ceiling = (json.dumps(owner_of("amber", it) | {"acl": "write"}) for it in ("cobalt", "jade"))
     world.secrets["imported"], world.ids["imported"] = "secret-of-a-peer", f"{acl_id(1)}@east"
@@ -377,7 +377,7 @@ async def _imported_token(world: World) -> None:
     await writer.propose(update_link(fence, health={"age_ms": 0}))
 
 
-async def _tokens(world: World) -> None:
+async def _tokens(world: PopulatedRegistry) -> None:
     """Those of TOKENS that are not there yet, and those that are gone."""
     world.secrets |= {"management": MANAGEMENT, "anonymous": "", "unknown": "secret-nobody-has-this"}
     wishes: dict[str, dict[str, Any]] = {

@@ -84,12 +84,12 @@ class App:
                         h2.send_data(it.stream_id, f"{self.name}2".encode(), end_stream=True)
 
 
-class Mesh(Edge):
+class TrafficMesh(Edge):
     """It hands the engines their configuration itself, because a gRPC stream would need the real clock."""
 
     @cached_property
     def _switches(self):
-        return proxy_engines.Mesh(self.client.registry.log.view().cluster.trust_domain)
+        return proxy_engines.EngineMesh(self.client.registry.log.view().cluster.trust_domain)
 
     def _snapshot(self, name):
         state = self.client.registry.log.view()

@@ -14,7 +14,7 @@ PLACES = ("orders", "orders:admin")
 OPEN = {("default-intention", "*"): {"Action": "allow"}}
 
 
-class Site:
+class CallersAndApps:
     def __init__(self):
         self.received = None
         self.ports = {it: free_port() for it in product(PLACES, WAYS)}

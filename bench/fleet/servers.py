@@ -23,7 +23,7 @@ ATTEMPTS, PAUSE_S = 240, 0.5
 HANDSHAKES_MAX = 64
 
 
-class Cluster:
+class FleetServers:
     """`weft` is the command of the version under test."""
 
     http: aiohttp.ClientSession

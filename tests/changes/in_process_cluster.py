@@ -42,11 +42,11 @@ class Proxy:
     connects_at_s: float = 0.0
 
 
-class Cluster:
+class InProcessCluster:
     def __init__(self, client, stack):
         self.client, self.registry, self._stack = client, client.registry, stack
         self._compiler = ProxyCompiler(Settings(True))
-        self._pki = proxy_engines.Mesh(self.state.cluster.trust_domain)
+        self._pki = proxy_engines.EngineMesh(self.state.cluster.trust_domain)
         self._pki.domain.now -= LEAF_AGE
         self._proxies, self._importers, self._index, self._ticks = {}, {}, 0, 0
 

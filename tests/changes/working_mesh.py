@@ -13,8 +13,8 @@ from typing import NamedTuple
 import aiohttp
 import orjson
 
-from tests.changes.cluster import TICKS_PER_S, Cluster
 from tests.changes.folder import PORTS, working_folder
+from tests.changes.in_process_cluster import TICKS_PER_S, InProcessCluster
 from tests.support.changes import entry
 from tests.support.ingress import definition, trusting
 from tests.support.listener import HOST, listening
@@ -55,12 +55,12 @@ class Trial(NamedTuple):
         return RESULTS.get(self.outcome, NEEDS_ATTENTION)[1]
 
 
-class Site:
+class WorkingMesh:
     upstreams = "orders", "stock", "pay", "db"
 
     def __init__(self, client, stack, seed):
         self.client, self._stack, self._rng = client, stack, random.Random(seed)
-        self.cluster = Cluster(client, stack)
+        self.cluster = InProcessCluster(client, stack)
         self._clusters = [self.cluster]
         self.ports = {it: free_port() for it in PORTS}
         self.folder = working_folder(self.ports)
@@ -244,10 +244,10 @@ class Site:
             writer.write(b"HTTP/1.1 %b X\r\ncontent-length: 2\r\n\r\nok" % status)
 
 
-class PeeredSite(Site):
+class PeeredSite(WorkingMesh):
     """`web` calls `ledger` in west, whose `buyer` calls `orders`, and `pay` through the egress gateway."""
 
-    upstreams = *Site.upstreams, "ledger@west"
+    upstreams = *WorkingMesh.upstreams, "ledger@west"
 
     def __init__(self, client, stack, seed):
         super().__init__(client, stack, seed)
@@ -258,7 +258,7 @@ class PeeredSite(Site):
 
     async def start(self):
         enter = self._stack.enter_async_context
-        west = Cluster(await enter(running_registry()), self._stack)
+        west = InProcessCluster(await enter(running_registry()), self._stack)
         self._clusters.append(west)
         await west.import_from(self.cluster, "east", "west")
         await self.cluster.import_from(west, "west", "east")
@@ -278,7 +278,7 @@ async def _database(reader, writer):
 
 
 @asynccontextmanager
-async def running_site(seed=0, kind=Site, election=""):
+async def running_site(seed=0, kind=WorkingMesh, election=""):
     """An election before the change makes the earlier calls useless, so few are made."""
     async with running_registry() as client, AsyncExitStack() as stack:
         site = kind(client, stack, seed)

@@ -17,7 +17,7 @@ from registry.mesh.import_rules import validate_gateways, validate_import
 from registry.mesh.view import build_view
 from sidecar.config.snapshot import Snapshot
 from sidecar.policy.compile import compile_snapshot
-from tests.support.catalog import CLUSTER, World, check, node, proxy, root, service, set_roots, stamp
+from tests.support.catalog import CLUSTER, MemoryCatalog, check, node, proxy, root, service, set_roots, stamp
 from tests.support.delta_subscribers import Followers
 from tests.support.proxy_world import KEY, add_instance, put, self_signed
 from weft.mesh_client import PATCHES, RULE_PATCHES
@@ -30,11 +30,11 @@ SUBSETS = {it: {"Filter": f"Service.Meta.version == {it}"} for it in ("v1", "v2"
 HOME, WEST, NORTH = (f"orders.default.default.{it}" for it in ("dc1", "external.west", "external.north"))
 
 
-class Site:
+class ClusterCatalog:
     """Has web, audit, and orders in two versions. Sidecars are compiled in east."""
 
     def __init__(self, name: str) -> None:
-        self.name, self.world = name, World.set_up()
+        self.name, self.world = name, MemoryCatalog.set_up()
         self.domain = CLUSTER.trust_domain if name == "east" else f"{name}.consul"
         self.world.do(set_roots(stamp(), [root(certificate_der=ROOT)], 0))
         self.world.state = self.world.state.replace(cluster=replace(CLUSTER, trust_domain=self.domain))
@@ -60,7 +60,7 @@ class Site:
         row = service(name, kind=MESH_GATEWAY, tagged_addresses={"wan": TaggedAddress(wan, 8444)})
         self.world.register(row, check(f"{name}-alive", name, status))
 
-    def lose(self, other: "Site") -> None:
+    def lose(self, other: "ClusterCatalog") -> None:
         """The peering stream is cut."""
         self.write(PEER_HEALTH, PeerHealth(other.name))
 
@@ -77,7 +77,7 @@ class Site:
         except StopIteration as done:
             self.world.state = done.value
 
-    def sync(self, other: "Site", round_trip_ms: int = 0) -> None:
+    def sync(self, other: "ClusterCatalog", round_trip_ms: int = 0) -> None:
         state = other.world.state
         self.write(PEERINGS, replace(other.peering, round_trip_ms=round_trip_ms))
         self.write(PEER_TRUST, PeerTrust(other.name, ExportedTrust(roots_der=[ROOT]).SerializeToString()))
@@ -107,9 +107,9 @@ class Site:
         return "".join(it.trouble for it in found.peer_targets[upstream])
 
 
-def joined() -> tuple[Site, Site]:
+def joined() -> tuple[ClusterCatalog, ClusterCatalog]:
     """East, which imports orders from west."""
-    east, west = Site("east"), Site("west")
+    east, west = ClusterCatalog("east"), ClusterCatalog("west")
     west.export("orders")
     east.sync(west)
     east.sidecar()

@@ -50,7 +50,7 @@ class Instance:
         return self.sidecar
 
 
-class Mesh:
+class DemoMesh:
     """`folder` holds logs, credentials and the ready file. Nothing else may use it."""
 
     def __init__(self, processes: Processes, folder: Path, narrator: Narrator) -> None:

@@ -111,7 +111,7 @@ def rules(*, denies: bool) -> list[dict[str, Any]]:
     ]
 
 
-class Mesh:
+class MeshUnderFaults:
     def __init__(self, logs: Path) -> None:
         self.logs = logs
         self.machines: dict[str, Machine] = {}

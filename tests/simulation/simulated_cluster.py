@@ -26,7 +26,7 @@ HEALED_ELECTIONS = 40
 a restart each, and what is left of a membership change)."""
 
 
-class Cluster:
+class SimulatedCluster:
     node_class: type[Node] = Node
     server_class: type[Server] = Server
 
@@ -266,8 +266,8 @@ class Cluster:
                 raise Violation("linearizability", f"no order explains key {key}:\n{story}")
 
 
-def run(options: Options, *, trace: bool = False) -> Cluster:
+def run(options: Options, *, trace: bool = False) -> SimulatedCluster:
     """Runs one seed to its end. Raises Violation."""
-    cluster = Cluster(options, trace=trace)
+    cluster = SimulatedCluster(options, trace=trace)
     cluster.run()
     return cluster

@@ -77,7 +77,7 @@ class Unit:
         return self.process.wait(WITHIN_S)
 
 
-class Site:
+class ClusterOnHosts:
     """One cluster, with ACLs and default settings. `peer` is its name for the other one."""
 
     def __init__(self, name: str, peer: str, network: Lan, router: Host, shape: tuple[int, int, int]) -> None:
@@ -288,7 +288,7 @@ class Site:
                 unit.start()
 
 
-def invite(inviter: Site, dialler: Site) -> str:
+def invite(inviter: ClusterOnHosts, dialler: ClusterOnHosts) -> str:
     """Copies a token to the dialler's servers. Returns the command that accepts it."""
     addresses = " ".join(f"--address {inviter.outside(host)}" for host in inviter.servers)
     token = inviter.type(f"weft peering invite {inviter.peer} {addresses}")
@@ -297,10 +297,10 @@ def invite(inviter: Site, dialler: Site) -> str:
     return f"weft peering accept peer.token --name {dialler.peer}"
 
 
-def when_agreed(one: Site, other: Site) -> float:
+def when_agreed(one: ClusterOnHosts, other: ClusterOnHosts) -> float:
     """Seconds until every live server holds the other side's instances, and each side the other's root."""
 
-    def follows(site: Site, owner: Site) -> bool:
+    def follows(site: ClusterOnHosts, owner: ClusterOnHosts) -> bool:
         peering = site.peering()
         if peering["State"] != "ACTIVE" or not peering["Link"]["HasActiveRoot"]:
             return False
@@ -312,19 +312,19 @@ def when_agreed(one: Site, other: Site) -> float:
     return time.monotonic() - began
 
 
-NewSite = Callable[[str, str, tuple[int, int, int]], Site]
+NewCluster = Callable[[str, str, tuple[int, int, int]], ClusterOnHosts]
 
 
 @contextlib.contextmanager
-def sites(folder: Path) -> Iterator[NewSite]:
+def sites(folder: Path) -> Iterator[NewCluster]:
     """Makes sites from a name, the peer's name, and the numbers of servers, VMs and gateways."""
     external_programs.require("openssl")
     external_programs.require("iptables")
     with contextlib.ExitStack() as stack:
         wan = stack.enter_context(lan(folder / "wan", WAN))
 
-        def new(name: str, peer: str, shape: tuple[int, int, int]) -> Site:
-            return Site(name, peer, stack.enter_context(lan(folder / name)), wan.host(name), shape)
+        def new(name: str, peer: str, shape: tuple[int, int, int]) -> ClusterOnHosts:
+            return ClusterOnHosts(name, peer, stack.enter_context(lan(folder / name)), wan.host(name), shape)
 
         print(f"the hosts' logs are {folder}/*/*/output")
         yield new

@@ -33,7 +33,7 @@ WantedBy=multi-user.target
 """
 
 
-class Mesh:
+class BootedMesh:
     """Applications run on `back` and clients on `front`, each behind its own agent. One VM is both."""
 
     ON_DEBIAN_13: tuple[str, ...] = ("s2",)  # if the image has that tree; the others run Debian 12
