@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from collections.abc import Mapping
 
 import pytest
 
@@ -50,12 +51,32 @@ def test_failure_output_includes_replay_command(capsys: pytest.CaptureFixture[st
     assert "two leaders\n  replay: python -m tests.simulation --seed 7\n" in capsys.readouterr().out
 
 
-@pytest.mark.parametrize("name", MUTANTS)
-def test_each_injected_bug_can_be_enabled_and_disabled(name: str) -> None:
+def code_in_force() -> dict[tuple[str, object], object]:
+    """What a bug can replace: the globals of the core and the simulator, their methods and their tables."""
+    found = {}
+    for name, module in list(sys.modules.items()):
+        if not name.startswith(("registry.raft.", "tests.simulation.")):
+            continue
+        for key, value in vars(module).items():
+            found[name, key] = value
+            members = vars(value) if isinstance(value, type) else value
+            if isinstance(members, Mapping) and not key.startswith("__"):
+                found |= {(f"{name}.{key}", member): it for member, it in members.items()}
+    return found
+
+
+def replaced_since(before: dict[tuple[str, object], object]) -> set[tuple[str, object]]:
+    return {place for place, value in code_in_force().items() if value is not before.get(place)}
+
+
+@pytest.mark.parametrize("name", [it for it in MUTANTS if it != CONTROL])
+def test_each_injected_bug_replaces_code_and_puts_it_back(name: str) -> None:
+    before = code_in_force()
+    with planted(CONTROL):
+        by_control = replaced_since(before)
     with planted(name):
-        pass
-    with planted(""):
-        pass
+        assert replaced_since(before) not in (set(), by_control)
+    assert not replaced_since(before)
 
 
 @pytest.mark.parametrize("name", KILLED_QUICKLY)

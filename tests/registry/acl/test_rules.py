@@ -1,7 +1,5 @@
 """registry.acl.rules: what policies may say."""
 
-import contextlib
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -72,8 +70,10 @@ def test_invalid_rules_error_describes_problem(text: str, says: str) -> None:
 
 @given(st.text(st.sampled_from('key_prfx sviceoat"{}=\n policy readwritedeny'), max_size=120))
 def test_arbitrary_text_parses_or_raises_invalid_rules(text: str) -> None:
-    with contextlib.suppress(InvalidRules):
+    try:
         parse_rules(text)
+    except InvalidRules as error:
+        assert len(str(error).splitlines()) == 1
 
 
 @pytest.mark.parametrize(

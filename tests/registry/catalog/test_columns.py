@@ -128,6 +128,8 @@ def _saved() -> list[bytes]:
 def test_corrupt_snapshot_raises_no_exception_other_than_log_corrupt() -> None:
     """Whoever restores a file may have made it himself."""
     records, draw = _saved(), random.Random(5)
+    assert snapshot.decode(records).index
+    refused = 0
     for _ in range(3000):
         damaged = list(records)
         at = draw.randrange(len(damaged))
@@ -140,7 +142,8 @@ def test_corrupt_snapshot_raises_no_exception_other_than_log_corrupt() -> None:
         try:
             snapshot.decode(damaged)
         except LogCorrupt:
-            continue
+            refused += 1
+    assert 0 < refused < 3000, "some of the damage must get past the first check, and reach the rows"
 
 
 def test_row_number_fits_in_one_byte() -> None:

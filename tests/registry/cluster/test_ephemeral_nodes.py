@@ -283,8 +283,12 @@ async def test_returning_original_cannot_displace_its_successor_even_during_a_re
 
 async def test_machine_that_dies_before_its_first_lease_frees_its_name(site):
     site.join("vm-2", is_ephemeral=True)
+    first = site.member("vm-2")
+    with pytest.raises(Conflict, match="joined already"):
+        site.join("vm-2")
     await asyncio.sleep(40)
     site.join("vm-2")
+    assert site.member("vm-2").joined_ms > first.joined_ms
 
 
 async def test_new_leader_counts_only_the_silence_that_it_has_seen(site):

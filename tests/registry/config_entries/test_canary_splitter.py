@@ -61,6 +61,9 @@ def test_canary_start_accepts_compatible_routing(
     split: ServiceSplitter | None, resolve: ServiceResolver, fields: dict[str, Any]
 ) -> None:
     check_start(canary(**fields), split, resolve)
+    first_step = dict(weights(splitter_at_weight(canary(**fields), split, resolve, 1.0)))
+    assert first_step.pop("v2") == 1.0
+    assert [it for it in first_step.values() if it] == [99.0]
 
 
 @pytest.mark.parametrize(

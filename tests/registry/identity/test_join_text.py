@@ -1,6 +1,5 @@
 """The text of a join token: what it holds, and that nothing else passes for one."""
 
-import contextlib
 from datetime import UTC, datetime
 
 import pytest
@@ -48,8 +47,8 @@ def test_malformed_join_token_is_rejected(text: str) -> None:
 
 
 @given(st.text(max_size=300))
-def test_arbitrary_text_never_crashes_parser(text: str) -> None:
-    with contextlib.suppress(ConfigError):
+def test_arbitrary_text_is_rejected(text: str) -> None:
+    with pytest.raises(ConfigError, match="copy the whole line"):
         JoinText.parse(text)
 
 

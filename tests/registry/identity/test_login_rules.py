@@ -70,7 +70,8 @@ def test_claim_mappings_extract_scalar_and_list_claims() -> None:
 
 @pytest.mark.parametrize(("key", "algorithm"), [(RSA, "RS512"), (RSA, "PS256"), (EC, "ES256"), (ED, "EdDSA")])
 def test_each_key_type_verifies_its_algorithms(key: Any, algorithm: str) -> None:
-    proven(signed(key, algorithm), keys=(OTHER, EC, ED, RSA), JWTSupportedAlgs=[algorithm])
+    config = {"JWTSupportedAlgs": [algorithm], "ClaimMappings": {"sub": "name"}}
+    assert proven(signed(key, algorithm), keys=(OTHER, EC, ED, RSA), **config).value == {"name": "web"}
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,7 @@
 
 import pytest
 
-from registry.local_services.addresses import check_address
+from registry.local_services.addresses import check_address, restrict_to
 from registry.local_services.errors import ForbiddenAddress
 
 
@@ -35,5 +35,7 @@ def test_metadata_and_link_local_addresses_are_refused(address: str) -> None:
 @pytest.mark.parametrize(
     "address", ["127.0.0.1", "::1", "10.1.2.3", "192.168.1.1", "8.8.8.8", "fd00::1", "::ffff:10.0.0.1"]
 )
-def test_loopback_private_and_public_addresses_are_allowed(address: str) -> None:
+def test_other_addresses_are_allowed_unless_the_check_is_restricted(address: str) -> None:
     check_address(address)
+    with pytest.raises(ForbiddenAddress, match="registered over the network"):
+        restrict_to(["192.0.2.1"]).check(address)

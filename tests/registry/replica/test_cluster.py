@@ -110,13 +110,15 @@ async def test_restarted_server_recovers_last_write_without_leader(tmp_path: Pat
         assert (_names(again), again.status().leader) == ({"last"}, "")
 
 
-async def test_leader_transfers_leadership_on_shutdown() -> None:
+async def test_leader_transfers_leadership_on_shutdown(virtual_clock) -> None:
     async with running_cluster(3, election_ticks=500) as cluster:
         await cluster.leader()
         followers = await _followers(cluster)
-        await (await cluster.leader()).close()
-        await cluster.leader(among=followers)  # an election without it would take ten seconds at least
+        with virtual_clock.within(5):  # an election without it would take ten seconds at least
+            await (await cluster.leader()).close()
+            await cluster.leader(among=followers)
         await followers[0].propose(_write("after"))
+        assert _names(followers[0]) == {"after"}
 
 
 async def test_leadership_is_transferred_on_demand_from_any_server() -> None:

@@ -5,6 +5,7 @@ import errno
 import os
 import sys
 from collections.abc import AsyncIterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -78,8 +79,14 @@ async def test_log_file_takes_async_writes_only_in_preallocated_space(writer: Wr
     file.close()
 
 
-async def test_default_disk_writer_is_available() -> None:
-    disk_writer().close()
+async def test_writer_that_is_chosen_for_this_machine_writes(tmp_path: Path) -> None:
+    handle = os.open(tmp_path / "log", os.O_CREAT | os.O_WRONLY | os.O_DSYNC)
+    try:
+        with closing(disk_writer()) as writer:
+            assert await _written(writer, handle, b"one", 0) == 3
+    finally:
+        os.close(handle)
+    assert (tmp_path / "log").read_bytes() == b"one"
 
 
 async def test_python_writer_is_used_without_caio_extensions(monkeypatch):

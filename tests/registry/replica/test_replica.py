@@ -139,9 +139,15 @@ async def test_wait_on_already_changed_key_returns_immediately(log: Log) -> None
     await _soon(log.wait([watch_service("web"), WATCH_ROOTS], 0, 3600.0))
 
 
-async def test_wait_returns_on_timeout(log: Log) -> None:
-    await _soon(log.wait([WATCH_ROOTS], 99, 0.0))
-    await _soon(log.wait([WATCH_ROOTS], 99, 0.01))
+@pytest.mark.parametrize("log", ["memory"], indirect=True)  # a disk's threads would need the real clock
+async def test_wait_returns_at_its_timeout(log: Log, virtual_clock) -> None:
+    with virtual_clock.within(0.1):
+        await log.wait([WATCH_ROOTS], 99, 0.0)
+    waiting = asyncio.ensure_future(log.wait([WATCH_ROOTS], 99, 5.0))
+    await asyncio.sleep(4)
+    assert not waiting.done()
+    with virtual_clock.within(2):
+        await waiting
 
 
 async def test_cancelled_and_timed_out_waits_leak_no_watchers(log: Replica) -> None:

@@ -8,7 +8,7 @@ import pytest
 from sidecar.config.snapshot import AppPolicy
 from sidecar.config.traffic import HealthCheck, ProbeKind
 from tests.sidecar.proxy.engine_with_peers import health
-from tests.support.proxy_engines import EngineMesh, inbound_port, outbound_port
+from tests.support.proxy_engines import EngineMesh, outbound_port
 from tests.support.scripted import Calls, Peer, get, grpc, serves, silent, status_of
 from tests.support.service import Service
 from tests.support.waiting import until
@@ -103,5 +103,6 @@ async def test_inbound_port_stays_open_while_app_is_unhealthy(service: Service) 
     service.app.answer = health([False], ProbeKind.HTTP, 0)
     service.change(app_policy=AppPolicy(checks=(check(),)))
     await until(service.engine.unhealthy_reason, "it is found out")
-    _, writer = await asyncio.open_connection("127.0.0.1", inbound_port(service.engine))
-    writer.close()
+    wire = (await service.caller()).wire
+    await wire.pinged()
+    assert service.engine.unhealthy_reason() and not wire.closed

@@ -22,6 +22,8 @@ def test_missing_sni_and_non_tls_are_detected() -> None:
 
 @given(st.integers(5, 200), st.binary(min_size=1, max_size=20))
 @pytest.mark.system
-def test_corrupt_client_hello_never_raises(at: int, put: bytes) -> None:
+def test_corrupt_client_hello_is_nameless_or_gives_a_name_that_it_holds(at: int, put: bytes) -> None:
     data = hello("a.example")
-    server_name(data[:at] + put + data[at + len(put) :])
+    corrupt = data[:at] + put + data[at + len(put) :]
+    found = server_name(corrupt)
+    assert found is Hello.NAMELESS or (isinstance(found, str) and found.encode() in corrupt.lower())

@@ -1,6 +1,5 @@
 """weft.kernel.hcl: the dialect that Consul's users write, and nothing that would have to be evaluated."""
 
-import contextlib
 import json
 
 import pytest
@@ -149,8 +148,11 @@ def test_hcl_and_json_parse_to_same_value(document: dict[str, Value]) -> None:
 
 @given(st.text(st.sampled_from('ab "\\${}[]=,:#/*<-\nE01.'), max_size=60) | st.text(max_size=40))
 def test_arbitrary_text_parses_or_raises_invalid_text(text: str) -> None:
-    with contextlib.suppress(InvalidText):
-        loads(text)
+    try:
+        assert isinstance(loads(text, "web.hcl"), dict)
+    except InvalidText as error:
+        (line,) = str(error).splitlines()
+        assert "web.hcl" in line
 
 
 @pytest.mark.parametrize(

@@ -21,10 +21,19 @@ def test_notify_sends_to_notify_socket(
         assert manager.recv(1024) == b"READY=1\nSTATUS=serving"
 
 
-@pytest.mark.parametrize("address", ["", "relative", "/nowhere/at/all"])
-def test_notify_is_noop_without_systemd(monkeypatch: pytest.MonkeyPatch, address: str) -> None:
-    monkeypatch.setenv("NOTIFY_SOCKET", address)
-    notify("READY=1")
+@pytest.mark.parametrize("address", ["", "notify", "{folder}/missing"])
+def test_notify_drops_its_message_if_the_address_is_empty_relative_or_dead(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, address: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind("notify")
+        manager.settimeout(5)
+        monkeypatch.setenv("NOTIFY_SOCKET", address.format(folder=tmp_path))
+        notify("READY=1")
+        monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
+        notify("STOPPING=1")
+        assert manager.recv(1024) == b"STOPPING=1"
 
 
 @pytest.mark.parametrize(("said", "seconds"), [("", 0.0), ("30000000", 15.0), ("x", 0.0)])

@@ -12,8 +12,12 @@ from registry.api.http.loopback_guard import check_host_and_origin, is_loopback_
 
 @pytest.mark.invariant("loopback")
 @pytest.mark.parametrize("host", ["127.0.0.1:8500", "localhost", "LOCALHOST:1", "[::1]:8500", "127.0.0.53"])
-def test_loopback_hosts_are_served(host: str) -> None:
+def test_loopback_host_is_served_to_programs_and_to_its_own_origin_only(host: str) -> None:
     check_host_and_origin({"Host": host})
+    page = {"Host": host, "Origin": f"http://{host}", "Sec-Fetch-Site": "same-origin"}
+    check_host_and_origin(page)
+    with pytest.raises(Forbidden, match="another origin"):
+        check_host_and_origin(page | {"Origin": f"https://{host}"})
 
 
 @pytest.mark.invariant("loopback")
@@ -57,13 +61,6 @@ def test_missing_host_or_empty_browser_host_is_rejected(headers: dict[str, str])
 def test_cross_origin_request_is_rejected(extra: dict[str, str]) -> None:
     with pytest.raises(Forbidden):
         check_host_and_origin({"Host": "127.0.0.1:8500", **extra})
-
-
-@pytest.mark.invariant("loopback")
-def test_same_origin_request_is_served() -> None:
-    check_host_and_origin(
-        {"Host": "127.0.0.1:8500", "Origin": "http://127.0.0.1:8500", "Sec-Fetch-Site": "same-origin"}
-    )
 
 
 @pytest.mark.invariant("loopback")

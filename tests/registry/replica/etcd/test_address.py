@@ -96,6 +96,7 @@ def test_world_readable_secret_files_are_rejected(tmp_path: Path) -> None:
 def test_arbitrary_text_parses_or_raises_config_error(text: str) -> None:
     for scheme in ("", "etcd://", "etcds://", "etcd://localhost/"):
         try:
-            parse(scheme + text)
-        except ConfigError:
-            continue
+            assert parse(scheme + text).endpoints
+        except ConfigError as error:
+            (line,) = str(error).splitlines()
+            assert line.startswith("--consensus")
