@@ -319,6 +319,8 @@ class _Parser:
             code = match[1]
             if code in _ESCAPES:
                 return _ESCAPES[code]
+            if self._repeated and not code.isprintable():  # errors of stored text must not change
+                self._fail(token.at, f"a backslash before {code!r} is no escape")
             if len(code) == 1:
                 self._fail(token.at, f"\\{code} is no escape")
             point = int(code, 8) if code.isdigit() else int(code[1:], 16)

@@ -86,6 +86,7 @@ def test_many_repeated_keys_parse_quickly() -> None:
         ('a { b = 1 }\na "x" {}', "line 2, column 1: 'a' is given twice"),
         ('a = "one\ntwo"', "line 1, column 5"),
         (r'a = "\q"', r"\q is no escape"),
+        ('a = "b\\\nc"', r"a backslash before '\n' is no escape"),
         (r'a = "\ud800"', "is no character"),
         ("a = " + "9" * 100, "too long"),
         ("a = 1e999", "too large"),
