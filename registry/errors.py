@@ -22,6 +22,7 @@ RegistryError
 
 from enum import IntEnum
 
+from weft.kernel.codes import UNCODED, Code, Coded
 from weft.kernel.errors import (
     DataDirProblem,
     EnvironmentProblem,
@@ -50,6 +51,8 @@ class MissingEntry(InvalidCommand):
 
 class NotFound(CommandRefused):
     """Expected. The node, service, check, intention or credential does not exist."""
+
+    coded = Coded(Code.NOT_FOUND)
 
 
 class Conflict(CommandRefused):
@@ -83,9 +86,13 @@ class CredentialRefused(CommandRefused):
 class NotReady(RegistryError, Unavailable):
     """Expected. This server cannot take writes now."""
 
+    coded = Coded(Code.NO_LEADER)
+
 
 class NodeMayBeAlive(NotReady):
     """Expected. An ephemeral node keeps its name until it counts as dead; retry later."""
+
+    coded = UNCODED
 
 
 class NoServers(RegistryError, Unavailable):
@@ -94,6 +101,8 @@ class NoServers(RegistryError, Unavailable):
 
 class DiskFull(RegistryError, EnvironmentProblem):
     """Expected. No space for the log. Reads go on; writes are refused until space is made."""
+
+    coded = Coded(Code.DISK_FULL)
 
 
 class OutcomeUnknown(RegistryError, Unavailable):
@@ -108,7 +117,7 @@ class UnknownCommand(RegistryError, InvariantBroken):
     """Unexpected. The log holds a command that this version does not know; it must not skip it."""
 
 
-class Code(IntEnum):
+class ResultCode(IntEnum):
     """Outcome of an applied command, as snapshots store it."""
 
     OK = 0
@@ -122,13 +131,13 @@ class Code(IntEnum):
     TRANSACTION = 8
 
 
-REFUSALS: dict[Code, type[CommandRefused]] = {
-    Code.INVALID: InvalidCommand,
-    Code.NOT_FOUND: NotFound,
-    Code.CONFLICT: Conflict,
-    Code.CREDENTIAL: CredentialRefused,
-    Code.CHAIN: ImpossibleChain,
-    Code.SESSION: InvalidSession,
-    Code.SESSION_REFUSED: SessionRefused,
-    Code.TRANSACTION: TransactionRefused,
+REFUSALS: dict[ResultCode, type[CommandRefused]] = {
+    ResultCode.INVALID: InvalidCommand,
+    ResultCode.NOT_FOUND: NotFound,
+    ResultCode.CONFLICT: Conflict,
+    ResultCode.CREDENTIAL: CredentialRefused,
+    ResultCode.CHAIN: ImpossibleChain,
+    ResultCode.SESSION: InvalidSession,
+    ResultCode.SESSION_REFUSED: SessionRefused,
+    ResultCode.TRANSACTION: TransactionRefused,
 }

@@ -18,7 +18,8 @@ import click
 
 from weft import __version__
 from weft.kernel import journal
-from weft.kernel.errors import InvariantBroken, UsageError, WeftError
+from weft.kernel.codes import Code, Coded
+from weft.kernel.errors import InvariantBroken, UsageError, WeftError, first_code
 from weft.kernel.escape import printable
 from weft.kernel.text import trim
 
@@ -169,15 +170,15 @@ def run(arguments: Sequence[str]) -> int:
         return error.exit_code
     except click.UsageError as error:
         where = error.ctx.command_path if error.ctx else "weft"
-        return _print_error(f"{error.format_message()} (see: {where} --help)", error.exit_code)
+        return _print_error(f"{error.format_message()} (see: {where} --help)", error.exit_code, error)
     except click.ClickException as error:
-        return _print_error(error.format_message(), error.exit_code)
+        return _print_error(error.format_message(), error.exit_code, error)
     except (click.Abort, KeyboardInterrupt):
         return _print_error("interrupted", 130)
     except InvariantBroken:
         raise  # a bug report needs the traceback
     except WeftError as error:
-        return _print_error(str(error), error.exit_code)
+        return _print_error(str(error), error.exit_code, error)
     return result if isinstance(result, int) else 0
 
 
@@ -225,7 +226,11 @@ def _exit_on_signal(number: int, _frame: object) -> None:
     sys.exit(128 + number)
 
 
-def _print_error(message: str, code: int) -> int:
+def _print_error(message: str, exit_code: int, error: Exception | None = None) -> int:
     line = "weft: " + printable(" ".join(reword(message).split()))
     print(journal.for_stderr(line, "error"), file=sys.stderr)
-    return code
+    coded = first_code(error)
+    if coded.code is Code.OTHER and type(error) is click.BadParameter:
+        coded = Coded(Code.INVALID_FLAG)
+    journal.record_exit(coded)
+    return exit_code

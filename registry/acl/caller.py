@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import TypeVar
 
+from weft.kernel.codes import Code
 from weft.kernel.errors import UsageError
 
 from .access import PLAIN, Access
@@ -11,6 +12,8 @@ from .authorizer import ALLOW_ALL, Authorizer
 
 T = TypeVar("T")
 _IMPLICIT = " The anonymous token is used implicitly when a request does not specify a token."
+
+NAME_CHARS_MAX = 128  # fits every service; a header must stay small
 
 
 class PermissionDenied(UsageError):
@@ -56,7 +59,8 @@ class Caller:
         who = "anonymous token" if self.is_anonymous else f"token with AccessorID '{self.accessor_id}'"
         on = f' on "{label[:256]}"' if label else ""
         dot, hint = (".", _IMPLICIT) if self.is_anonymous else ("", "")
-        return PermissionDenied(f"Permission denied: {who} lacks permission '{permission}'{on}{dot}{hint}")
+        error = PermissionDenied(f"Permission denied: {who} lacks permission '{permission}'{on}{dot}{hint}")
+        return error.with_code(Code.PERMISSION_DENIED, **({"name": label[:NAME_CHARS_MAX]} if label else {}))
 
 
 UNRESTRICTED = Caller(ALLOW_ALL)

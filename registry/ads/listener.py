@@ -119,4 +119,6 @@ def _bind(server: grpc.aio.Server, port: int) -> int:
     with suppress(RuntimeError):
         if is_port_free(port):  # test first, because a failed bind makes gRPC write to stderr
             return server.add_insecure_port(join_host_port(LOOPBACK, port))
-    raise PortTaken(f"xDS cannot listen on {LOOPBACK}:{port}: choose another port with --xds-port")
+    raise PortTaken(f"xDS cannot listen on {LOOPBACK}:{port}: choose another port with --xds-port").at_port(
+        port
+    )

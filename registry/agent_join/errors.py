@@ -7,17 +7,21 @@ WeftError
 ├── UntrustedServer   expected: no root of the token vouches for who answers
 ├── ServersUnreachable expected: no server answers (Unavailable)
 │   ├── CertificateTimeInvalid the server's certificate is not valid at this machine's time
+│   ├── ServerSilent          no connection, or no response on it
 │   ├── OldServer             a server is from before a restore or a recovery
 │   ├── ServerBusy            a server answers with an error
 │   └── ServerTooOld          a server lacks the endpoint
 └── MembershipDamaged expected: the file that holds the membership cannot be read (DataDirProblem)
 """
 
+from weft.kernel.codes import Code, Coded
 from weft.kernel.errors import DataDirProblem, Unavailable, UsageError, WeftError
 
 
 class JoinRefused(UsageError):
     """Expected. The join token was used, has ended, or is for another node."""
+
+    coded = Coded(Code.JOIN_TOKEN_NEEDED)
 
 
 class NameRefused(JoinRefused):
@@ -31,6 +35,8 @@ class CertificateRefused(JoinRefused):
 class UntrustedServer(WeftError):
     """Expected. The server's certificate does not chain to a root that the join token pins."""
 
+    coded = Coded(Code.JOIN_TOKEN_NEEDED)
+
 
 class ServersUnreachable(Unavailable):
     """Expected. No server answers, or none has a leader; trying again is right."""
@@ -38,6 +44,10 @@ class ServersUnreachable(Unavailable):
 
 class CertificateTimeInvalid(ServersUnreachable):
     """Expected. Servers renew their certificates, so this machine's clock is the likely cause."""
+
+
+class ServerSilent(ServersUnreachable):
+    """Expected. Nothing answers at the address, so the server may just be stopped."""
 
 
 class ServerBusy(ServersUnreachable):

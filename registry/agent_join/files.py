@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from ca.bundle import chain_to_pem, der_to_pem
 from ca.provider import FileKey, private_pem
+from weft.kernel.codes import Code
 from weft.kernel.errors import ConfigError, WeftError
 from weft.kernel.files import read_private, write_private
 from weft.kernel.saver import saver_of
@@ -100,11 +101,11 @@ class MembershipFiles:
             # Hide the original exception, which may quote secrets from the file.
             raise MembershipDamaged(
                 f"{self._path}: is damaged; remove it, and join with a new token"
-            ) from None
+            ).with_code(Code.MEMBERSHIP_DAMAGED) from None
         if node not in ("", stored.node):
             raise MembershipDamaged(
                 f"{self._path}: is of node {stored.node}, not of {node}; use that name, or another directory"
-            )
+            ).with_code(Code.WRONG_NODE_NAME)
         return stored
 
     def save(self, membership: Membership) -> None:

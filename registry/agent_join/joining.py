@@ -30,7 +30,7 @@ from weft.pb.agent.v1 import agent_pb2 as pb
 from ..identity.join_text import JoinText, public_key_pin, root_pins
 from ..identity.old_key import sign_csr
 from ..replica.peer_tls import dns_names
-from .errors import JoinRefused, NameRefused, ServersUnreachable, ServerTooOld, UntrustedServer
+from .errors import JoinRefused, NameRefused, ServerSilent, ServersUnreachable, ServerTooOld, UntrustedServer
 from .files import Membership, MembershipFiles
 from .lookup import Endpoint, look_up_cluster, one_line
 from .schedule import failover_delay_s
@@ -177,15 +177,15 @@ async def pinned_endpoint(server: str, pins: Sequence[bytes], datacenter: str) -
     return Endpoint(server, context, server_name(datacenter) if datacenter else named)
 
 
-async def check_servers(servers: Sequence[str], pins: Sequence[bytes]) -> list[str]:
-    """Returns a reason for each address at which no server with a pinned root answers. Sends no secret."""
+async def check_servers(servers: Sequence[str], pins: Sequence[bytes]) -> list[WeftError]:
+    """Returns an error for each address at which no server with a pinned root answers. Sends no secret."""
 
-    async def check(server: str) -> str:
+    async def check(server: str) -> WeftError | None:
         try:
             await look_up_cluster(session, await pinned_endpoint(server, pins, ""))
         except WeftError as error:
-            return str(error)
-        return ""
+            return error
+        return None
 
     async with open_session() as session:
         return [it for it in await asyncio.gather(*map(check, servers)) if it]
@@ -225,9 +225,7 @@ async def _fetch_certificates(server: str) -> list[x509.Certificate]:
         raise ServersUnreachable(f"{server} is neither a host name nor an IP address") from None
     except (OSError, TimeoutError) as error:
         hint = "" if parts.port in (None, HTTPS_PORT) else f"; give its HTTPS port, by default {HTTPS_PORT}"
-        raise ServersUnreachable(
-            f"{server} does not answer ({str(error) or type(error).__name__}){hint}"
-        ) from None
+        raise ServerSilent(f"{server} does not answer ({str(error) or type(error).__name__}){hint}") from None
     return [x509.load_der_x509_certificate(der) for der in chain]
 
 

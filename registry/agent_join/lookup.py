@@ -11,7 +11,7 @@ from google.protobuf import json_format
 from weft.kernel.bodies import BodyTooLarge, read_all
 from weft.pb.agent.v1 import agent_pb2 as pb
 
-from .errors import CertificateTimeInvalid, ServerBusy, ServersUnreachable, UntrustedServer
+from .errors import CertificateTimeInvalid, ServerBusy, ServerSilent, ServersUnreachable, UntrustedServer
 
 RESPONSE_BYTES_MAX = 1024 * 1024
 # The lookup timeout; it covers a handshake with a busy server, which answers from memory.
@@ -63,7 +63,7 @@ class Endpoint:
         if code:
             return UntrustedServer(f"{self.address} has a certificate that the servers' root has not signed")
         cause = error.os_error if isinstance(error, aiohttp.ClientConnectorError) else error
-        return ServersUnreachable(f"{self.address} does not answer ({str(cause) or type(cause).__name__})")
+        return ServerSilent(f"{self.address} does not answer ({str(cause) or type(cause).__name__})")
 
 
 async def look_up_cluster(session: aiohttp.ClientSession, endpoint: Endpoint) -> pb.ClusterResponse:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from multidict import CIMultiDict
 
+from weft.kernel.codes import Code
 from weft.kernel.errors import WeftError
 
 from ..api.http.query import Consistency, Query
@@ -26,7 +27,7 @@ from .cache import (
 )
 from .callers import RemoteCallers
 from .exchange import OpenResponse, ServerRequest
-from .server_client import NO_LEADER, ServerClient
+from .server_client import LEADERLESS, ServerClient
 
 FRESH_S = 1.0  # the default `max-age` of a `?cached` read
 STALE_MAX_S = 3 * 24 * 3600.0  # the maximum age of a cached response while no server answers, as in Consul
@@ -92,7 +93,7 @@ class CachedReads:
             return response
         if response.status == 200:
             self._cache.put(key, CachedResponse(response.headers, response.head, self._now()))
-        elif response.status == 500 and NO_LEADER in response.head:
+        elif response.coded.code in LEADERLESS:
             return await self._serve_stale(request, control, secret, None) if entry else response
         else:
             self._cache.drop(key)
@@ -126,7 +127,7 @@ class CachedReads:
         """Returns the cached response. Call this again after a wait, because the token may have expired."""
         entry = self._cache.get(await self._cache_key(request, secret))
         if entry is None or entry.age_s(self._now()) > control.stale_s:
-            raise error or NoServers("No cluster leader")
+            raise error or NoServers("No cluster leader").with_code(Code.NO_LEADER)
         return entry
 
     def _cached_response(self, entry: CachedResponse, *, is_offline: bool = False) -> OpenResponse:

@@ -7,6 +7,9 @@ import orjson
 from msgspec import Struct
 from multidict import CIMultiDict, MultiMapping
 
+from weft.kernel.codes import Coded
+
+from ..api.http.respond import code_of
 from ..errors import OutcomeUnknown
 
 REQUEST_TIMEOUT_S = 10.0  # the timeout of a non-blocking request; after it, the server counts as gone
@@ -54,6 +57,10 @@ class OpenResponse(Struct, frozen=True):
     headers: CIMultiDict[str]
     head: bytes
     rest: BodyStream | None = None
+
+    @property
+    def coded(self) -> Coded:
+        return code_of(self.status, self.headers, self.head)
 
     def close(self) -> None:
         if self.rest:

@@ -13,6 +13,7 @@ from aiohttp import web
 from multidict import CIMultiDict
 
 from weft.kernel import linux
+from weft.kernel.codes import HEADER, Code
 from weft.kernel.errors import UsageError
 
 from ..api.acl.context import DEFAULT_TOKEN_HEADER
@@ -108,11 +109,20 @@ class Forwarder:
             self._reads.serve(outgoing, control, secret) if control else self._servers.send(outgoing)
         )
         if answer.rest is None:
-            return web.Response(status=answer.status, headers=answer.headers, body=answer.head)
+            return web.Response(status=answer.status, headers=_with_code(answer), body=answer.head)
         try:
             return await _stream_response(request, answer, answer.rest)
         finally:
             answer.close()
+
+
+def _with_code(answer: OpenResponse) -> CIMultiDict[str]:
+    """Adds the code that an older server has not sent."""
+    if answer.status < 400 or HEADER in answer.headers:
+        return answer.headers
+    headers = answer.headers.copy()  # other clients may share the answer
+    headers.update(answer.coded.headers())
+    return headers
 
 
 def _too_large_error(request: web.BaseRequest) -> type[BodyTooLarge]:
@@ -169,7 +179,7 @@ def strip_token_param(path_and_query: str) -> str:
     """Removes the token from the query. It travels in a header instead, because URLs end up in logs."""
     # Require a leading slash. Otherwise the `*` of `OPTIONS *` would become part of the server URL's host.
     if not path_and_query.startswith("/"):
-        raise NotFound(WITHOUT_V1)
+        raise NotFound(WITHOUT_V1).with_code(Code.UNKNOWN_ENDPOINT)
     path, mark, query = path_and_query.partition("?")
     if not query:
         return path

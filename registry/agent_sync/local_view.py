@@ -12,7 +12,7 @@ from .plan import Json, NodeState
 
 R = TypeVar("R", Service, Check)
 _Rendered = dict[str, tuple[R, Json]]  # by id
-_CATALOG_FIELDS = ("CreateIndex", "ModifyIndex", "ServiceTags", "ServiceName", "PeerName")
+_CATALOG_FIELDS = ("CreateIndex", "ModifyIndex", "ServiceTags", "ServiceName", "PeerName", "Code", "Facts")
 
 
 class NodeView:

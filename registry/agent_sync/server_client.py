@@ -22,6 +22,7 @@ from yarl import URL
 from weft.kernel import trust
 from weft.kernel.addresses import join_host_port
 from weft.kernel.bodies import read_up_to
+from weft.kernel.codes import Code
 from weft.kernel.errors import WeftError
 from weft.kernel.outgoing.sessions import open_session
 from weft.kernel.tls import load_ca_file
@@ -29,8 +30,8 @@ from weft.kernel.tls import load_ca_file
 from ..agent_join.lookup import Endpoint
 from ..api import link_frames
 from ..api.http.audit import SYNC
-from ..api.http.respond import TEXT_TYPE
-from ..errors import NoServers, OutcomeUnknown
+from ..api.http.respond import TEXT_TYPE, error_reply
+from ..errors import NoServers, NotReady, OutcomeUnknown
 from ..identity.management import token_header
 from .cluster_guard import CheckedConnector, ClusterGuard
 from .exchange import REQUEST_TIMEOUT_S as REQUEST_TIMEOUT_S
@@ -49,9 +50,8 @@ RESPONSE_BYTES_MAX = 256 * 1024 * 1024
 # TCP keepalive interval and count. A blocking query on its own connection notices a dead server in 40 s.
 KEEPALIVE_S, KEEPALIVES = 10, 3
 LOST_LINKS_MAX = 4  # how many times a read may start over because its WebSocket closed
-NO_LEADER = b"No cluster leader"  # after this error the request had no effect, so try another server
-# Error texts of a server with a full disk. The request had no effect, so another server may be tried.
-_DISK_FULL = (b"the audit log cannot be written", b"the disk with the data directory is full")
+LEADERLESS = (Code.NO_LEADER, Code.CUT_OFF)
+_WITHOUT_EFFECT = (*LEADERLESS, Code.DISK_FULL)  # after these errors, another server may be tried
 RESTORE_PATH = "/v1/snapshot"
 _REFUSAL_BYTES_MAX = 64 * 1024
 
@@ -186,7 +186,7 @@ class ServerClient:
                 and self._links.leaderless_links
                 and await self._links.confirm_no_leader()
             ):
-                return refused or OpenResponse(500, CIMultiDict({"Content-Type": TEXT_TYPE}), NO_LEADER)
+                return refused or _no_leader_response()
             address, left, began_at = left[0], left[1:], self._now()
             try:
                 response = await self._send_to(address, request)
@@ -210,7 +210,7 @@ class ServerClient:
                 continue
             if refused:
                 refused.close()
-            if not (request.repeatable and _should_fail_over(response)):
+            if not (request.repeatable and response.coded.code in _WITHOUT_EFFECT):
                 self.server_list.mark_healthy(address)
                 return response
             self.server_list.mark_failed(address, self._now())
@@ -310,8 +310,9 @@ class _HttpBodyStream:
         self._response.close()
 
 
-def _should_fail_over(response: OpenResponse) -> bool:
-    return response.status == 500 and (NO_LEADER in response.head or response.head.startswith(_DISK_FULL))
+def _no_leader_response() -> OpenResponse:
+    reply = error_reply(NotReady())
+    return OpenResponse(reply.status, CIMultiDict({"Content-Type": TEXT_TYPE, **reply.headers}), reply.body)
 
 
 def _create_session(connector: CheckedConnector) -> aiohttp.ClientSession:

@@ -6,6 +6,8 @@ A final `:name` matches the rest of the path, including slashes, which check and
 import re
 from collections.abc import Mapping
 
+from weft.kernel.codes import Code
+
 from ..filter import rows
 from . import impact, openapi
 from .acl import routes as acl
@@ -200,7 +202,7 @@ class RouteTable:
             return self._exact[path], ""
         if prefix := self._prefix_of(path):
             return self._prefixes[prefix[0]], path[prefix.end() :]
-        raise NotFound(UNKNOWN if path.startswith("/v1/") else WITHOUT_V1)
+        raise NotFound(UNKNOWN if path.startswith("/v1/") else WITHOUT_V1).with_code(Code.UNKNOWN_ENDPOINT)
 
     def has_path(self, path: str) -> bool:
         return path in self._exact or self._prefix_of(path) is not None

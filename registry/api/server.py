@@ -105,7 +105,7 @@ class Api:
             raise PortTaken(
                 f"{name} cannot listen on {join_host_port(host, port)} ({error.strerror}): "
                 f"choose another port with --{name.lower()}-port"
-            ) from error
+            ).at_port(port, error) from error
         self._listeners.append(listener)
         bound: int = listener.sockets[0].getsockname()[1]
         return bound

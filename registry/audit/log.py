@@ -14,6 +14,7 @@ import structlog
 
 from weft.kernel.addresses import host_of
 from weft.kernel.clock import Clock
+from weft.kernel.codes import Code
 from weft.kernel.troubles import TROUBLES, Part
 
 from ..limits.rate import RateLimit
@@ -159,7 +160,7 @@ class AuditLog:
             raise AuditUnavailable(
                 f"the audit log cannot be written ({self.failure or 'too slow'}), so writes are "
                 "refused: free up disk space, or start with --audit-on-failure continue"
-            )
+            ).with_code(Code.DISK_FULL)
 
     async def wait_written(self) -> None:
         if self._fails_closed and not await self._wait_flushed(WRITTEN_TIMEOUT_S):

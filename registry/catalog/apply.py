@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from weft.pb.catalog.v1.command_pb2 import Command
 
-from ..errors import REFUSALS, Code, CommandRefused, InvalidCommand, UnknownCommand
+from ..errors import REFUSALS, CommandRefused, InvalidCommand, ResultCode, UnknownCommand
 from . import limits
 from .command import REQUEST_ID_BYTES
 from .cross_table.history import record_change
@@ -51,7 +51,7 @@ def apply_steps(state: State, command: Command, index: int) -> Generator[None, N
         return Applied(state.replace(index=index, time_ms=now_ms), earlier, frozenset())
     draft = new_draft(state, index, apply_time_ms(state, command))
     draft.level = command.version
-    code, message, value = Code.OK, "", ""
+    code, message, value = ResultCode.OK, "", ""
     try:
         _check_request_id(command)
         value = yield from _run_handler(draft, command)
@@ -88,7 +88,7 @@ def dry_run(state: State, command: Command) -> State:
 
 def raise_if_refused(answer: CommandResult) -> None:
     if answer.code:
-        raise REFUSALS[Code(answer.code)](answer.message)
+        raise REFUSALS[ResultCode(answer.code)](answer.message)
 
 
 def check_supported(command: Command) -> None:
@@ -110,7 +110,7 @@ def _result_for_retries(answer: CommandResult) -> CommandResult:
     if len(answer.value) <= limits.RESULT_VALUE_CHARS_MAX:
         return answer
     message = "this was carried out before, but its results are not kept: read what it has written"
-    return replace(answer, code=Code.CONFLICT, message=message, value="")
+    return replace(answer, code=ResultCode.CONFLICT, message=message, value="")
 
 
 def _check_request_id(command: Command) -> None:
@@ -118,5 +118,5 @@ def _check_request_id(command: Command) -> None:
         raise InvalidCommand(f"request_id: must have {REQUEST_ID_BYTES} bytes")
 
 
-def _error_code(refusal: CommandRefused) -> Code:
+def _error_code(refusal: CommandRefused) -> ResultCode:
     return next(code for code, kind in REFUSALS.items() if isinstance(refusal, kind))

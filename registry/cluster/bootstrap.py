@@ -14,6 +14,7 @@ from typing import Protocol
 
 import structlog
 
+from weft.kernel.codes import Code
 from weft.kernel.errors import WeftError
 from weft.pb.raft.v1 import raft_pb2 as pb
 
@@ -119,7 +120,7 @@ class Bootstrap:
                 + ", ".join(f"{it.address} ({it.cluster_id})" for it in begun)
             )
         if self._generation is not None and any(it.admits_from > self._generation for it in begun):
-            raise BootstrapFailed(STALE_JOIN_FILE)
+            raise BootstrapFailed(STALE_JOIN_FILE).with_code(Code.SERVER_TOKEN_NEEDED)
         if begun:
             await self._join_existing(begun)
         elif self._may_be_rebuilt:
@@ -214,7 +215,7 @@ class Bootstrap:
             raise BootstrapFailed(
                 f"{problem}: the cluster was recovered from that server. To join it, stop this server, move "
                 "its data directory aside, and start it with --join-file or --retry-join"
-            )
+            ).with_code(Code.OUTSIDE_CLUSTER)
         if len(ids) == 1 and other.leader:
             raise BootstrapFailed(
                 f"{problem}: check --retry-join. To join that cluster, stop this server, move its data "

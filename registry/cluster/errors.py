@@ -13,6 +13,7 @@ RegistryError
 from collections.abc import Sequence
 from pathlib import Path
 
+from weft.kernel.codes import Code, Coded
 from weft.kernel.errors import ConfigError, EnvironmentProblem, UsageError
 from weft.pb.raft.v1 import raft_pb2 as pb
 
@@ -66,10 +67,13 @@ class SecondCluster(RegistryError, EnvironmentProblem):
             else f"this server has founded a second cluster: {runs}. To join the old cluster, {join}. "
             "To keep the new cluster instead, stop the old servers"
         )
+        self.coded = Coded(Code.RESTORED_BESIDE_CLUSTER if is_restored else Code.OUTSIDE_CLUSTER)
 
 
 class Removed(RegistryError, EnvironmentProblem):
     """Expected. The server has to stop: the others go on without it."""
+
+    coded = Coded(Code.OUTSIDE_CLUSTER)
 
 
 class EngineHasNoMembers(RegistryError, UsageError):

@@ -14,7 +14,7 @@ from urllib.parse import parse_qsl, urlencode
 import aiohttp
 import grpc
 
-from weft.kernel import trust
+from weft.kernel import codes, trust
 from weft.kernel.aio import Tasks
 from weft.kernel.bodies import BodyTooLarge, read_all
 from weft.kernel.durations import parse_duration_s
@@ -53,7 +53,7 @@ _REQUEST_HEADERS = ("Accept", "Authorization", "Cache-Control", "X-Consul-Token"
 _RESPONSE_HEADERS = (
     *("Content-Type", "Cache-Control", "X-Cache", "X-Consul-Index"),
     *("X-Consul-KnownLeader", "X-Consul-LastContact", "X-Consul-Effective-Consistency"),
-    *("X-Consul-Results-Filtered-By-ACLs", WARNINGS),
+    *("X-Consul-Results-Filtered-By-ACLs", WARNINGS, codes.HEADER, codes.FACTS_HEADER),
 )
 
 

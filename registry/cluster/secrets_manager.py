@@ -9,6 +9,7 @@ from functools import partial
 import structlog
 
 from ca.sealing import OPERATOR_KEY_BYTES, OperatorKey
+from weft.kernel.codes import Code
 from weft.kernel.errors import ConfigError
 
 from ..catalog.cross_table.cluster_secrets import SERVER_TOKEN_REFUSED, redeem_server_token, set_secrets
@@ -175,7 +176,7 @@ class SecretsManager:
         except ConfigError as error:
             raise InvalidCommand(str(error)) from None
         if new.accessor_id in current.revoked:
-            raise InvalidCommand(WAS_REVOKED)
+            raise InvalidCommand(WAS_REVOKED).with_code(Code.TOKEN_REVOKED)
         state = self._log.view()
         if self._authenticator.is_secret_taken(state, new):
             raise InvalidCommand("Token: another token has this secret; generate a new secret")

@@ -14,6 +14,7 @@ class InvalidEntry(InvalidCommand):
     def __init__(self, path: str, reason: str, *, field: str = "") -> None:
         """`field` is the field's path, for a message that does not begin with it."""
         self.field = field or path
+        self.reason = reason
         super().__init__(f"{path[:300]}: {reason}" if path else reason)
 
 

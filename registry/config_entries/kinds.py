@@ -4,6 +4,7 @@ from functools import lru_cache
 
 import orjson
 
+from weft.kernel.codes import Code
 from weft.kernel.json_fields import canonical_key
 
 from . import checks
@@ -61,8 +62,9 @@ def class_for_kind(name: str) -> type[Entry]:
     if name in KINDS:
         return KINDS[name]
     if name in NOT_YET:
-        raise UnreadableEntry("Kind", f"{name!r} is not supported yet")
-    raise UnreadableEntry("", f"invalid config entry kind: {name[:64]}", field="Kind")
+        raise UnreadableEntry("Kind", f"{name!r} is not supported yet").with_code(Code.UNKNOWN_KIND)
+    text = f"invalid config entry kind: {name[:64]}"
+    raise UnreadableEntry("", text, field="Kind").with_code(Code.UNKNOWN_KIND)
 
 
 def parse(body: bytes) -> Entry:

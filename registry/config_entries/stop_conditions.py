@@ -32,7 +32,8 @@ class Condition:
         return f"(limit: {self})"
 
     def caused_stop(self, reason: str) -> bool:
-        return reason.endswith(self.limit_suffix)
+        """Whether `reason` quotes this condition."""
+        return f" {self}" in reason
 
     def watched_service(self, service: str) -> str:
         return self.service or service

@@ -75,7 +75,7 @@ class DnsServer:
             raise PortTaken(
                 f"DNS cannot listen on {join_host_port(host, port)} ({error.strerror}): "
                 "choose another port with --dns-port, or disable DNS with --dns-port -1"
-            ) from error
+            ).at_port(port, error) from error
         return port
 
     async def _bind(self, address: str, port: int) -> int:

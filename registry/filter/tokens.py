@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from .errors import InvalidFilter
+from .errors import InvalidFilter, StrayCharacter
 
 EXPRESSION_CHARS_MAX = 4096  # a typical subset filter has 100 characters; a query string holds 8 KiB
 KEYWORDS = frozenset(("and", "or", "not", "in", "contains", "matches", "is", "empty"))
@@ -45,7 +45,7 @@ def tokenize(expression: str) -> Iterator[Token]:
     while at < end:
         match = _TOKEN.match(expression, at, end)
         if match is None:
-            raise syntax_error(expression, at, "no match found")
+            raise syntax_error(expression, at, "no match found", StrayCharacter)
         kind, text = str(match.lastgroup), match[str(match.lastgroup)]
         start = match.start(kind)
         yield Token(kind, _unquote(expression, text, start) if kind == "string" else text, start)
@@ -65,8 +65,10 @@ def _unquote(expression: str, text: str, at: int) -> str:
     return value
 
 
-def syntax_error(expression: str, at: int, why: str) -> InvalidFilter:
+def syntax_error(
+    expression: str, at: int, why: str, kind: type[InvalidFilter] = InvalidFilter
+) -> InvalidFilter:
     """Builds an InvalidFilter that gives the position in Consul's format: line, column, offset."""
     line = expression.count("\n", 0, at) + 1
     column = at - expression.rfind("\n", 0, at)
-    return InvalidFilter(f"{line}:{column} ({at}): {why}")
+    return kind(f"{line}:{column} ({at}): {why}")

@@ -27,10 +27,10 @@ from ..catalog.tables.last_restore import LAST_RESTORE
 from ..catalog.tables.leaves import serial_bytes
 from ..catalog.tables.members import (
     MEMBERS,
-    NAME_TAKEN,
     REFUSED,
     REMOVED,
     Member,
+    is_name_taken,
     is_successor,
     is_unused_node_token,
     record_agent_leaf,
@@ -188,7 +188,8 @@ class Enroller:
         try:
             leaf = await self._sign_and_record(key, identity, record)
         except Conflict as error:
-            if NAME_TAKEN not in str(error):
+            after = self._writer.view()
+            if not is_name_taken(after, after[JOIN_TOKENS].get((token_id,)), node):
                 raise
             raise Conflict(f"{error}, or remove it first with weft operator remove-agent {node}") from None
         return Enrolled(leaf, *self._decrypt_acl_token(node))

@@ -12,6 +12,7 @@ IdentityError
 └── KeyMismatch       expected: the CA key is not the one of the catalog's root (DataDirProblem)
 """
 
+from weft.kernel.codes import Code, Coded
 from weft.kernel.errors import ConfigError, DataDirProblem, UsageError, WeftError
 
 from ..errors import NotReady
@@ -28,9 +29,13 @@ class Unauthenticated(IdentityError, UsageError):
 class TokenUnknown(IdentityError, UsageError):
     """Expected. The ACL token does not exist. The message is Consul's, because clients match on it."""
 
+    coded = Coded(Code.TOKEN_UNKNOWN)
+
 
 class CutOff(IdentityError, NotReady):
     """Expected. Without a leader, the server cannot tell whether the token was deleted."""
+
+    coded = Coded(Code.CUT_OFF)
 
     def __init__(self) -> None:
         super().__init__("until a leader is elected, this call needs the token of --management-token-file")

@@ -4,6 +4,7 @@ import hmac
 from functools import lru_cache
 from typing import NamedTuple
 
+from weft.kernel.codes import Code
 from weft.kernel.durations import format_duration
 from weft.pb.peering.v1.roles_pb2 import SharedRole
 
@@ -65,7 +66,8 @@ def imported_permissions(state: State, row: Imported, now_ms: int) -> Permission
         return rights
     else:
         reason = "the import of one of its roles failed"
-    raise TokenUnknown(f"ACL not found: this token is from {row.peer}, and {reason}")
+    text = f"ACL not found: this token is from {row.peer}, and {reason}"
+    raise TokenUnknown(text).with_code(Code.TOKEN_UNKNOWN, peer=row.peer)
 
 
 def ceiling_policy(state: State, consent: RoleImport) -> Policy | None:

@@ -14,7 +14,8 @@ from typing import Self
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from weft.kernel.errors import ConfigError
+from weft.kernel.codes import Code
+from weft.kernel.errors import ConfigError, default_code
 
 PREFIX = "weft-join"  # lets secret scanners find a token in a repository
 SERVER_PREFIX = "weft-server-join"
@@ -33,6 +34,7 @@ class JoinText:
     pins: tuple[bytes, ...]
 
     @classmethod
+    @default_code(Code.JOIN_TOKEN_NEEDED)
     def parse(cls, text: str) -> Self:
         """Parses an agent's join token. Raises ConfigError, whose message never quotes the token."""
         match = _TEXT.fullmatch(text.strip())
@@ -65,7 +67,7 @@ class ServerJoinText:
         if not (_TEXT.fullmatch(token) and all(map(_ADDRESS.fullmatch, servers))):
             raise ConfigError(
                 f"{where}: invalid token; copy the whole line that `weft join-token create --server` prints"
-            )
+            ).with_code(Code.SERVER_TOKEN_NEEDED)
         return cls(JoinText.parse(token), servers)
 
     def __str__(self) -> str:

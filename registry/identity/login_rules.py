@@ -33,7 +33,7 @@ from ..catalog.tables.acl_binding_rules import BindingRule
 from ..catalog.tables.acl_policies import policy_by_name
 from ..catalog.tables.acl_roles import Grants, NodeIdentity, ServiceIdentity, TemplatedPolicy, role_by_name
 from ..errors import InvalidCommand
-from ..filter.errors import InvalidFilter
+from ..filter.errors import InvalidFilter, StrayCharacter
 from ..filter.expression import comparisons, compile_filter
 from ..filter.fields import IN, TEXT_MAP, TEXTS, MapOf, struct
 
@@ -339,7 +339,8 @@ def validate_binding_rule(row: BindingRule) -> None:
     try:
         compile_filter(row.selector, _SELECTED)
     except InvalidFilter as error:
-        hint = '; write a value in double quotes, as in "/ops" in list.groups' * ("no match" in str(error))
+        hint = '; write a value in double quotes, as in "/ops" in list.groups'
+        hint = hint if isinstance(error, StrayCharacter) else ""
         raise InvalidCommand(f"Selector: {error}{hint}") from None
     for text in (row.bind_name, *row.bind_vars.values()):
         if "${" in _PLACEHOLDER.sub("", text):

@@ -3,6 +3,8 @@
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from weft.kernel.check_outputs import with_absence
+
 from ..acl.access import Access
 from ..acl.authorizer import ALLOW_ALL, Authorizer
 from ..catalog.acl_rules import WATCH_ACL
@@ -11,7 +13,7 @@ from ..catalog.state import State, WatchKey
 from ..catalog.tables.checks import CRITICAL, PASSING, WARNING, Check, read_node_checks
 from ..catalog.tables.nodes import NODES, watch_node
 from ..catalog.tables.services import SERVICES, watch_service
-from ..mesh.absence import WHILE_AWAY, is_due_to_absence
+from ..mesh.absence import is_due_to_absence
 from .permission import acl_names
 from .status import CheckResult
 
@@ -73,8 +75,8 @@ def _worst_status(check: Check, checks: Sequence[Check]) -> CheckResult:
     for status in (CRITICAL, WARNING):
         for other in sorted(checks, key=is_due_to_absence):
             if other.status == status and (other.node, other.id) != (check.node, check.id):
-                output = f"Aliased check {other.name} failing: {other.output.removesuffix(WHILE_AWAY)}"
+                output = f"Aliased check {other.name} failing: {other.output}"
                 # Callers can find out whether this node lives, but not whether another does.
                 is_unknown = is_due_to_absence(other) and other.node == check.node
-                return CheckResult(status, output + WHILE_AWAY * is_unknown)
+                return CheckResult(status, with_absence(output, is_agent_away=is_unknown))
     return CheckResult(PASSING, "All checks passing.")

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 import structlog
 
 from weft.kernel.aio import Tasks, time_to_next_tick
+from weft.kernel.check_outputs import ttl_expired
 from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
 from weft.kernel.pacing import LoopLag
@@ -19,7 +20,7 @@ from ..catalog.tables.checks import CHECKS, CRITICAL, PASSING, WARNING, Check, i
 from ..catalog.tables.nodes import watch_node
 from ..catalog.tables.services import watch_service
 from ..errors import CommandRefused, NoServers
-from ..mesh.absence import WHILE_AWAY, is_due_to_absence
+from ..mesh.absence import is_due_to_absence
 from ..replica.port import Log
 from ..replica.ticker import TIMER_MIN_S
 from . import alias
@@ -45,7 +46,6 @@ TOGETHER_INTERVAL_S_MAX, TOGETHER_CHECKS_MAX = 1.0, 64
 # have to fail over to another server, which takes 3 s.
 TTL_GRACE_S = 6.0
 TTL_POLL_S = 0.05
-TTL_EXPIRED = "TTL expired"
 ALIAS_RECHECK_S = 300.0
 REMOTE_POLL_S = 5.0  # how often an alias check of another node polls the servers
 RemoteAliasProbe = Callable[[Check], Awaitable[CheckResult | None]]
@@ -260,7 +260,7 @@ class CheckRunner:
                     excused_s = 0.0
                     await asyncio.sleep(TTL_POLL_S)
                     continue
-                expired = CheckResult(CRITICAL, TTL_EXPIRED + WHILE_AWAY * bool(excused_s))
+                expired = CheckResult(CRITICAL, ttl_expired(is_agent_away=bool(excused_s)))
                 while not (running.renewed.is_set() or await self._record_and_write(running, expired)):  # noqa: ASYNC110 - a retry
                     await asyncio.sleep(RETRY_S)
                 if excused_s:

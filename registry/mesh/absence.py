@@ -1,10 +1,12 @@
 """Tells the checks that an instance fails from those that are critical only because an agent is away."""
 
-from ..catalog.tables.checks import CRITICAL, NODE_ALIVE_ID, Check
+from weft.kernel.check_outputs import code_of_output
+from weft.kernel.codes import Code
 
-WHILE_AWAY = " while the agent was away"
-"""Ends the output of a TTL or alias check that has turned critical without news of its instance."""
+from ..catalog.tables.checks import CRITICAL, NODE_ALIVE_ID, Check
 
 
 def is_due_to_absence(check: Check) -> bool:
-    return check.status == CRITICAL and (check.id == NODE_ALIVE_ID or check.output.endswith(WHILE_AWAY))
+    if check.status != CRITICAL:
+        return False
+    return check.id == NODE_ALIVE_ID or code_of_output(check.output).code is Code.AGENT_AWAY

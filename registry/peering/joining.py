@@ -13,7 +13,7 @@ from weft.pb.catalog.v1.state_pb2 import Cluster
 from weft.pb.peering.v1 import peering_pb2 as pb
 
 from ..catalog.apply import dry_run
-from ..catalog.cross_table.peerings import peering_command, save_token_addresses
+from ..catalog.cross_table.peerings import peering_command, save_token_addresses, validate_peering_name
 from ..catalog.feature_level import all_servers_support
 from ..catalog.rules import refuse_unless
 from ..catalog.tables.cluster import cluster_to_pb
@@ -38,6 +38,7 @@ async def invite(
     refuse_unless(
         1 <= ttl_s <= limits.TOKEN_TTL_S_MAX, f"ExpirationTTL: use 1s to {limits.TOKEN_TTL_S_MAX / 3600:g}h"
     )
+    validate_peering_name(parts.log.view(), name)  # the log keeps only the text of its own refusal
     secret, cluster = parts.entropy(limits.SECRET_BYTES).hex(), parts.cluster()
     command = InvitePeer(
         name=name,

@@ -20,6 +20,7 @@ from weft import __version__
 from weft.kernel.addresses import join_host_port
 from weft.kernel.aio import Tasks, next_tick
 from weft.kernel.clock import SystemClock
+from weft.kernel.codes import Code
 from weft.kernel.errors import ConfigError, WeftError
 from weft.kernel.files import read_certificates, read_key, read_token
 from weft.kernel.own_address import is_local_address, own_address
@@ -290,11 +291,12 @@ class AgentProcess:
             self.member = Member(joined, dependencies)
             self._closers.append(self.member.close)
         elif settings.is_ephemeral:
-            raise ConfigError("--ephemeral: requires a join token; add --join-token-file")
+            text = "--ephemeral: requires a join token; add --join-token-file"
+            raise ConfigError(text).with_code(Code.JOIN_TOKEN_NEEDED)
         elif settings.trust.ca_file is None and any("://" not in it for it in settings.servers):
             raise ConfigError(
                 "--server: requires --tls-ca (the servers' root certificate) or --join-token-file"
-            )
+            ).with_code(Code.JOIN_TOKEN_NEEDED)
 
     def _addresses(self, joined: Membership | None) -> tuple[str, str]:
         """Returns the advertised address and the machine's real address. Detecting a cloned machine needs

@@ -29,6 +29,7 @@ from ca.errors import KeyUnusable
 from ca.provider import private_pem
 from ca.server_identity import issue_server
 from weft.kernel.clock import utc_now
+from weft.kernel.codes import Code
 from weft.kernel.errors import ConfigError, DataDirProblem
 from weft.kernel.files import read_secret, read_token, write_private
 from weft.kernel.peers import server_name
@@ -211,7 +212,7 @@ def _import_join_file(
         raise ConfigError(
             f"{where}: is an agent's token, not {SERVERS_FILE}; create a server token with: "
             "weft join-token create --server"
-        )
+        ).with_code(Code.SERVER_TOKEN_NEEDED)
     if is_by_token:
         token = ServerJoinText.parse(text, where)
         _write_join_progress(folder, joining)

@@ -69,7 +69,7 @@ class Listeners:
             raise PortTaken(
                 f"plain HTTP cannot listen on {join_host_port(host, port)} ({error.strerror}): "
                 "set --plain-http-address to an address of this machine, and a free port"
-            ) from error
+            ).at_port(port, error) from error
         self._servers.append(server)
         return join_host_port(host, server.sockets[0].getsockname()[1])
 

@@ -9,6 +9,7 @@ import aiohttp
 
 from weft.kernel import trust
 from weft.kernel.bodies import BodyTooLarge, read_all
+from weft.kernel.codes import Code
 from weft.kernel.errors import ConfigError, Unavailable, WeftError
 from weft.kernel.limits import PRIVATE_FILE_BYTES_MAX
 from weft.kernel.outgoing.sessions import open_session
@@ -40,13 +41,15 @@ async def fetch_secrets(text: ServerJoinText, node: str, asker: str) -> ClusterS
             if status == HTTPStatus.OK:
                 return ClusterSecrets.parse(answer, f"the answer of {server}")
             reasons.append(f"{server} refuses: {' '.join(answer.decode(errors='replace').split())[:300]}")
-            if status in (HTTPStatus.BAD_REQUEST, HTTPStatus.FORBIDDEN):
+            if status == HTTPStatus.FORBIDDEN:
+                raise ConfigError(reasons[-1]).with_code(Code.SERVER_TOKEN_NEEDED)
+            if status == HTTPStatus.BAD_REQUEST:
                 raise ConfigError(reasons[-1])
         if time.monotonic() >= ends:
             raise Unavailable(
                 f"no server accepted the join token ({'; '.join(reasons)}): start the cluster's servers, or "
                 "create another token with: weft join-token create --server"
-            )
+            ).with_code(Code.SERVER_TOKEN_NEEDED)
         notify(f"STATUS=has not joined yet: {reasons[-1]}"[:500])
         await asyncio.sleep(RETRY_S)
 

@@ -11,6 +11,7 @@ from ca.errors import KeyUnusable
 from ca.sealing import Keyring
 from weft.kernel.addresses import join_host_port
 from weft.kernel.clock import Clock
+from weft.kernel.codes import Code
 from weft.kernel.errors import ConfigError, EnvironmentProblem, Unavailable, WeftError
 
 from ..catalog.tables.acl_tokens import get_token
@@ -92,7 +93,7 @@ class ServerSecrets:
         state, own = self._log.view(), self._own
         # With etcd, refuse a stale join file here. With Raft, `Bootstrap` did so before joining.
         if own and own.is_joining and self._members is None and own.generation < state[SECRETS].admits_from:
-            raise ConfigError(STALE_JOIN_FILE)
+            raise ConfigError(STALE_JOIN_FILE).with_code(Code.SERVER_TOKEN_NEEDED)
         await self._enable_management_token()
         self._log_stale_files()
 

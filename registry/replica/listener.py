@@ -94,9 +94,8 @@ class Listener:
             self._socket = _listen_socket(host_of(address), port_of(address))
         except (OSError, ValueError) as error:
             reason = error.strerror if isinstance(error, OSError) else "not a port"
-            raise PortTaken(
-                f"cannot listen for other servers on {address} ({reason}): choose another port"
-            ) from None
+            taken = PortTaken(f"cannot listen for other servers on {address} ({reason}): choose another port")
+            raise taken.at_port(port_of(address), error) if isinstance(error, OSError) else taken from None
         return join_host_port(host_of(address), self._socket.getsockname()[1])
 
     def start(self) -> None:

@@ -8,6 +8,7 @@ import asyncio
 import structlog
 
 from weft.kernel.aio import Tasks
+from weft.kernel.check_outputs import drain_progress
 from weft.kernel.errors import WeftError
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
@@ -53,9 +54,7 @@ class Drains:
 
 
 def format_progress(open_: pb.Open) -> str:
-    """Formats the maintenance check's output. `weft drain` parses the numbers from this text."""
-    connections = f", {open_.connections} connections in use" if open_.connections else ""
-    return f"{open_.requests} requests open, {open_.begun} begun since{connections}"
+    return drain_progress(open_.requests, open_.begun, open_.connections)
 
 
 def draining_check(state: State, instance_key: str) -> Check | None:

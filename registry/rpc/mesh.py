@@ -10,6 +10,7 @@ import grpc
 import structlog
 
 from weft.kernel.aio import Tasks, run_until_first
+from weft.kernel.codes import Code
 from weft.kernel.credential import METADATA_KEY, SUSPENDED
 from weft.kernel.lineage import METADATA_KEY as LINEAGE_KEY
 from weft.kernel.pacing import FIGURES, READS, LoopLag, Pacer
@@ -39,7 +40,7 @@ from ..push.session import ProtocolViolation, TooManyStreams
 from ..replica.port import Log
 from .drains import Drains
 from .observe import ObserveStream, instance_service_name
-from .respond import abort
+from .respond import abort, pass_on
 
 log = structlog.get_logger(__name__)
 
@@ -99,7 +100,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
                 return await self._to_leader.sign(request, _credential_metadata(context))
             leaf = await self._issuer.sign(record, request.csr_der)
         except grpc.aio.AioRpcError as refusal:
-            await context.abort(refusal.code(), refusal.details() or "")
+            await pass_on(context, refusal)
         except Exception as error:
             await self._abort(context, error)
         return pb.SignCertificateResponse(
@@ -182,7 +183,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
         if isinstance(error, Unauthenticated | CredentialRefused):
             credential = next((value for _, value in _credential_metadata(context)), None)
             if may_work_again(self._log.view(), credential):
-                error = Unauthenticated(SUSPENDED)
+                error = Unauthenticated(SUSPENDED).with_code(Code.CREDENTIAL_SUSPENDED)
         await abort(context, error)
 
     async def _authenticate(self, context: Context) -> CredentialRecord:

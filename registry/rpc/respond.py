@@ -5,6 +5,7 @@ from typing import Any, NoReturn
 import grpc
 import structlog
 
+from weft.kernel.codes import METADATA_KEY, UNCODED
 from weft.kernel.errors import Unavailable, UsageError, WeftError
 
 from ..acl.caller import PermissionDenied
@@ -55,5 +56,15 @@ def to_grpc_status(error: Exception) -> tuple[grpc.StatusCode, str]:
 
 async def abort(context: grpc.aio.ServicerContext[Any, Any], error: Exception) -> NoReturn:
     code, details = to_grpc_status(error)
+    if isinstance(error, WeftError) and error.coded != UNCODED:
+        context.set_trailing_metadata(((METADATA_KEY, error.coded.code.value),))
     await context.abort(code, details)
+    raise AssertionError("abort returned")
+
+
+async def pass_on(context: grpc.aio.ServicerContext[Any, Any], refusal: grpc.aio.AioRpcError) -> NoReturn:
+    """Ends a call as the leader has ended the forwarded one."""
+    trailers: Any = refusal.trailing_metadata() or ()  # the stubs have the type of the blocking API
+    context.set_trailing_metadata(tuple((key, value) for key, value in trailers if key == METADATA_KEY))
+    await context.abort(refusal.code(), refusal.details() or "")
     raise AssertionError("abort returned")

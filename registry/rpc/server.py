@@ -113,7 +113,7 @@ def _bind(
         reason = error.strerror if isinstance(error, OSError) else "the port is taken"
         raise PortTaken(
             f"gRPC cannot listen on {join_host_port(host, port)} ({reason}): choose another port with {flag}"
-        ) from error
+        ).at_port(port, error) from error
 
 
 def _mesh_handlers(mesh: Mesh) -> "grpc.GenericRpcHandler[Any, Any]":

@@ -9,7 +9,7 @@ from typing import Any
 
 from weft.kernel.exposition import negotiate
 from weft.kernel.logs import REDACTED
-from weft.kernel.readiness import APP_BUSY, CERTIFICATE_EXPIRED
+from weft.kernel.readiness import APP_BUSY, CERTIFICATE_EXPIRED, not_ready_fields
 
 from ..config.snapshot import Snapshot, Target, Upstream
 from ..config.traffic import HeaderEdits, HttpMatch
@@ -34,7 +34,7 @@ class Pages:
         """Answers 200 while the sidecar serves, even without a registry. Otherwise 503 with a reason."""
         missing = self._not_ready_reason()
         status = HTTPStatus.SERVICE_UNAVAILABLE if missing else HTTPStatus.OK
-        body = {"ready": not missing, "reason": missing, "instance": self._instance_key}
+        body = {"ready": not missing, **not_ready_fields(missing), "instance": self._instance_key}
         body[APP_BUSY] = bool(self._telemetry.sees_app_busy)
         return json_page(body | {"registry_connected": self._telemetry.registry_connected}, status)
 

@@ -113,7 +113,7 @@ def bind(address: Address, copies: int = 1) -> list[socket.socket]:
         if error.errno == errno.EADDRINUSE:
             raise PortTaken(
                 f"{address} is taken by another process; stop it, or register another port"
-            ) from error
+            ).at_port(address.port) from error
         raise EnvironmentProblem(f"failed to listen on {address}: {error.strerror or error}") from error
 
 

@@ -27,6 +27,8 @@ from .instance_health import InstanceHealth
 from .match import Matcher
 from .multi_value import OnAmbiguity
 from .routing import SPLIT_SALT, RouteRule
+from .tokens import needs_remote_keys
+from .verdicts import lacking_key_sets
 
 LOOPBACK = "127.0.0.1"  # where the application calls from
 
@@ -95,6 +97,7 @@ class InboundExplanation:
     limits: tuple[RateLimit, ...] = ()
     faults: tuple[Fault, ...] = ()
     requests_max: int = 0  # the MaxInboundRequests that the request counts towards
+    is_unknown: bool = False  # only a sidecar has the keys to check the request's token
 
 
 def build_request(method: str, path: str, headers: Sequence[tuple[str, str]], authority: str) -> Head:
@@ -268,7 +271,9 @@ def explain_inbound(
             RefusalKind.DENIED, "its rules accept only HTTP requests; declare the Protocol", path
         )
     if result.refused is not None:
-        return InboundExplanation(result.refused, result.reason, path)
+        findings = result.request_verdict.findings if result.request_verdict else ()
+        is_unknown = result.refused is RefusalKind.UNPROVEN and needs_remote_keys(lacking_key_sets(findings))
+        return InboundExplanation(result.refused, result.reason, path, is_unknown=is_unknown)
     faults = matching_rules(_with_matchers(admission.faults, OnAmbiguity.JOINED), result.head, name)
     ahead = tuple(it for it in faults if it.ends_s > wall and it.ppm)
     limits = limits_for(admission, result.head, name)

@@ -11,7 +11,6 @@ from ..config.admission import Delay, Distribution, Fault, RateLimit
 from ..config.traffic import RetryPolicy, Route, Target
 from .explain import ExplainedSplit, InboundExplanation, OutboundExplanation, TargetStatus, list_conditions
 from .instance_health import TRIAL_S
-from .tokens import KEYS_NOT_FETCHED
 
 Json = dict[str, Any]
 Origins = Mapping[str, Sequence[str]]
@@ -150,7 +149,7 @@ def inbound_json(result: InboundExplanation, origins: Origins) -> Json:
         "RateLimits": [rate_limit_json(it, origins) for it in result.limits],
         "Faults": [_fault_json(it, origins) for it in result.faults],
         **({"MaxInboundRequests": result.requests_max} if result.requests_max else {}),
-        **({"Unknown": result.reason} if KEYS_NOT_FETCHED in result.reason else {}),
+        **({"Unknown": result.reason} if result.is_unknown else {}),
     }
 
 

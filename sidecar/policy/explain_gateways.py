@@ -22,7 +22,7 @@ from .explain_document import Json, Origins, rate_limit_json
 from .explain_filters import describe_direct_response, describe_ingress
 from .forwarded import identify_client
 from .ingress_routing import IngressRouter, apply_ingress_rule
-from .tokens import KEYS_NOT_FETCHED
+from .tokens import KEYS_NOT_FETCHED, needs_remote_keys
 
 NO_RULE = "add the service to the ingress-gateway entry, or read the Status of the gateway's routes"
 _OTHER_REQUEST = "give another --port, --host or --path"
@@ -56,7 +56,8 @@ def explain_ingress(
     )
     client = identify_client(head, LOOPBACK, port.tls is not None, port.trusted_proxies, port.relayed)
     client = client._replace(has_certificate=bool(port.tls and not port.tls.is_client_optional))
-    routed, host = router.route(head, RequestValues(wall), client), router.virtual_host(head)
+    values = RequestValues(wall)
+    routed, host = router.route(head, values, client), router.virtual_host(head)
     rule, splits = routed.rule, routed.rule.splits if routed.rule else ()
     total = sum(it.weight for it in splits)
     document = {
@@ -83,7 +84,7 @@ def explain_ingress(
         )
     elif port.is_tcp and rule is None:
         trouble = f"it closes the connection, because no route matches; {NO_RULE}"
-    elif routed.refusal and KEYS_NOT_FETCHED in routed.refusal.grpc_message:
+    elif routed.refusal and needs_remote_keys(values.lacking):
         trouble = f"the decision is not known: the provider's keys {KEYS_NOT_FETCHED}"
     elif refusal := routed.refusal:
         trouble = f"it answers {refusal.http_status}, {refusal.grpc_message.removeprefix('weft: ')}"

@@ -196,6 +196,11 @@ def inline_keys(provider: JwtProvider) -> KeySet:
     return KeySet(parse_jwks(jwks) if jwks else ())
 
 
+def needs_remote_keys(lacking: tuple[KeySet, ...]) -> bool:
+    """Whether a token is unproven only because `inline_keys` fetches nothing."""
+    return KEYS_NOT_FETCHED in [it.absent for it in lacking]
+
+
 def _time_claim(claims: Mapping[str, Any], name: str, absent: float) -> float | None:
     value = claims.get(name, absent)
     if isinstance(value, bool) or not isinstance(value, int | float):

@@ -4,6 +4,7 @@ Applications often pass on the error of a call that they made. Their sidecar mar
 denial is counted only for the pair of services between which it happened.
 """
 
+from weft.kernel import older_texts
 from weft.kernel.outcomes import CANCELLED
 
 from ..h2.block import Block, Literal
@@ -15,7 +16,6 @@ from .exchange import Exchange, get_details, keep_grpc_message
 RELAYED = b"x-weft-relayed"
 _MARK = Literal(RELAYED, encode_raw(b"1"), never_indexed=False).to_hpack()
 _BY_FIELD = {it.reason.encode(): it.reason for it in LOCAL_REPLIES.values()}
-_BY_MESSAGE = {it.grpc_message.encode(): it.reason for it in LOCAL_REPLIES.values()}
 
 
 def attribute_error(exchange: Exchange, error: Block, from_sidecar: bool) -> Block:
@@ -49,12 +49,12 @@ def own_reply_reason(error: Block) -> str:
 
 
 def _local_reply_reason(error: Block) -> str:
-    if error.head.grpc_status <= 0:
-        return _BY_FIELD.get(_header_value(error, b"x-weft-reason"), "")
-    message = _header_value(error, b"grpc-message")
-    if not message.startswith(b"weft: "):
-        return ""
-    return next((reason for start, reason in _BY_MESSAGE.items() if message.startswith(start)), "")
+    """Older sidecars send gRPC errors without the field, and read them by their message. So their messages
+    count too, also if an application has passed on nothing else."""
+    field = _header_value(error, b"x-weft-reason")
+    if field or error.head.grpc_status <= 0:
+        return _BY_FIELD.get(field, "")
+    return older_texts.of_local_reply(_header_value(error, b"grpc-message"))
 
 
 def _header_value(block: Block, name: bytes) -> bytes:

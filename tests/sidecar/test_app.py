@@ -308,6 +308,7 @@ async def test_expired_certificate_fails_readiness(start: Callable[..., Any], re
         serving.svid = replace(serving.svid, not_after=0.0)
         status, body = await running.get("/ready")
         assert (status, json.loads(body)["reason"]) == (503, "certificate expired")
+        assert json.loads(body)["code"] == "certificate_expired"
 
 
 async def test_unhealthy_app_fails_readiness(start: Callable[..., Any]) -> None:

@@ -4,8 +4,8 @@ import pytest
 
 from tests.support.browser import visit
 from tests.support.dev import running_dev
+from weft.kernel.check_outputs import with_exposure
 from weft_cli.client.api import ApiClient
-from weft_cli.supervisor.exposure import check_output
 from weft_cli.supervisor.instance import Instance, Registration
 
 pytestmark = pytest.mark.long
@@ -16,7 +16,7 @@ def test_exposed_instance_is_marked(tab):
         for port, addresses in (9001, ["0.0.0.0:9001"]), (9002, []):
             registration = Registration(ApiClient(dev.http), Instance("orders", f"orders-{port}", port))
             registration.register()
-            registration.report_health(True, check_output("it listens", addresses))
+            registration.report_health(True, with_exposure("it listens", addresses))
         visit(tab, f"http://{dev.http}/ui/service?name=orders")
         rows = tab.get_by_role("table", name="Instances").get_by_role("row")
         rows.filter(has_text="orders-9002").wait_for()

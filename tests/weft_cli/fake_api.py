@@ -45,10 +45,17 @@ class FakeRegistry:
         Thread(target=self._server.serve_forever, args=(0.01,), daemon=True).start()
 
     def answers(
-        self, body: Any, path: str = "", *, hides: bool = False, policy: str = "deny", status: int = 200
+        self,
+        body: Any,
+        path: str = "",
+        *,
+        hides: bool = False,
+        policy: str = "deny",
+        status: int = 200,
+        headers: dict[str, str] | None = None,
     ) -> None:
         """To `path`, or to whatever no answer is set for. `policy` is the default one of access control."""
-        headers = {"X-Consul-Default-ACL-Policy": policy}
+        headers = {"X-Consul-Default-ACL-Policy": policy, **(headers or {})}
         if hides:
             headers["X-Consul-Results-Filtered-By-ACLs"] = "true"
         text = body if isinstance(body, bytes) else json.dumps(body).encode()

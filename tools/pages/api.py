@@ -13,6 +13,7 @@ FOLDER = Path(__file__).resolve().parents[2] / "docs" / "reference"
 USUAL = ("index", "wait", "stale", "max_stale", "consistent", "dc", "pretty")
 """The parameters that the first page explains."""
 EVERYWHERE = ("dc", "pretty")
+USUAL_HEADERS = ("X-Consul-Index", "X-Weft-Code", "X-Weft-Facts")
 USUAL_ERRORS = ("400", "401", "403", "408", "413", "429", "500")
 
 INTRO = """\
@@ -44,6 +45,8 @@ Each operation lists only its other statuses.
 
 {errors}
 
+## Codes
+{codes}
 ## Response headers
 
 {headers}
@@ -71,8 +74,10 @@ def _first_page(described: Json, operations: list[Json]) -> str:
         name: it for op in operations for name, it in op["responses"]["200"].get("headers", {}).items()
     }
     errors = described["components"]["responses"]
+    about, _, codes = described["info"]["description"].partition("\n## Codes\n")
     return INTRO.format(
-        about=described["info"]["description"],
+        about=about,
+        codes=codes,
         chapters=_table(
             ("Chapter", "Holds"),
             (
@@ -131,7 +136,7 @@ class _Chapter:
             if "$ref" not in it or status not in USUAL_ERRORS:
                 response = self._components["responses"][f"Error{status}"] if "$ref" in it else it
                 own = ", ".join(
-                    f"`{name}`" for name in response.get("headers", ()) if name != "X-Consul-Index"
+                    f"`{name}`" for name in response.get("headers", ()) if name not in USUAL_HEADERS
                 )
                 text = response["description"].removeprefix("Success.") + (own and f" Headers: {own}.")
                 rows.append((status, self._content(response), text.strip()))

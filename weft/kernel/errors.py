@@ -11,14 +11,30 @@
 
 Each package adds its own branch in its `errors.py`. A message is one line for a person: what is wrong,
 then how to fix it. Foreign errors (OSError, ssl.SSLError, grpc.RpcError) are translated where they
-arise and do not travel further.
+arise and do not travel further. No program reads a message: it asks for the error's type, or, if the error
+comes from another process, for its code.
 """
+
+import errno
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Self
+
+from .codes import UNCODED, Code, Coded
 
 
 class WeftError(Exception):
     """Root of the tree. The command line exits with `exit_code`."""
 
     exit_code = 1
+    coded = UNCODED  # what other processes learn beside the message
+
+    def with_code(self, code: Code, **facts: object) -> Self:
+        self.coded = Coded(code, facts)
+        return self
+
+    def has_code(self, *codes: Code) -> bool:
+        return self.coded.code in codes
 
 
 class UsageError(WeftError):
@@ -38,6 +54,11 @@ class EnvironmentProblem(WeftError):
 class PortTaken(EnvironmentProblem):
     """Expected. Another process listens on the address."""
 
+    def at_port(self, port: int, cause: Exception | None = None) -> Self:
+        """Adds the code, unless `cause` shows another fault, such as an address that this machine lacks."""
+        is_taken = not isinstance(cause, OSError) or cause.errno == errno.EADDRINUSE
+        return self.with_code(Code.PORT_TAKEN, port=port) if is_taken else self
+
 
 class DataDirProblem(EnvironmentProblem):
     """Expected. The data directory cannot be used; nothing in it was changed."""
@@ -51,6 +72,26 @@ class InvariantBroken(WeftError):
     """Unexpected. A bug in Weft has broken an invariant."""
 
     exit_code = 70
+
+
+@contextmanager
+def default_code(code: Code) -> Iterator[None]:
+    """Gives `code` to an error of the block that has none."""
+    try:
+        yield
+    except WeftError as error:
+        if error.has_code(Code.OTHER):
+            error.with_code(code)
+        raise
+
+
+def first_code(error: BaseException | None) -> Coded:
+    """Returns the code of `error`, or else that of the nearest error that it words anew."""
+    while error is not None:
+        if isinstance(error, WeftError) and not error.has_code(Code.OTHER):
+            return error.coded
+        error = error.__context__
+    return UNCODED
 
 
 def invariant(condition: bool, message: str) -> None:

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from . import pem
+from .codes import Code
 from .errors import ConfigError, EnvironmentProblem
 from .limits import PRIVATE_FILE_BYTES_MAX
 from .text import decode, parse_token_text
@@ -68,7 +69,7 @@ def read_private(
         if mode & forbidden_mode and _effective_mode(file.fileno(), mode) & forbidden_mode:
             raise ConfigError(
                 f"{label}: others may read it (mode {stat.S_IMODE(mode):04o}); run: chmod 600 {path}"
-            )
+            ).with_code(Code.FILE_EXPOSED, path=str(path))
         return read_bounded(file, label, bytes_max)
 
 

@@ -3,12 +3,16 @@
 journald reads a prefix such as `<4>` as the line's priority, and stores the line without it (sd-daemon(3)).
 """
 
+import json
 import os
 import sys
 import threading
 from types import TracebackType
 from typing import TextIO
 
+from .codes import Coded
+
+EXIT_KEY = "exit_cause"  # the key that marks the line of `record_exit`
 _PRIORITIES = {"critical": 2, "error": 3, "warning": 4, "info": 6, "debug": 7}  # syslog(3)
 
 
@@ -33,6 +37,13 @@ def with_priority(text: str, level: str) -> str:
 def for_stderr(text: str, level: str) -> str:
     """Returns `text` with its priority if standard error is the journal, and else unchanged."""
     return with_priority(text, level) if is_journal(sys.stderr) else text
+
+
+def record_exit(coded: Coded) -> None:
+    """Under journald, follows a process's last line with a log line that has its code, for `weft doctor`."""
+    if is_journal(sys.stderr):
+        event = {"event": "exiting", "level": "debug", EXIT_KEY: coded.code, "facts": dict(coded.facts)}
+        print(with_priority(json.dumps(event), "debug"), file=sys.stderr)
 
 
 def mark_crashes() -> None:

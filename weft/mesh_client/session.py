@@ -11,8 +11,10 @@ import grpc.aio
 
 from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc, observe_pb2
 
+from ..kernel import codes, older_texts
 from ..kernel.aio import Tasks, next_tick
 from ..kernel.clock import utc_now
+from ..kernel.codes import Code
 from ..kernel.credential import SUSPENDED, Credential
 from ..kernel.errors import ConfigError
 from ..kernel.limits import CONFIG_MESSAGE_BYTES_MAX
@@ -255,9 +257,15 @@ def _is_cancelled() -> bool:
     return task is None or task.cancelling() > 0
 
 
+def _code_of(error: grpc.aio.AioRpcError) -> Code:
+    trailers: Any = error.trailing_metadata() or ()  # the stubs have the type of the blocking API
+    sent = dict(tuple(trailers)).get(codes.METADATA_KEY)
+    return (codes.parse(sent) if sent else older_texts.of_grpc_error(error.details() or "")).code
+
+
 def _from_rpc_error(error: grpc.aio.AioRpcError, address: str) -> CredentialRejected | RegistryUnreachable:
     if error.code() is grpc.StatusCode.UNAUTHENTICATED:
-        if error.details() == SUSPENDED:
+        if _code_of(error) is Code.CREDENTIAL_SUSPENDED:
             return CredentialSuspended(f"registry {address} rejected the credential: {SUSPENDED}")
         return CredentialRejected(
             f"registry {address} rejected the credential: it was revoked, or its instance "

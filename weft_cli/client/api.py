@@ -18,8 +18,9 @@ import orjson
 from click.core import ParameterSource
 
 from weft import __version__
-from weft.kernel import trust
+from weft.kernel import codes, older_texts, trust
 from weft.kernel.addresses import is_loopback, join_host_port
+from weft.kernel.codes import UNCODED, Code, Coded
 from weft.kernel.errors import ConfigError, Unavailable, UsageError, WeftError
 from weft.kernel.files import read_token
 from weft.kernel.outgoing.connecting import HttpConnection, HttpsConnection
@@ -58,9 +59,11 @@ class ApiError(UsageError):
 
     exit_code = 1
 
-    def __init__(self, status: int, text: str) -> None:
-        is_old = "not a recognized HTTP API endpoint" in text
-        remedy = "; upgrade the servers, and any agent between" if is_old else ""
+    def __init__(self, status: int, text: str, coded: Coded = UNCODED, *, hint: str = "") -> None:
+        """`hint` is the client's advice, which follows the registry's `text`."""
+        self.coded, self.body = coded, text
+        text += f" ({hint})" if hint else ""
+        remedy = "; upgrade the servers, and any agent between" * self.has_code(Code.UNKNOWN_ENDPOINT)
         super().__init__(f"the registry refused ({status}): {text or 'no reason given'}{remedy}")
         self.status = status
         self.text = text
@@ -72,7 +75,8 @@ def errors_in_file(file: str) -> Iterator[None]:
     try:
         yield
     except ApiError as refusal:
-        raise ApiError(refusal.status, f"{file}: {refusal.text}" if file else refusal.text) from None
+        text = f"{file}: {refusal.text}" if file else refusal.text
+        raise ApiError(refusal.status, text, refusal.coded) from None
 
 
 class ApiClient:
@@ -245,16 +249,19 @@ class ApiClient:
         self.date = response.headers.get("Date", "")
         self.response_headers = {name.title(): value for name, value in response.headers.items()}
         if response.status != 200:
-            text = response.read(RESPONSE_BYTES_MAX).decode(errors="replace").strip()
-            is_denial = text.startswith("Permission denied")
-            text = text[: DENIAL_CHARS_MAX if is_denial else ERROR_CHARS_MAX]
-            if text == "ACL not found" and self.uses_login:
-                text += f" (your login has expired or was revoked: use `weft login{self.cluster_flag}`)"
-            lacks_token = response.status == 403 and self.is_default_deny and not self.token
-            raise ApiError(
-                response.status, f"{text} ({self.no_token})" if lacks_token and self.no_token else text
-            )
+            raise self._to_error(response.status, response.read(RESPONSE_BYTES_MAX))
         return response
+
+    def _to_error(self, status: int, body: bytes) -> ApiError:
+        coded = codes.from_headers(self.response_headers) or older_texts.of_http_error(status, body)
+        is_page = "html" in self.response_headers.get("Content-Type", "")
+        chars_max = DENIAL_CHARS_MAX if status == 403 and not is_page else ERROR_CHARS_MAX
+        hint = ""
+        if coded.code is Code.TOKEN_UNKNOWN and "peer" not in coded.facts and self.uses_login:
+            hint = f"your login has expired or was revoked: use `weft login{self.cluster_flag}`"
+        elif status == 403 and self.is_default_deny and not self.token:
+            hint = self.no_token
+        return ApiError(status, body.decode(errors="replace").strip()[:chars_max], coded, hint=hint)
 
     def _await_start(self, connection: http.client.HTTPConnection) -> None:
         """Retries connecting, because a script may use a registry right after starting it."""

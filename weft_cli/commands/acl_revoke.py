@@ -7,11 +7,12 @@ from dataclasses import dataclass, field
 import click
 
 from weft.kernel import holders
+from weft.kernel.codes import Code
 from weft.kernel.errors import Unavailable, WeftError
 
 from ..client import cluster_store
 from ..client.api import ApiClient, ApiError
-from ..client.holdings import NOT_FOUND, Holder, Row, fetch_holdings, require_one_issuer
+from ..client.holdings import Holder, Row, fetch_holdings, require_one_issuer
 from ..client.shared_roles import affected_peers, unconfirmed_peers
 from ..views import survivors
 from ..views.output import show_result
@@ -104,7 +105,7 @@ def _unless_gone() -> Iterator[None]:
     try:
         yield
     except ApiError as error:
-        if error.status != NOT_FOUND or "Cannot find" not in error.text:
+        if not error.has_code(Code.NOT_FOUND):
             raise
 
 

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from weft.kernel import linux
-from weft.kernel.errors import ConfigError
+from weft.kernel.codes import Code
+from weft.kernel.errors import ConfigError, default_code
 from weft.kernel.files import read_token
 from weft.kernel.text import parse_token_text
 
@@ -250,7 +251,8 @@ def _join_token(params: dict[str, Any]) -> str:
     if not file:
         return parse_token_text(text or "", "--join-token")
     # Skip the token file if the agent has already joined. The agent reports it if it must join again.
-    return "" if (params["data_dir"] / FILE).exists() else read_token(file)
+    with default_code(Code.JOIN_TOKEN_NEEDED):
+        return "" if (params["data_dir"] / FILE).exists() else read_token(file)
 
 
 def _https_settings(params: dict[str, Any]) -> "HttpsSettings | None":

@@ -4,6 +4,7 @@ from typing import Any
 
 import click
 
+from weft.kernel.codes import Code
 from weft.kernel.errors import ConfigError, UsageError
 
 from ..client.api import ApiClient, ApiError, api_options
@@ -115,7 +116,7 @@ def _fetch_all_entries(api: ApiClient, query: dict[str, str]) -> list[dict[str, 
         try:
             entries += api.call("GET", f"/v1/config/{kind}", query)
         except ApiError as refusal:
-            if not any(it in refusal.text for it in ("invalid config entry kind", "is not supported yet")):
+            if not refusal.has_code(Code.UNKNOWN_KIND):
                 raise
     return entries
 

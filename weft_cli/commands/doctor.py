@@ -8,6 +8,7 @@ from pathlib import Path
 
 import click
 
+from weft.kernel.codes import Code
 from weft.kernel.errors import ConfigError, EnvironmentProblem
 
 from ..client.api import ROOT_VARIABLES, TOKEN_FILE_VARIABLES, ApiClient, api_options, is_address_given
@@ -179,5 +180,5 @@ def _check_credential(here: str, path: Path) -> Finding:
         credential = load(path)
     except ConfigError as error:
         step = Step(here, f"chmod 600 {shlex.quote(str(path.absolute()))}")
-        return problem(str(error), *([step] if "chmod 600" in str(error) else []))
+        return problem(str(error), *([step] if error.has_code(Code.FILE_EXPOSED) else []))
     return Finding("ok", f"{path} is the credential of {credential.instance_key}")

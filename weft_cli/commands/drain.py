@@ -1,12 +1,14 @@
 """`weft drain`: takes an instance out without failing a request."""
 
-import re
 import sys
 import time
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
 import click
+
+from weft.kernel.check_outputs import code_of_check
+from weft.kernel.codes import Code
 
 from ..client import name_completion
 from ..client.api import ApiClient, api_options
@@ -21,7 +23,6 @@ QUIET_S = 2.5
 """The drain ends after this long without a request. The sidecar reports each second, so this spans two
 reports. By then, every caller that is connected to the registry knows of the drain."""
 WAIT_MAX_S = 24 * 3600.0
-_PROGRESS = re.compile(r"(\d+) requests open, (\d+) begun since(?:, (\d+) connections in use)?")
 EPILOG = """
 \b
 Before an upgrade of one instance, on its machine:
@@ -152,8 +153,8 @@ def _fetch_progress(api: ApiClient, sidecar: str, only_requests: bool) -> _Progr
         return None
     query = f'CheckID == "{check_id}" and Node == "{own["Node"]}"'
     checks: list[dict[str, Any]] = api.get(f"/v1/health/checks/{own['ServiceName']}", filter=query)
-    matches = [_PROGRESS.fullmatch(row["Output"]) for row in checks]
-    reports = (
-        _Progress(int(it[1]) + (0 if only_requests else int(it[3] or 0)), int(it[2])) for it in matches if it
-    )
-    return next(reports, None)
+    for code, facts in map(code_of_check, checks):
+        if code is Code.DRAINING:
+            connections = 0 if only_requests else facts.get("connections", 0)
+            return _Progress(facts["requests"] + connections, facts["begun"])
+    return None

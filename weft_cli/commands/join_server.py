@@ -94,6 +94,7 @@ def _require_same_cluster(server: str, pins: set[bytes]) -> None:
     """Compares this machine's server with the token's `pins`, or else with `server`. Raises ConfigError."""
     import asyncio
 
+    from registry.agent_join.errors import ServerSilent
     from registry.agent_join.joining import check_servers
 
     keys = STATE[0] / "keys/servers.join"
@@ -102,7 +103,7 @@ def _require_same_cluster(server: str, pins: set[bytes]) -> None:
         if pins and not pins & own:
             raise ConfigError(f"this machine has a server of another cluster; {_UNDO}")
         for reason in () if pins else asyncio.run(check_servers([parse_server_address(server)], list(own))):
-            if "does not answer" not in reason:  # all servers may be stopped
+            if not isinstance(reason, ServerSilent):  # all servers may be stopped
                 raise ConfigError(f"this machine has a server already, and {reason}")
             say(f"warning: {reason}", err=True)
     elif read_settings(SETTINGS_FILE).get("init"):

@@ -2,6 +2,8 @@
 
 import click
 
+from weft.kernel.codes import Code
+
 from ..client import login_store
 from ..client.api import ApiClient, ApiError, api_options
 from ..views.output import say, show_result, takes_format
@@ -27,7 +29,7 @@ def command(api: ApiClient, form: str) -> None:
     try:
         api.write("POST", "/v1/acl/logout")
     except ApiError as refusal:
-        if "ACL not found" not in refusal.text:
+        if not refusal.has_code(Code.TOKEN_UNKNOWN):
             raise
         text += " (the token was already invalid)"
     if api.token == saved:

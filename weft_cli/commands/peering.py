@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from weft.kernel.codes import Code
 from weft.kernel.durations import format_duration
 from weft.kernel.files import read_text
 
@@ -89,7 +90,7 @@ def accept(api: ApiClient, form: str, file: str, name: str, addresses: tuple[str
     try:
         checked = _post(api, "/v1/peering/establish", {"dry-run": ""}, body)
     except ApiError as error:
-        if not name and error.text.startswith("PeerName"):
+        if not name and error.has_code(Code.INVALID_PEER_NAME):
             raise click.ClickException(f"{error.text} with --name") from None
         raise
     if _print_warnings(checked) and not yes and sys.stdin.isatty():
@@ -143,7 +144,7 @@ def _fetch_peering(api: ApiClient, name: str) -> Row:
     try:
         row: Row = api.get(f"/v1/peering/{name}")
     except ApiError as error:
-        if error.text.startswith("Peering not found"):
+        if error.has_code(Code.NOT_FOUND):
             raise click.ClickException(f"there is no peering {name}; see: weft peering status") from None
         raise
     return row

@@ -10,6 +10,7 @@ from typing import Any
 
 import click
 
+from weft.kernel.codes import Code
 from weft.kernel.errors import Unavailable, WeftError
 from weft.kernel.files import atomic_write, read_token
 
@@ -89,12 +90,10 @@ def rotate_management_token(api: ApiClient, form: str, out: Path) -> None:
 
 def _resume_rotation(api: ApiClient, pending: Path) -> Any:
     """Finishes an interrupted rotation. Returns None if the token in `pending` has been revoked."""
-    from registry.cluster.secrets_manager import WAS_REVOKED
-
     try:
         return _rotate_to(api, read_token(pending))
     except ApiError as error:
-        if WAS_REVOKED not in error.text:
+        if not error.has_code(Code.TOKEN_REVOKED):
             raise
     return None
 

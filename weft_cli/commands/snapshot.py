@@ -6,6 +6,7 @@ from typing import IO, Any
 
 import click
 
+from weft.kernel.codes import Code
 from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.files import atomic_write
 from weft.kernel.timestamps import rfc3339
@@ -43,7 +44,7 @@ def save(api: ApiClient, form: str, file: Path, stale: bool) -> None:
         try:
             out.writelines(api.download(PATH, {"stale": ""} if stale else {}))
         except ApiError as refusal:
-            if refusal.text != "No cluster leader" or stale:
+            if stale or not refusal.has_code(Code.NO_LEADER):
                 raise
             raise ApiError(
                 refusal.status, f"{refusal.text}; add --stale to save this server's state"

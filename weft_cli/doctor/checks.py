@@ -6,6 +6,8 @@ from shlex import quote
 from typing import Any
 
 from weft.kernel.addresses import is_loopback
+from weft.kernel.check_outputs import code_of_check, is_expired
+from weft.kernel.codes import Code
 from weft.kernel.limits import CLOCK_SKEW_S
 from weft.kernel.timestamps import rfc3339
 
@@ -22,7 +24,7 @@ ROOT_LEFT = timedelta(days=3)
 CHAIN_LEFT = timedelta(days=30)  # a company's PKI team needs time to sign; as in the alert WeftChainExpiring
 SERVER_LEFT = timedelta(days=14)
 AGENT_CHECK = "serfHealth"  # fails when the servers lose contact with a node's agent
-SUPERVISED, EXPIRED = "Application", "TTL expired"  # a supervisor's check, and its output without a report
+SUPERVISED = "Application"  # the name of a supervisor's check
 ALIVE = 1
 SIDECAR = "-sidecar-proxy"
 STILL_SERVING = "keep getting mesh calls for as long as they answer, but DNS omits them"
@@ -117,7 +119,7 @@ def _critical_check_finding(check: Row, remedies: Remedies) -> Finding:
         return problem(f"{name}: {check['Output']}")
     if not instance:
         return problem(f"{line}; fix the cause of the failure")
-    if check["Name"] == SUPERVISED and check["Output"].startswith(EXPIRED):
+    if check["Name"] == SUPERVISED and is_expired(check):
         text = f"{line}; its supervisor does not report to the agent: it has ended, is frozen, or is cut off"
         return problem(text, run_doctor_on(node))
     step = remedies.run_weft(f"catalog instances {quote(check['ServiceName'])}")
@@ -308,8 +310,9 @@ def check_unread_ports(rows: Iterable[Row]) -> Iterator[Finding]:
 def check_exposed(checks: Iterable[Row]) -> Iterator[Finding]:
     """`checks` are passing ones. This is a note, because a firewall may guard the port."""
     for it in checks:
-        if it["Name"] == SUPERVISED and (addresses := exposure.addresses_in(it["Output"])):
-            yield note(f"{it['ServiceID']} on {it['Node']} {exposure.describe(addresses)}")
+        code, facts = code_of_check(it)
+        if it["Name"] == SUPERVISED and code is Code.EXPOSED:
+            yield note(f"{it['ServiceID']} on {it['Node']} {exposure.describe(facts['addresses'])}")
 
 
 def check_ignored_settings(rows: Iterable[Row]) -> Iterator[Finding]:

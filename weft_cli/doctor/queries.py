@@ -6,11 +6,11 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
+from weft.kernel.check_outputs import EXPOSED_FILTER
 from weft.kernel.errors import WeftError
 
 from ..client.api import ApiClient, ApiError
 from ..client.holdings import PATH as HOLDINGS_PATH
-from ..supervisor import exposure
 from . import certificates, credentials, dead_ends, peers, troubles
 from . import checks as mesh
 from .finding import Finding, is_consequence, limit_findings, note
@@ -128,7 +128,7 @@ def _check_services(
     others = [it for it in checks or () if it["CheckID"] != mesh.AGENT_CHECK]
     if others or checks == []:
         yield from mesh.check_health(others, explained, remedies)
-    exposed = client.get("/v1/health/state/passing", "checks", filter=f'Output contains "{exposure.MARKER}"')
+    exposed = client.get("/v1/health/state/passing", "checks", filter=EXPOSED_FILTER)
     yield from limit_findings(mesh.check_exposed(exposed or ()), remedies.run_weft("catalog services"))
     if proxies is None:
         return

@@ -6,6 +6,8 @@ from dataclasses import replace
 from shlex import quote
 from typing import TYPE_CHECKING, Any
 
+from weft.kernel.codes import UNCODED, Code
+
 from .finding import Finding, Step, note, problem
 from .remedies import AGENT, SERVER, Remedies, fix_clock, show_journal
 
@@ -15,11 +17,8 @@ if TYPE_CHECKING:
 
 Row = Mapping[str, Any]
 SECRET_ID = " | awk '/^SecretID/ {print $2}'"
-_OUTSIDE = re.compile("founded a second cluster|recovered from that server|removed from its cluster")
-_MISSPELT = re.compile(r"(/etc/weft/\w+\.toml): there is no setting '([\w-]+)'; is it (\w+)\?")
 _SETTINGS = re.compile(r"/etc/weft/[\w./@-]+\.(toml|env|hcl|json)")
-_EXPOSED = re.compile(r" file (/.+?): others may read it")
-_PORT_TAKEN = re.compile(r"(?=.*(?:in use|is taken)).*?(?:port |:)(\d{2,5})\b")
+_KEY = re.compile(r"[\w-]+")  # needs no quoting in a script of sed
 
 
 def check_stopped(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
@@ -110,38 +109,47 @@ def _is_api_gateway(machine: "Machine", name: str) -> bool:
 
 
 def _repair_steps(machine: "Machine", name: str, unit: "UnitState", remedies: Remedies) -> tuple[Step, ...]:
-    reason, restart = unit.reason, remedies.run_here(f"systemctl restart {quote(name)}")
-    if name == SERVER and "has restored a backup" in reason:
-        return ()  # no remedy: two clusters have diverged, and the operator must choose which to keep
-    if name == SERVER and _OUTSIDE.search(reason):
-        return remedies.rejoin_server(machine.name)
-    if name == SERVER and "join-token create --server" in reason and remedies.server:
-        return *remedies.issue_server_token(machine.name), restart
-    if (misspelt := _MISSPELT.search(reason)) and misspelt[3] not in machine.settings:
-        path, wrong, right = misspelt.groups()
-        return remedies.run_here(f"sed -i.bak -E 's/^( *){wrong}( *=)/\\1{right}\\2/' {path}"), restart
-    if exposed := _EXPOSED.search(reason):
-        if exposed[1].startswith("/run/credentials/"):  # systemd makes this copy anew at each start
-            return (show_journal(machine.name, name),)
-        return remedies.run_here(f"chmod 600 {quote(exposed[1])}"), restart
-    if path := _SETTINGS.search(reason):
-        return remedies.run_here(f"${{EDITOR:-vi}} {path[0]}"), restart
+    restart = remedies.run_here(f"systemctl restart {quote(name)}")
+    # A unit that waits for something has got past its last error.
+    coded = unit.last_code if unit.reason == unit.last_error else UNCODED
     template, _, instance = name.partition("@")
-    if instance and "Invalid value for" in reason:
-        variables = f"/etc/weft/{template.removeprefix('weft-')}s/{instance}.env"
-        return remedies.run_here(f"${{EDITOR:-vi}} {quote(variables)}"), restart
-    if port := _PORT_TAKEN.match(reason):
-        return (remedies.run_here(f"ss -Hlntup 'sport = :{port[1]}'"),)
-    if name == AGENT and remedies.server:
-        if "is of node" in reason:
+    can_join = name == AGENT and bool(remedies.server)
+    match coded:  # an application writes to its unit's journal too, so the facts may be anything
+        case Code.RESTORED_BESIDE_CLUSTER, _:
+            return ()  # no remedy: two clusters have diverged, and the operator must choose which to keep
+        case Code.OUTSIDE_CLUSTER, _ if name == SERVER:
+            return remedies.rejoin_server(machine.name)
+        case Code.SERVER_TOKEN_NEEDED, _ if name == SERVER and remedies.server:
+            return *remedies.issue_server_token(machine.name), restart
+        case Code.UNKNOWN_SETTING, {"path": str(path), "key": str(wrong), "closest": str(right)} if (
+            _SETTINGS.fullmatch(path)
+        ):
+            if right in machine.settings or not _KEY.fullmatch(wrong + right):
+                return _edit(path, remedies), restart
+            return remedies.run_here(f"sed -i.bak -E 's/^( *){wrong}( *=)/\\1{right}\\2/' {path}"), restart
+        case Code.FILE_EXPOSED, {"path": str(path)} if path.startswith("/"):
+            if path.startswith("/run/credentials/"):  # systemd makes this copy anew at each start
+                return (show_journal(machine.name, name),)
+            return remedies.run_here(f"chmod 600 {quote(path)}"), restart
+        case Code.INVALID_FLAG, _ if instance:
+            return _edit(f"/etc/weft/{template.removeprefix('weft-')}s/{instance}.env", remedies), restart
+        case Code.PORT_TAKEN, {"port": int(port)}:
+            return (remedies.run_here(f"ss -Hlntup 'sport = :{port}'"),)
+        case Code.WRONG_NODE_NAME, _ if can_join:
             join = f"weft join {remedies.join_address} --node-name {quote(machine.name)}"
             return (remedies.run_here(join),)
-        if "membership.json: is damaged" in reason:
+        case Code.MEMBERSHIP_DAMAGED, _ if can_join:
             damaged = "/var/lib/weft-agent/membership.json"
             return remedies.run_here(f"mv {damaged} {damaged}.aside"), *remedies.join_agent(machine.name)
-        if re.search("join.token|(?<!/)credentials| refuses: ", reason):
+        case Code.JOIN_TOKEN_NEEDED, _ if can_join:
             return remedies.join_agent(machine.name)
+    if named := _SETTINGS.search(unit.reason):  # any other error that names a file of settings
+        return _edit(named[0], remedies), restart
     return (restart,) if unit.active == "failed" else (show_journal(machine.name, name),)
+
+
+def _edit(path: str, remedies: Remedies) -> Step:
+    return remedies.run_here(f"${{EDITOR:-vi}} {quote(path)}")
 
 
 def check_membership(row: Row, host_name: str, remedies: Remedies, *, has_address: bool) -> Iterator[Finding]:

@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from registry.config_entries.entry import Entry
 
 Json = dict[str, Any]
-_NO_MATCH = "is this cluster, and matches nothing here"
 
 
 @dataclass(slots=True)
@@ -34,8 +33,12 @@ class LocalFolder:
 
     def warnings_besides(self, known: Sequence[Json]) -> list[Json]:
         """A current server warns too, but only of an entry that changes."""
-        warned = {(it["Kind"], it["Name"]) for it in known if _NO_MATCH in it["Text"]}
-        return [it for it in self.warnings if (it.get("Kind"), it.get("Name")) not in warned]
+        warned = set(map(_subject, known))
+        return [it for it in self.warnings if "Field" not in it or _subject(it) not in warned]
+
+
+def _subject(warning: Json) -> tuple[object, ...]:
+    return warning.get("Kind"), warning.get("Name"), warning.get("Field")
 
 
 def localize(api: ApiClient, files: Sequence[EntryFile]) -> LocalFolder:
@@ -109,5 +112,6 @@ def _translate(entry: "Entry", datacenter: str, stored: "Entry | None") -> tuple
 
 
 def _warning(entry: "Entry", path: str, datacenter: str) -> Json:
-    text = f"{path}: the peer {datacenter} {_NO_MATCH}; name local services without a peer"
+    text = f"{path}: the peer {datacenter} is this cluster, and matches nothing here"
+    text += "; name local services without a peer"
     return {"Kind": entry.kind, "Name": entry.name, "Field": path, "Text": text}

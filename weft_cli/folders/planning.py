@@ -7,6 +7,7 @@ from typing import Any, NoReturn
 import orjson
 
 from weft.kernel.change_limits import PROBLEMS_MAX
+from weft.kernel.codes import Code
 from weft.kernel.errors import UsageError
 from weft.kernel.escape import printable
 from weft.kernel.hcl_lines import find_line
@@ -72,10 +73,10 @@ class Folder:
         except ApiError as refusal:
             if refusal.status == 404:
                 raise ApiError(404, "the servers' Weft version lacks plans; upgrade them") from None
-            if "unknown field `Strict`" in refusal.text:
+            if refusal.has_code(Code.STRICT_UNKNOWN):
                 raise ApiError(400, "the servers' Weft version lacks --strict; upgrade them") from None
-            others = (it.path for it in self.files if f'\' on "{it.key[1]}"' in refusal.text)
-            if refusal.status == 403 and (path := next(others, None)):
+            others = (it.path for it in self.files if it.key[1] == refusal.coded.facts.get("name"))
+            if refusal.has_code(Code.PERMISSION_DENIED) and (path := next(others, None)):
                 raise ApiError(403, f"{refusal.text}; keep only your own entries, and see {path}") from None
             raise
         return answer

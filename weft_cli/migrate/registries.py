@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import orjson
 
+from weft.kernel.codes import Code
 from weft.kernel.errors import Unavailable, UsageError
 
 from ..client import kv_import
@@ -132,7 +133,7 @@ class Registry:
         try:
             return [{"Kind": kind} | it for it in self.get(f"/v1/config/{kind}") or ()]
         except ApiError as refusal:
-            if not any(it in refusal.text for it in ("invalid config entry kind", "is not supported yet")):
+            if not refusal.has_code(Code.UNKNOWN_KIND):
                 raise
         if kind != "service-intentions":
             return []
@@ -198,8 +199,8 @@ class Registry:
         except ApiError as refusal:
             text = refusal.text
             if self.name == "Consul" and refusal.status == 403:
-                text = f"{text.partition(' (no token')[0]}; give a management token with --consul-token-file"
-            raise ApiError(refusal.status, f"{self.name}: {text}") from None
+                text = f"{refusal.body}; give a management token with --consul-token-file"
+            raise ApiError(refusal.status, f"{self.name}: {text}", refusal.coded) from None
         except Unavailable as error:
             if self.name == "Weft":
                 raise

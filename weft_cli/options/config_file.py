@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.decorators import FC
 
+from weft.kernel.codes import Code
 from weft.kernel.errors import ConfigError
 from weft.kernel.files import read_private, read_secret
 
@@ -80,7 +81,10 @@ def _read_settings(context: click.Context, path: Path, secrets: frozenset[str]) 
             if replacement := replacement_for(key):
                 raise ConfigError(f"{path}: {key} is a Consul setting; set {replacement}")
             close = difflib.get_close_matches(key, options, 1)
-            raise ConfigError(f"{path}: there is no setting {key!r}{f'; is it {close[0]}?' if close else ''}")
+            if not close:
+                raise ConfigError(f"{path}: there is no setting {key!r}")
+            error = ConfigError(f"{path}: there is no setting {key!r}; is it {close[0]}?")
+            raise error.with_code(Code.UNKNOWN_SETTING, path=str(path), key=key, closest=close[0])
         option = options[key]
         if isinstance(value, list) != option.multiple or isinstance(value, dict):
             raise ConfigError(f"{path}: {key} must be {'a list' if option.multiple else 'one value'}")

@@ -128,7 +128,7 @@ async def _await_ports(instance: Instance, rival: str) -> None:
             raise PortTaken(
                 f"--upstream {upstream.service}={port}: {join_host_port(upstream.host, port)} is taken by "
                 f"another process; {remedy}"
-            )
+            ).at_port(port)
 
 
 def _is_in_use(upstream: Upstream) -> bool:

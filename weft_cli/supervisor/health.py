@@ -6,13 +6,13 @@ from functools import cache
 
 import structlog
 
+from weft.kernel.check_outputs import with_exposure
 from weft.kernel.errors import Unavailable
 from weft.kernel.listening import listeners
 from weft.kernel.probe_results import ProbeResult
 from weft.kernel.readiness import APP_BUSY, APP_FROZEN
 
 from ..client.api import ApiError
-from . import exposure
 from .application_check import (
     HealthResult,
     check,
@@ -96,7 +96,7 @@ class Health:
                 self.must_resume = False
             if verdict.host:
                 await self._settings.follow_application(verdict.host)
-            output = exposure.check_output(verdict.note, verdict.exposed)
+            output = with_exposure(verdict.note, verdict.exposed)
             await asyncio.to_thread(registration.report_health, verdict.is_healthy, output)
             if self._drain.must_end_maintenance:  # only now: the last report may be of the old application
                 await self._end_maintenance()

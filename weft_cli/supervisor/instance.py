@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 import orjson
 
+from weft.kernel.check_outputs import is_expired
 from weft.kernel.credential import ADDRESSES_HEADER, ADDRESSES_MAX, Credential
 from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
 from weft.kernel.instance_names import service_of, split_instance
@@ -25,7 +26,6 @@ from .local_lock import lock
 TTL_S = 15
 UPSTREAM_HOST = "127.0.0.1"
 CHECK_NAME = "Application"
-EXPIRED = "TTL expired"  # begins the output of a TTL check that got no report in time
 SHORT_TIMEOUT_S = 5.0  # the timeout of calls that must not delay a shutdown
 DEREGISTER_AFTER = "1m"  # when the registry deregisters a killed instance; it accepts no shorter time
 
@@ -149,7 +149,7 @@ class Registration:
         try:
             checks = api.get("/v1/agent/checks", filter=expression)
             own = checks.get(instance.check_id, {})
-            if own.get("Type") != "ttl" or own["Output"].startswith(EXPIRED):
+            if own.get("Type") != "ttl" or is_expired(own):
                 return False
             if not instance.kind:
                 return bool(checks.get(sidecar_id, {}).get("Status") == "passing")
@@ -261,7 +261,7 @@ class Registration:
 def is_supervised(api: ApiClient, instance_id: str) -> bool:
     own = api.get("/v1/agent/checks").get(f"service:{instance_id}", {})
     is_ours = (own.get("Name"), own.get("Type")) == (CHECK_NAME, "ttl")
-    return is_ours and not own["Output"].startswith(EXPIRED)
+    return is_ours and not is_expired(own)
 
 
 def own_address(registry: str) -> str:

@@ -14,8 +14,9 @@ import structlog
 
 from weft.kernel.aio import next_tick, run_until_first
 from weft.kernel.blocking import on_disk
+from weft.kernel.codes import Code
 from weft.kernel.programs import own_command
-from weft.kernel.readiness import APP_FROZEN, CERTIFICATE_EXPIRED, healthy_marker
+from weft.kernel.readiness import healthy_marker, not_ready_code
 
 from ..options.sidecar import SUPERVISOR_VARIABLE
 from .child_process import Child, OwnProcess
@@ -135,14 +136,14 @@ class SidecarProcess:
                 self.is_app_frozen, self.state, replace_at = False, None, math.inf
                 await next_tick(WATCH_S)
             state = await asyncio.to_thread(get_admin_json, self.ready_file, "/ready")
-            self.is_app_frozen = state.get("reason") == APP_FROZEN
+            self.is_app_frozen = not_ready_code(state) is Code.APP_FROZEN
             self.state = state if is_announced() else None
             is_serving = await self.is_serving()
             if state.get("registry_connected", is_serving):
                 replace_at = math.inf
                 continue
             await credential.refresh_server_addresses()
-            has_expired = state.get("reason") == CERTIFICATE_EXPIRED
+            has_expired = not_ready_code(state) is Code.CERTIFICATE_EXPIRED
             is_lost = has_expired or (not is_serving and (credential.is_old or self.has_served))
             if not is_lost or await asyncio.to_thread(registration.detect_outage) is not None:
                 replace_at = math.inf

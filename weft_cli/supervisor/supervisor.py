@@ -26,6 +26,7 @@ import structlog
 
 from weft.kernel import shared_network, systemd
 from weft.kernel.aio import Tasks, next_tick, run_until_first
+from weft.kernel.codes import Code
 from weft.kernel.credential import SUPERVISED_FILE
 from weft.kernel.errors import EnvironmentProblem, WeftError
 from weft.kernel.saver import save_ready_file
@@ -251,15 +252,15 @@ class InstanceSupervisor:
             await self._sidecar.start(credential, flags, self._plan.environment)
             begun = time.monotonic()
             if await self._sidecar.wait() == 2:
-                raise EnvironmentProblem("the sidecar rejected its settings; see the line above")
+                raise _child_error("the sidecar rejected its settings")
             await self._replacement.is_idle.wait()  # a sidecar that was replaced must not start again
             if not self._is_owner:
-                raise EnvironmentProblem("the new sidecar failed to start; see the line above")
+                raise _child_error("the new sidecar failed to start")
             if not credential.is_old and not self._announced:
                 if self._registration.instance.kind:
-                    raise EnvironmentProblem("the gateway failed to start; see the line above")
+                    raise _child_error("the gateway failed to start")
                 if not self._sidecar.has_served and starts >= STARTS_MAX:
-                    raise EnvironmentProblem("the sidecar failed to start; see the line above")
+                    raise _child_error("the sidecar failed to start")
             self._sidecar.remove_markers()
             log.error("sidecar exited; restarting it")
             if time.monotonic() - begun < STEADY_S:
@@ -509,3 +510,7 @@ class InstanceSupervisor:
         if self._credential is not None and self._is_owner:
             await self._credential.deregister(is_outage=self._drain.is_outage)
         await self._tasks.close()
+
+
+def _child_error(text: str) -> EnvironmentProblem:
+    return EnvironmentProblem(f"{text}; see the line above").with_code(Code.CHILD_FAILED)

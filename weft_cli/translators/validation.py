@@ -188,7 +188,7 @@ def _validation_error(spec: Spec, value: Any) -> str:
     try:
         spec.read(value, "value")
     except InvalidEntry as error:
-        return f"The value {str(error).partition(': ')[2]}."
+        return f"The value {error.reason}."
     return ""
 
 

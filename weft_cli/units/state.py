@@ -5,7 +5,11 @@ import re
 import subprocess
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
+
+from weft.kernel import codes, older_texts
+from weft.kernel.codes import UNCODED, Code, Coded
+from weft.kernel.journal import EXIT_KEY
 
 JOURNAL_LINES = 300  # how many journal lines to read; enough for several starts, each with a traceback
 REASON_CHARS_MAX = 600
@@ -14,6 +18,7 @@ _PROPERTIES = "LoadState,UnitFileState,ActiveState,SubState,Result,NRestarts,Sta
 _EXCEPTION = re.compile(r"[\w.]+(Error|Exception|Broken)\b.*|Fatal Python error.*|.*error while loading .*")
 # Matches the journal lines in which systemd says why a unit failed, not only that it failed.
 _CAUSE = re.compile(r"Failed (to (?!start )|at step)|Watchdog timeout|OOM killer|code=(killed|dumped)")
+_CREDENTIALS = re.compile("(?<!/)credentials")
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +35,7 @@ class UnitState:
     restarts: int = 0
     status: str = ""
     last_error: str = ""
+    last_code: Coded = UNCODED
 
     @property
     def is_running(self) -> bool:
@@ -68,7 +74,8 @@ def state_of(unit: str) -> UnitState:
     relevant = [shown["InvocationID"]] if shown["InvocationID"] else []
     if not relevant or (restarts and not is_ready):
         relevant += runs[-1:]
-    errors = (last_error(it for it in entries if _invocation_id(it) == run) for run in relevant)
+    errors = (_last_error(it for it in entries if _invocation_id(it) == run) for run in relevant)
+    error, coded = next((it for it in errors if it[0]), ("", UNCODED))
     return UnitState(
         unit,
         is_installed=shown["LoadState"] != "not-found",
@@ -78,7 +85,8 @@ def state_of(unit: str) -> UnitState:
         result=shown.get("Result", "success"),
         restarts=restarts,
         status=shown.get("StatusText", ""),
-        last_error=next(filter(None, errors), ""),
+        last_error=" ".join(error.split())[:REASON_CHARS_MAX],
+        last_code=coded,
     )
 
 
@@ -90,21 +98,35 @@ def weft_units() -> list[str]:
     return sorted(set(re.findall(ours, f"{wanted} {loaded}")))
 
 
-def last_error(entries: Iterable[Mapping[str, Any]]) -> str:
+class _Ending(NamedTuple):
+    text: str
+    coded: Coded | None  # None until the next line gives the code; an older version gives none
+
+
+def _last_error(entries: Iterable[Mapping[str, Any]]) -> tuple[str, Coded]:
     """Returns the fatal error in these journal entries, or else the last logged warning or error, or ""."""
-    endings: list[str] = []
-    logged = ""
+    endings: list[_Ending] = []
+    of_systemd = logged = ""
     for entry in entries:
         message = entry.get("MESSAGE") or ""
         text = bytes(message).decode(errors="replace") if isinstance(message, list) else message
         if text.startswith("{"):
-            logged = _logged_problem(_parse_json_object(text)) or logged
-        elif text.startswith("weft: ") or _EXCEPTION.fullmatch(text):
-            if not (endings and text.endswith("see the line above")):
-                endings = [text.removeprefix("weft: ")]
+            event = _parse_json_object(text)
+            if EXIT_KEY in event and endings:
+                endings[-1] = _Ending(endings[-1].text, codes.parse(event[EXIT_KEY], event.get("facts")))
+            logged = _logged_problem(event) or logged
+        elif text.startswith("weft: "):
+            endings.append(_Ending(text.removeprefix("weft: "), None))
+        elif _EXCEPTION.fullmatch(text):
+            endings.append(_Ending(text, UNCODED))
         elif _CAUSE.search(text):
-            endings.append(text.partition(".service: ")[2] or text)
-    return " ".join((endings[0] if endings else logged).split())[:REASON_CHARS_MAX]
+            of_systemd = of_systemd or text.partition(".service: ")[2] or text
+    fatal = [(it.text, it.coded or older_texts.of_exit(it.text)) for it in endings]
+    causes = [it for it in fatal if it[1].code is not Code.CHILD_FAILED] or fatal
+    if causes:
+        return causes[-1]
+    # The agent's unit loads its join token as a credential.
+    return of_systemd or logged, Coded(Code.JOIN_TOKEN_NEEDED) if _CREDENTIALS.search(of_systemd) else UNCODED
 
 
 def _logged_problem(event: Mapping[str, Any]) -> str:

@@ -23,6 +23,7 @@ from ...catalog.tables.holders import count_without_token, obtained_by_token, or
 from ...catalog.tables.imported_acl import TOKEN, Imported, get_imported
 from ...catalog.tables.shared_roles import is_blocked
 from ...cluster.servers import TOKEN_META, registered_servers
+from ...errors import Conflict
 from ...identity.authenticator import Authenticator
 from ...identity.errors import TokenUnknown
 from ...local_services.fields import Fields, decode_object, read_strict
@@ -51,8 +52,8 @@ async def bootstrap(call: Call) -> Reply:
     reset = _bootstrap_reset_index(call, authenticator)
     try:
         await call.parts.writer.propose(lambda stamp: bootstrap_acl(stamp, row, reset))
-    except Exception as error:
-        if "no longer allowed" in str(error):
+    except Conflict as error:
+        if bootstrapped_at(call.parts.log.view()) not in (0, reset):  # another request came first
             raise Forbidden(str(error)) from None
         raise
     shown = _render_token(call, row.accessor_id, secret)

@@ -55,7 +55,7 @@ def parse_service(fields: Fields, home: NodeRef) -> Service:
 
 def parse_check(fields: Fields, node_name: str) -> Check:
     """Parses a health check. Raises Undecodable, InvalidDefinition."""
-    for name in (*_READ_ONLY, "ServiceName", "ServiceTags", "Interval", "Timeout"):
+    for name in (*_READ_ONLY, "ServiceName", "ServiceTags", "Interval", "Timeout", "Code", "Facts"):
         fields.raw(name)
     name = fields.text("Name")
     return Check(

@@ -52,7 +52,7 @@ async def _prepare_write(call: Call) -> tuple[Entry, Builder]:
             call.body, lambda kind, name: require_access(call.caller, kind, name, Access.WRITE)
         )
     except UnreadableEntry as error:
-        raise EntryUnreadable(str(error)) from None
+        raise EntryUnreadable(str(error)).with_code(error.coded.code) from None
     require_write(call.caller, entry)
     validation.check_entry(entry, call.parts.datacenter)
     validation.check_trusted_headers(call.parts.log.view(), entry)
@@ -186,5 +186,5 @@ def parse_kind_name(path: str) -> tuple[str, str]:
         try:
             class_for_kind(kind)
         except UnreadableEntry as error:
-            raise BadRequest(str(error)) from None
+            raise BadRequest(str(error)).with_code(error.coded.code) from None
     return kind, name

@@ -19,6 +19,7 @@ ApiError            expected: the caller's request
 
 from collections.abc import Sequence
 
+from weft.kernel.codes import Code, Coded
 from weft.kernel.errors import UsageError
 
 
@@ -32,6 +33,8 @@ class BadRequest(ApiError):
 
 class AclDisabled(ApiError):
     """Expected. Access control is off. Clients such as py-consul detect this by the status."""
+
+    coded = Coded(Code.ACL_DISABLED)
 
     def __init__(self) -> None:
         super().__init__("ACL support disabled")
@@ -50,6 +53,8 @@ class Forbidden(ApiError):
 
 class NotFound(ApiError):
     """Expected. Nothing by that name or path."""
+
+    coded = Coded(Code.NOT_FOUND)
 
 
 class MethodNotAllowed(ApiError):

@@ -6,6 +6,8 @@ from typing import cast
 from msgspec import Struct
 from msgspec.structs import replace
 
+from weft.kernel.codes import Code, Coded
+
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
 from ...acl.caller import UNRESTRICTED, Caller, ReadFilter
@@ -109,7 +111,7 @@ class Reads:
             "X-Consul-Query-Backend": "blocking-query",
         }
         if answer.missing is not None:
-            return Reply(404, answer.missing.encode(), headers=headers)
+            return Reply(404, answer.missing.encode(), headers=headers | Coded(Code.NOT_FOUND).headers())
         if answer.content_type:
             return Reply(200, answer.body, answer.content_type, headers)
         if isinstance(answer.body, CompressibleBody):

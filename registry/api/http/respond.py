@@ -9,6 +9,7 @@ import structlog
 from msgspec import Struct
 
 from ca.errors import CsrRefused, IssueRefused
+from weft.kernel import codes, older_texts
 from weft.kernel.errors import UsageError, WeftError
 from weft.kernel.spiffe import InvalidSpiffeId
 
@@ -151,7 +152,9 @@ def error_reply(error: Exception) -> Reply:
     """Maps an error to its response. Any error other than a WeftError is a bug, and is logged."""
     for kind, status, text in _ERROR_RESPONSES:
         if isinstance(error, kind):
-            return Reply(status, text.format(error).encode(), headers=_error_headers(error))
+            return Reply(
+                status, text.format(error).encode(), headers=_error_headers(error) | error.coded.headers()
+            )
     log.error("request failed", exc_info=error)
     return Reply(500, b"Internal error: see the registry's log")
 
@@ -164,8 +167,17 @@ def _error_headers(error: Exception) -> dict[str, str]:
     return {"Retry-After": "1"} if isinstance(error, RateExceeded | TooManyWatches | TooManySignIns) else {}
 
 
+def code_of(status: int, headers: Mapping[str, str], body: bytes) -> codes.Coded:
+    """Returns the code of another server's response."""
+    if status < 400:
+        return codes.UNCODED
+    return codes.from_headers(headers) or older_texts.of_http_error(status, body)
+
+
 def response_headers(reply: Reply, default_policy: str) -> dict[str, str]:
     headers = {**reply.headers, "Content-Type": reply.content_type, "Vary": "Accept-Encoding"}
+    if reply.status >= 400:  # by a missing code, clients know an older server
+        headers.setdefault(codes.HEADER, codes.Code.OTHER.value)
     if default_policy:
         headers["X-Consul-Default-ACL-Policy"] = default_policy
     return headers

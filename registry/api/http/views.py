@@ -5,6 +5,8 @@ from typing import Any
 
 import orjson
 
+from weft.kernel.check_outputs import CODED_TYPES, code_of_output
+from weft.kernel.codes import Code
 from weft.kernel.durations import format_duration
 from weft.kernel.timestamps import rfc3339_ms
 
@@ -180,7 +182,7 @@ def render_upstream(row: Upstream) -> Json:
 
 
 def render_check(row: Check) -> Json:
-    return {
+    shown: Json = {
         "Node": row.node,
         "CheckID": row.id,
         "Name": row.name,
@@ -198,6 +200,9 @@ def render_check(row: Check) -> Json:
         "CreateIndex": row.indexes.create,
         "ModifyIndex": row.indexes.modify,
     }
+    if row.type in CODED_TYPES and (coded := code_of_output(row.output)).code is not Code.OTHER:
+        shown["Code"], shown["Facts"] = coded.code.value, dict(coded.facts)
+    return shown
 
 
 def render_catalog_check(row: Check, state: State, peer: str = "") -> Json:

@@ -211,6 +211,8 @@ bodies:
     ID: string In a request, the same as `CheckID`.
     Status: string `passing`, `warning` or `critical`.
     Notes Output Type: string
+    Code: string The code of `Output`, if it has one.
+    Facts: map<any> The names and numbers that go with `Code`.
     ServiceID ServiceName: string Empty for a check of the node.
     ServiceTags: string[]
     Interval Timeout: string

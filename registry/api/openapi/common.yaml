@@ -9,10 +9,42 @@ about: |
   - An update replaces the whole object. A client may send back an ACL object, intention or config entry that it has read.
   - `service:write` is the rule `service "NAME" { policy = "write" }`. `intention:write` is `intentions = "write"` within that rule.
   - A duration is text in Go's format, such as `250ms` or `1m30s`. Most bodies also take a number of nanoseconds.
-  - An error is one line of text.
+  - An error is one line of text, for people. Programs read its [code](#codes).
   - A list leaves out what the token may not read. The header `X-Consul-Results-Filtered-By-ACLs` then says `true`, except
     to the anonymous token.
   - Later versions may add fields to an answer.
+
+codes: |
+  ## Codes
+
+  Texts may be reworded, but a code keeps its spelling and its meaning. Treat a code that you do not know as `other`.
+  Weft 0.3.0 and earlier send none.
+
+  Each error has its code in the header `X-Weft-Code`. The header `X-Weft-Facts` may add a JSON object.
+
+  | Code | Meaning | Facts |
+  |---|---|---|
+  | `acl_disabled` | ACLs are off. | |
+  | `cut_off` | Without a leader, the server cannot check this token. The request had no effect. | |
+  | `disk_full` | The server cannot write its log or its audit log. The request had no effect. | |
+  | `invalid_peer_name` | A peering cannot have this name. | |
+  | `no_leader` | The cluster has no leader. The request had no effect. | |
+  | `not_found` | The object does not exist. | |
+  | `permission_denied` | The token lacks a right. | `name`: what the right is on, if the token may know |
+  | `token_revoked` | A rotation names a management token that was revoked. | |
+  | `token_unknown` | The token does not exist, or does not work here. | `peer`: the cluster that issued it, if another |
+  | `unknown_endpoint` | This version has no such path. | |
+  | `unknown_kind` | This version has no such kind of config entry. | |
+  | `other` | Any other error, also one that a later version may give a code above. Decide by the status. | |
+
+  A TTL, alias or maintenance check has the fields `Code` and `Facts` while its `Output` is one of these:
+
+  | Code | Meaning | Facts |
+  |---|---|---|
+  | `agent_away` | The check is critical only because the agent was away, and has no news of the instance. | |
+  | `draining` | The sidecar of an instance in maintenance reports its work. | `requests` that are open; how many have `begun` since the drain did; `connections` in use, if any |
+  | `exposed` | A supervised application listens beyond loopback. | `addresses`: a list |
+  | `ttl_expired` | No report came in time. | |
 
 parameters:
   cas: uint64 Write only if this is the `ModifyIndex`.
@@ -45,8 +77,10 @@ errors:
 headers:
   X-Consul-ContentHash: The value for the next `hash`.
   X-Consul-Index: The value for the next `index`.
+  X-Weft-Code: The error's code.
   X-Weft-Credential-Holders: The instances whose credentials this token issued, percent-encoded and separated by commas.
   X-Weft-Credentials: The number of credentials that this token issued.
+  X-Weft-Facts: A JSON object with the names and numbers of the error.
   X-Weft-Peers: The peers that may hold the old rights, separated by commas.
   X-Weft-Peer-Age: With `peer`, the milliseconds since the peer confirmed these rows.
   X-Weft-Registry-Addresses: The servers' gRPC addresses, separated by commas.

@@ -18,13 +18,14 @@ The route adds what follows from its kind: blocking, consistency, `filter`, `pee
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from importlib.resources import files
 from typing import Any
 
 import yaml
 
 from weft import __version__
+from weft.kernel.codes import FACTS_HEADER, HEADER
 
 from ..http.permission import GuardKind, Label
 from ..http.respond import JSON_TYPE
@@ -61,7 +62,11 @@ def document(routes: tuple[Route, ...]) -> Json:
             paths.setdefault(path, {})[method.lower()] = {"operationId": name, "tags": [tag], **operation}
     return {
         "openapi": "3.0.3",
-        "info": {"title": "Weft", "version": __version__, "description": common["about"]},
+        "info": {
+            "title": "Weft",
+            "version": __version__,
+            "description": f"{common['about']}\n{common['codes']}",
+        },
         "tags": [
             {"name": tag, "x-displayName": it["title"], "description": it["about"]}
             for tag, it in chapters.items()
@@ -69,7 +74,11 @@ def document(routes: tuple[Route, ...]) -> Json:
         "paths": paths,
         "components": {
             "securitySchemes": _SECURITY,
-            "responses": {f"Error{it}": _response(f"text {text}") for it, text in common["errors"].items()},
+            "responses": {
+                f"Error{it}": _response(f"text {text}")
+                | {"headers": _headers((HEADER, FACTS_HEADER), common)}
+                for it, text in common["errors"].items()
+            },
             "schemas": schemas,
         },
     }
@@ -156,10 +165,12 @@ def _build_responses(path: str, spec: Mapping[Any, Any], route: Route | None, co
         for it, line in sorted(lines.items())
     }
     if headers and "200" in responses:
-        responses["200"]["headers"] = {
-            it: {"description": common["headers"][it], "schema": parse_type("string")} for it in headers
-        }
+        responses["200"]["headers"] = _headers(headers, common)
     return responses
+
+
+def _headers(names: Iterable[str], common: Json) -> Json:
+    return {it: {"description": common["headers"][it], "schema": parse_type("string")} for it in names}
 
 
 def _response(line: str) -> Json:

@@ -6,6 +6,8 @@ from collections.abc import Generator, Sequence
 from dataclasses import replace
 from typing import Any
 
+from weft.kernel.codes import Code
+from weft.kernel.errors import default_code
 from weft.kernel.spiffe import InvalidSpiffeId, SpiffeId
 from weft.pb.catalog.v1 import peering_pb2 as pb
 from weft.pb.catalog.v1 import state_pb2
@@ -143,7 +145,7 @@ def _apply_accept(draft: Draft, command: pb.AcceptPeer) -> str:
 def _prepare_link(draft: Draft, command: pb.InvitePeer | pb.AcceptPeer, *, dials: bool) -> PeerLink:
     """Validates the command, and returns the PeerLink for the caller to store. Creates a missing peering."""
     state, name = draft.state, command.name
-    _validate_name(state, name)
+    validate_peering_name(state, name)
     rules.check_uuid("ID", command.id)
     rules.check_meta("Meta", dict(sorted(command.meta.items())))
     validate_addresses(command.addresses)
@@ -175,7 +177,8 @@ def _bind_peer(draft: Draft, link: PeerLink, peer_id: str, peer: state_pb2.Clust
     put_health(draft, replace(health_of(draft.state, link.name), is_live=False, error=""))
 
 
-def _validate_name(state: State, name: str) -> None:
+@default_code(Code.INVALID_PEER_NAME)
+def validate_peering_name(state: State, name: str) -> None:
     refuse_unless(
         name not in _RESERVED, f"PeerName {name!r} is a word of DNS or the API; choose another name"
     )

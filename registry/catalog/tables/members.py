@@ -28,7 +28,6 @@ from .services import SERVICES
 JOINED, AGAIN = "joined", "again"
 DIGEST_BYTES = 32  # SHA-256
 LEASE_HOLDER_CHARS_MAX = 128  # a lease holder's id is two short digests, 33 characters in all
-NAME_TAKEN = "has joined already: use another name"
 REMOVED = "an operator has removed the agent"
 REFUSED = "the join token is not (or no longer) valid: make another with weft join-token create"
 
@@ -257,8 +256,13 @@ def _check_name_available(draft: Draft, row: JoinToken, node: str) -> None:
     for exactly this node may replace the other agent. A prefix token may not."""
     if is_server(draft, node):
         raise CredentialRefused(f"{node} is the node of a registry server: give the agent another name")
-    if row.prefix and (node,) in draft.state[MEMBERS]:
-        raise Conflict(f"an agent of the name {node} {NAME_TAKEN}")
+    if is_name_taken(draft.state, row, node):
+        raise Conflict(f"an agent of the name {node} has joined already: use another name")
+
+
+def is_name_taken(state: State, row: JoinToken | None, node: str) -> bool:
+    """Whether an agent has the name, and the token `row` may not replace it."""
+    return row is not None and row.prefix and (node,) in state[MEMBERS]
 
 
 def is_server(draft: Draft, node: str) -> bool:

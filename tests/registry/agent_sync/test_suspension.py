@@ -17,6 +17,7 @@ from tests.sidecar.test_app import RecordedSwitch
 from tests.support.acl_registry import MANAGEMENT, Guarded, guarded_registry
 from tests.support.local_agent import joined_agent, quick_leases
 from tests.support.waiting import until
+from weft.kernel import older_texts
 from weft.kernel.clock import SystemClock
 from weft.kernel.credential import Credential
 from weft.mesh_client.errors import CredentialRejected, CredentialSuspended
@@ -57,7 +58,10 @@ def is_accepted(server, credential):
     return False
 
 
-async def test_sidecar_waits_for_its_agent_but_exits_on_deregistration_there(server, agent, tmp_path):
+async def test_sidecar_waits_for_its_agent_but_exits_on_deregistration_there(
+    server, agent, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(older_texts, "_GRPC_ERRORS", ())  # the server must send the code
     (await deploy(agent)).write(tmp_path / "credential")
     config, switches = SidecarConfig(tmp_path / "credential", admin_port=0), []
 

@@ -10,15 +10,16 @@ from registry.catalog.tables.imported_services import IMPORTED_SERVICES, Importe
 from registry.config_entries.routing import Subset
 from registry.local_services.alias import aggregate_status
 from registry.measurements.monitored import Version
-from registry.mesh.absence import WHILE_AWAY
 from registry.mesh.endpoints import endpoint_health, endpoints
 from registry.mesh.gateways.egress_links import external_endpoints
 from registry.observe.canaries import _serves_unchecked, has_instances
 from tests.registry.mesh.cluster_catalogs import HOME, WEST, ClusterCatalog, Gateway, joined
 from tests.support.catalog import check
+from weft.kernel.check_outputs import code_of_output, ttl_expired
+from weft.kernel.codes import Code
 
 LOST = check(NODE_ALIVE_ID, "", "critical")
-EXPIRED = check("ttl", "orders-1", "critical", output="TTL expired" + WHILE_AWAY)
+EXPIRED = check("ttl", "orders-1", "critical", output=ttl_expired(is_agent_away=True))
 
 
 def fail(world, number, *checks):
@@ -110,7 +111,7 @@ def test_alias_check_passes_on_only_its_own_agents_absence(node, others, is_unkn
     definition = CheckDefinition(alias_node=node, alias_service="orders-1")
     alias = replace(check("alias", "proxy"), definition=definition)
     result = aggregate_status(alias, True, True, [replace(it, node=node or it.node) for it in others])
-    assert (result.status, result.output.endswith(WHILE_AWAY)) == ("critical", is_unknown)
+    assert (result.status, code_of_output(result.output).code is Code.AGENT_AWAY) == ("critical", is_unknown)
 
 
 @pytest.mark.parametrize("good_calls", [0, 1])

@@ -61,4 +61,5 @@ def test_each_line_has_its_priority_and_is_otherwise_unchanged(tmp_path, style):
     marked, plain = (lines_of(tmp_path, style, is_journal=it) for it in (True, False))
     assert {text: next(it for it in marked if text in it)[1] for text in PRIORITIES} == PRIORITIES
     assert [it for it in marked if it and not re.match(r"<\d>", it)] == ["a remark"]
+    marked.remove('<7>{"event": "exiting", "level": "debug", "exit_cause": "other", "facts": {}}')
     assert [re.sub(r"^<\d>", "", it) for it in marked] == plain

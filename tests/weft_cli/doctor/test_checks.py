@@ -6,9 +6,10 @@ from typing import Any
 import pytest
 
 from tests.weft_cli.doctor.findings import HERE, NOW, told
+from weft.kernel.check_outputs import ttl_expired
 from weft_cli.doctor import checks as mesh
 from weft_cli.doctor.finding import SHOWN_MAX, Finding, Step, format_names, limit_findings
-from weft_cli.supervisor.instance import CHECK_NAME, EXPIRED
+from weft_cli.supervisor.instance import CHECK_NAME
 
 
 @pytest.mark.parametrize(
@@ -195,5 +196,5 @@ def test_service_without_allowed_callers_is_reported(
 
 
 def test_expired_report_blames_the_supervisor_and_not_the_application():
-    (found,) = mesh.check_health([check(Name=CHECK_NAME, Output=EXPIRED)], (), HERE)
+    (found,) = mesh.check_health([check(Name=CHECK_NAME, Output=ttl_expired(is_agent_away=False))], (), HERE)
     assert "its supervisor does not report" in found.text

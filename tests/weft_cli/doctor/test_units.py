@@ -7,6 +7,7 @@ import pytest
 
 from tests.support.processes import free_port
 from tests.weft_cli.doctor.findings import HERE, told
+from weft.kernel import older_texts
 from weft_cli.client.api import ApiClient
 from weft_cli.doctor import units as doctor_units
 from weft_cli.doctor.causes import run_checks
@@ -15,7 +16,9 @@ from weft_cli.units.state import UnitState
 
 
 def crashing(name: str, error: str) -> dict[str, UnitState]:
-    return {name: UnitState(name, True, True, "activating", "auto-restart", "exit-code", 3, last_error=error)}
+    """The unit runs a released version, which gives no code."""
+    shown = (name, True, True, "activating", "auto-restart", "exit-code", 3)
+    return {name: UnitState(*shown, last_error=error, last_code=older_texts.of_exit(error))}
 
 
 def problems(units: dict[str, UnitState]) -> list[list[str]]:
@@ -47,7 +50,6 @@ def test_running_agent_gets_restart_advice_instead_of_start() -> None:
             "weft join 10.0.0.1 --token-file",
         ),
         ("weft-service@web", "Invalid value for '--workers'", "vi} /etc/weft/services/web.env"),
-        ("weft-agent", "Failed to set up credentials: No such file or directory", "weft join 10.0.0.1"),
         ("weft-agent", "token file /run/credentials/a/join-token: others may read it", "journalctl"),
         ("weft-agent", "token file /run/credentials/a/dns: is empty", "journalctl"),
         ("weft-agent", "token file /srv/join-token: others may read it", "chmod 600 /srv/join-token"),

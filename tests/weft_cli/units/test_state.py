@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from weft.kernel.codes import Code
 from weft_cli.units import state as unit_state
 from weft_cli.units.state import state_of, weft_units
 
@@ -53,6 +54,11 @@ def machine(monkeypatch):
 def test_crash_reason_is_root_error_not_last_journal_line(machine, lines, reason):
     state = machine([["weft: mended long ago"], [*lines, *FAILED]])
     assert (state.is_crashing, state.reason) == (True, reason)
+
+
+def test_credential_that_systemd_cannot_load_asks_for_a_join_token(machine):
+    state = machine([[f"{UNIT}: Failed to set up credentials: No such file or directory", *FAILED]])
+    assert state.last_code.code is Code.JOIN_TOKEN_NEEDED
 
 
 def test_just_restarted_unit_reports_error_of_previous_run(machine):

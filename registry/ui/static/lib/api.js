@@ -13,10 +13,12 @@ export class ApiError extends Error {
   /**
    * @param {number} status 0 if no response came.
    * @param {string} message
+   * @param {string | null} [code] The header X-Weft-Code.
    */
-  constructor(status, message) {
+  constructor(status, message, code) {
     super(message);
     this.status = status;
+    this.code = code;
   }
 }
 
@@ -65,7 +67,8 @@ export async function request(method, route, { query = {}, json, body, signal } 
   if (response.ok) return response;
   const fromProxy = response.headers.get("Content-Type")?.includes("html");
   const message = fromProxy ? "" : (await response.text()).trim();
-  throw new ApiError(response.status, message || `The request failed with status ${response.status}.`);
+  const text = message || `The request failed with status ${response.status}.`;
+  throw new ApiError(response.status, text, response.headers.get("X-Weft-Code"));
 }
 
 /**

@@ -51,8 +51,7 @@ async function ask(questions) {
     const answers = await send("POST", "internal/acl/authorize", { json: questions });
     return answers.map((it) => it.Allow);
   } catch (error) {
-    if (error instanceof ApiError && error.message.startsWith("ACL support disabled"))
-      return questions.map(() => true);
+    if (error instanceof ApiError && error.code === "acl_disabled") return questions.map(() => true);
     throw error;
   }
 }

@@ -11,7 +11,8 @@ import { badge, code, health, tags } from "../../lib/widgets.js";
 /** @import { Measured } from "../../lib/instances.js" */
 /** @import { Column } from "../../lib/table.js" */
 
-/** @typedef {{CheckID: string, Name: string, Status: string, Notes: string, Output: string}} Check */
+/** @typedef {{Code?: string, Facts?: {addresses?: string[]}}} Coded */
+/** @typedef {{CheckID: string, Name: string, Status: string, Notes: string, Output: string} & Coded} Check */
 /**
  * @typedef {object} Registration
  * @property {string} ID
@@ -28,8 +29,6 @@ import { badge, code, health, tags } from "../../lib/widgets.js";
  */
 
 const STATUSES = ["critical", "warning", "passing"];
-/** Precedes the addresses in the output of a supervisor's check; see weft_cli/supervisor/exposure.py. */
-const EXPOSED = "; reachable past the mesh at ";
 
 /** @param {boolean} isLocal A peer's nodes have no page. */
 export function instanceTable(isLocal) {
@@ -125,7 +124,7 @@ function address({ Node, Service }) {
  * @param {Instance} instance
  */
 function exposure({ Checks }) {
-  const addresses = Checks.find((it) => it.Name === "Application")?.Output.split(EXPOSED)[1];
+  const addresses = Checks.find((it) => it.Code === "exposed")?.Facts?.addresses?.join(", ");
   const text = `Listens on ${addresses}, where other machines can bypass its intentions.`;
   return addresses && h("small", { class: "remark" }, badge("warn", "exposed"), " ", text);
 }

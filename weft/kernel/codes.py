@@ -1,0 +1,95 @@
+"""Sans-IO. The codes by which programs tell errors and states apart. Texts are for people, and may change.
+
+A code travels beside its text: in the headers of an HTTP error, in gRPC's trailing metadata, in a field of a
+check or of a sidecar's `/ready`, and in the journal after a process's last line. A released code keeps its
+spelling and its meaning. `older_texts` supplies the codes that older versions do not send.
+"""
+
+import json
+from collections.abc import Mapping
+from enum import StrEnum
+from types import MappingProxyType
+from typing import Any, NamedTuple
+
+HEADER, FACTS_HEADER = "X-Weft-Code", "X-Weft-Facts"
+METADATA_KEY = "weft-code"
+
+
+class Code(StrEnum):
+    """A comment names the facts that come with the code."""
+
+    OTHER = "other"
+
+    # Errors of the HTTP API. registry/api/openapi/common.yaml describes them for users.
+    ACL_DISABLED = "acl_disabled"
+    CUT_OFF = "cut_off"
+    DISK_FULL = "disk_full"
+    INVALID_PEER_NAME = "invalid_peer_name"
+    NO_LEADER = "no_leader"
+    NOT_FOUND = "not_found"
+    PERMISSION_DENIED = "permission_denied"  # name
+    TOKEN_REVOKED = "token_revoked"
+    TOKEN_UNKNOWN = "token_unknown"  # peer, if that cluster issued the token
+    UNKNOWN_ENDPOINT = "unknown_endpoint"
+    UNKNOWN_KIND = "unknown_kind"
+
+    # Outputs of checks, described there too.
+    AGENT_AWAY = "agent_away"
+    DRAINING = "draining"  # requests, begun, connections
+    EXPOSED = "exposed"  # addresses
+    TTL_EXPIRED = "ttl_expired"
+
+    # Why a sidecar is not ready.
+    APP_FROZEN = "app_frozen"
+    CERTIFICATE_EXPIRED = "certificate_expired"
+
+    # Why a server refuses a sidecar.
+    CREDENTIAL_SUSPENDED = "credential_suspended"
+
+    # Why a process has exited.
+    CHILD_FAILED = "child_failed"  # and the child has said why
+    FILE_EXPOSED = "file_exposed"  # path
+    INVALID_FLAG = "invalid_flag"
+    JOIN_TOKEN_NEEDED = "join_token_needed"
+    MEMBERSHIP_DAMAGED = "membership_damaged"
+    OUTSIDE_CLUSTER = "outside_cluster"  # the server's data is of no cluster that runs
+    PORT_TAKEN = "port_taken"  # port
+    RESTORED_BESIDE_CLUSTER = "restored_beside_cluster"
+    SERVER_TOKEN_NEEDED = "server_token_needed"
+    UNKNOWN_SETTING = "unknown_setting"  # path, key, closest
+    WRONG_NODE_NAME = "wrong_node_name"
+
+    # Only older servers give this reason.
+    STRICT_UNKNOWN = "strict_unknown"
+
+
+class Coded(NamedTuple):
+    """A code, and the names and numbers in its text that a program needs, as JSON values."""
+
+    code: Code
+    facts: Mapping[str, Any] = MappingProxyType({})
+
+    def headers(self) -> dict[str, str]:
+        facts = {FACTS_HEADER: json.dumps(dict(self.facts))} if self.facts else {}
+        return {HEADER: self.code.value, **facts}
+
+
+UNCODED = Coded(Code.OTHER)
+
+
+def parse(code: object, facts: object = None) -> Coded:
+    """Reads what another process has sent. A later version's code counts as OTHER."""
+    try:
+        return Coded(Code(str(code)), facts if isinstance(facts, dict) else {})
+    except ValueError:
+        return UNCODED
+
+
+def from_headers(headers: Mapping[str, str]) -> Coded | None:
+    """Returns the code of an HTTP error, or None if the server is too old to send one."""
+    if HEADER not in headers:
+        return None
+    try:
+        return parse(headers[HEADER], json.loads(headers.get(FACTS_HEADER, "{}")))
+    except (ValueError, RecursionError):
+        return parse(headers[HEADER])
