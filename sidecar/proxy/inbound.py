@@ -217,9 +217,10 @@ class InboundManager(ConnectionManager):
         timeout_s = 0.0 if head.method == b"CONNECT" else self._timeout_s
         identity = str(caller.identity)
         checked = CheckContext(self._ext_authz, fields, identity, str(self.own)) if self._ext_authz else None
-        matched = reads = self._filters_read
+        reads, matcher_reads = self._filters_read, self._filters_read
         if verdict.per_request is not None:
-            matched, reads = reads | verdict.per_request.matcher_reads, reads | verdict.per_request.reads
+            reads = reads | verdict.per_request.reads
+            matcher_reads = matcher_reads | verdict.per_request.matcher_reads
         varying = missing_from_head(reads, self.head_fields)
         if not varying:
             findings, result = evaluate(clean, Block(head, NO_EXTRA), self.wall_time())
@@ -230,7 +231,7 @@ class InboundManager(ConnectionManager):
                 )
                 if result.refusal or not (needs_filters or self.limit is not None):
                     return plan
-        verdicts = VerdictCache(clean, varying & matched, evaluate)
+        verdicts = VerdictCache(clean, varying & matcher_reads, evaluate)
         plan.on_request = InboundFilters(self, identity, verdicts, varying, timeout_s, checked).on_request
         return plan
 
