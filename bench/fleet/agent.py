@@ -13,16 +13,17 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from ca.bundle import chain_to_pem
 from ca.provider import private_pem
-from registry.agent_join.keepalive import CONNECT_TIMEOUT_S
-from registry.agent_join.schedule import failover_delay_s
+from registry.agent_join.keepalive import CONNECT_TIMEOUT_S, CONNECT_TIMEOUT_S_MAX
+from registry.agent_join.schedule import HANDSHAKE_S_MAX, HANDSHAKE_S_MIN, failover_delay_s
 from registry.liveness.limits import REPLY_TIMEOUT_S
 from weft.kernel.aio import Tasks, run_until_first
+from weft.kernel.backoff import opening_timeout_s
 from weft.kernel.tls import client_context
 from weft.mesh_client.session import shuffled
 from weft.pb.agent.v1 import agent_pb2 as pb
 
 from .channel import Channel
-from .servers import FleetServers
+from .servers import CURVE, FleetServers
 
 SYNC_S = 60.0
 _KEY = ec.generate_private_key(ec.SECP256R1())
@@ -48,6 +49,7 @@ class Agent:
         chain = (await self._cluster.json("join", body, self.number))["certificate"]["chainDer"]
         pem = chain_to_pem([base64.b64decode(it) for it in chain])
         self._tls = client_context(pem, private_pem(_KEY), (self._cluster.roots,))
+        self._tls.set_ecdh_curve(CURVE)
 
     async def start(self, tasks: Tasks) -> None:
         self._task = tasks.spawn(run_until_first(self._keep_lease(), self._sync()), self.node)
@@ -68,28 +70,26 @@ class Agent:
         cluster, failures = self._cluster, 0
         for server in itertools.cycle(shuffled(cluster.told["agents"])):
             number = cluster.told["agents"].index(server)
+            servers = len(cluster.servers)
+            timeout_s = opening_timeout_s(HANDSHAKE_S_MIN, HANDSHAKE_S_MAX, failures, servers)
+            connect_s = opening_timeout_s(CONNECT_TIMEOUT_S, CONNECT_TIMEOUT_S_MAX, failures, servers)
             with contextlib.suppress(OSError):
-                async with cluster.agent_handshakes:
-                    await cluster.wait_to_dial()
-                    async with cluster.lag.timeout(CONNECT_TIMEOUT_S):
-                        channel = await Channel.to(server, self._tls, self.address, cluster.counts)
+                channel = await cluster.dial(server, self._tls, self.address, timeout_s)
                 process = cluster.servers[number]
                 with contextlib.closing(channel):
-                    await self._hold(channel)
+                    await self._hold(channel, connect_s)
             if self.leased.is_set() and process not in cluster.killed:
                 cluster.counts["leases_lost"] += 1
             failures = 1 if self.leased.is_set() else failures + 1
             self.leased.clear()
             await asyncio.sleep(failover_delay_s(failures, random.uniform(0.5, 1)))
 
-    async def _hold(self, channel: Channel) -> None:
+    async def _hold(self, channel: Channel, connect_s: float) -> None:
         stream = channel.call("/weft.agent.v1.Agents/Lease")
         hello = pb.Hello(node_id=f"00000000-0000-4000-8000-{self.number:012x}", address=self.address)
         channel.send(stream, pb.LeaseRequest(hello=hello))
         while True:
-            async with self._cluster.lag.timeout(
-                REPLY_TIMEOUT_S if self.leased.is_set() else CONNECT_TIMEOUT_S
-            ):
+            async with self._cluster.lag.timeout(REPLY_TIMEOUT_S if self.leased.is_set() else connect_s):
                 reply = await channel.read(stream, pb.LeaseReply)
             self.leased.set()
             await asyncio.sleep(reply.keepalive_ms / 1000)

@@ -17,10 +17,11 @@ from weft.kernel.pacing import LoopLag
 from .. import registry_servers
 from ..errors import LoadFailed
 from ..processes import Child
+from .channel import Channel
 
 ATTEMPTS, PAUSE_S = 240, 0.5
-# Of sidecars at a time, and of agents. More would stall the simulator, whose agents would lose their leases.
-HANDSHAKES_MAX = 64
+# Given OpenSSL's whole list, a gRPC server picks P-384. That handshake costs it twice a gRPC client's.
+CURVE = "prime256v1"
 
 
 class FleetServers:
@@ -38,18 +39,23 @@ class FleetServers:
         self.killed: list[Child] = []
         self.has_traffic = asyncio.Event()  # until then, the sidecars have nothing to report
         self.lag = LoopLag()  # of the simulator, whose delay real agents would not share
-        self.sidecar_handshakes = asyncio.Semaphore(HANDSHAKES_MAX)
-        self.agent_handshakes = asyncio.Semaphore(HANDSHAKES_MAX)
         self._dialling = asyncio.Lock()
         self.counts = Counter[str]()
         self.roots = (folder / "weft-server-ca.pem").read_bytes()
         self.tls = ssl.create_default_context(cadata=self.roots.decode())
         self.tls.set_alpn_protocols(["h2"])
+        self.tls.set_ecdh_curve(CURVE)
 
-    async def wait_to_dial(self) -> None:
-        """One handshake begins in each turn. A long turn would make the simulated agents miss heartbeats."""
+    async def dial(self, address: str, tls: ssl.SSLContext, source: str, timeout_s: float) -> Channel:
+        """Raises OSError. One handshake begins in each turn, or simulated agents would miss heartbeats."""
         async with self._dialling:
             await asyncio.sleep(0)
+        try:
+            async with self.lag.timeout(timeout_s):
+                return await Channel.to(address, tls, source, self.counts)
+        except TimeoutError:
+            self.counts["handshakes_abandoned"] += 1
+            raise
 
     def start(self, name: str, *command: str) -> Child:
         return self._stack.enter_context(Child(name, command, self.folder))

@@ -15,17 +15,17 @@ from sidecar.control_plane.measurements import pack_successes
 from sidecar.control_plane.subscription import FEATURES
 from weft import __version__
 from weft.kernel.aio import Tasks, run_until_first
+from weft.kernel.backoff import opening_timeout_s
 from weft.kernel.credential import Credential
 from weft.mesh_client import HEARTBEATS, ON_DEMAND
 from weft.mesh_client.heartbeats import GRACE_S, OPENING_S
 from weft.mesh_client.patches import apply_patch, patched_names
 from weft.mesh_client.renewal import ROTATION_SPREAD_S, backoff_s
-from weft.mesh_client.session import SIGN_TIMEOUT_S, shuffled
+from weft.mesh_client.session import HANDSHAKE_S_MAX, HANDSHAKE_S_MIN, SIGN_TIMEOUT_S, shuffled
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.mesh.v1.observe_pb2 import Observation, ObservationRequest
 
 from .agent import CSR_DER, Agent
-from .channel import Channel
 from .servers import FleetServers
 
 SIGN_ATTEMPTS = 60
@@ -150,12 +150,9 @@ class Sidecar:
     async def _follow(self, subscribed: asyncio.Event) -> None:
         cluster, addresses, failures = self._cluster, list(shuffled(self._credential.registry_addresses)), 0
         while True:
+            timeout_s = opening_timeout_s(HANDSHAKE_S_MIN, HANDSHAKE_S_MAX, failures, len(addresses))
             with contextlib.suppress(OSError):
-                async with cluster.sidecar_handshakes:
-                    await cluster.wait_to_dial()
-                    self._channel = await Channel.to(
-                        addresses[0], cluster.tls, self.agent.address, cluster.counts
-                    )
+                self._channel = await cluster.dial(addresses[0], cluster.tls, self.agent.address, timeout_s)
                 with contextlib.closing(self._channel):
                     await run_until_first(self._subscribe(addresses[0], subscribed), self._report())
             failures, self.server = 1 if self.server else failures + 1, ""

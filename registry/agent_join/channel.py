@@ -5,19 +5,18 @@ from typing import Any
 import grpc
 import grpc.aio
 
-from weft.kernel.outgoing.channels import open_channel
+from weft.kernel.outgoing.channels import handshake_timeout, open_channel
 from weft.kernel.peers import server_name
 from weft.pb.agent.v1 import agent_pb2 as pb
 from weft.pb.agent.v1 import agent_pb2_grpc
 
 from .errors import CertificateRefused, JoinRefused, ServersUnreachable
 from .files import Membership
+from .schedule import HANDSHAKE_S_MIN
 
 _OPTIONS: tuple[tuple[str, Any], ...] = (
     # The agent has its own backoff, and gRPC's backoff must not add to it.
     ("grpc.initial_reconnect_backoff_ms", 100),
-    # gRPC uses this option as its handshake timeout. The agent itself waits 3 s for a lease's first reply.
-    ("grpc.min_reconnect_backoff_ms", 1_000),
     ("grpc.max_reconnect_backoff_ms", 1_000),
     ("grpc.enable_retries", 0),
     ("grpc.use_local_subchannel_pool", 1),  # a new certificate needs a new connection
@@ -28,7 +27,7 @@ class ServerChannel:
     """A channel to one server. Calls raise ServersUnreachable, or JoinRefused if the agent is not a
     member."""
 
-    def __init__(self, membership: Membership, address: str) -> None:
+    def __init__(self, membership: Membership, address: str, handshake_s: float = HANDSHAKE_S_MIN) -> None:
         self.address = address
         credentials = grpc.ssl_channel_credentials(
             membership.registry_ca_pem.encode(),
@@ -36,7 +35,7 @@ class ServerChannel:
             membership.chain_pem.encode(),
         )
         name = ("grpc.ssl_target_name_override", server_name(membership.datacenter))
-        self._channel = open_channel(address, credentials, options=(name, *_OPTIONS))
+        self._channel = open_channel(address, credentials, (name, handshake_timeout(handshake_s), *_OPTIONS))
         self._stub: Any = agent_pb2_grpc.AgentsStub(self._channel)
 
     async def close(self) -> None:

@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from weft.kernel.aio import Tasks
+from weft.kernel.backoff import opening_timeout_s
 from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
 from weft.mesh_client.heartbeats import own_troubles
@@ -28,6 +29,8 @@ from .channel import ServerChannel
 from .errors import CertificateRefused, JoinRefused, ServersUnreachable
 from .files import Membership, MembershipFiles
 from .schedule import (
+    HANDSHAKE_S_MAX,
+    HANDSHAKE_S_MIN,
     SLEEP_S_MAX,
     failover_delay_s,
     new_root_delay_s,
@@ -40,7 +43,7 @@ from .schedule import (
 
 log = structlog.get_logger(__name__)
 
-CONNECT_TIMEOUT_S = 3.0  # the timeout for a lease's first reply; it covers a handshake with a busy server
+CONNECT_TIMEOUT_S, CONNECT_TIMEOUT_S_MAX = 3.0, 12.0  # bounds of the timeout for a lease's first reply
 # The reply timeout while the servers check whether another machine still holds this node's lease. It covers a
 # heartbeat and a log write.
 CHALLENGE_TIMEOUT_S = 8.0
@@ -227,9 +230,12 @@ class KeepAlive:
             await self._unpaused.wait()
             if not self._is_closing:
                 self._reconnect_requested.clear()
-            channel = ServerChannel(self.membership, self._address())
+            servers = len(self.membership.agent_addresses)
+            handshake_s = opening_timeout_s(HANDSHAKE_S_MIN, HANDSHAKE_S_MAX, failures, servers)
+            connect_s = opening_timeout_s(CONNECT_TIMEOUT_S, CONNECT_TIMEOUT_S_MAX, failures, servers)
+            channel = ServerChannel(self.membership, self._address(), handshake_s)
             try:
-                if await self._hold_lease(channel):
+                if await self._hold_lease(channel, connect_s):
                     failures, warned = 0, set()  # the agent chose to reconnect, which is no failure
                     continue
                 raise ServersUnreachable(f"{channel.address} ended the agent's lease")
@@ -252,14 +258,14 @@ class KeepAlive:
             delay_s = refusal_backoff_s(draw) if refused else failover_delay_s(failures, draw)
             await self._wait_for_reconnect(delay_s)
 
-    async def _hold_lease(self, channel: ServerChannel) -> bool:
+    async def _hold_lease(self, channel: ServerChannel, connect_s: float) -> bool:
         """Holds the lease. Returns True if the agent wants to reconnect, as with a new certificate, and False
         if the server ends the lease. Raises JoinRefused, ServersUnreachable."""
         call, leave_at = channel.open_lease(), self._clock.monotonic() + rebalance_after_s(self._random())
         try:
-            await self._send(call, pb.LeaseRequest(hello=self._hello()), CONNECT_TIMEOUT_S)
+            await self._send(call, pb.LeaseRequest(hello=self._hello()), connect_s)
             while True:
-                first_reply_s = CHALLENGE_TIMEOUT_S if self.is_lease_pending else CONNECT_TIMEOUT_S
+                first_reply_s = max(CHALLENGE_TIMEOUT_S, connect_s) if self.is_lease_pending else connect_s
                 reply = await self._read(call, REPLY_TIMEOUT_S if self.lease_server else first_reply_s)
                 if reply is None:
                     return False

@@ -12,6 +12,8 @@ REBALANCE_S = 1200.0
 """The longest that an agent stays with one server. Agents move so that a restarted server gets its share."""
 
 PAUSE_S_MIN, PAUSE_S_MAX = 0.1, 2.0
+# Bounds of a lease's handshake timeout. The maximum gets past two dead servers within a new leader's grace.
+HANDSHAKE_S_MIN, HANDSHAKE_S_MAX = 1.0, 4.0
 RETRY_S_MAX = 60.0
 # Bounds of a renewal's timeout. The minimum covers a handshake and a signature, the maximum an election.
 TIMEOUT_S_MIN, TIMEOUT_S_MAX = 1.5, 10.0

@@ -2,8 +2,8 @@
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager, contextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from typing import Any, NoReturn
 
 import grpc
@@ -13,6 +13,7 @@ from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc, observe_pb2
 
 from ..kernel import codes, older_texts
 from ..kernel.aio import Tasks, next_tick
+from ..kernel.backoff import opening_timeout_s
 from ..kernel.clock import utc_now
 from ..kernel.codes import Code
 from ..kernel.credential import SUSPENDED, Credential
@@ -20,7 +21,7 @@ from ..kernel.errors import ConfigError
 from ..kernel.limits import CONFIG_MESSAGE_BYTES_MAX
 from ..kernel.lineage import METADATA_KEY as LINEAGE_KEY
 from ..kernel.lineage import Lineage
-from ..kernel.outgoing.channels import open_channel
+from ..kernel.outgoing.channels import handshake_timeout, open_channel
 from ..kernel.own_address import has_address_changed, is_local_address, own_address
 from ..kernel.timestamps import rfc3339
 from . import DATA_PLANE_KEY, HEARTBEATS, PROBLEMS_MAX
@@ -29,6 +30,8 @@ from .heartbeats import Watchdog, own_troubles
 from .patches import apply_patch
 
 SIGN_TIMEOUT_S = 10.0  # a signature takes milliseconds; a leader election seconds
+HANDSHAKE_S_MIN, HANDSHAKE_S_MAX = 2.0, 8.0  # bounds of the handshake time-out
+CLOSE_GRACE_S = 1.0  # lets the other calls of a failed channel end with their own error
 DETAIL_CHARS_MAX = 300
 ADDRESS_POLL_S = 1.0  # how often to check for a new local IP; a proxy is unreachable until it notices one
 _OUTDATED = ("certificate has expired", "certificate is not yet valid")  # gRPC's TLS error texts
@@ -43,7 +46,6 @@ _OPTIONS: tuple[tuple[str, Any], ...] = (
     ("grpc.http2.max_pings_without_data", 0),
     # `renewal.backoff_s` sets the pause between attempts. gRPC's own back-off must not add to it.
     ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.min_reconnect_backoff_ms", 2_000),  # despite its name, the handshake time-out
     ("grpc.max_reconnect_backoff_ms", 1_000),
     ("grpc.enable_retries", 0),
     # A fixed window. gRPC would measure the link after each heartbeat: a third of an idle sidecar's wake-ups.
@@ -75,6 +77,7 @@ class Session:
         self._outbox: asyncio.Queue[mesh_pb2.SubscribeRequest] | None = None  # None unless subscribed
         self._subscription: Any = None
         self._failed_openings = 0  # subscriptions in a row to which no server responded
+        self._failed_dials = 0  # channels in a row that never connected
 
     @property
     def address(self) -> str:
@@ -104,7 +107,7 @@ class Session:
 
     async def sign(self, csr_der: bytes) -> mesh_pb2.SignCertificateResponse:
         request = mesh_pb2.SignCertificateRequest(csr_der=csr_der)
-        with self._translate_errors():
+        async with self._handle_errors():
             return await self._stub().SignCertificate(
                 request, timeout=SIGN_TIMEOUT_S, metadata=self._metadata
             )
@@ -128,7 +131,8 @@ class Session:
                 watchdog.on_open()
                 self._lineage = self._lineage.after_meeting(Lineage.parse(str(headers.get(LINEAGE_KEY, ""))))
                 async for delta in stream:
-                    self._failed_openings, watchdog.is_listening = 0, False
+                    self._failed_dials = self._failed_openings = 0
+                    watchdog.is_listening = False
                     outbox.put_nowait(await _answer(delta, take))
                     watchdog.on_message(delta.heartbeat_ms)
         except RegistryUnreachable:
@@ -190,7 +194,10 @@ class Session:
     def _stub(self) -> "mesh_pb2_grpc.MeshAsyncStub":
         if self._channel is None:
             pinned = grpc.ssl_channel_credentials(root_certificates=self._root)
-            self._channel = open_channel(self.address, pinned, options=_OPTIONS)
+            timeout_s = opening_timeout_s(
+                HANDSHAKE_S_MIN, HANDSHAKE_S_MAX, self._failed_dials, len(self._addresses)
+            )
+            self._channel = open_channel(self.address, pinned, (*_OPTIONS, handshake_timeout(timeout_s)))
         return mesh_pb2_grpc.MeshStub(self._channel)
 
     @asynccontextmanager
@@ -200,26 +207,35 @@ class Session:
         stream, tasks = method(metadata=self._metadata), Tasks()
         tasks.spawn(_send(stream, messages), "registry stream writer")
         try:
-            with self._translate_errors():
+            async with self._handle_errors():
                 yield stream
         finally:
             stream.cancel()
             await tasks.close()
 
-    @contextmanager
-    def _translate_errors(self) -> Iterator[None]:
+    @asynccontextmanager
+    async def _handle_errors(self) -> AsyncIterator[None]:
         address = self.address
         try:
             yield
         except grpc.aio.AioRpcError as error:
             if _is_cancelled():  # grpc.aio lost the cancellation while it started the call
                 raise asyncio.CancelledError from None
+            await self._drop_failed_channel()
             raise _from_rpc_error(error, address) from None
         except asyncio.CancelledError:
             if _is_cancelled():
                 raise
             # This task was not cancelled: `next_address` or `close` closed the call's channel.
             raise RegistryUnreachable(f"registry {address}: this client closed the connection") from None
+
+    async def _drop_failed_channel(self) -> None:
+        """gRPC would go on dialling by itself, without the pauses that protect a starting server."""
+        channel = self._channel
+        if channel and channel.get_state() is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
+            self._channel = None
+            self._failed_dials += 1
+            await channel.close(grace=CLOSE_GRACE_S)
 
 
 def shuffled(addresses: Sequence[str]) -> tuple[str, ...]:

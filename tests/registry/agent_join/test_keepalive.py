@@ -175,6 +175,18 @@ async def test_lease_fails_over_from_unresponsive_server(
             writer.close()
 
 
+@pytest.mark.parametrize("limit", ["HANDSHAKE_S_MIN", "CONNECT_TIMEOUT_S"])
+async def test_timeouts_grow_until_a_busy_server_grants_the_lease(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: str
+) -> None:
+    monkeypatch.setattr(module, limit, 0.1)
+    async with running_registry() as client, late_port(client.registry.agents, 0.3) as address:
+        member = await joined(client, tmp_path)
+        async with kept(replace(member, agent_addresses=(address,)), tmp_path) as keep_alive:
+            await until(lambda: keep_alive.lease_server)
+            assert keep_alive.lease_server == address
+
+
 async def test_lease_resumes_after_registry_restart(tmp_path: Path) -> None:
     agent, data = tmp_path / "agent", tmp_path / "data"
     agent.mkdir()

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from dataclasses import replace
 
 import grpc
@@ -132,7 +133,7 @@ async def test_cancellation_is_preserved_when_grpc_call_fails(registry: FakeRegi
     failure = grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, empty, empty, "away", "away")
 
     async def call() -> None:
-        with session._translate_errors():
+        async with session._handle_errors():
             try:
                 await asyncio.Event().wait()
             except asyncio.CancelledError:
@@ -148,3 +149,16 @@ async def test_cancellation_is_preserved_when_grpc_call_fails(registry: FakeRegi
 async def test_handshake_tolerates_high_latency(registry: FakeRegistry) -> None:
     async with late_port(f"127.0.0.1:{registry.port}", 0.25) as address:
         assert (await sign(Session(registry.credential, (address,)))).spiffe_id
+
+
+async def test_handshake_timeout_grows_until_a_busy_server_answers(
+    registry: FakeRegistry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("weft.mesh_client.session.HANDSHAKE_S_MIN", 0.1)
+    async with late_port(f"127.0.0.1:{registry.port}", 0.3) as address:
+        session = Session(registry.credential, (address,))
+        for _ in range(8):
+            with suppress(RegistryUnreachable):
+                await session.sign(csr())
+        await session.close()
+    assert registry.heard.csrs

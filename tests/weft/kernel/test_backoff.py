@@ -1,4 +1,4 @@
-from weft.kernel.backoff import exponential_delay, with_jitter
+from weft.kernel.backoff import exponential_delay, opening_timeout_s, with_jitter
 
 
 def test_backoff_doubles_up_to_maximum() -> None:
@@ -8,3 +8,7 @@ def test_backoff_doubles_up_to_maximum() -> None:
 
 def test_jitter_gives_between_half_and_full_delay() -> None:
     assert [with_jitter(8, draw) for draw in (0, 0.5, 1)] == [4, 6, 8]
+
+
+def test_opening_timeout_doubles_only_after_all_servers_have_failed() -> None:
+    assert [opening_timeout_s(1, 4, failures, 3) for failures in range(10)] == [1, 1, 1, 2, 2, 2, 4, 4, 4, 4]

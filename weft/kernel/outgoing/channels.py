@@ -10,6 +10,11 @@ Options = Sequence[tuple[str, Any]]
 DIRECT: Options = (("grpc.enable_http_proxy", 0),)
 
 
+def handshake_timeout(seconds: float) -> tuple[str, int]:
+    """The option that limits connecting, TLS and the first SETTINGS together, despite its name."""
+    return "grpc.min_reconnect_backoff_ms", round(seconds * 1000)
+
+
 def open_channel(
     target: str, credentials: grpc.ChannelCredentials | None, options: Options = (), *, gateway: str = ""
 ) -> grpc.aio.Channel:
