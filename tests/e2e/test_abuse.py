@@ -26,7 +26,7 @@ from tests.support.dev_mesh import HOST, DevMesh, Member
 from tests.support.external_programs import find
 from tests.support.fake_sidecar import identity_of
 from tests.support.forking import STARTED
-from tests.support.processes import free_port, wait_for_port
+from tests.support.processes import Child, free_port, wait_for_port
 
 pytestmark = [pytest.mark.peer("h2load", "nghttpd")]
 
@@ -151,13 +151,10 @@ def attacked(name: str, port: int, files: tuple[str, ...]) -> Iterator[Counter[s
     arguments = [name, str(port), str(SECONDS), TOLD.get(name, ""), *files]
     command = [sys.executable, "-m", "tests.support.abusive_client", *arguments]
     seen: Counter[str] = Counter()
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as abuser:
-        try:
-            yield seen
-            seen.update(json.loads(abuser.communicate(timeout=SECONDS + 30)[0]))
-        finally:
-            abuser.kill()
-    assert abuser.returncode == 0
+    with Child(command, graceful=False, stdout=subprocess.PIPE, text=True) as abuser:
+        yield seen
+        seen.update(json.loads(abuser.communicate(timeout_s=SECONDS + 30)[0]))
+    assert abuser.exit_code == 0
 
 
 INBOUND = (

@@ -4,7 +4,6 @@ import os
 import re
 import shlex
 import shutil
-import signal
 import subprocess
 import sys
 import sysconfig
@@ -20,7 +19,7 @@ from release import deb, standalone, wheels
 from release.processors import ARM64
 from tests.support import external_programs
 from tests.support.own_network import outside
-from tests.support.processes import free_port
+from tests.support.processes import Child, free_port
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 
@@ -98,18 +97,11 @@ def home(dist: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 def running(home: Path, log: Path, *words: str) -> Iterator[None]:
     ready = log.with_suffix(".ready")
     command = [home / "bin/weft", words[0], "--ready-file", ready, *words[1:]]
-    with log.open("w") as file, subprocess.Popen(command, stdout=file, stderr=file) as process:
-        try:
-            eventually(lambda: ready.exists() or process.poll() is not None, f"{log.stem} is ready", START_S)
-            assert process.poll() is None
-            yield
-        finally:
-            process.send_signal(signal.SIGTERM)
-            try:
-                process.wait(START_S)
-            finally:
-                process.kill()
-                print(log.read_text())
+    with Child(command, log) as process:
+        eventually(ready.exists, f"{log.stem} is ready", START_S, child=process)
+        assert process.exit_code is None
+        yield
+        process.stop(START_S)
 
 
 def test_package_is_for_arm64_and_holds_no_code_of_another_processor(dist: Path, tmp_path: Path) -> None:

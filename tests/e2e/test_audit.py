@@ -36,7 +36,6 @@ def test_audit_log_keeps_acknowledged_writes_and_hash_chain_after_sigkill(tmp_pa
             writer.start()
         eventually(lambda: len(answered) > 200, "some writes are answered")
         dev.process.kill()
-        dev.process.wait()
         for writer in writers:
             writer.join(30)
     lines = [json.loads(line) for line in path.read_bytes().splitlines() if line.endswith(b"}")]

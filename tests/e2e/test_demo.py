@@ -5,7 +5,6 @@ import os
 import re
 import signal
 import socket
-import subprocess
 import sys
 import tempfile
 import uuid
@@ -16,6 +15,7 @@ import pytest
 
 from examples.demo.demo_mesh import HTTP_PORT, ORDERS_PORT, PUBLIC_PORT
 from examples.demo.processes import ROOT
+from tests.support.processes import Child
 from tests.support.waiting import until
 
 DEADLINE_S = 120.0
@@ -29,14 +29,9 @@ class Demo:
         self._mark = f"{MARK}={uuid.uuid4()}".encode()
         self._output = folder / "output"
         name, value = self._mark.decode().split("=")
-        with self._output.open("wb") as output:
-            self.process = subprocess.Popen(
-                [sys.executable, "-m", "examples.demo", *arguments],
-                cwd=ROOT,
-                stdout=output,
-                stderr=subprocess.STDOUT,
-                env=os.environ | {name: value, "TMPDIR": str(folder)},
-            )
+        environment = os.environ | {name: value, "TMPDIR": str(folder)}
+        command = [sys.executable, "-m", "examples.demo", *arguments]
+        self.process = Child(command, self._output, cwd=ROOT, env=environment)
 
     def said(self) -> str:
         return self._output.read_text()
@@ -59,7 +54,6 @@ def demo(*arguments: str) -> Iterator[Demo]:
             yield running
         finally:
             running.process.kill()
-            running.process.wait()
 
 
 @contextlib.contextmanager
@@ -80,9 +74,9 @@ def taken(*ports: int) -> Iterator[list[int]]:
 async def test_demo_once_passes_with_default_ports_taken_and_cleans_up() -> None:
     with taken(HTTP_PORT, ORDERS_PORT, PUBLIC_PORT) as held, demo("--once") as running:
         assert held, "all default ports are somebody else's"
-        await until(lambda: running.process.poll() is not None, "the demo ends", DEADLINE_S)
+        await until(lambda: running.process.exit_code is not None, "the demo ends", DEADLINE_S)
         said = running.said()
-        assert running.process.returncode == 0, said
+        assert running.process.exit_code == 0, said
         for port in held:
             assert re.search(rf"port {port} \(.*\) is taken, using \d+", said)
         ports = re.findall(r"127\.0\.0\.1:(\d+)", said)
@@ -107,10 +101,10 @@ async def test_interrupted_demo_leaks_no_process(number: signal.Signals, when: s
     with demo() as running:
         process = running.process
         await until(
-            lambda: when in running.said() or process.poll() is not None, f"it says {when}", DEADLINE_S
+            lambda: when in running.said() or process.exit_code is not None, f"it says {when}", DEADLINE_S
         )
-        assert process.poll() is None, running.said()
-        process.send_signal(number)
-        await until(lambda: process.poll() is not None, "it ends")
+        assert process.exit_code is None, running.said()
+        process.signal(number)
+        await until(lambda: process.exit_code is not None, "it ends")
         await until(lambda: running.family() == [], "all have ended")
-        assert process.returncode == (-number if number == signal.SIGKILL else 130)
+        assert process.exit_code == (-number if number == signal.SIGKILL else 130)

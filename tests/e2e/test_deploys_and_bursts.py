@@ -29,7 +29,7 @@ from google.protobuf.wrappers_pb2 import StringValue
 
 from tests.support.dev import Dev, running_dev
 from tests.support.external_programs import require
-from tests.support.processes import Child, Processes, free_port, sidecar_port_flag, wait_for_port
+from tests.support.processes import Child, Processes, family, free_port, sidecar_port_flag, wait_for_port
 from tests.support.sources import PROJECT
 from tests.support.waiting import HANG_S, until
 
@@ -418,13 +418,6 @@ async def test_burst_loses_no_more_calls_than_directly_and_fails_no_check(
 
 
 # --- a frozen instance ---
-
-
-def family(pid: int) -> Iterator[int]:
-    yield pid
-    for children in Path(f"/proc/{pid}").glob("task/*/children"):
-        for child in children.read_text().split():
-            yield from family(int(child))
 
 
 @contextmanager

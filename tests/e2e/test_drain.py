@@ -17,7 +17,7 @@ from tests.support.waiting import until
 
 
 async def weft(mesh: DevMesh, *arguments: str) -> asyncio.subprocess.Process:
-    return await asyncio.create_subprocess_exec(
+    return await asyncio.create_subprocess_exec(  # noqa: TID251 - the event loop reads its pipes
         *(sys.executable, "-m", "weft", *arguments, "--http-addr", f"127.0.0.1:{mesh.registry_ports[0]}"),
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,

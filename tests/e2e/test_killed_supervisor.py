@@ -6,13 +6,11 @@ import select
 import signal
 import socket
 import socketserver
-import subprocess
 import threading
-from pathlib import Path
 
 from tests.support.dev import running_dev
 from tests.support.forking import WEFT
-from tests.support.processes import free_port, sidecar_port_flag
+from tests.support.processes import Child, children, free_port, sidecar_port_flag
 from tests.support.waiting import eventually
 
 
@@ -23,8 +21,7 @@ def test_sidecar_restarts_after_supervisor_kill_while_registry_is_down(tmp_path)
         ready.unlink(missing_ok=True)
         flags = f"--service=web --upstream=orders={port} --state-dir={state} --ready-file={ready} {ports}"
         command = [*WEFT, "sidecar", "--drain-timeout=1", f"--http-addr={registry}", *flags.split()]
-        process = stack.enter_context(subprocess.Popen(command, env={**os.environ, "TMPDIR": str(tmp_path)}))
-        stack.callback(process.terminate)
+        process = stack.enter_context(Child(command, env={**os.environ, "TMPDIR": str(tmp_path)}))
         eventually(ready.exists, "the sidecar serves")
         return process
 
@@ -38,7 +35,7 @@ def test_sidecar_restarts_after_supervisor_kill_while_registry_is_down(tmp_path)
         with running_dev() as dev:
             first = start(dev.http)
             eventually((state / "config").exists, "the configuration is on disk")
-        sidecar = os.pidfd_open(int(Path(f"/proc/{first.pid}/task/{first.pid}/children").read_text()))
+        sidecar = os.pidfd_open(*children(first.pid))
         stack.callback(kill, sidecar)
         first.kill()
         # It hangs up at once. On a closed port of loopback, commands wait for a registry that starts.

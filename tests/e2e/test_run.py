@@ -7,7 +7,6 @@ import sys
 import threading
 import time
 from contextlib import contextmanager
-from pathlib import Path
 
 import grpc
 import pytest
@@ -15,9 +14,9 @@ import pytest
 from examples.pb.shop.v1 import shop_pb2, shop_pb2_grpc
 from tests.support.dev import running_dev
 from tests.support.forking import WEFT
-from tests.support.processes import free_port, sidecar_port_flag
+from tests.support.processes import Child, children, command_line, free_port, has_ended, sidecar_port_flag
 from tests.support.waiting import eventually
-from weft_cli.supervisor.child_process import Child
+from weft_cli.supervisor import child_process
 
 
 class Service:
@@ -29,42 +28,22 @@ class Service:
         program = [sys.executable, "-m", f"examples.{name}", "--listen", f"127.0.0.1:{self.port}"]
         program += ["--orders", f"127.0.0.1:{calls}"] if calls else []
         flags = (*flags, "--http-addr", dev.http, "--service", name, "--port", str(self.port))
-        self.process = subprocess.Popen([*WEFT, "run", *flags, sidecar_port_flag(), "--", *program])
+        self.process = Child([*WEFT, "run", *flags, sidecar_port_flag(), "--", *program])
 
     def below(self, word):
         """The process of its tree whose command line has the word; None where there is none."""
         return next((it for it in children(self.process.pid) if word in command_line(it)), None)
 
     def ends(self, number=signal.SIGTERM):
-        self.process.send_signal(number)
+        self.process.signal(number)
         return self.process.wait(60)
-
-
-def children(pid):
-    return [int(it) for it in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
-
-
-def command_line(pid):
-    return read_proc(pid, "cmdline").split("\0")
-
-
-def read_proc(pid, name):
-    """Empty where the process has gone, which it may at any moment."""
-    try:
-        return Path(f"/proc/{pid}/{name}").read_text()
-    except (FileNotFoundError, ProcessLookupError):
-        return ""
 
 
 @contextmanager
 def running(*arguments, **options):
     service = Service(*arguments, **options)
-    try:
+    with service.process:
         yield service
-    finally:
-        if service.process.poll() is None:
-            service.process.terminate()
-            service.process.wait(60)
 
 
 def buy(port, timeout=30):
@@ -142,13 +121,11 @@ def test_killing_supervisor_stops_application_and_children(dev):
     )
     flags = ("--http-addr", dev.http, "--service", "killed", sidecar_port_flag())
     command = [*WEFT, "run", *flags, "--", *program]
-    with subprocess.Popen(command, stdout=subprocess.PIPE) as run:
-        try:
-            assert run.stdout.read(12) == b"begun\n" * 2
-            eventually(lambda: len(children(run.pid)) == 3, "sidecar, application and tether run")
-        finally:
-            run.kill()
-        assert run.communicate(timeout=60)[0] == b"asked\n"  # the pipe ends with the last of them
+    with Child(command, graceful=False, stdout=subprocess.PIPE) as run:
+        assert run.stdout.read(12) == b"begun\n" * 2
+        eventually(lambda: len(children(run.pid)) == 3, "sidecar, application and tether run")
+        run.kill()
+        assert run.communicate(timeout_s=60)[0] == b"asked\n"  # the pipe ends with the last of them
 
 
 def test_crashed_sidecar_is_restarted(dev, orders, web):
@@ -163,24 +140,22 @@ def test_instance_reregisters_after_registry_loses_state(tmp_path):
     fixed = [word for flag in ports for word in (flag, str(free_port()))]
     with running_dev(*fixed) as first, running(first, "orders") as service:
         eventually(lambda: service_port_of(first, service) == "passing", "it is in service")
-        first.process.terminate()
-        first.process.wait(30)
+        first.process.stop(30)
         with running_dev(*fixed) as second:
             eventually(lambda: service_port_of(second, service) == "passing", "it is in service again")
 
 
 def test_standalone_sidecar_serves_already_running_program(dev):
-    program = subprocess.Popen([sys.executable, "-m", "http.server", str(port := free_port())])
+    port = free_port()
     flags = ("--http-addr", dev.http, "--service", "files", "--port", str(port), sidecar_port_flag())
-    sidecar = subprocess.Popen([*WEFT, "sidecar", *flags])
-    try:
+    with (
+        Child([sys.executable, "-m", "http.server", str(port)]) as program,
+        Child([*WEFT, "sidecar", *flags]) as sidecar,
+    ):
         eventually(lambda: len(dev.passing("files")) == 1, "it is in service")
         program.kill()
-        program.wait()
         eventually(lambda: not dev.passing("files"), "it takes no calls without its program")
-    finally:
-        sidecar.terminate()
-        assert sidecar.wait(60) == 0
+        assert sidecar.stop(60) == 0
     assert dev.ok("GET", "/v1/catalog/service/files") == []
 
 
@@ -203,13 +178,7 @@ def answered(web):
 
 async def test_background_children_are_killed_when_program_exits(tmp_path):
     told = tmp_path / "pid"
-    child = Child(["sh", "-c", f"sleep 60 & echo $! > {told}; exit 3"], dict(os.environ))
+    child = child_process.Child(["sh", "-c", f"sleep 60 & echo $! > {told}; exit 3"], dict(os.environ))
     assert await child.wait() == 3
-    left = told.read_text().strip()
-    eventually(lambda: state_of(left) in ("", "Z"), "it is gone")
-
-
-def state_of(pid):
-    """ "" where it is no more."""
-    status = read_proc(pid, "stat")
-    return status.split()[2] if status else ""
+    left = int(told.read_text())
+    eventually(lambda: has_ended(left), "it is gone")

@@ -121,8 +121,8 @@ def test_duplicate_gateway_is_refused_and_reload_signals_are_ignored(dev):
         output.expect("in service")
         (line,) = refusal(command)
         assert "already runs" in line
-        first.send_signal(signal.SIGHUP)
-        first.send_signal(signal.SIGUSR2)
+        first.signal(signal.SIGHUP)
+        first.signal(signal.SIGUSR2)
         output.expect("signal ignored")
         first.terminate()
         assert "sidecar exited" not in output.whole()

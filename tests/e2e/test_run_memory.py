@@ -4,13 +4,11 @@ import os
 import re
 import signal
 import socket
-import subprocess
 from pathlib import Path
 
-from tests.e2e.test_run import children, command_line, read_proc, state_of
 from tests.support.dev import running_dev
 from tests.support.forking import STARTED
-from tests.support.processes import sidecar_port_flag
+from tests.support.processes import Child, children, command_line, has_ended, read_proc, sidecar_port_flag
 from tests.support.waiting import eventually
 
 SHARED_KIB_MIN = 3000  # about 6000 with Python 3.11, and 0 for a new program
@@ -30,36 +28,31 @@ def test_first_sidecar_shares_memory_but_no_descriptor_and_the_next_is_a_new_pro
     ready = tmp_path / "ready"
     with running_dev() as dev, (tmp_path / "for-application").open("w") as passed:
         flags = ("--http-addr", dev.http, "--service", "job", sidecar_port_flag(), f"--ready-file={ready}")
-        with subprocess.Popen([*STARTED, "run", *flags, "sleep", "600"], pass_fds=[passed.fileno()]) as run:
-            try:
-                eventually(ready.exists, "it is in service")
-                first = sidecar_of(run)
-                (application,) = (it for it in children(run.pid) if command_line(it)[0] == "sleep")
-                assert shared_kib(first) > SHARED_KIB_MIN
-                assert [it for it in command_line(first) if it][-2:] == [*STARTED, "sidecar"]
-                assert os.getpgid(first) == first
-                descriptor = f"fd/{passed.fileno()}"
-                assert os.path.realpath(f"/proc/{application}/{descriptor}") == passed.name
-                assert os.path.realpath(f"/proc/{first}/{descriptor}") != passed.name
+        with Child([*STARTED, "run", *flags, "sleep", "600"], pass_fds=[passed.fileno()]) as run:
+            eventually(ready.exists, "it is in service")
+            first = sidecar_of(run)
+            (application,) = (it for it in children(run.pid) if command_line(it)[0] == "sleep")
+            assert shared_kib(first) > SHARED_KIB_MIN
+            assert [it for it in command_line(first) if it][-2:] == [*STARTED, "sidecar"]
+            assert os.getpgid(first) == first
+            descriptor = f"fd/{passed.fileno()}"
+            assert os.path.realpath(f"/proc/{application}/{descriptor}") == passed.name
+            assert os.path.realpath(f"/proc/{first}/{descriptor}") != passed.name
 
-                os.kill(first, signal.SIGKILL)
-                eventually(lambda: sidecar_of(run) not in (None, first), "there is another sidecar")
-                assert "--credential" in command_line(sidecar_of(run))
-                assert application in children(run.pid)
-            finally:
-                run.terminate()
+            os.kill(first, signal.SIGKILL)
+            eventually(lambda: sidecar_of(run) not in (None, first), "there is another sidecar")
+            assert "--credential" in command_line(sidecar_of(run))
+            assert application in children(run.pid)
 
 
 def test_fork_loads_the_sidecar_at_once_and_ends_with_a_supervisor_that_never_registers():
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         address = f"127.0.0.1:{closed.getsockname()[1]}"
-        with subprocess.Popen([*STARTED, "run", "--http-addr", address, "--service", "job", "true"]) as run:
-            try:
-                eventually(lambda: sidecar_of(run), "the supervisor has forked")
-                maps = Path(f"/proc/{(fork := sidecar_of(run))}/maps")
-                eventually(lambda: "cygrpc" in maps.read_text(), "the fork has loaded gRPC")
-                assert "cygrpc" not in read_proc(run.pid, "maps")
-            finally:
-                run.kill()
-    eventually(lambda: state_of(fork) in ("", "Z"), "the fork has ended")
+        with Child([*STARTED, "run", "--http-addr", address, "--service", "job", "true"]) as run:
+            eventually(lambda: sidecar_of(run), "the supervisor has forked")
+            maps = Path(f"/proc/{(fork := sidecar_of(run))}/maps")
+            eventually(lambda: "cygrpc" in maps.read_text(), "the fork has loaded gRPC")
+            assert "cygrpc" not in read_proc(run.pid, "maps")
+            run.kill()
+    eventually(lambda: has_ended(fork), "the fork has ended")

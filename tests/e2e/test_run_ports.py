@@ -13,7 +13,7 @@ import pytest
 from tests.support import external_programs
 from tests.support.dev import running_dev
 from tests.support.forking import STARTED, WEFT
-from tests.support.processes import PORTS, USUAL_PORTS, free_port, sidecar_port_flag
+from tests.support.processes import PORTS, USUAL_PORTS, children, command_line, free_port, sidecar_port_flag
 from tests.support.sources import PROJECT
 from tests.support.supervised import server, started
 from tests.support.waiting import eventually
@@ -54,8 +54,7 @@ def await_answers(port, wanted):
 
 
 def sidecar_of(supervisor):
-    children = Path(f"/proc/{supervisor.pid}/task/{supervisor.pid}/children").read_text().split()
-    return next(int(it) for it in children if b"\0sidecar\0" in Path(f"/proc/{it}/cmdline").read_bytes())
+    return next(it for it in children(supervisor.pid) if "sidecar" in command_line(it))
 
 
 def test_picked_ports_differ_between_instances_and_outlast_a_sidecar(dev):

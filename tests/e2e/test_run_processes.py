@@ -47,7 +47,7 @@ def test_signals_reach_application_started_by_wrapper_script(run, shell, script)
     with started(run(behind(script, server(), shell))) as (process, output):
         output.expect("begun")
         for name in ("SIGHUP", "SIGUSR1", "SIGUSR2", "SIGQUIT", "SIGWINCH", "SIGTTIN"):
-            process.send_signal(signal.Signals[name])
+            process.signal(signal.Signals[name])
             output.expect(name)
         process.terminate()
         output.expect("stopped by SIGTERM")
@@ -58,9 +58,9 @@ def test_sighup_is_not_forwarded_to_children_of_application(run):
     script = "sleep 600 & trap 'echo reloaded' HUP; trap 'kill $!; wait $!; echo worker $?' USR1; echo begun"
     with started(run(["sh", "-c", f"{script}; while :; do sleep 0.1; done"])) as (process, output):
         output.expect("begun")
-        process.send_signal(signal.SIGHUP)
+        process.signal(signal.SIGHUP)
         output.expect("reloaded")
-        process.send_signal(signal.SIGUSR1)
+        process.signal(signal.SIGUSR1)
         output.expect(f"worker {128 + signal.SIGTERM}")
 
 
@@ -68,8 +68,8 @@ def test_application_under_nohup_ignores_sighup(run):
     program = ["sh", "-c", "trap 'echo alive' USR1; kill -HUP $$; echo begun; while :; do sleep 0.1; done"]
     with started(["nohup", *run(program)]) as (process, output):
         output.expect("begun")
-        process.send_signal(signal.SIGHUP)
-        process.send_signal(signal.SIGUSR1)
+        process.signal(signal.SIGHUP)
+        process.signal(signal.SIGUSR1)
         output.expect("alive")
 
 
@@ -111,14 +111,14 @@ def test_weft_run_exits_with_same_signal_as_child_process(run, number):
     script = "sh -c 'echo begun; exec sleep 600' & wait"  # the background command ignores SIGINT
     with started(run(["sh", "-c", script], "--stop-timeout=1h")) as (process, output):
         output.expect("begun")
-        process.send_signal(number)
+        process.signal(number)
         assert process.wait(60) == -number
 
 
 def test_weft_run_forwards_sigint_to_job_and_returns_its_exit_code(run):
     with started(run(server()), env=os.environ | {"CODE": "3"}) as (process, output):
         output.expect("begun")
-        process.send_signal(signal.SIGINT)
+        process.signal(signal.SIGINT)
         output.expect("stopped by SIGINT")
         assert process.wait(60) == 3
 

@@ -22,7 +22,7 @@ import pytest
 
 from bench.processes import Child
 from tests.support.dev_mesh import DevMesh, Member, in_thread
-from tests.support.processes import free_port
+from tests.support.processes import free_port, output_of
 
 SECONDS = float(os.environ.get("WEFT_SOAK_S", "60"))
 SHARE = 0.7
@@ -78,21 +78,12 @@ class Soak:
     async def _drained(self, member: Member) -> None:
         address = f"127.0.0.1:{self.mesh.registry_ports[0]}"
         command = [sys.executable, "-m", "weft", "drain", member.id, "--wait", "30s", "--http-addr", address]
-        process = await asyncio.create_subprocess_exec(
-            *command, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
-        )
-        said, _ = await process.communicate()
-        assert process.returncode == 0, said.decode()
+        await output_of(*command)
 
     async def load(self, rate: float, seconds: float, first: int) -> dict[str, Any]:
         command = ["--port", str(self.web.upstreams["orders"]), "--first", str(first)]
         command += ["--rate", str(rate), "--seconds", str(seconds)]
-        process = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "tests.support.soak_load", *command, stdout=asyncio.subprocess.PIPE
-        )
-        said, _ = await process.communicate()
-        found: dict[str, Any] = json.loads(said)
-        return found
+        return json.loads(await output_of(sys.executable, "-m", "tests.support.soak_load", *command))
 
     def times(self, sent: int) -> bytearray:
         """How often each id came, over all applications."""

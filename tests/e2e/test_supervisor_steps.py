@@ -165,8 +165,7 @@ def test_old_process_ends_with_its_credential(mesh, monkeypatch):
 def test_hot_restart_needs_no_registry(mesh):
     dev, web, db, connect = mesh
     assert echoes(connect())
-    dev.process.send_signal(signal.SIGTERM)
-    dev.process.wait(60)
+    dev.process.stop(60)
     assert web.step("reload") == db.step("reload") == 0
     assert echoes(connect())
 

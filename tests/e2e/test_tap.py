@@ -11,6 +11,7 @@ from tests.support.dev_mesh import DevMesh, in_thread
 from tests.support.forking import WEFT
 from tests.support.grpc_matrix import connect
 from tests.support.matrix_app import SERVICE
+from tests.support.processes import Child
 from tests.support.waiting import until
 
 TIMEOUT_S = 60
@@ -19,17 +20,14 @@ TIMEOUT_S = 60
 @contextmanager
 def tapping(mesh: DevMesh, *arguments: str) -> Iterator["Tap"]:
     command = [*WEFT, "tap", *arguments, "--http-addr", mesh.registry.http]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
-        try:
-            yield Tap(process)
-        finally:
-            process.kill()
+    with Child(command, graceful=False, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+        yield Tap(process)
 
 
 class Tap:
     """A running command, and what it has said."""
 
-    def __init__(self, process: "subprocess.Popen[str]") -> None:
+    def __init__(self, process: Child) -> None:
         self.process = process
         self.lines: list[str] = []
         self.told: list[str] = []
@@ -55,7 +53,7 @@ async def test_tap_prints_requests_as_they_complete(mesh: DevMesh, pair: Pair) -
 
             async def over() -> bool:
                 await client.name()
-                return tap.process.poll() is not None
+                return tap.process.exit_code is not None
 
             await until(over, "three were enough", TIMEOUT_S)
         assert await tap.ended() == 0
@@ -75,7 +73,7 @@ async def test_tap_filters_requests_and_redacts_secrets(mesh: DevMesh, pair: Pai
             async def over() -> bool:
                 await client.name()
                 code = await nowhere(b"", metadata=(("authorization", "Bearer s3cret"),)).code()
-                return code.name == "UNIMPLEMENTED" and tap.process.poll() is not None
+                return code.name == "UNIMPLEMENTED" and tap.process.exit_code is not None
 
             await until(over, "one was enough", TIMEOUT_S)
         assert await tap.ended() == 0

@@ -6,13 +6,13 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from tests.support.dev import running_dev
-from tests.support.processes import free_port, sidecar_port_flag
+from tests.support.processes import Child, children, free_port, sidecar_port_flag
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 from weft.kernel.files import write_private
@@ -35,14 +35,8 @@ def ran(project: Path) -> str:
     return (project / "ran").read_text() if (project / "ran").exists() else ""
 
 
-@contextmanager
-def started(project: Path, *command: str, path: str = "") -> Iterator[subprocess.Popen]:
-    environment = os.environ | {"PYTHONPATH": path}
-    with subprocess.Popen(command, cwd=project, env=environment, stdout=subprocess.PIPE) as process:
-        try:
-            yield process
-        finally:
-            process.terminate()
+def started(project: Path, *command: str, path: str = "") -> Child:
+    return Child(command, cwd=project, env=os.environ | {"PYTHONPATH": path}, stdout=subprocess.PIPE)
 
 
 def has_written(project: Path, name: str) -> None:
@@ -62,7 +56,7 @@ def test_cli_does_not_import_from_cwd(tmp_path, weft, path):
     plant(tmp_path, LIBRARIES)
     with started(tmp_path, *weft, "redirect", "--help", path=path.format(project=tmp_path)) as process:
         process.communicate()
-    assert (ran(tmp_path), process.returncode) == ("", 0)
+    assert (ran(tmp_path), process.exit_code) == ("", 0)
 
 
 def test_cli_runs_in_deleted_cwd(tmp_path):
@@ -96,19 +90,12 @@ def test_weft_run_subprocesses_do_not_import_from_cwd(dev, tmp_path, weft):
             return any(it not in first and count == 2 for it, count in workers_below(run.pid).items())
 
         eventually(lambda: is_replaced() or ran(tmp_path), "there is another sidecar")
-    assert (ran(tmp_path), run.returncode) == ("", -signal.SIGTERM)
+    assert (ran(tmp_path), run.exit_code) == ("", -signal.SIGTERM)
 
 
 def workers_below(pid: int) -> dict[int, int]:
     """Each child that has children, with their number."""
     return {child: len(found) for child in children(pid) if (found := children(child))}
-
-
-def children(pid: int) -> list[int]:
-    with suppress(OSError):
-        files = Path(f"/proc/{pid}/task").glob("*/children")
-        return [int(it) for file in files for it in file.read_text().split()]
-    return []
 
 
 def test_hot_restarted_sidecar_does_not_import_from_cwd(dev, tmp_path):
@@ -120,12 +107,12 @@ def test_hot_restarted_sidecar_does_not_import_from_cwd(dev, tmp_path):
         try:
             has_written(tmp_path, "ready")
             plant(tmp_path, LIBRARIES + EARLY)
-            old.send_signal(signal.SIGUSR2)
-            eventually(lambda: old.poll() is not None or ran(tmp_path), "the successor serves")
+            old.signal(signal.SIGUSR2)
+            eventually(lambda: old.exit_code is not None or ran(tmp_path), "the successor serves")
         finally:
             for pid in naming(credential):
                 os.kill(pid, signal.SIGTERM)
-            old.communicate(timeout=60)  # the pipe ends with the successor
+            old.communicate(timeout_s=60)  # the pipe ends with the successor
     assert not ran(tmp_path)
 
 
@@ -152,5 +139,5 @@ def test_application_pythonpath_does_not_shadow_weft_modules(tmp_path, dev):
     plant(tmp_path, ("lib/registry", "lib/sidecar", "lib/ca", "lib/click", "lib/secrets"))
     flags = ("--service=job", "--workers=2", f"--http-addr={dev.http}", f"--sidecar-port={free_port()}")
     with started(tmp_path, *SCRIPT, "run", *flags, "printenv", "PYTHONPATH", path=f"{tmp_path}/lib") as job:
-        assert job.communicate(timeout=60)[0].decode() == f"{tmp_path}/lib\n"
+        assert job.communicate(timeout_s=60)[0].decode() == f"{tmp_path}/lib\n"
     assert not ran(tmp_path)

@@ -8,7 +8,6 @@ import ctypes
 import http.client
 import json
 import os
-import signal
 import socket
 import subprocess
 import sys
@@ -20,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.faults import shim
+from tests.support.processes import Child, children, command_line
 
 ISOLATED = ("unshare", "--map-root-user", "--net", "--pid", "--fork", "--mount-proc", "--kill-child")
 PATH = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"
@@ -126,7 +126,7 @@ class Process:
     def start(self) -> None:
         self._pipe, output = os.pipe()
         settings = {"LD_PRELOAD": str(shim.LIBRARY), "TMPDIR": str(self.machine.disk / "tmp")}
-        self._process = subprocess.Popen(
+        self._process = Child(
             self.machine.inside(*self._command),
             env=os.environ | settings,
             stdin=subprocess.DEVNULL,
@@ -139,18 +139,15 @@ class Process:
 
     @property
     def is_running(self) -> bool:
-        return self._process.poll() is None
+        return self._process.exit_code is None
 
     def sidecar_pid(self) -> int:
         """The proxy that this process supervises."""
-        (pid,) = (it for it in _children(self.pid) if b"\0sidecar\0" in _proc(it, "cmdline"))
+        (pid,) = (it for it in children(self.pid) if "sidecar" in command_line(it))
         return pid
 
     def kill(self) -> None:
-        for pid in _family(self.pid) if self.is_running else ():
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)
-        self._process.wait()
+        self._process.kill_family()
 
     @contextlib.contextmanager
     def log_stuck(self) -> Iterator[None]:
@@ -186,17 +183,3 @@ def _new_namespaces(host_name: str) -> list[int]:
         raise OSError(ctypes.get_errno(), "unshare failed")
     socket.sethostname(host_name)
     return [os.open(f"/proc/thread-self/ns/{it}", os.O_RDONLY) for it in ("net", "uts")]
-
-
-def _proc(pid: int, name: str) -> bytes:
-    with contextlib.suppress(OSError):
-        return Path(f"/proc/{pid}/{name}").read_bytes()
-    return b""
-
-
-def _children(pid: int) -> list[int]:
-    return [int(it) for it in _proc(pid, f"task/{pid}/children").split()]
-
-
-def _family(pid: int) -> list[int]:
-    return [pid, *(it for child in _children(pid) for it in _family(child))]

@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 
 from tests.faults import shim
 from tests.faults.machines import BRIDGE, BRIDGE_NAME, WEFT, Machine, Process
+from tests.support.processes import Child
 
 SERVERS, AGENTS = ("s1", "s2", "s3"), ("vm1", "vm2", "vm3", "vm4")
 START_S, CALL_S, API_S, DOCTOR_S = 180.0, 5.0, 10.0, 60.0
@@ -169,12 +170,12 @@ class MeshUnderFaults:
         words = ("doctor", "--format=json", f"--token-file={self._keys}/management.token")
         command, ends = self.machines[machine].inside(*WEFT, *words), time.monotonic() + DOCTOR_S
         # In a session of its own, as in a shell, it need not share one slice of the CPU with the whole mesh.
-        with subprocess.Popen(
+        with Child(
             command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, start_new_session=True
         ) as doctor:
             while time.monotonic() < ends and not (cancel and cancel.is_set()):
                 try:
-                    output, errors = doctor.communicate(timeout=0.2)
+                    output, errors = doctor.communicate(timeout_s=0.2)
                     return [(it["Level"], it["Text"].partition("; on ")[0]) for it in json.loads(output)]
                 except subprocess.TimeoutExpired:
                     continue

@@ -17,7 +17,7 @@ import pytest
 
 from tests.support.dev import Dev, running_dev
 from tests.support.own_network import outside
-from tests.support.processes import free_port
+from tests.support.processes import Child, free_port
 from tests.support.registry import Client, running_registry
 from tests.support.waiting import until
 
@@ -145,13 +145,8 @@ def prometheus(program: str, folder: Path, dev: Dev) -> Iterator[Callable[[], di
             return {}
         return {it["labels"]["id"]: it["labels"] for it in active}
 
-    with (folder / "log").open("w+b") as log:
-        process = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT)
-        try:
-            yield targets
-        finally:
-            process.terminate()
-            process.wait(30)
+    with Child(command, folder / "log"):
+        yield targets
 
 
 @pytest.mark.long

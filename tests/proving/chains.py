@@ -6,7 +6,6 @@ import dataclasses
 import os
 import shutil
 import signal
-import subprocess
 import sys
 import tempfile
 import time
@@ -16,6 +15,7 @@ from tests.proving import chain, image, judges, plans
 from tests.proving.booted_mesh import BootedMesh
 from tests.proving.scene import load, load_all
 from tests.support.hosts import Lan
+from tests.support.processes import Child
 
 SCENES = ("ledger", "rotations", "redis")
 AT_ONCE = 2 * (os.cpu_count() or 1)  # a chain keeps half a core busy
@@ -67,14 +67,14 @@ def run_all(options: argparse.Namespace, chosen: dict[int, plans.Plan], trees: P
                 running[number] = start(options, number, trees, logs / str(number)), time.monotonic()
             time.sleep(2)  # so they do not all boot at once
             for number, (process, began) in list(running.items()):
-                if process.poll() is None:
+                if process.exit_code is None:
                     continue
                 del running[number]
-                plan, verdict = chosen[number], "FAILED" if process.returncode else "ok"
+                plan, verdict = chosen[number], "FAILED" if process.exit_code else "ok"
                 print(
                     f"{number:2} {verdict:6} {time.monotonic() - began:4.0f} s {plan.variant:6}", *plan.steps
                 )
-                if process.returncode:
+                if process.exit_code:
                     failures += 1
                     steps = f" STEPS={options.steps}" if options.steps else ""
                     again = f"make chains SEED={options.seed} CHAINS={number}{steps}"
@@ -87,7 +87,7 @@ def run_all(options: argparse.Namespace, chosen: dict[int, plans.Plan], trees: P
     return failures
 
 
-def start(options: argparse.Namespace, number: int, trees: Path, logs: Path) -> "subprocess.Popen[bytes]":
+def start(options: argparse.Namespace, number: int, trees: Path, logs: Path) -> Child:
     logs.mkdir()
     given = [
         f"--seed={options.seed}",
@@ -97,9 +97,8 @@ def start(options: argparse.Namespace, number: int, trees: Path, logs: Path) -> 
         trees,
         logs,
     ]
-    with (logs / "output").open("w") as output:
-        command = [sys.executable, "-m", "tests.proving.chains", *given]
-        return subprocess.Popen(command, stdout=output, stderr=output, start_new_session=True)
+    command = [sys.executable, "-m", "tests.proving.chains", *given]
+    return Child(command, logs / "output", start_new_session=True)
 
 
 def run_one(plan: plans.Plan, seed: str, trees: Path, logs: Path) -> int:

@@ -1,11 +1,11 @@
 """The short chain of CI. It outlasts the first certificates, and its readers pause for more than a minute."""
 
-import subprocess
 import sys
 
 import pytest
 
 from tests.support import nspawn_container
+from tests.support.processes import Child
 from tests.support.sources import PROJECT
 
 pytestmark = [pytest.mark.system, pytest.mark.peer("go")]
@@ -18,8 +18,5 @@ STEPS = (
 def test_fixed_fault_sequence_passes_all_checks() -> None:
     nspawn_container.require()
     command = [sys.executable, "-m", "tests.proving", "--seed=1", "--minutes=1.25", f"--steps={STEPS}"]
-    with subprocess.Popen(command, cwd=PROJECT) as run:
-        try:
-            assert run.wait() == 0
-        finally:
-            run.terminate()  # it ends its hosts
+    with Child(command, cwd=PROJECT) as run:  # on SIGTERM, it ends its hosts
+        assert run.wait() == 0

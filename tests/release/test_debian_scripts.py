@@ -8,6 +8,7 @@ import subprocess
 import pytest
 
 from release.deb import TEMPLATES
+from tests.support.processes import Child
 
 
 def run_script(root, name, action, version=""):
@@ -36,9 +37,7 @@ def kept(root):
 
 def test_previous_and_running_versions_are_kept(tmp_path):
     install(tmp_path, "1")
-    with subprocess.Popen(
-        [f"{tmp_path}/opt/weft/versions/1/bin/python"], executable="sh", stdin=subprocess.PIPE
-    ):
+    with Child([f"{tmp_path}/opt/weft/versions/1/bin/python"], executable="sh", stdin=subprocess.PIPE):
         install(tmp_path, "2", "3", "4", "4")
     assert kept(tmp_path) == ["1", "3", "4"]
     install(tmp_path, "5")

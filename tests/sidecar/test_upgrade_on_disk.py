@@ -13,7 +13,7 @@ import pytest
 from tests.support import resources as make
 from tests.support.fake_registry import FakeRegistry
 from tests.support.otlp import ended, http_collector, values
-from tests.support.processes import free_port
+from tests.support.processes import Child, children, free_port
 from tests.support.released import released_source
 from tests.support.sources import PROJECT, ROOTS
 from tests.support.waiting import until
@@ -50,11 +50,11 @@ def test_previous_release_still_exports_spans_after_files_are_upgraded_on_disk(i
     call = call.replace(f", outcome={span.outcome!r}", "")
     with http_collector() as received:
         command = [sys.executable, "-c", FIRST_SPAN.format(call=call), received.endpoint]
-        with subprocess.Popen(command, cwd=installed, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as old:
+        with Child(command, cwd=installed, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as old:
             assert old.stdout.readline() == b"running\n"
             upgrade(installed)
-            said, _ = old.communicate(b"\n", timeout=30)
-        assert old.returncode == 0, said
+            said, _ = old.communicate(b"\n", timeout_s=30)
+        assert old.exit_code == 0, said
         (sent,) = received.spans()
     assert (sent.name, sent.kind) == ("shop.Orders/Get", sent.SPAN_KIND_CLIENT)
     assert values(sent.attributes)["network.peer.port"] == 21000
@@ -69,12 +69,6 @@ async def get(port: int, path: str) -> bytes:
     return response
 
 
-def children(pid: int) -> set[int]:
-    return {
-        int(it) for file in Path(f"/proc/{pid}/task").glob("*/children") for it in file.read_text().split()
-    }
-
-
 @pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="the released sidecar cannot run on this Python")
 async def test_previous_release_supervisor_starts_new_version_workers(
     installed: Path, tmp_path: Path
@@ -87,15 +81,15 @@ async def test_previous_release_supervisor_starts_new_version_workers(
     await registry.start()
     flags = [f"--credential={registry.credential_file(tmp_path)}", f"--ready-file={ready}"]
     flags += [f"--admin-address=127.0.0.1:{admin}", "--workers=2", "--drain-timeout=1"]
-    old = await asyncio.create_subprocess_exec(sys.executable, "-m", "weft", "sidecar", *flags, cwd=installed)
+    old = Child([sys.executable, "-m", "weft", "sidecar", *flags], cwd=installed)
     try:
         await until(ready.exists, "the released sidecar serves")
         upgrade(installed)
-        workers = children(old.pid)
+        workers = set(children(old.pid))
         assert len(workers) == 2
         for pid in workers:
             os.kill(pid, signal.SIGKILL)
-        await until(lambda: not workers & children(old.pid), "the released workers are gone")
+        await until(lambda: workers.isdisjoint(children(old.pid)), "the released workers are gone")
         assert b"x-weft-reason: no_instance" in await get(orders, "/")
 
         async def counted() -> bool:
@@ -103,8 +97,6 @@ async def test_previous_release_supervisor_starts_new_version_workers(
 
         await until(counted, "the supervisor shows what a new worker counted")
     finally:
-        if old.returncode is None:
-            old.terminate()
-        code = await old.wait()
+        code = await asyncio.to_thread(old.stop)
         await registry.stop()
     assert code == 0

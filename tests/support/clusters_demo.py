@@ -7,6 +7,7 @@ import signal
 import subprocess
 from pathlib import Path
 
+from tests.support.processes import Child
 from tests.support.sources import PROJECT
 
 DEMO = str(PROJECT / "cluster-compose" / "demo.sh")
@@ -16,7 +17,7 @@ MEMORY_MIB_MAX = 1536
 
 def tell(command: list[str], folder: Path, steps: int) -> str:
     """What the demo said. It has verified all steps, and left no file in `folder`."""
-    with subprocess.Popen(
+    with Child(
         command,
         env={**os.environ, "TMPDIR": str(folder)},
         stdout=subprocess.PIPE,
@@ -25,12 +26,12 @@ def tell(command: list[str], folder: Path, steps: int) -> str:
         start_new_session=True,
     ) as demo:
         try:
-            said, _ = demo.communicate(timeout=STORY_S)
+            said, _ = demo.communicate(timeout_s=STORY_S)
         finally:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(demo.pid, signal.SIGKILL)
     print(said, *(log.read_text() for log in folder.glob("*.log")))
-    assert demo.returncode == 0, said[-2000:]
+    assert demo.exit_code == 0, said[-2000:]
     assert len(re.findall(r"^\d\. ", said, re.MULTILINE)) == steps
     assert "✓ the servers talk through both gateways" in said
     assert re.search(r"First call across clusters: \d+ s", said)

@@ -5,7 +5,6 @@ with running_dev() as dev:
 """
 
 import json
-import signal
 import tempfile
 import urllib.error
 import urllib.request
@@ -15,7 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from tests.support.forking import WEFT, Forked, start
+from tests.support.forking import WEFT
+from tests.support.processes import Child
 from tests.support.waiting import eventually
 
 READY_TIMEOUT_S = 30.0  # two busy cores; a start takes about half a second on free ones
@@ -30,7 +30,7 @@ class Dev:
     grpc: str  # host:port, TLS
     dns: str  # host:port, UDP and TCP
     registry_ca_pem: str
-    process: Forked
+    process: Child
 
     def call(self, method: str, path: str, body: object = None) -> tuple[int, bytes]:
         """Status and body of one HTTP call; `path` begins with `/v1/`. Never raises for a status."""
@@ -71,23 +71,9 @@ def running_dev(*flags: str, data_dir: Path | None = None) -> Iterator[Dev]:
         command = [*WEFT, "dev", "--http-port", "0", "--grpc-port", "0", "--ready-file", str(ready), *flags]
         if data_dir is not None:
             command += ["--data-dir", str(data_dir)]
-        process = start(command, output := Path(scratch) / "output")
-        try:
-            yield _when_ready(process, ready, output)
-            _end(process)
-        finally:
-            process.kill()
-            process.wait()
-
-
-def _when_ready(process: Forked, ready: Path, output: Path) -> Dev:
-    eventually(lambda: ready.exists() or process.poll() is not None, "weft dev is ready")
-    assert ready.exists(), output.read_text(errors="replace")
-    told = json.loads(ready.read_text())
-    return Dev(told["http"], told["grpc"], told["dns"], told["registry_ca_pem"], process)
-
-
-def _end(process: Forked) -> None:
-    if process.poll() is None:
-        process.send_signal(signal.SIGTERM)
-        assert process.wait(EXIT_TIMEOUT_S) == 0, "weft dev did not exit 0 on SIGTERM"
+        with Child(command, Path(scratch) / "dev.log", graceful=False) as process:
+            eventually(ready.exists, "weft dev is ready", child=process)
+            told = json.loads(ready.read_text())
+            yield Dev(told["http"], told["grpc"], told["dns"], told["registry_ca_pem"], process)
+            if process.exit_code is None:
+                assert process.stop(EXIT_TIMEOUT_S) == 0, "weft dev did not exit 0 on SIGTERM"

@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from tests.support.processes import free_port, sidecar_port_flag
+from tests.support.processes import Child, free_port, sidecar_port_flag
 from tests.support.sources import PROJECT
 from tests.support.waiting import POLL_S, eventually
 
@@ -79,7 +79,7 @@ class Reader:
         self._ready_files: list[Path] = []
         self._outputs: list[Path] = []
         self._where = ""
-        self._shell = subprocess.Popen(
+        self._shell = Child(
             ["bash", "-e"],
             cwd=self._home,
             env={
@@ -162,8 +162,8 @@ class Reader:
 
     def _until(self, condition: Callable[[], bool], what: str) -> None:
         try:
-            eventually(lambda: self._shell.poll() is not None or condition(), what, DEADLINE_S)
-            assert self._shell.poll() is None, f"a command exited with {self._shell.returncode}"
+            eventually(lambda: self._shell.exit_code is not None or condition(), what, DEADLINE_S)
+            assert self._shell.exit_code is None, f"a command exited with {self._shell.exit_code}"
         except AssertionError as error:
             raise AssertionError(self._report(str(error))) from None
 

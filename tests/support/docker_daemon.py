@@ -16,6 +16,7 @@ from release import wheels
 from tests.support import external_programs
 from tests.support.debian import base_tree, with_packages
 from tests.support.own_network import outside
+from tests.support.processes import Child
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 
@@ -42,8 +43,7 @@ class Engine:
         self.host = f"unix://{folder}/sock"
         # The network namespace outlives the engine, which may be started again.
         holder = [*in_network, "sh", "-c", "ip link set lo up; echo; exec sleep infinity"]
-        self._network = subprocess.Popen(holder, stdout=subprocess.PIPE)
-        assert self._network.stdout is not None
+        self._network = Child(holder, stdout=subprocess.PIPE)
         with self._network.stdout as begun:
             begun.readline()
         self._engine = self._started()
@@ -72,25 +72,22 @@ class Engine:
 
     def restart(self) -> None:
         """As with the machine: containers end, and start again as their restart policies say."""
-        self._engine.terminate()
-        self._engine.wait(PATIENCE_S)
+        self._engine.stop(PATIENCE_S)
         self._engine = self._started()
 
     def close(self) -> None:
         for container in self.ask("ps", "-aq", check=False).split():
             self.ask("rm", "-f", container, check=False)
         for process in (self._engine, self._network):
-            process.terminate()
-            process.wait(PATIENCE_S)
+            process.stop(PATIENCE_S)
 
-    def _started(self) -> subprocess.Popen[bytes]:
+    def _started(self) -> Child:
         inside = ["nsenter", "-t", str(self._network.pid), "-n"]
         # Nobody answers there, and says so at once: names from outside are unknown.
         inside += ["dockerd", "--dns=127.0.0.1"]
         places = [f"--data-root={self._folder}/data", f"--exec-root={self._folder}/exec"]
         command = [*inside, *places, f"--pidfile={self._folder}/pid", "-H", self.host]
-        with (self._folder / "log").open("ab") as log:
-            started = subprocess.Popen(command, stdout=log, stderr=log)
+        started = Child(command, self._folder / "log")
         eventually(lambda: self.ask("version", check=False), "the engine answers", PATIENCE_S)
         return started
 
@@ -136,12 +133,11 @@ def add_base(engine: Engine) -> None:
 
 def _import(engine: Engine, tree: Path, name: str, *flags: str) -> None:
     left_out = [f"--exclude=./{name}" for name in ("dev", "proc", "sys", "opt")]
-    tar = subprocess.Popen(["tar", "-C", str(tree), "-c", *left_out, "."], stdout=subprocess.PIPE)
     command = ["docker", "-H", engine.host, "import", *flags, "-", name]
-    subprocess.run(command, stdin=tar.stdout, check=True, stdout=subprocess.DEVNULL)
-    assert tar.stdout is not None
-    tar.stdout.close()
-    assert tar.wait() == 0
+    with Child(["tar", "-C", str(tree), "-c", *left_out, "."], stdout=subprocess.PIPE) as tar:
+        subprocess.run(command, stdin=tar.stdout, check=True, stdout=subprocess.DEVNULL)
+        tar.stdout.close()
+        assert tar.wait() == 0
 
 
 def build(engine: Engine, folder: Path, tag: str, *, with_compiler: bool) -> None:

@@ -43,16 +43,10 @@ def can_fork(command: Sequence[str]) -> bool:
     return tuple(command[:3]) in FORKED
 
 
-def start(command: Sequence[str], log: Path) -> "Forked | subprocess.Popen[bytes]":
-    """Appends the process's output to `log`."""
-    if can_fork(command):
-        return Forked(command, log, Path.cwd())
-    with log.open("ab") as output:
-        return subprocess.Popen(command, stdout=output, stderr=subprocess.STDOUT)
-
-
 class Forked:
-    """Has the methods of `subprocess.Popen` that tests use. The process dies with its starter."""
+    """Has the methods of `subprocess.Popen` that `Child` needs. The process dies with its starter."""
+
+    stdin = stdout = stderr = None
 
     def __init__(self, command: Sequence[str], log: Path, folder: Path) -> None:
         self.args = list(map(str, command))
@@ -67,8 +61,6 @@ class Forked:
         with _lock:
             return self._process.exitcode
 
-    returncode = property(poll)
-
     def wait(self, timeout: float | None = None) -> int:
         if not multiprocessing.connection.wait([self._process.sentinel], timeout):
             raise subprocess.TimeoutExpired(self.args, timeout)
@@ -78,12 +70,6 @@ class Forked:
         if self.poll() is None:
             with suppress(ProcessLookupError):
                 os.kill(self.pid, number)
-
-    def terminate(self) -> None:
-        self.send_signal(signal.SIGTERM)
-
-    def kill(self) -> None:
-        self.send_signal(signal.SIGKILL)
 
 
 def _run(command: list[str], log: Path, folder: Path, environment: dict[str, str]) -> None:

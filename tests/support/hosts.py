@@ -22,6 +22,7 @@ import pytest
 
 from tests.support import slow_link
 from tests.support.nspawn_container import Booted
+from tests.support.processes import Child, children
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 
@@ -53,7 +54,7 @@ class Host:
         self._lan = lan
         self._port = f"port{number}"
         self._folder = folder
-        self._started: list[subprocess.Popen[bytes]] = []
+        self._started: list[Child] = []
         self.name = name
         self.address = f"{lan.prefix}.{number}"
         self.variables: dict[str, str] = {}  # of typed commands
@@ -108,20 +109,11 @@ class Host:
         )
         return done.stdout if check else done.stdout + done.stderr
 
-    def start(self, typed: str) -> "subprocess.Popen[bytes]":
+    def start(self, typed: str) -> Child:
         """A command that goes on, as a unit of systemd does."""
-        with self._output.open("ab") as output:
-            self._started.append(
-                subprocess.Popen(
-                    self._shell(typed),
-                    cwd="/",
-                    env=_environment(),
-                    stdin=subprocess.DEVNULL,
-                    stdout=output,
-                    stderr=output,
-                )
-            )
-        return self._started[-1]
+        child = Child(self._shell(typed), self._output, cwd="/", env=_environment(), stdin=subprocess.DEVNULL)
+        self._started.append(child)
+        return child
 
     def connect(self, port: int, timeout_s: float = TIMEOUT_S) -> socket.socket:
         """A connection to the machine's own loopback."""
@@ -162,9 +154,8 @@ class Host:
         """Meanwhile each packet to it or from it takes so much longer."""
         near, far, bridge = (f"{self._port}-{part}" for part in ("near", "far", "bridge"))
         command = self._lan.inside(sys.executable, slow_link.__file__, near, far, str(delay_s))
-        with subprocess.Popen(command, stdout=subprocess.PIPE) as cable:
+        with Child(command, stdout=subprocess.PIPE) as cable:
             try:
-                assert cable.stdout is not None
                 assert cable.stdout.readline() == b"ready\n", "no TAP devices can be made here"
                 self._lan.run("ip", "link", "add", bridge, "up", "type", "bridge")
                 for link, master in ((far, "lan"), (near, bridge), (self._port, bridge)):
@@ -187,9 +178,7 @@ class Host:
 
     def _halt(self) -> None:
         self._holder.kill()  # its child goes with it, and the namespace with that
-        self._holder.wait()
-        assert self._holder.stdout is not None
-        self._holder.stdout.close()
+        self._holder.close()
 
     @property
     def _output(self) -> Path:
@@ -340,9 +329,7 @@ class Lan:
         for host in self._hosts:
             host.power_off()
         self._holder.kill()
-        self._holder.wait()
-        assert self._holder.stdout is not None
-        self._holder.stdout.close()
+        self._holder.close()
 
 
 _SWITCH = """
@@ -384,13 +371,12 @@ def _within(pid: int, kind: str, function: Callable[[], Any]) -> Any:
         return thread.submit(inside).result()
 
 
-def _held(command: list[str]) -> tuple["subprocess.Popen[bytes]", int]:
+def _held(command: list[str]) -> tuple[Child, int]:
     """A process that keeps namespaces alive, and the first one in them."""
-    holder = subprocess.Popen(command, stdout=subprocess.PIPE, stdin=subprocess.DEVNULL)
-    assert holder.stdout is not None
+    holder = Child(command, stdout=subprocess.PIPE, stdin=subprocess.DEVNULL)
     assert holder.stdout.readline() == b"booted\n", f"{command[0]} cannot make namespaces here"
-    (child,) = Path(f"/proc/{holder.pid}/task/{holder.pid}/children").read_text().split()
-    return holder, int(child)
+    (first,) = children(holder.pid)
+    return holder, first
 
 
 def _environment() -> dict[str, str]:

@@ -5,12 +5,14 @@ import shutil
 import signal
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from release import deb, standalone
 from tests.support import external_programs
+from tests.support.processes import Child, children
 from tests.support.waiting import eventually
 
 PYTHON = (3, 11)  # of bookworm; it gets the wheels that fit this one
@@ -61,10 +63,7 @@ class Booted:
         self._boot()
 
     def _boot(self) -> None:
-        with self._log.open("ab") as output:
-            self._nspawn = subprocess.Popen(
-                self._command, stdout=output, stderr=output, stdin=subprocess.DEVNULL
-            )
+        self._nspawn = Child(self._command, self._log, stdin=subprocess.DEVNULL)
         try:
             self.init = self._first_process()
             self._wait_for_boot()
@@ -94,13 +93,8 @@ class Booted:
 
     def close(self) -> None:
         """Ends the container, by its processes' ids."""
-        if self._nspawn.poll() is None:
-            self._nspawn.send_signal(signal.SIGTERM)
-            try:
-                self._nspawn.wait(30)
-            except subprocess.TimeoutExpired:
-                self._nspawn.kill()
-                self._nspawn.wait()
+        with suppress(subprocess.TimeoutExpired):
+            self._nspawn.stop(30)
         for group in self._groups:
             for folder, _, _ in os.walk(group, topdown=False):
                 _remove_group(Path(folder))
@@ -110,19 +104,16 @@ class Booted:
 
     def power_off(self) -> None:
         """All its processes end at once."""
-        if self._nspawn.poll() is None:
+        if self._nspawn.exit_code is None:
             os.kill(self.init, signal.SIGKILL)
             self._nspawn.wait()
         self.close()
 
     def _first_process(self) -> int:
-        children = Path(f"/proc/{self._nspawn.pid}/task/{self._nspawn.pid}/children")
-
         def init() -> int | None:
-            assert self._nspawn.poll() is None, f"nspawn failed:\n{self._log.read_text()}"
-            return next(filter(_is_init, map(int, children.read_text().split())), None)
+            return next(filter(_is_init, children(self._nspawn.pid)), None)
 
-        return eventually(init, "nspawn starts a process")
+        return eventually(init, "nspawn starts a process", child=self._nspawn)
 
     def _wait_for_boot(self) -> None:
         states = ("running", "degraded")

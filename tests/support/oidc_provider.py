@@ -19,7 +19,7 @@ from urllib.parse import urlencode, urljoin
 
 from tests.support import external_programs
 from tests.support.pki import self_signed_pem
-from tests.support.processes import free_port
+from tests.support.processes import Child, free_port
 
 CLIENT_ID, CLIENT_SECRET, PASSWORD = "weft", "secret-of-the-client", "correct horse"
 FORGED = {
@@ -73,12 +73,11 @@ class Provider:
     def running(self, folder: Path, prefix: Sequence[str] = ()) -> Iterator["Provider"]:
         """`prefix` goes before the command, for example to enter a network namespace."""
         (settings := folder / "oidc-provider.json").write_text(self.settings())
-        with subprocess.Popen([*prefix, program(), settings], stdout=subprocess.PIPE, text=True) as process:
-            try:
-                assert "listening\n" in process.stdout, "the provider did not start"
-                yield self
-            finally:
-                process.kill()
+        with Child(
+            [*prefix, program(), settings], graceful=False, stdout=subprocess.PIPE, text=True
+        ) as process:
+            assert "listening\n" in process.stdout, "the provider did not start"
+            yield self
 
     def sign_in(self, url: str, user: str | None = "ada") -> str:
         """Submits the provider's forms from `url` on, in either flow. Without `user`, it cancels.

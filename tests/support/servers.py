@@ -7,8 +7,6 @@ with running_servers(tmp_path, 3) as cluster:
 import base64
 import json
 import os
-import signal
-import subprocess
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
@@ -17,8 +15,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from tests.support.forking import WEFT, Forked, start
-from tests.support.processes import free_port
+from tests.support.forking import WEFT
+from tests.support.processes import Child, free_port
 from tests.support.waiting import eventually
 from weft_cli.program import run
 
@@ -35,7 +33,7 @@ class Process:
     name: str
     folder: Path
     flags: tuple[str, ...]
-    process: Forked | subprocess.Popen[bytes] | None = None
+    process: Child | None = None
     told: dict[str, str] = field(default_factory=dict)
     weft: tuple[str, ...] = WEFT  # which version of the program, from the next start on
 
@@ -50,8 +48,7 @@ class Process:
     def start(self) -> None:
         """Returns once it listens; whether it belongs to a cluster is another matter."""
         ready = self.launch()
-        assert self.process is not None
-        assert self.process.poll() is None, self.said()
+        assert self.process.exit_code is None, self.said()
         self.told = json.loads(ready.read_text())
 
     def launch(self) -> Path:
@@ -59,33 +56,28 @@ class Process:
         ready = self.folder / f"{self.name}.ready.json"
         ready.unlink(missing_ok=True)
         command = [*self.command(), "--ready-file", str(ready), *self.flags]
-        self.process = start(command, self._output())
-        eventually(
-            lambda: ready.exists() or self.process is None or self.process.poll() is not None, "listening"
-        )
+        self.process = process = Child(command, self.log)
+        eventually(lambda: ready.exists() or process.exit_code is not None, f"{self.name} listens")
         return ready
 
-    def _output(self) -> Path:
+    @property
+    def log(self) -> Path:
         return self.folder / f"{self.name}.log"
 
     def said(self) -> str:
-        return self._output().read_text(errors="replace")
+        return self.log.read_text(errors="replace")
 
     def signal(self, number: int) -> None:
-        assert self.process is not None
-        self.process.send_signal(number)
+        self.process.signal(number)
 
     def kill(self) -> None:
         """As a machine that loses power."""
-        assert self.process is not None
         self.process.kill()
-        self.process.wait()
         self.process = None
 
     def stop(self) -> None:
         """By SIGTERM, which must exit 0."""
-        assert self.process is not None
-        self.process.send_signal(signal.SIGTERM)
+        self.process.terminate()
         self.until_exit()
 
     def until_exit(self) -> None:

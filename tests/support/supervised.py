@@ -6,7 +6,9 @@ import signal
 import subprocess
 import sys
 import time
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
+
+from tests.support.processes import Child
 
 DEADLINE_S = 60
 _FRESH = ("env", "--default-signal")  # the tests may run under nohup, or in the background of a script
@@ -78,16 +80,8 @@ class Output:
 def started(command, **how):
     """The process, and its standard output and error."""
     how = {"stdin": subprocess.DEVNULL, "start_new_session": True, **how}
-    with subprocess.Popen(
-        [*_FRESH, *command], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, **how
-    ) as process:
-        try:
-            yield process, Output(process.stdout.fileno())
-        finally:
-            process.terminate()
-            with suppress(subprocess.TimeoutExpired):
-                process.wait(DEADLINE_S)
-            process.kill()
+    with Child([*_FRESH, *command], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, **how) as process:
+        yield process, Output(process.stdout.fileno())
 
 
 class Terminal(Output):
@@ -101,12 +95,13 @@ def shell_in_terminal():
     master, slave = os.openpty()
     login = "import os; os.login_tty(0); os.execlp('bash', 'bash', '--norc', '--noediting', '-ib')"
     environment = os.environ | {"PS1": "ready>", "HISTFILE": "", "LC_ALL": "C"}
-    with subprocess.Popen([*_FRESH, sys.executable, "-ISc", login], stdin=slave, env=environment) as shell:
+    with Child([*_FRESH, sys.executable, "-ISc", login], stdin=slave, env=environment) as shell:
         try:
             terminal = Terminal(master)
             terminal.expect("ready>")
             yield terminal
         finally:
-            shell.send_signal(signal.SIGHUP)
+            shell.signal(signal.SIGHUP)
             os.close(master)
             os.close(slave)
+            shell.wait()

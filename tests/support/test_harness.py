@@ -1,15 +1,16 @@
-"""The virtual clock, the leak check and the fork server do what the other tests rely on."""
+"""The virtual clock, the leak check and the process harness do what the other tests rely on."""
 
 import asyncio
+import signal
 import subprocess
 import sys
 import threading
 import time
-from pathlib import Path
 
 import pytest
 
-from tests.support.forking import WEFT, start
+from tests.support.forking import WEFT
+from tests.support.processes import Child, children, has_ended
 from tests.support.released import released_source
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
@@ -59,8 +60,36 @@ def test_resource_leak_fails_the_test_that_caused_it(tmp_path):
 
 
 def test_forked_command_output_and_exit_code_are_captured(tmp_path):
-    assert start([*WEFT, "nonsense"], tmp_path / "log").wait() == 2
+    assert Child([*WEFT, "nonsense"], tmp_path / "log").wait() == 2
     assert "No such command" in (tmp_path / "log").read_text()
+
+
+DEAF = ["sh", "-c", "trap '' TERM; sleep 600 & echo deaf; wait"]
+
+
+def test_error_in_with_block_stops_the_child_and_shows_its_log(tmp_path):
+    command = ["sh", "-c", "echo the reason; exec sleep 600"]
+    with pytest.raises(KeyError) as failure, Child(command, tmp_path / "log") as child:
+        eventually(child.said, "it speaks", child=child)
+        raise KeyError
+    assert child.exit_code == -signal.SIGTERM
+    assert failure.value.__notes__ == [f"--- the end of {tmp_path}/log:\nthe reason\n"]
+
+
+def test_child_that_ignores_sigterm_fails_the_test_and_dies_with_its_children(tmp_path):
+    with Child(DEAF, tmp_path / "log") as child:
+        eventually(child.said, "it is deaf", child=child)
+        (sleeper,) = children(child.pid)
+        with pytest.raises(subprocess.TimeoutExpired):
+            child.stop(0.01)
+        assert child.exit_code == -signal.SIGKILL
+    eventually(lambda: has_ended(sleeper), "its child has ended")
+
+
+def test_child_that_is_not_graceful_gets_no_sigterm():
+    with Child(["sleep", "600"], graceful=False) as child:
+        pass
+    assert child.exit_code == -signal.SIGKILL
 
 
 STARTER = """
@@ -74,11 +103,10 @@ with running_dev() as dev:
 @pytest.mark.system
 def test_forked_process_dies_with_its_parent():
     how = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "cwd": PROJECT}
-    with subprocess.Popen([sys.executable, "-c", STARTER], **how) as starter:
+    with Child([sys.executable, "-c", STARTER], **how) as starter:
         pid = int(starter.stdout.readline())
         starter.kill()
-        starter.wait()
-    eventually(lambda: not Path(f"/proc/{pid}/cwd").exists(), "it has ended")
+    eventually(lambda: has_ended(pid), "it has ended")
 
 
 def test_missing_previous_release_fails_instead_of_skipping_in_ci(tmp_path, monkeypatch):

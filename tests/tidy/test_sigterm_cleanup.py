@@ -1,12 +1,12 @@
 """A run of tests that is told to end leaves no process behind."""
 
-import signal
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from tests.support.processes import Child
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 
@@ -38,11 +38,7 @@ def test_sigterm_to_pytest_stops_child_processes(tmp_path: Path) -> None:
     (tmp_path / "test_slow.py").write_text(SLOW)
     told = tmp_path / "pid"
     command = [sys.executable, "-m", "pytest", "-q", "-p", "tests.conftest", str(tmp_path)]
-    with subprocess.Popen(command, cwd=PROJECT, stdout=subprocess.DEVNULL) as run:
-        try:
-            eventually(lambda: told.exists() and told.read_text().endswith("\n"), "the test has begun")
-            run.send_signal(signal.SIGTERM)
-            run.wait(30)
-        finally:
-            run.kill()
+    with Child(command, graceful=False, cwd=PROJECT, stdout=subprocess.DEVNULL) as run:
+        eventually(lambda: told.exists() and told.read_text().endswith("\n"), "the test has begun")
+        run.stop(30)
     assert not Path(f"/proc/{told.read_text().strip()}").exists()

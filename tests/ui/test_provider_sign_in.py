@@ -11,9 +11,9 @@ from playwright.sync_api import expect
 from tests.support import external_programs, oidc_provider
 from tests.support.agents import running_agents
 from tests.support.browser import assert_accessible, checked_tab, visit
-from tests.support.forking import WEFT, start
+from tests.support.forking import WEFT
 from tests.support.pki import self_signed_pem
-from tests.support.processes import Processes, free_port, wait_for_port
+from tests.support.processes import Child, Processes, free_port, wait_for_port
 from tests.support.servers import running_servers
 from tests.support.waiting import HANG_S, eventually
 from weft_cli.program import run
@@ -165,11 +165,11 @@ class Login:
         self._log, self._sink = folder / f"{way}.log", folder / f"{way}.token"
         self._address = "--http-addr", site.urls[way], "--ca-file", str(site.roots)
         command = [*WEFT, "login", *self._address, "--token-sink-file", str(self._sink), *flags]
-        self._process = start(command, self._log)
+        self._process = Child(command, self._log)
 
     def printed_url(self):
         found = eventually(
-            lambda: re.search(r"^  (https://\S+)\n", self._log.read_text(), re.M) or self._process.poll(),
+            lambda: re.search(r"^  (https://\S+)\n", self._log.read_text(), re.M) or self._process.exit_code,
             "an address",
         )
         assert isinstance(found, re.Match), self._log.read_text()

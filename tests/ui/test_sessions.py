@@ -1,7 +1,5 @@
 """Signing in with Chromium: at a follower over TLS, at an agent, and behind HAProxy."""
 
-import socket
-import subprocess
 from types import SimpleNamespace
 from urllib.parse import urlsplit
 
@@ -11,9 +9,8 @@ from playwright.sync_api import expect
 from tests.support import external_programs, tokens
 from tests.support.agents import running_agents
 from tests.support.browser import assert_accessible, checked_tab, sign_in, visit, wait_until_drawn
-from tests.support.processes import free_port
+from tests.support.processes import Child, free_port, wait_for_port
 from tests.support.servers import TOKEN, running_servers
-from tests.support.waiting import eventually
 
 HAPROXY = """
 defaults
@@ -32,11 +29,6 @@ listen ops
   http-request replace-path /tools/weft(/.*) \\1
   server agent {agent}
 """
-
-
-def listens(port):
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 @pytest.fixture(scope="module")
@@ -60,12 +52,9 @@ def site(tmp_path_factory):
             "proxy": f"{ops}/kept",
             "rewriting-proxy": f"{ops}/tools/weft",
         }
-        with subprocess.Popen([haproxy, "-db", "-n", "100", "-f", config]) as proxy:
-            try:
-                eventually(lambda: listens(ports["port"]), "HAProxy listens")
-                yield SimpleNamespace(urls=urls, cluster=cluster, ok=agent.ok, **ports)
-            finally:
-                proxy.terminate()
+        with Child([haproxy, "-db", "-n", "100", "-f", config]) as proxy:
+            wait_for_port(proxy, ports["port"])
+            yield SimpleNamespace(urls=urls, cluster=cluster, ok=agent.ok, **ports)
 
 
 @pytest.fixture

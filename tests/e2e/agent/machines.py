@@ -7,7 +7,6 @@ import ctypes
 import http.client
 import json
 import os
-import subprocess
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
@@ -15,9 +14,9 @@ from pathlib import Path
 from typing import Any
 
 from tests.e2e.cluster.network import Namespaces
-from tests.e2e.cluster.servers import PartitionableServers
-from tests.support.forking import WEFT, start
-from tests.support.processes import free_port
+from tests.e2e.cluster.servers import PartitionableServers, Restartable
+from tests.support.forking import WEFT
+from tests.support.processes import Child, free_port
 from weft.kernel.files import write_private
 
 CALL_S = 5.0
@@ -37,8 +36,8 @@ def _go_to(namespace: str) -> None:
 
 
 @dataclass
-class Machine:
-    """One agent: its machine's number in the network, and its process while there is one."""
+class Machine(Restartable):
+    """One agent, and its machine's number in the network."""
 
     number: int
     folder: Path
@@ -47,34 +46,13 @@ class Machine:
     port: int
     prefix: list[str]
     workers: ThreadPoolExecutor
-    process: subprocess.Popen[bytes] | None = None
 
     @property
     def name(self) -> str:
         return f"a{self.number}"
 
-    @property
-    def running(self) -> bool:
-        return self.process is not None and self.process.poll() is None
-
-    @property
-    def output(self) -> Path:
-        return self.folder / "output"
-
     def start(self) -> None:
-        self.process = start([*self.prefix, *WEFT, "agent", *self.flags], self.output)
-
-    def signal(self, number: int) -> None:
-        assert self.process
-        self.process.send_signal(number)
-
-    def kill(self) -> None:
-        if self.process:
-            self.process.kill()
-            self.process.wait()
-
-    def said(self) -> str:
-        return self.output.read_text(errors="replace")[-4000:] if self.output.exists() else ""
+        self.process = Child([*self.prefix, *WEFT, "agent", *self.flags], self.folder / "output")
 
     def call(self, method: str, path: str, body: object = None) -> tuple[int, bytes]:
         """Status and body of a call on the machine itself. Raises OSError when there is no answer."""

@@ -9,6 +9,7 @@ import pytest
 
 from tests.support.agents import Agent, make_agent, running_agents
 from tests.support.forking import WEFT
+from tests.support.processes import Child
 from tests.support.servers import LoopbackServers, Server, running_servers
 from tests.support.waiting import eventually
 from weft_cli.program import run
@@ -186,8 +187,7 @@ def test_drain_via_agent_sees_sidecar_reports_sent_to_servers(
     eventually(lambda: "leaving-sidecar-proxy" in on_node(server, "a1"), "the sidecar in the catalog")
     command = [*WEFT, "drain", "leaving", "--wait", "60s", "--http-addr", agent.told["http"]]
     command += ["--token-file", str(cluster.folder / "token")]
-    drain = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
-    try:
+    with Child(command, graceful=False, stdout=subprocess.PIPE, text=True) as drain:
         check_id = "_service_maintenance:leaving-sidecar-proxy"
 
         def told(output: str) -> bool:
@@ -198,7 +198,6 @@ def test_drain_via_agent_sees_sidecar_reports_sent_to_servers(
                     server.ok("PUT", "/v1/catalog/register", body)
             return any(row["CheckID"] == check_id and row["Output"] == output for row in rows)
 
-        assert drain.stdout is not None
         assert drain.stdout.readline() == "leaving takes no new requests\n"
         assert drain.stdout.readline() == "waiting for the sidecar's report\n"
         eventually(lambda: told("1 requests open, 4 begun since"), "the report stands")
@@ -208,7 +207,4 @@ def test_drain_via_agent_sees_sidecar_reports_sent_to_servers(
             drain.stdout.read() == "0 requests are open; 4 began during the drain\nleaving is deregistered\n"
         )
         assert drain.wait(20) == 0
-    finally:
-        drain.kill()
-        drain.communicate()
     eventually(lambda: "leaving" not in on_node(server, "a1"), "gone from the catalog")

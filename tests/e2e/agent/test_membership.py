@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.agents import Agent, joining_agent
-from tests.support.forking import WEFT
+from tests.support.forking import STARTED, WEFT
+from tests.support.processes import Child
 from tests.support.servers import LoopbackServers, running_servers
 from tests.support.waiting import eventually
 
@@ -117,10 +118,8 @@ def test_signal_stops_agent_waiting_to_join(cluster: LoopbackServers) -> None:
     text = cluster.running[0].ok("PUT", "/v1/join-token", {"Node": "vm-4"})["Token"]
     agent = joining_agent(cluster, "vm-4", text=text)
     agent.flags = ("--server", "127.0.0.1:1", *agent.flags[2:])
-    import subprocess
-
-    with agent._output().open("ab") as output:
-        agent.process = subprocess.Popen([*agent.command(), *agent.flags], stdout=output, stderr=output)
+    agent.weft = STARTED
+    agent.process = Child([*agent.command(), *agent.flags], agent.log)
     eventually(lambda: "failed to join the cluster" in agent.said(), "it waits")
     agent.stop()
 

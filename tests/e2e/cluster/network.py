@@ -12,7 +12,7 @@ from collections.abc import Collection
 from itertools import combinations
 from typing import Protocol
 
-from tests.support.processes import free_port
+from tests.support.processes import Child, free_port
 
 INSIDE = "WEFT_TEST_NAMESPACE"
 """Set in the environment of a test that runs in a namespace of its own."""
@@ -86,12 +86,11 @@ class Namespaces:
         for pair in combinations(range(count), 2):
             self._wire_between(*pair)
 
-    def _hold(self) -> subprocess.Popen[bytes]:
+    def _hold(self) -> Child:
         """A process that keeps a namespace alive while servers in it come and go."""
-        holder = subprocess.Popen(
-            ["unshare", "-n", "sh", "-c", "echo; exec sleep infinity"], stdout=subprocess.PIPE
+        holder = Child(
+            ["unshare", "-n", "sh", "-c", "echo; exec sleep infinity"], graceful=False, stdout=subprocess.PIPE
         )
-        assert holder.stdout
         holder.stdout.readline()
         return holder
 
@@ -146,10 +145,7 @@ class Namespaces:
 
     def close(self) -> None:
         for holder in self._holders:
-            holder.kill()
-            holder.wait()
-            if holder.stdout:
-                holder.stdout.close()
+            holder.close()
 
 
 def network(count: int) -> Network:

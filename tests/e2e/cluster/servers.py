@@ -7,9 +7,7 @@ with PartitionableServers(folder, network(3), 3) as cluster:
 
 import json
 import os
-import signal
 import ssl
-import subprocess
 import sys
 import urllib.error
 import urllib.request
@@ -23,7 +21,8 @@ from typing import Any, Self
 from ca import operator_key
 from tests.e2e.cluster.network import Network
 from tests.support.cluster import DATACENTER, peer_tls
-from tests.support.forking import WEFT, start
+from tests.support.forking import WEFT
+from tests.support.processes import Child
 from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 from weft.kernel.peers import server_name
@@ -34,9 +33,31 @@ EXIT_S = 20.0
 CALL_S = 15.0
 
 
+class Restartable:
+    """A server or an agent. `process` is that of its last start."""
+
+    process: Child | None = None
+
+    @property
+    def running(self) -> bool:
+        return self.process is not None and self.process.exit_code is None
+
+    def signal(self, number: int) -> None:
+        self.process.signal(number)
+
+    def kill(self) -> None:
+        """kill -9; returns when it is gone."""
+        if self.process:
+            self.process.kill()
+
+    def said(self) -> str:
+        """The end of what it wrote."""
+        return self.process.said() if self.process else ""
+
+
 @dataclass
-class Server:
-    """One server: where it lives, and its process while there is one."""
+class Server(Restartable):
+    """One server, and where it lives."""
 
     number: int
     host: str
@@ -45,7 +66,6 @@ class Server:
     prefix: list[str]
     flags: list[str]
     launcher: list[str] = field(default_factory=list)
-    process: subprocess.Popen[bytes] | None = None
 
     @property
     def name(self) -> str:
@@ -77,49 +97,23 @@ class Server:
     def grpc(self) -> str:
         return f"{self.host}:{self.ports['grpc']}"
 
-    @property
-    def running(self) -> bool:
-        return self.process is not None and self.process.poll() is None
-
     def start(self) -> None:
         if not self.prefix and not self.launcher:
-            self.process = start([*WEFT, "server", *self.flags], self.output)
+            self.process = Child([*WEFT, "server", *self.flags], self.output)
             return
         command = [*self.prefix, sys.executable, "-m", "tests.e2e.cluster.server_process"]
         environment = {**os.environ, "PYTHONPATH": str(ROOT)}
-        with self.output.open("ab") as output:
-            self.process = subprocess.Popen(
-                [*command, *self.launcher, "--", "server", *self.flags],
-                stdout=output,
-                stderr=subprocess.STDOUT,
-                cwd=ROOT,
-                env=environment,
-            )
-
-    def signal(self, number: int) -> None:
-        assert self.process
-        self.process.send_signal(number)
-
-    def kill(self) -> None:
-        """kill -9; returns when it is gone."""
-        if self.process:
-            self.process.kill()
-            self.process.wait()
+        command += [*self.launcher, "--", "server", *self.flags]
+        self.process = Child(command, self.output, cwd=ROOT, env=environment)
 
     def ended(self) -> int:
         """The exit code of a process that ends by itself."""
-        assert self.process
         return self.process.wait(EXIT_S)
 
     def end(self) -> None:
         """SIGTERM, which must exit 0."""
         if self.running:
-            self.signal(signal.SIGTERM)
-            assert self.ended() == 0, f"{self.name} did not exit 0 on SIGTERM:\n{self.said()}"
-
-    def said(self) -> str:
-        """The end of what it wrote."""
-        return self.output.read_text(errors="replace")[-4000:] if self.output.exists() else ""
+            assert self.process.stop(EXIT_S) == 0, f"{self.name} did not exit 0 on SIGTERM:\n{self.said()}"
 
     def makes_snapshot(self) -> bool:
         """Whether a snapshot is half-written right now."""

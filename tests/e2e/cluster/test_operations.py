@@ -253,8 +253,8 @@ def test_a_server_with_an_empty_disk_joins_and_the_dead_one_is_removed(tmp_path:
         dead.start()
         process = dead.process
         assert process is not None
-        eventually(lambda: process.poll() is not None, "the removed server ends")
-        assert process.returncode == 1
+        eventually(lambda: process.exit_code is not None, "the removed server ends")
+        assert process.exit_code == 1
         assert "this server was removed from its cluster" in dead.said()
         dead.process = None
 
@@ -473,9 +473,9 @@ def ends(server: Server, text: str) -> None:
     """The process ends by itself, with one line that says why."""
     process = server.process
     assert process is not None
-    eventually(lambda: process.poll() is not None, "the server ends")
+    eventually(lambda: process.exit_code is not None, "the server ends")
     server.process = None
-    assert process.returncode != 0
+    assert process.exit_code != 0
     assert text in server.said().splitlines()[-1]
 
 

@@ -70,7 +70,7 @@ def test_server_that_bootstrapped_second_cluster_exits_when_peers_return(cluster
     eventually(lambda: voters(first) == {first.server_id}, "it founds")
     for server in others:
         server.start()
-    eventually(lambda: first.process.poll(), "it stops")
+    eventually(lambda: first.process.exit_code, "it stops")
     assert not first.launch().exists(), "it does not listen again"
     assert first.said().count("weft: this server has founded a second cluster") == 2
     first.data.rename(first.folder / "aside")

@@ -122,7 +122,7 @@ def until_works(at, token) -> None:
 
 def refusal(server) -> str:
     server.launch()
-    eventually(lambda: server.process.poll(), "it exits")
+    eventually(lambda: server.process.exit_code, "it exits")
     return server.said().splitlines()[-1]
 
 

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from ca.provider import private_pem
 from tests.support.external_programs import require
-from tests.support.processes import free_port
+from tests.support.processes import Child, free_port
 from tests.support.waiting import eventually
 
 USAGE = "keyUsage = critical, keyCertSign, cRLSign"
@@ -116,15 +116,9 @@ def running_vault(company):
         f"-dev-listen-address={address}",
     ]
     environment = os.environ | {"HOME": str(company.folder)}  # it writes its token there
-    with (
-        (company.folder / "vault.log").open("w") as log,
-        subprocess.Popen(command, env=environment, stdout=log, stderr=log) as process,
-    ):
-        try:
-            vault, engine = Vault(address), {"type": "pki", "config": {"max_lease_ttl": "43800h"}}
-            eventually(lambda: [vault.write("sys/mounts/pki", **engine)], "Vault serves", despite=OSError)
-            request = vault.write("pki/intermediate/generate/internal", common_name="Issuing CA")["csr"]
-            vault.write("pki/intermediate/set-signed", certificate=company.sign(request, "", 1, days=1825))
-            yield vault
-        finally:
-            process.kill()
+    with Child(command, company.folder / "vault.log", graceful=False, env=environment):
+        vault, engine = Vault(address), {"type": "pki", "config": {"max_lease_ttl": "43800h"}}
+        eventually(lambda: [vault.write("sys/mounts/pki", **engine)], "Vault serves", despite=OSError)
+        request = vault.write("pki/intermediate/generate/internal", common_name="Issuing CA")["csr"]
+        vault.write("pki/intermediate/set-signed", certificate=company.sign(request, "", 1, days=1825))
+        yield vault

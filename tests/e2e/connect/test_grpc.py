@@ -10,6 +10,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
+from tests.support.processes import Child
 from tests.support.waiting import eventually
 from tests.support.xds_clients import LANGUAGES, client_command
 
@@ -43,15 +44,14 @@ def connected(instance, *command):
 def client(language, folder):
     environment = os.environ | {"GRPC_XDS_BOOTSTRAP": str(folder / "bootstrap.json")}
     pipe = subprocess.PIPE
-    with subprocess.Popen(
-        client_command(language), stdin=pipe, stdout=pipe, env=environment, text=True
-    ) as it:
+    with Child(client_command(language), stdin=pipe, stdout=pipe, env=environment, text=True) as it:
 
         def call(service):
             print(f"xds:///{service}\t/matrix.Echo/Get\t20000", file=it.stdin, flush=True)
             return it.stdout.readline().strip()
 
         yield call
+        it.communicate()
 
 
 @pytest.mark.parametrize("language", LANGUAGES)

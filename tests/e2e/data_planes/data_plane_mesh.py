@@ -25,7 +25,7 @@ from tests.e2e.data_planes.apps import GrpcApp, http_app
 from tests.e2e.data_planes.relay import running_relay
 from tests.support.agents import running_agents
 from tests.support.forking import WEFT
-from tests.support.processes import Processes, free_port
+from tests.support.processes import Child, Processes, free_port
 from tests.support.servers import running_servers
 from tests.support.waiting import eventually
 from tests.support.xds_clients import client_command
@@ -289,17 +289,15 @@ class DataPlaneMesh:
     def _program(self, language, instance, *arguments):
         bootstrap = self._folder / instance / "bootstrap.json"
         eventually(bootstrap.exists, f"the bootstrap file of {instance}", START_S)
-        with (self._folder / f"{instance}-program.log").open("w") as log:
-            program = subprocess.Popen(
-                [*self._commands[language], *arguments],
-                env=os.environ
-                | grpc_environment(bootstrap, os.environ)
-                | {"PING_TIMEOUT_MS": str(PING_TIMEOUT_MS)},
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=log,
-                text=True,
-            )
-        self._stack.enter_context(program)
-        self._stack.callback(program.kill)
-        return program
+        program = Child(
+            [*self._commands[language], *arguments],
+            self._folder / f"{instance}-program.log",
+            graceful=False,
+            env=os.environ
+            | grpc_environment(bootstrap, os.environ)
+            | {"PING_TIMEOUT_MS": str(PING_TIMEOUT_MS)},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        )
+        return self._stack.enter_context(program)

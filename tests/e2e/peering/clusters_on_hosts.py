@@ -9,7 +9,6 @@ import functools
 import http.client
 import json
 import shlex
-import subprocess
 import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -23,6 +22,7 @@ from tests.e2e.peering import named_app
 from tests.support import external_programs
 from tests.support.forking import WEFT
 from tests.support.hosts import Host, Lan, lan
+from tests.support.processes import Child
 from tests.support.waiting import eventually
 
 WITHIN_S = 120.0  # some thirty processes share two cores
@@ -59,11 +59,11 @@ class Unit:
     name: str
     program: tuple[str, ...]
     arguments: str
-    process: "subprocess.Popen[bytes] | None" = None
+    process: Child | None = None
 
     @property
     def running(self) -> bool:
-        return self.process is not None and self.process.poll() is None
+        return self.process is not None and self.process.exit_code is None
 
     def start(self, more: str = "") -> None:
         command = f"{shlex.join(self.program)} {self.arguments} {more}"

@@ -85,7 +85,7 @@ class Session:
 
     def goes_on(self):
         def answers():
-            assert self._process.poll() is None, self._host.said()
+            assert self._process.exit_code is None, self._host.said()
             return int(self._host.run(f"wc -l < {self._log}"))
 
         before = answers()
@@ -231,7 +231,7 @@ def test_redirected_calls_survive_hot_restart_of_multi_worker_sidecar(vm):
     eventually(lambda: call(vm, uid) == "web", "it serves")
     vm.start(f"{sidecar} --workers 2")
     outcomes = set()
-    eventually(lambda: outcomes.add(call(vm, uid)) or old.poll() is not None, "the old sidecar has ended")
+    eventually(lambda: outcomes.add(call(vm, uid)) or old.exit_code is not None, "the old sidecar has ended")
     assert outcomes | {call(vm, uid)} == {"web"}
     vm.run("kill $(cat own.pid)")
     assert holder.wait(60) == 0

@@ -20,7 +20,7 @@ from registry.api.mesh.released_fields import LAST_FIELDS
 from registry.levels import FeatureLevel
 from tests.e2e.released_cli.data import PopulatedCluster, entry
 from tests.support.external_ca import ExternalAuthority, pem
-from tests.support.processes import free_port
+from tests.support.processes import Child, free_port
 from tests.support.released import (
     FOURTH_RELEASE,
     RELEASED_COMMANDS,
@@ -87,7 +87,7 @@ class CommandLine:
         self._folder = folder
         variables = {"PATH": os.environ["PATH"], "HOME": folder, "TMPDIR": folder, "WEFT_HTTP_ADDR": address}
         source = released_source(folder, release)
-        self._server = subprocess.Popen(
+        self._server = Child(
             [sys.executable, Path(__file__).with_name("fork_server.py"), source, *RELEASED_COMMANDS],
             cwd=folder,
             env=variables | {"WEFT_HTTP_TOKEN_FILE": folder / "token"},

@@ -17,7 +17,7 @@ from tests.support.dev_mesh import DevMesh
 from tests.support.external_programs import missing, require
 from tests.support.forking import STARTED
 from tests.support.ingress import gateway, listener, route, rule
-from tests.support.processes import Child, free_port, wait_for_port
+from tests.support.processes import Child, family, free_port, wait_for_port
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("gunicorn"), pytest.mark.peer("nginx")]
@@ -32,13 +32,6 @@ http {{
     server {{ listen 127.0.0.1:{port}; location / {{ proxy_pass http://127.0.0.1:{app}; }} }}
 }}
 """
-
-
-def family(pid):
-    yield (process := Path(f"/proc/{pid}"))
-    for children in process.glob("task/*/children"):
-        for child in children.read_text().split():
-            yield from family(child)
 
 
 class Front(NamedTuple):
@@ -65,13 +58,13 @@ class Front(NamedTuple):
         return conn
 
     def rss_bytes(self):
-        pages = (int((it / "statm").read_text().split()[1]) for it in family(self.process.pid))
+        pages = (int(Path(f"/proc/{it}/statm").read_text().split()[1]) for it in family(self.process.pid))
         return sum(pages) * resource.getpagesize()
 
     def file_bytes(self):
         """The size of the open files that have no name."""
         size = 0
-        for it in (fd for process in family(self.process.pid) for fd in (process / "fd").iterdir()):
+        for it in (fd for pid in family(self.process.pid) for fd in Path(f"/proc/{pid}/fd").iterdir()):
             with suppress(FileNotFoundError):
                 size += it.stat().st_size if it.readlink().name.endswith("(deleted)") else 0
         return size

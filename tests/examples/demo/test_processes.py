@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from examples.demo.processes import ROOT, Child, Processes
+from tests.support import processes as harness
 from tests.support.waiting import eventually, until
 
 SLEEP = [sys.executable, "-c", "import time; print('up', flush=True); time.sleep(600)"]
@@ -26,32 +27,20 @@ time.sleep(600)
 """
 
 
-def is_running(pid: int) -> bool:
-    """A zombie has ended; only its parent has not asked yet."""
-    try:
-        state = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0]
-    except FileNotFoundError:
-        return False
-    return state not in "ZX"
-
-
 def said_up(child: Child) -> Callable[[], bool]:
     return lambda: "up" in child.said()
 
 
-def start_starter(folder: Path) -> "subprocess.Popen[bytes]":
-    return subprocess.Popen([sys.executable, "-c", STARTER, str(folder)], cwd=ROOT, stdout=subprocess.PIPE)
-
-
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
 async def test_child_dies_with_its_parent(tmp_path: Path, number: signal.Signals) -> None:
-    with start_starter(tmp_path) as starter:
-        assert starter.stdout
+    with harness.Child(
+        [sys.executable, "-c", STARTER, tmp_path], cwd=ROOT, stdout=subprocess.PIPE
+    ) as starter:
         child = int(starter.stdout.readline())
-        assert is_running(child)
-        starter.send_signal(number)
+        assert not harness.has_ended(child)
+        starter.signal(number)
         starter.wait()
-    await until(lambda: not is_running(child), "the child has ended")
+    await until(lambda: harness.has_ended(child), "the child has ended")
 
 
 def test_child_outlives_thread_that_started_it(tmp_path: Path) -> None:
@@ -72,7 +61,7 @@ async def test_stop_terminates_all_children_and_reports_unclean_exits(tmp_path: 
     await until(lambda: "up" in polite.said() and "up" in stubborn.said(), "both run")
     unclean = processes.stop()
     assert sorted(unclean) == [f"polite ({-signal.SIGTERM})", f"stubborn ({-signal.SIGKILL})"]
-    assert not is_running(polite.pid) and not is_running(stubborn.pid)
+    assert harness.has_ended(polite.pid) and harness.has_ended(stubborn.pid)
 
 
 async def test_exited_child_is_reported_with_its_output(tmp_path: Path) -> None:

@@ -110,7 +110,7 @@ class Client:
 async def running_client(library: str, logs: Path) -> AsyncIterator[Client]:
     pipe = asyncio.subprocess.PIPE
     with (logs / f"{library}-client.log").open("ab") as log:
-        process = await asyncio.create_subprocess_exec(
+        process = await asyncio.create_subprocess_exec(  # noqa: TID251 - the event loop reads its pipe
             *command_of(library), stdin=pipe, stdout=pipe, stderr=log, cwd=PROJECT, limit=LINE_BYTES
         )
     client = Client(library, process)

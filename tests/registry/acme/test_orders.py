@@ -25,7 +25,7 @@ from tests.support.forward_proxy import ForwardProxy
 from tests.support.ingress import gateway, listener, pair_for, route, rule, running_edge
 from tests.support.key_server import OUTSIDE_NAME, answer
 from tests.support.multi_address_hosts import CLOSED, resolve
-from tests.support.processes import free_port
+from tests.support.processes import Child, free_port, wait_for_port
 from tests.support.proxy_world import put
 from tests.support.waiting import until
 from weft.kernel.tls import https_server_context
@@ -151,19 +151,15 @@ async def test_pebble_issues_and_renews_and_certificate_survives_ca_outage(edge,
         json.dumps({"pebble": {"listenAddress": f"127.0.0.1:{port}", "httpPort": edge.port, **files}})
     )
     settings = {"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_AUTHZREUSE": "0"}
-    pebble = await asyncio.create_subprocess_exec(
-        require("pebble"), "-config", config, env=settings, stdout=asyncio.subprocess.PIPE
-    )
-    try:
-        await pebble.stdout.readuntil(b"Listening on")
+    with Child(
+        [require("pebble"), "-config", config], tmp_path / "pebble.log", graceful=False, env=settings
+    ) as pebble:
+        await asyncio.to_thread(wait_for_port, pebble, port)
         await edge.write(ordered(port))
         await until(lambda: edge.row().chain or edge.row().error, "the order ends")
         assert (await doctor(edge)).startswith("ok")
         first = await served()
         await until(lambda: first not in edge.row().chain, "it is renewed")
-    finally:
-        pebble.kill()
-        await pebble.communicate()
     await until(lambda: edge.row().error, "the next renewal fails")
     assert "failed to renew; the old one is valid until" in await doctor(edge)
     assert first != await served() in edge.row().chain

@@ -16,7 +16,7 @@ import pytest
 from tests.support.acme import DAY_S, AcmeGateway, inline, ordered, site
 from tests.support.ingress import pair_for, running_edge, trusting
 from tests.support.own_network import outside
-from tests.support.processes import free_port
+from tests.support.processes import Child, free_port, listens
 from tests.support.sources import PROJECT
 from tests.support.waiting import until
 from weft.kernel.site_certificates import parse_leaf
@@ -36,19 +36,10 @@ def programs():
         ).stdout.strip()
 
 
-async def start(edge, name, *command):
-    log = edge.folder / f"{name}.log"
-    with log.open("w") as out:
-        settings = {"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_AUTHZREUSE": "0"}
-        process = await asyncio.create_subprocess_exec(*command, env=settings, stdout=out, stderr=out)
-    edge.stack.push_async_callback(process.wait)
-    edge.stack.callback(process.kill)
+def start(edge, name, *command):
+    log, settings = edge.folder / f"{name}.log", {"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_AUTHZREUSE": "0"}
+    edge.stack.enter_context(Child(command, log, graceful=False, env=settings))
     return log
-
-
-def is_open(port):
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 async def start_dns(edge, programs):
@@ -56,8 +47,8 @@ async def start_dns(edge, programs):
     port, control = free_port(), free_port()
     off = (f"-{it}=" for it in ("http01", "https01", "doh", "tlsalpn01", "defaultIPv6"))
     own = f"-dnsserver=127.0.0.1:{port}", f"-management=127.0.0.1:{control}"
-    await start(edge, "dns", f"{programs}/pebble-challtestsrv", *off, *own)
-    await until(lambda: is_open(control) and is_open(port))
+    start(edge, "dns", f"{programs}/pebble-challtestsrv", *off, *own)
+    await until(lambda: listens(control) and listens(port))
     record = {"host": "bad.test", "addresses": ["127.0.0.2"]}
     async with edge.http.post(f"http://127.0.0.1:{control}/add-a", json=record, raise_for_status=True):
         return port
@@ -81,10 +72,10 @@ class Pebble:
             "retryAfter": {"authz": 1, "order": 1},
         }
         (config := edge.folder / f"{life_s}.json").write_text(json.dumps({"pebble": settings}))
-        self.log = await start(
+        self.log = start(
             edge, life_s, f"{programs}/pebble", f"-config={config}", f"-dnsserver=127.0.0.1:{dns}"
         )
-        await until(lambda: is_open(self._inner) and is_open(control))
+        await until(lambda: listens(self._inner) and listens(control))
         async with edge.http.get(f"https://127.0.0.1:{control}/roots/0", ssl=trusting("ca")) as answer:
             self.root = await answer.text()
         relay = await asyncio.start_server(self._relay, "127.0.0.1", 0)

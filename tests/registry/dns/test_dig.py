@@ -5,7 +5,6 @@ import shlex
 import socket
 import subprocess
 import sys
-import time
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,7 +14,9 @@ import pytest
 
 from tests.support import external_programs
 from tests.support.dev import Dev, running_dev
+from tests.support.processes import Child
 from tests.support.sources import PROJECT
+from tests.support.waiting import eventually
 
 DEADLINE_S = 30
 PAGE = (PROJECT / "docs" / "reference" / "dns.md").read_text()
@@ -146,22 +147,11 @@ def test_documented_haproxy_config_discovers_servers_by_srv(dev: Dev, tmp_path: 
     control, config = tmp_path / "control", tmp_path / "haproxy.cfg"
     page = match[0].replace("8600", dev.dns.rpartition(":")[2])
     config.write_text(HAPROXY.format(socket=control, folder=tmp_path) + page)
-    log = tmp_path / "log"
-    with log.open("wb") as output:
-        process = subprocess.Popen(
-            [external_programs.require("haproxy"), "-db", "-f", str(config)],
-            stdout=output,
-            stderr=subprocess.STDOUT,
-        )
-    try:
+    with Child([external_programs.require("haproxy"), "-db", "-f", config], tmp_path / "log") as haproxy:
         expected = {("10.1.1.1", "50051"), ("10.1.1.2", "50052")}
-        end = time.monotonic() + DEADLINE_S
-        while (found := haproxy_servers(control)) != expected:
-            assert process.poll() is None and time.monotonic() < end, (found, log.read_text())
-            time.sleep(0.1)
-    finally:
-        process.terminate()
-        process.wait(DEADLINE_S)
+        eventually(
+            lambda: haproxy_servers(control) == expected, f"HAProxy has {expected}", DEADLINE_S, child=haproxy
+        )
 
 
 def haproxy_servers(control: Path) -> set[tuple[str, str]]:

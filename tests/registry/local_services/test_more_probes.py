@@ -21,7 +21,7 @@ from tests.registry.local_services.probing import SOON, becomes, http_server, pr
 from tests.support.external_programs import require
 from tests.support.key_server import KeyServer, answer
 from tests.support.pki import self_signed_pem
-from tests.support.processes import free_port
+from tests.support.processes import Child, free_port
 from tests.support.registry import Client
 from tests.support.waiting import until
 
@@ -116,15 +116,11 @@ async def test_h2ping_check_works_with_and_without_tls() -> None:
 @pytest.mark.peer("nghttpd")
 async def test_h2ping_check_passes_against_nghttpd() -> None:
     port = free_port()
-    process = await asyncio.create_subprocess_exec(require("nghttpd"), "--no-tls", str(port))
-    try:
+    with Child([require("nghttpd"), "--no-tls", str(port)]):
         await until(lambda: not is_port_free(port))
         async with prober() as probe:
             outcome = await probe("h2ping", h2ping=f"127.0.0.1:{port}", h2ping_plaintext=True)
         assert outcome.status == PASSING
-    finally:
-        process.terminate()
-        await process.wait()
 
 
 async def test_h2ping_to_http1_server_is_critical() -> None:

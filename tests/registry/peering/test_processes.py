@@ -1,13 +1,12 @@
 """`weft peering` against real processes: a follower relays, and new leaders carry on."""
 
 import json
-import subprocess
 import sys
 
 import pytest
 
 from tests.support.dev import running_dev
-from tests.support.processes import free_port
+from tests.support.processes import Child, free_port
 from tests.support.servers import TOKEN, running_servers
 from tests.support.waiting import eventually
 from weft_cli.program import run
@@ -70,11 +69,6 @@ def test_peering_is_refused_when_disabled_in_consul_config_file(tmp_path, capsys
         run(["peering", *words, "--http-addr", f"127.0.0.1:{port}"])
         return "peering must be enabled" in capsys.readouterr().err
 
-    with subprocess.Popen(
-        [sys.executable, "-m", "registry.compat", "agent", "-config-file", file]
-    ) as process:
-        try:
-            eventually(lambda: refuses("status"), "the refusal")
-            assert refuses("invite", "east")
-        finally:
-            process.kill()
+    with Child([sys.executable, "-m", "registry.compat", "agent", "-config-file", file], graceful=False):
+        eventually(lambda: refuses("status"), "the refusal")
+        assert refuses("invite", "east")

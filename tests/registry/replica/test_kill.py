@@ -10,6 +10,7 @@ import pytest
 
 from registry.catalog.tables.intentions import INTENTIONS
 from registry.replica.replica import Replica
+from tests.support.processes import Child
 
 pytestmark = pytest.mark.system
 
@@ -38,21 +39,16 @@ async def test_acknowledged_writes_survive_sigkill(tmp_path: Path) -> None:
 
 def _write_and_kill(data_dir: Path) -> list[tuple[int, int, int]]:
     """Index, writer and number of each answer that was printed."""
-    process = subprocess.Popen(
+    with Child(
         [sys.executable, "-m", "tests.registry.replica.writer_process", str(data_dir)],
+        graceful=False,
         cwd=ROOT,
         env={**os.environ, "PYTHONPATH": str(ROOT)},
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
-    )
-    assert process.stdout
-    try:
+    ) as process:
         lines = [process.stdout.readline() for _ in range(ANSWERS)]
-        process.send_signal(signal.SIGKILL)
+        process.signal(signal.SIGKILL)
         lines += process.stdout.read().splitlines(keepends=True)
-    finally:
-        process.kill()
-        process.wait(timeout=30)
-        process.stdout.close()
     whole = [line.split() for line in lines if line.endswith(b"\n")]
     return [(int(index), int(writer), int(number)) for index, writer, number in whole]

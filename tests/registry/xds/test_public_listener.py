@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import socket
 import subprocess
 from contextlib import asynccontextmanager, suppress
 from datetime import UTC, datetime
@@ -17,9 +16,8 @@ from registry.xds.names import CLUSTER, ENVOY_RUNTIME, EXTENSION, LISTENER, PUBL
 from registry.xds.planes import Plane
 from tests.support.listener import HOST, listening
 from tests.support.pki import Domain
-from tests.support.processes import free_port
+from tests.support.processes import Child, free_port, wait_for_port
 from tests.support.raw_h2 import Refused, client_context, raw_connection
-from tests.support.waiting import eventually
 from tests.support.xds_resources import wire_field
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3.core_pb2 import TypedExtensionConfig
@@ -65,11 +63,6 @@ def _static_resources(port, app_port):
     yield from (wire_field(3, it) for it in build_secrets(leaf.chain_pem, leaf.key_pem, bundles, "").values())
 
 
-def _listens(port):
-    with socket.socket() as probe:
-        return probe.connect_ex((HOST, port)) == 0
-
-
 @asynccontextmanager
 async def envoy(folder):
     """Gives Envoy's port, and the heads that reach an application which answers 200 and upgrades nothing."""
@@ -86,17 +79,10 @@ async def envoy(folder):
         file.write_bytes(wire_field(2, b"".join(_static_resources(port, app_port))))
         runtime = {"layered_runtime": {"layers": [{"name": "base", "static_layer": ENVOY_RUNTIME}]}}
         flags = "--concurrency", "1", "--disable-hot-restart", "-l", "error"
-        process = await asyncio.create_subprocess_exec(
-            program, "-c", file, "--config-yaml", json.dumps(runtime), *flags, stdout=subprocess.DEVNULL
-        )
-        try:
-            await asyncio.to_thread(
-                eventually, lambda: process.returncode is not None or _listens(port), "Envoy listens"
-            )
+        command = program, "-c", file, "--config-yaml", json.dumps(runtime), *flags
+        with Child(command, graceful=False, stdout=subprocess.DEVNULL) as process:
+            await asyncio.to_thread(wait_for_port, process, port)
             yield port, heads
-        finally:
-            process.kill()
-            await process.wait()
 
 
 async def test_peers_certificate_cannot_add_a_second_name_to_the_identity_header(tmp_path):

@@ -2,7 +2,6 @@
 
 import json
 import socket
-import subprocess
 from contextlib import ExitStack, contextmanager
 
 import hpack
@@ -16,7 +15,7 @@ from registry.xds.context import Context
 from registry.xds.planes import Plane
 from registry.xds.tunnels import tunnel_filter_config
 from tests.support import wire
-from tests.support.processes import free_port
+from tests.support.processes import Child, free_port, wait_for_port
 from tests.support.tunnel_cases import (
     FIELDS,
     FORGED,
@@ -112,10 +111,6 @@ class Envoy:
     def __init__(self, listener, log):
         self.port, self._listener, self.log = free_port(), listener, log
 
-    def listens(self):
-        with socket.socket() as probe:
-            return probe.connect_ex((HOST, self.port)) == 0
-
     @contextmanager
     def tunnel(self):
         head = hpack.Encoder().encode([(":method", "CONNECT"), (":authority", "orders"), CALLER])
@@ -142,11 +137,8 @@ def envoy(tmp_path_factory):
         made = Envoy(listener, tmp_path_factory.mktemp("envoy") / "log")
         config = json.dumps(_bootstrap(made.port, listener.getsockname()[1]))
         command = program, "--config-yaml", config, "--concurrency", "1", "--disable-hot-restart"
-        log = stack.enter_context(made.log.open("w"))
-        process = stack.enter_context(subprocess.Popen([*command, "-l", "warning"], stderr=log))
-        stack.callback(process.kill)
-        eventually(lambda: process.poll() is not None or made.listens(), "Envoy listens")
-        assert process.poll() is None, made.log.read_text()
+        process = stack.enter_context(Child([*command, "-l", "warning"], made.log, graceful=False))
+        wait_for_port(process, made.port)
         yield made
     assert "[string" not in made.log.read_text(), "the script has a bug"
 

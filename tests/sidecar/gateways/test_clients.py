@@ -25,6 +25,7 @@ from tests.support.ingress import (
     trusting,
 )
 from tests.support.pki import Domain
+from tests.support.processes import Child
 from weft.kernel.tls import https_server_context, memory_file
 
 V1 = b"PROXY TCP4 203.0.113.7 192.0.2.1 4711 443\r\n"
@@ -84,16 +85,10 @@ async def test_proxy_protocol_header_with_haproxy_checksum_is_accepted(edge, tmp
     await edge.write(gateway(listener(edge.port), **LISTED))
     with socket.create_server(("127.0.0.1", 0)) as front:
         (config := tmp_path / "haproxy.cfg").write_text(HAPROXY.format(front=front.fileno(), port=edge.port))
-        haproxy = await asyncio.create_subprocess_exec(
-            "haproxy", "-db", "-f", config, pass_fds=[front.fileno()]
-        )
-        try:
+        with Child(["haproxy", "-db", "-f", config], pass_fds=[front.fileno()]):
             async with calling(front.getsockname()[1]) as (reader, writer):
                 writer.write(GET)
                 assert b'"203.0.113.7"' in await reader.read()
-        finally:
-            haproxy.terminate()
-            await haproxy.wait()
 
 
 async def test_untrusted_malformed_or_missing_proxy_header_is_rejected(edge):

@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.external_programs import require
 from tests.support.ingress import gateway, listener, route, rule, running_edge
+from tests.support.processes import output_of
 
 BINARY, TEXT = "application/grpc-web+proto", "application/grpc-web-text"
 LARGE = random.Random(1).randbytes(700_001)
@@ -80,8 +81,7 @@ async def test_http2_client_with_small_windows_gets_complete_response(edge, kind
         f"-Hcontent-type: {kind}",
         f"http://127.0.0.1:{edge.port}/echo/Twice",
     )
-    client = await asyncio.create_subprocess_exec(require("nghttp"), *flags, stdout=asyncio.subprocess.PIPE)
-    first, second, trailers = parts_of((await client.communicate())[0], kind)
+    first, second, trailers = parts_of(await output_of(require("nghttp"), *flags), kind)
     assert (first == second == LARGE, trailers["grpc-status"]) == (True, "0")
 
 

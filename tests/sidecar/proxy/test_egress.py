@@ -15,6 +15,7 @@ from sidecar.telemetry.stats import REFUSED_HOSTS_MAX
 from tests.sidecar.proxy.egress_engine import proxy
 from tests.support.handshake import hello
 from tests.support.http1 import aiohttp_app, raw_app
+from tests.support.processes import output_of
 from tests.support.proxy_engines import LOOPBACK, EngineMesh
 from tests.support.waiting import until
 
@@ -171,13 +172,11 @@ async def test_unreachable_destination_gets_503() -> None:
 async def test_curl_works_with_and_without_tunnel() -> None:
     async with aiohttp_app() as app, proxy(NAME) as engine:
         for more in ((), ("--proxytunnel",)):
-            process = await asyncio.create_subprocess_exec(
+            out = await output_of(
                 *("curl", "-sS", "--max-time", "20", "-x", f"http://{at(engine)}", *more),
                 *("--noproxy", "", f"http://localhost:{app.port}/seen"),
-                stdout=asyncio.subprocess.PIPE,
             )
-            out, _ = await process.communicate()
-            assert process.returncode == 0 and b'"method": "GET"' in out
+            assert b'"method": "GET"' in out
 
 
 async def test_denied_host_stats_count_every_call_and_limit_distinct_hosts() -> None:

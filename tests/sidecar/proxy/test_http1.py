@@ -12,6 +12,7 @@ import pytest
 from sidecar.config.snapshot import Address, Protocol
 from sidecar.proxy import http1_downstream
 from tests.support.http1 import Pair, aiohttp_app, pair, raw_app
+from tests.support.processes import output_of
 from tests.support.waiting import until
 
 GET = b"GET /seen HTTP/1.1\r\nHost: orders\r\n"
@@ -241,12 +242,7 @@ async def test_curl_works_with_all_http_versions(there: Pair, tmp_path: Any) -> 
     (tmp_path / "up").write_bytes(bytes(range(256)) * 8000)
 
     async def curl(*arguments: str) -> bytes:
-        process = await asyncio.create_subprocess_exec(
-            "curl", "-sS", "--max-time", "20", *arguments, stdout=asyncio.subprocess.PIPE
-        )
-        out, _ = await process.communicate()
-        assert process.returncode == 0
-        return out
+        return await output_of("curl", "-sS", "--max-time", "20", *arguments)
 
     assert await curl("-T", str(tmp_path / "up"), url + "/echo") == (tmp_path / "up").read_bytes()
     assert len(await curl(url + "/stream/100")) == 100 * 8192

@@ -6,8 +6,6 @@ import subprocess
 import urllib.error
 import urllib.parse
 import urllib.request
-from collections.abc import Iterator
-from contextlib import contextmanager
 from http import HTTPStatus
 from pathlib import Path
 
@@ -18,7 +16,7 @@ from sidecar.telemetry.prometheus import Exposition
 from sidecar.telemetry.stats import OUTCOME, Direction, Telemetry
 from tests.sidecar.telemetry.samples import used
 from tests.support import external_programs
-from tests.support.processes import free_port
+from tests.support.processes import Child, free_port
 from tests.support.sources import PROJECT
 from tests.support.waiting import until
 from weft.kernel.exposition import Family, Format
@@ -120,8 +118,7 @@ async def test_prometheus_scrapes_a_sidecar(tmp_path: Path) -> None:
     await admin.close()
 
 
-@contextmanager
-def prometheus(folder: Path, target: str, listen: str) -> Iterator[None]:
+def prometheus(folder: Path, target: str, listen: str) -> Child:
     """Scrapes `target` five times a second, and answers on `listen`."""
     config = {
         "global": {"scrape_interval": "200ms", "scrape_timeout": "200ms"},
@@ -136,12 +133,7 @@ def prometheus(folder: Path, target: str, listen: str) -> Iterator[None]:
         data,
         f"--web.listen-address={listen}",
     )
-    running = subprocess.Popen([*command, "--log.level=warn"])
-    try:
-        yield
-    finally:
-        running.terminate()
-        running.wait(30)
+    return Child([*command, "--log.level=warn"])
 
 
 def answer(listen: str, query: str) -> list[str]:

@@ -3,7 +3,6 @@
 import asyncio
 import json
 import os
-import subprocess
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractContextManager, asynccontextmanager
 from dataclasses import replace
@@ -18,7 +17,7 @@ from sidecar.telemetry.otlp import OtlpExporter
 from sidecar.telemetry.sinks import SPANS_MAX, SpanQueue
 from sidecar.telemetry.stats import Direction, Telemetry
 from tests.support.otlp import PARENT, SPAN, TRACE, Received, ended, grpc_collector, http_collector, values
-from tests.support.processes import free_port
+from tests.support.processes import Child, free_port
 from tests.support.waiting import until
 from weft.kernel.outcomes import Outcome
 
@@ -170,22 +169,13 @@ async def test_real_otel_collector_accepts_spans(tmp_path: Path) -> None:
     }
     (tmp_path / "otelcol.yaml").write_text(json.dumps(config))  # JSON is YAML
     told = tmp_path / "told"
-    running = start(program, tmp_path / "otelcol.yaml", told)
-    try:
+    with Child([program, "--config", f"file:{tmp_path}/otelcol.yaml"], told):
         await until(lambda: "Everything is ready" in told.read_text(), "the collector is ready")
         for number, endpoint in enumerate((f"grpc://{listen[0]}", f"http://{listen[1]}"), 1):
             async with exporting(endpoint) as exports:
                 exports.spans.offer(ended())
                 await until(lambda: exports.counted("exported") == 1, "the span is out")
             await until(lambda: told.read_text().count(PARENT) == number, "it shows the span")  # noqa: B023
-    finally:
-        running.terminate()
-        running.wait(30)
     text = told.read_text()
     assert f"Trace ID       : {TRACE}" in text and "Name           : shop.Orders/Get" in text
     assert "service.name: Str(web)" in text and "rpc.response.status_code: Str(UNAVAILABLE)" in text
-
-
-def start(program: str, config: Path, told: Path) -> subprocess.Popen[bytes]:
-    with told.open("wb") as output:
-        return subprocess.Popen([program, "--config", f"file:{config}"], stdout=output, stderr=output)

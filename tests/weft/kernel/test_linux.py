@@ -10,7 +10,7 @@ import sys
 
 import pytest
 
-from tests.support.processes import free_port
+from tests.support.processes import Child, free_port
 from tests.support.sources import PROJECT
 from weft.kernel import linux
 from weft_cli.program import run
@@ -40,7 +40,7 @@ def test_memfd_is_readable_through_proc_path(python, inheritable):
 
 
 def test_pidfd_signals_process_exit(python):
-    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
+    with Child(["cat"], stdin=subprocess.PIPE) as child:
         descriptor = linux.pidfd_open(child.pid)
         assert select.select([descriptor], [], [], 0)[0] == []
     assert select.select([descriptor], [], [], 10)[0] == [descriptor]
@@ -112,13 +112,12 @@ def test_on_macos_each_command_that_needs_linux_says_so_and_writes_nothing(tmp_p
 def test_on_macos_dev_and_its_clients_are_not_refused():
     port = free_port()
     dev = f"dev --http-port {port} --grpc-port {free_port()} --dns-port {free_port()} --node-name mac"
-    with subprocess.Popen([sys.executable, "-c", AS_MACOS, dev], stdout=subprocess.PIPE, text=True) as server:
-        try:
-            assert "weft dev is ready" in server.stdout.readline()
-            client = [sys.executable, "-c", AS_MACOS, f"catalog nodes --http-addr 127.0.0.1:{port}"]
-            assert re.search(r"\bmac\b.*\n0\n$", subprocess.check_output(client, text=True, timeout=120))
-        finally:
-            server.kill()
+    with Child(
+        [sys.executable, "-c", AS_MACOS, dev], graceful=False, stdout=subprocess.PIPE, text=True
+    ) as server:
+        assert "weft dev is ready" in server.stdout.readline()
+        client = [sys.executable, "-c", AS_MACOS, f"catalog nodes --http-addr 127.0.0.1:{port}"]
+        assert re.search(r"\bmac\b.*\n0\n$", subprocess.check_output(client, text=True, timeout=120))
 
 
 def test_on_windows_a_missing_module_of_unix_gives_one_line(monkeypatch, capsys):

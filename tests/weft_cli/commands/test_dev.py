@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from tests.support.dev import Dev, running_dev
 from tests.support.forking import WEFT
-from tests.support.processes import free_port, open_files
+from tests.support.processes import Child, free_port, open_files
 from weft.kernel.credential import METADATA_KEY
 from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc
 from weft_cli.program import run
@@ -58,8 +58,7 @@ def test_services_checks_intentions_and_ca_survive_restart(tmp_path: Path) -> No
         roots = dev.ok("GET", "/v1/connect/ca/roots")
         before = dev.ok("GET", "/v1/health/service/web")
         services = dev.ok("GET", "/v1/agent/services")
-        dev.process.send_signal(signal.SIGKILL)  # nothing that was answered may be lost
-        dev.process.wait()
+        dev.process.kill()  # nothing that was answered may be lost
         told = dev
     with running_dev("--grpc-port", port, data_dir=data) as dev:
         assert dev.registry_ca_pem == told.registry_ca_pem
@@ -110,10 +109,9 @@ def test_default_intention_flag_applies_when_no_intention_matches() -> None:
 def test_sigint_exits_0_and_the_ready_line_names_the_addresses(tmp_path: Path) -> None:
     ready = tmp_path / "ready.json"
     command = [*WEFT, "dev", "--http-port", "0", "--grpc-port", "0", "--ready-file", str(ready)]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
-        assert process.stdout is not None
+    with Child(command, stdout=subprocess.PIPE, text=True) as process:
         line = process.stdout.readline()
-        process.send_signal(signal.SIGINT)
+        process.signal(signal.SIGINT)
         assert process.wait(TIMEOUT_S) == 0
     told = json.loads(ready.read_text())
     assert told["http"] in line

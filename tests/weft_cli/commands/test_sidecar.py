@@ -15,7 +15,7 @@ import pytest
 
 from tests.support import resources as make
 from tests.support.fake_registry import FakeRegistry
-from tests.support.processes import free_port
+from tests.support.processes import Child, free_port
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.system
@@ -87,29 +87,23 @@ def test_unusable_admin_port_or_state_dir_gives_one_line_error(tmp_path: Path, c
 @asynccontextmanager
 async def running(
     registry: FakeRegistry, tmp_path: Path, orders_port: int = 0, **environment: str
-) -> AsyncIterator[asyncio.subprocess.Process]:
+) -> AsyncIterator[Child]:
     """A sidecar that is ready, or has ended."""
     registry.set(make.proxy(public_port=free_port()), make.upstream(bind_port=orders_port or free_port()))
     await registry.start()
     ready = tmp_path / "ready"
     environment |= {"WEFT_CREDENTIAL": str(registry.credential_file(tmp_path)), "WEFT_READY_FILE": str(ready)}
-    process = await asyncio.create_subprocess_exec(
-        *WEFT, stderr=asyncio.subprocess.PIPE, env=os.environ | environment
-    )
     try:
-        await until(lambda: ready.exists() or process.returncode is not None, "it is ready")
-        yield process
+        with Child(WEFT, graceful=False, stderr=subprocess.PIPE, env=os.environ | environment) as process:
+            await until(lambda: ready.exists() or process.exit_code is not None, "it is ready")
+            yield process
     finally:
-        if process.returncode is None:
-            process.kill()
-        await process.wait()
         await registry.stop()
 
 
-async def ended(process: asyncio.subprocess.Process) -> list[str]:
+async def ended(process: Child) -> list[str]:
     """The lines on stderr of a process that is about to end."""
-    async with asyncio.timeout(20):
-        _, said = await process.communicate()
+    _, said = await asyncio.to_thread(process.communicate, timeout_s=20)
     return said.decode().splitlines()
 
 
@@ -124,7 +118,7 @@ async def test_sidecar_runs_from_env_vars_within_memory_limit(tmp_path: Path) ->
         assert resident_kb(process.pid) < RSS_KB_MAX
         process.terminate()
         events = [json.loads(line)["event"] for line in await ended(process)]
-        assert process.returncode == 0
+        assert process.exit_code == 0
         assert events[-3:] == ["ready", "draining", "stopped"]
 
 
@@ -133,7 +127,7 @@ async def test_revoked_credential_gives_one_line_error(tmp_path: Path) -> None:
     async with running(registry, tmp_path, WEFT_LOG_LEVEL="error") as process:
         await registry.revoke()
         (line,) = await ended(process)
-        assert process.returncode == 1
+        assert process.exit_code == 1
         assert "register the service again" in line
         assert registry.secret not in line
 
@@ -143,5 +137,5 @@ async def test_port_in_use_gives_one_line_error(tmp_path: Path) -> None:
         port = taken.getsockname()[1]
         async with running(FakeRegistry(), tmp_path, port, WEFT_LOG_LEVEL="error") as process:
             (line,) = await ended(process)
-            assert process.returncode == 1
+            assert process.exit_code == 1
     assert line.startswith("weft: ") and str(port) in line

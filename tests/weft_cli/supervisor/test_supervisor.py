@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from tests.support.processes import Child
 from tests.support.waiting import eventually
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import Unavailable
@@ -47,13 +48,14 @@ def test_watchdog_process_ignores_signals_and_stops_app_when_its_stdin_closes(mi
         monkeypatch.setattr(tether, "SHELL", "/no/sh")
     if missing == "python":  # uninstalled while the application ran
         monkeypatch.setattr(sys, "executable", "/no/python")
-    with subprocess.Popen(["sleep", "60"], process_group=0) as application:
+    with Child(["sleep", "60"], process_group=0) as application:
         command = tether.command(application.pid, signal.SIGUSR1, 30.0)
-        with subprocess.Popen(command, stdin=subprocess.PIPE) as waiting:
+        with Child(command, stdin=subprocess.PIPE) as waiting:
             eventually(lambda: is_deaf(waiting.pid), "the tether waits")
             waiting.terminate()
-            assert application.poll() is None
+            assert application.exit_code is None
             assert ("python" in Path(f"/proc/{waiting.pid}/exe").readlink().name) == (missing == "shell")
+            waiting.communicate()
         assert application.wait(30) == -signal.SIGUSR1
 
 

@@ -106,7 +106,7 @@ async def test_force_leave_removes_failed_node(client: Client) -> None:
 def test_leave_exits_process_cleanly() -> None:
     with running_dev("--acl") as dev:
         assert dev.call("PUT", "/v1/agent/leave")[0] == 403
-        assert dev.process.poll() is None
+        assert dev.process.exit_code is None
     with running_dev() as dev:
         assert dev.call("PUT", "/v1/agent/leave") == (200, b"")
         assert dev.process.wait(20) == 0
