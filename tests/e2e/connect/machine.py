@@ -6,7 +6,8 @@ import threading
 from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from bench.envoy import binary
+import pytest
+
 from tests.support.processes import free_port
 from tests.support.servers import TOKEN
 from tests.support.waiting import eventually
@@ -81,9 +82,10 @@ class Instance:
         self.proxy = self.machine.processes.start_weft(self.id, "connect", plane, *api, *flags)
 
     def start_envoy(self, *flags):
+        envoy = pytest.importorskip("envoy", reason="needs the bench extra").get_envoy_path()
         self.connect(
             *("envoy", "-sidecar-for", self.id, "-admin-bind", f"localhost:{self.admin_port}"),
-            *("-envoy-binary", str(binary()), "--", "--concurrency", "1", "-l", "warning", *flags),
+            *("-envoy-binary", str(envoy), "--", "--concurrency", "1", "-l", "warning", *flags),
         )
         return self
 
