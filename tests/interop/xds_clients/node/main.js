@@ -1,4 +1,5 @@
 // An xds:/// client and server. tests/support/xds_clients.py describes the commands.
+const http2 = require("node:http2");
 const readline = require("node:readline");
 const grpc = require("@grpc/grpc-js");
 const xds = require("@grpc/grpc-js-xds");
@@ -10,6 +11,18 @@ const KEEP_ALIVES = {
   "grpc.keepalive_timeout_ms": Number(process.env.PING_TIMEOUT_MS ?? 20_000),
   "grpc.keepalive_permit_without_calls": 1,
 };
+
+// grpc-js would cut the open calls of a draining connection when a keep-alive PING is due.
+// "Limits" in docs/guides/proxyless-grpc.md has the cause.
+function skipPingsWhileDraining() {
+  const connect = http2.connect;
+  http2.connect = (...args) => {
+    const session = connect(...args);
+    const ping = session.ping.bind(session);
+    session.ping = (done) => (session.closed ? Boolean(setImmediate(done)) : ping(done));
+    return session;
+  };
+}
 
 function answer({ metadata }, reply) {
   setTimeout(reply, Number(metadata.get("wait-ms")[0] ?? 0), null, "ok");
@@ -38,6 +51,7 @@ function call(client, method, timeoutMs, headers) {
 }
 
 async function callEachLine() {
+  skipPingsWhileDraining();
   const credentials = new xds.XdsChannelCredentials(grpc.credentials.createInsecure());
   const clients = {};
   for await (const line of readline.createInterface({ input: process.stdin })) {
