@@ -22,11 +22,11 @@ from statistics import median
 from typing import Any
 
 from registry.api.http.handling import ReadResult, read_result
-from registry.api.http.views import render_health_entry
 from registry.catalog.command import REQUEST_ID_BYTES, Stamp
 from registry.catalog.cross_table.registrations import register
 from registry.catalog.feature_level import ID_META, LEVEL_META, SERVER_SERVICE
 from registry.catalog.health import read_service_nodes
+from registry.catalog.render import render_health_entry
 from registry.catalog.restore import RESTORE_ID_BYTES, digest_of, restore_part
 from registry.catalog.schema import COMMAND_VERSION
 from registry.catalog.snapshot import batch_by_time, decode_steps, encode

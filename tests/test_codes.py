@@ -17,7 +17,7 @@ import pytest
 from registry.agent_sync.exchange import ServerRequest
 from registry.agent_sync.server_client import ServerClient, Trust
 from registry.agent_sync.server_list import ServerList
-from registry.api.http.views import render_check
+from registry.catalog.render import render_check
 from registry.catalog.tables.checks import Check
 from registry.mesh.absence import is_due_to_absence
 from registry.peering import token as peering_token

@@ -13,6 +13,7 @@ from urllib.parse import quote
 
 import structlog
 
+from weft.answers.catalog import NodeServices
 from weft.kernel.aio import Tasks
 from weft.kernel.backoff import exponential_delay, with_jitter
 from weft.kernel.clock import Clock
@@ -236,7 +237,7 @@ class AntiEntropy:
 
     async def _fetch_remote_state(self) -> NodeState:
         name = quote(self.node.name, safe="")
-        listing = (await self._read(f"/v1/catalog/node/{name}")).json()
+        listing: NodeServices | None = (await self._read(f"/v1/catalog/node/{name}")).json()
         checks = await self._read(f"/v1/health/node/{name}")
         if checks.headers.get("X-Consul-Results-Filtered-By-ACLs"):
             log.warning('ACLs hide local services from the agent token; grant it service_prefix "" read')

@@ -2,10 +2,10 @@
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
 
 import structlog
 
+from weft.answers.catalog import ServiceEntry
 from weft.kernel.addresses import join_host_port
 from weft.kernel.aio import next_tick
 from weft.kernel.clock import Clock
@@ -72,7 +72,7 @@ class Discovery:
             log.info("server list changed", servers=servers.addresses)
 
 
-def https_addresses(rows: Iterable[dict[str, Any]]) -> Iterator[str]:
+def https_addresses(rows: Iterable[ServiceEntry]) -> Iterator[str]:
     for row in rows:
         port = row["Service"]["Meta"].get(HTTPS_META, "")
         host = row["Service"]["Address"] or row["Node"]["Address"]

@@ -1,17 +1,21 @@
 """Renders this node's services and checks as API JSON, and builds the requests that register them."""
 
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar
+from typing import TypeVar
 
-from ..api.http.views import render_check, render_node, render_service
+from weft.answers import Json
+from weft.answers import catalog as answers
+
+from ..catalog.render import render_check, render_node, render_service
 from ..catalog.state import State
 from ..catalog.tables.checks import CHECKS, Check
 from ..catalog.tables.nodes import Node
 from ..catalog.tables.services import SERVICES, Service
-from .plan import Json, NodeState
+from .plan import NodeState
 
 R = TypeVar("R", Service, Check)
-_Rendered = dict[str, tuple[R, Json]]  # by id
+A = TypeVar("A")
+_Rendered = dict[str, tuple[R, A]]  # by id
 _CATALOG_FIELDS = ("CreateIndex", "ModifyIndex", "ServiceTags", "ServiceName", "PeerName", "Code", "Facts")
 
 
@@ -19,8 +23,8 @@ class NodeView:
     """Renders a node for comparison with the catalog. An unchanged row keeps its JSON object."""
 
     def __init__(self) -> None:
-        self._services: _Rendered[Service] = {}
-        self._checks: _Rendered[Check] = {}
+        self._services: _Rendered[Service, answers.Service] = {}
+        self._checks: _Rendered[Check, answers.HealthCheck] = {}
 
     def render(self, state: State, row: Node) -> NodeState:
         self._services = _render_cached(state[SERVICES].prefix((row.name,)), render_service, self._services)
@@ -32,14 +36,16 @@ class NodeView:
         )
 
 
-def _render_cached(rows: Iterable[R], render: Callable[[R], Json], before: _Rendered[R]) -> _Rendered[R]:
+def _render_cached(rows: Iterable[R], render: Callable[[R], A], before: _Rendered[R, A]) -> _Rendered[R, A]:
     return {it.id: old if (old := before.get(it.id)) and old[0] is it else (it, render(it)) for it in rows}
 
 
-def register_body(row: Node, service: Json | None = None, checks: tuple[Json, ...] = ()) -> dict[str, Any]:
+def register_body(
+    row: Node, service: answers.Service | None = None, checks: tuple[answers.HealthCheck, ...] = ()
+) -> Json:
     """Builds the body of `PUT /v1/catalog/register`. Of a health check's definition, it sends only the
     interval and timeout, because the check's HTTP headers may be secret."""
-    document: dict[str, Any] = {
+    document: Json = {
         "Node": row.name,
         "ID": row.id,
         "Address": row.address,
@@ -54,9 +60,9 @@ def register_body(row: Node, service: Json | None = None, checks: tuple[Json, ..
     return document
 
 
-def _strip_catalog_fields(row: Json) -> Json:
+def _strip_catalog_fields(row: answers.Service | answers.HealthCheck) -> Json:
     return {key: value for key, value in row.items() if key not in _CATALOG_FIELDS}
 
 
-def _timing_fields(row: Json) -> Json:
-    return {key: row[key] for key in ("Interval", "Timeout") if row.get(key)}
+def _timing_fields(row: answers.HealthCheck) -> Json:
+    return {key: value for key, value in row.items() if key in ("Interval", "Timeout") and value}

@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 from weft.kernel.credential import Credential
 
-from ..api.http.views import render_service
+from ..catalog.render import render_service
 from ..catalog.tables.services import SERVICES, split_instance_key
 from ..errors import Conflict, NoServers, NotFound
 from ..replica.port import Log

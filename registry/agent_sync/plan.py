@@ -6,12 +6,12 @@ indexes, and fields that this version does not know, or the agent would resend t
 
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import cast
+
+from weft.answers.catalog import HealthCheck, Node, Service
 
 from ..catalog.tables.checks import CRITICAL, PASSING, SYNC_REFUSED, WARNING
 from ..catalog.tables.virtual_addresses import VIRTUAL_TAG
-
-Json = dict[str, Any]
 
 NODE_FIELDS = ("ID", "Address", "Datacenter", "TaggedAddresses", "Meta")
 SERVICE_FIELDS = (
@@ -32,14 +32,14 @@ MAINTENANCE = "maintenance"  # the type of the checks that maintenance mode crea
 class NodeState:
     """The local or the remote state of a node, as API JSON. `node` is None if the node is not registered."""
 
-    node: Json | None
-    services: Mapping[str, Json] = field(default_factory=dict)
-    checks: Mapping[str, Json] = field(default_factory=dict)
+    node: Node | None
+    services: Mapping[str, Service] = field(default_factory=dict)
+    checks: Mapping[str, HealthCheck] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
 class RegisterNode:
-    node: Json
+    node: Node
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,8 +48,8 @@ class Register:
     service id, or "" for node checks."""
 
     owner: str
-    service: Json | None
-    checks: tuple[Json, ...]
+    service: Service | None
+    checks: tuple[HealthCheck, ...]
     by_node: bool = False  # use the agent's token, not the service's
 
 
@@ -102,7 +102,7 @@ def plan_sync_failure_checks(refused: Iterable[Register], remote: NodeState) -> 
     """Gives each instance a failing check for as long as the servers refuse a change of its health."""
     statuses: dict[str, set[str]] = {}
     for row in (row for step in refused if step.owner in remote.services for row in step.checks):
-        there = remote.checks.get(row["CheckID"], {}).get("Status", PASSING)
+        there = known["Status"] if (known := remote.checks.get(row["CheckID"])) else PASSING
         if row["Status"] != there:
             statuses.setdefault(row["ServiceID"], set()).update((row["Status"], there))
     steps: list[Step] = [
@@ -111,7 +111,7 @@ def plan_sync_failure_checks(refused: Iterable[Register], remote: NodeState) -> 
         if key.startswith(SYNC_REFUSED) and row["ServiceID"] not in statuses
     ]
     for owner, seen in statuses.items():
-        row = {
+        report = {
             "CheckID": SYNC_REFUSED + owner,
             "Name": "Agent sync",
             "ServiceID": owner,
@@ -119,12 +119,13 @@ def plan_sync_failure_checks(refused: Iterable[Register], remote: NodeState) -> 
             "Output": "its health has changed, but its token has ended or lacks service:write; "
             "register it again with a valid token",
         }
-        if not fields_equal(row, remote.checks.get(row["CheckID"]), ("Status",)):
+        if not fields_equal(report, remote.checks.get(report["CheckID"]), ("Status",)):
+            row = cast(HealthCheck, report)  # the servers fill in the other fields
             steps.append(Register(owner, None, (row,), by_node=True))
     return steps
 
 
-def _service_names(service: Json) -> tuple[str, str]:
+def _service_names(service: Service) -> tuple[str, str]:
     return service["Service"], (service.get("Proxy") or {}).get("DestinationServiceName") or ""
 
 
@@ -134,7 +135,7 @@ def _deregister_moved_checks(step: Register, remote: NodeState) -> list[Deregist
 
 
 def _plan_registrations(local: NodeState, remote: NodeState, new_tags: Container[str]) -> list[Step]:
-    changed: dict[str, list[Json]] = {}
+    changed: dict[str, list[HealthCheck]] = {}
     for key, row in local.checks.items():
         if not fields_equal(row, remote.checks.get(key), _fields_to_compare(row)):
             changed.setdefault(row["ServiceID"], []).append(row)
@@ -149,7 +150,7 @@ def _plan_registrations(local: NodeState, remote: NodeState, new_tags: Container
     return steps
 
 
-def _fields_to_compare(check: Json) -> tuple[str, ...]:
+def _fields_to_compare(check: HealthCheck) -> tuple[str, ...]:
     """Returns the fields of `check` to compare. A maintenance check's output is left out, because sidecars
     write their open calls into that field on the servers."""
     if check.get("Type") != MAINTENANCE:
@@ -157,15 +158,15 @@ def _fields_to_compare(check: Json) -> tuple[str, ...]:
     return tuple(name for name in CHECK_FIELDS if name != "Output")
 
 
-def _service_to_send(here: Json, there: Json | None) -> Json | None:
+def _service_to_send(here: Service, there: Service | None) -> Service | None:
     """Returns the service to send, or None if the catalog is up to date. With EnableTagOverride, the
     catalog's tags win, as in Consul."""
     if there and here.get("EnableTagOverride"):
-        here = {**here, "Tags": there.get("Tags")}
+        here = {**here, "Tags": there["Tags"]}
     return None if fields_equal(here, _strip_virtual_address(there), SERVICE_FIELDS) else here
 
 
-def _strip_virtual_address(there: Json | None) -> Json | None:
+def _strip_virtual_address(there: Service | None) -> Service | None:
     """Returns the catalog's service without its virtual address, which the servers assign."""
     if there is None or VIRTUAL_TAG not in there.get("TaggedAddresses", {}):
         return there
@@ -173,7 +174,9 @@ def _strip_virtual_address(there: Json | None) -> Json | None:
     return {**there, "TaggedAddresses": tagged}
 
 
-def fields_equal(here: Json, there: Json | None, fields: tuple[str, ...]) -> bool:
+def fields_equal(
+    here: Mapping[str, object], there: Mapping[str, object] | None, fields: tuple[str, ...]
+) -> bool:
     """Whether these fields are equal. An empty field equals a missing field."""
     if there is None or there is here:  # `apply_steps` keeps the objects that were sent
         return there is here

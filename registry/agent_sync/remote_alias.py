@@ -2,12 +2,12 @@
 
 from urllib.parse import quote
 
+from weft.answers.catalog import HealthCheck, NodeServices
 from weft.kernel.errors import WeftError
 
 from ..catalog.tables.checks import Check
 from ..local_services import alias
 from ..local_services.status import CheckResult
-from .plan import Json
 from .server_client import ServerClient
 from .tokens import TokenStore
 
@@ -40,7 +40,7 @@ class RemoteAlias:
             return None
 
 
-def evaluate_alias(check: Check, node: Json | None, checks: list[Json]) -> CheckResult:
+def evaluate_alias(check: Check, node: NodeServices | None, checks: list[HealthCheck]) -> CheckResult:
     """Evaluates an alias check from catalog/node (`node`, None if unknown) and health/node (`checks`)."""
     rows = [
         Check(

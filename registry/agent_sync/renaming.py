@@ -5,6 +5,7 @@ from urllib.parse import quote
 
 import structlog
 
+from weft.answers.catalog import NodeServices
 from weft.kernel.blocking import on_disk
 from weft.kernel.errors import WeftError
 
@@ -44,7 +45,7 @@ async def _deregister_old_node(old: str, node: Node, servers: ServerClient, toke
     """Deregisters `old` unless another machine has it. Raises ServerRefused, NoServers, OutcomeUnknown."""
     response = await servers.request("GET", f"/v1/catalog/node/{quote(old, safe='')}", token)
     if response.status == 200:
-        listing = response.json()
+        listing: NodeServices | None = response.json()
         if listing is None or listing["Node"]["ID"] != node.id:
             return
         response = await servers.request("PUT", "/v1/catalog/deregister", token, {"Node": old})

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 
+from weft.answers.catalog import PreparedQueryService
 from weft.kernel.peers import qualified, split_qualified
 from weft.pb.peering.v1.exports_pb2 import Instance
 
@@ -62,7 +63,7 @@ class Failover:
     entries: Entries = ()
 
 
-def fail_over(state: State, query: query_rows.Json, datacenter: str) -> Failover:
+def fail_over(state: State, query: PreparedQueryService, datacenter: str) -> Failover:
     tried = 0
     for target in query["Failover"]["Targets"] or ():
         peer = target["Peer"]

@@ -29,7 +29,3 @@ def validate_ports(ports: Sequence[NamedPort], default: int) -> None:
             refuse_unless(it.name.lower() != other.name.lower(), f"Ports: {it.name!r} is there twice")
             refuse_unless(it.port != other.port, f"Ports: {it.port} is there twice")
     refuse_unless(any(it.port == default for it in ports), f"Port {default}: is none of Ports")
-
-
-def ports_to_json(ports: Sequence[NamedPort], default: int) -> list[dict[str, object]]:
-    return [{"Name": it.name, "Port": it.port, "Default": it.port == default} for it in ports]

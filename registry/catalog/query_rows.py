@@ -1,17 +1,17 @@
 """Selects the instances of a prepared query, for both HTTP and DNS."""
 
+from collections.abc import Mapping
 from functools import partial
-from typing import Any
+
+from weft.answers.catalog import PreparedQueryService
 
 from . import case_insensitive
 from .health import ServiceEntry, read_connect_nodes, read_service_nodes
 from .state import State
 from .tables.checks import CRITICAL, PASSING
 
-Json = dict[str, Any]
 
-
-def matching_instances(state: State, query: Json) -> list[ServiceEntry]:
+def matching_instances(state: State, query: PreparedQueryService) -> list[ServiceEntry]:
     """Returns the healthy instances that match `query`, the `Service` object of a rendered query."""
     name = query["Service"]
     if query["Connect"]:
@@ -21,14 +21,14 @@ def matching_instances(state: State, query: Json) -> list[ServiceEntry]:
     return [row for row in read.rows if matches(row, query)]
 
 
-def matches(row: ServiceEntry, query: Json) -> bool:
-    ignored = set(query["IgnoreCheckIDs"])
+def matches(row: ServiceEntry, query: PreparedQueryService) -> bool:
+    ignored = set(query["IgnoreCheckIDs"] or ())
     statuses = {check.status for check in row.checks if check.id not in ignored}
     if CRITICAL in statuses or (query["OnlyPassing"] and statuses - {PASSING}):
         return False
     tags = {tag.lower() for tag in row.service.tags}
     return (
-        all(_has_tag(tags, wanted.lower()) for wanted in query["Tags"])
+        all(_has_tag(tags, wanted.lower()) for wanted in query["Tags"] or ())
         and _has_meta(row.node.meta, query["NodeMeta"])
         and _has_meta(row.service.meta, query["ServiceMeta"])
     )
@@ -39,11 +39,11 @@ def _has_tag(tags: set[str], wanted: str) -> bool:
     return wanted[1:] not in tags if wanted.startswith("!") else wanted in tags
 
 
-def _has_meta(meta: Any, wanted: dict[str, str]) -> bool:
-    return all(meta.get(key) == value for key, value in wanted.items())
+def _has_meta(meta: Mapping[str, str], wanted: dict[str, str] | None) -> bool:
+    return not wanted or all(meta.get(key) == value for key, value in wanted.items())
 
 
-def count_failovers(query: Json, datacenter: str) -> int:
+def count_failovers(query: PreparedQueryService, datacenter: str) -> int:
     """Counts the failover targets that name this datacenter. As in Consul, unknown targets do not count."""
     targets = query["Failover"]["Targets"] or []
     return sum(not target["Peer"] and target["Datacenter"] == datacenter for target in targets)

@@ -12,6 +12,7 @@ from typing import NamedTuple, TypeVar
 from dns.rcode import NXDOMAIN, REFUSED, SERVFAIL
 from dns.rdatatype import AAAA, ANY, CNAME, NS, PTR, SOA, SRV, TXT, A
 
+from weft.answers.catalog import PreparedQueryService
 from weft.kernel.durations import InvalidDuration, parse_duration_s
 from weft.kernel.instance_names import service_of
 from weft.kernel.peers import qualified
@@ -255,7 +256,7 @@ class Catalog:
         caller = context.owner(prepared.query.owner) if prepared.query.owner else context.caller
         if caller is None:
             return None
-        spec = prepared.document["Service"]
+        spec: PreparedQueryService = prepared.document["Service"]
         may = caller.may
         entries = [
             row

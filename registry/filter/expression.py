@@ -1,8 +1,9 @@
 """Compiles a filter expression into a predicate on rows with known fields."""
 
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
+from types import NoneType
 from typing import Any, cast
 
 from weft.kernel.regex import InvalidPattern, compile_pattern
@@ -12,7 +13,9 @@ from .fields import EMPTY, EQUALS, IN, MATCHES, Field, Flag, ListOf, MapOf, Numb
 from .parse import Comparison, Junction, Negation, Tree, parse
 
 Row = Mapping[str, Any]
+"""Any answer of the API, as a dict."""
 _Test = Callable[[Any], bool]
+_NO_CONTAINERS = (NoneType, int, float)
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,6 +24,7 @@ class Filter:
 
     text: str
     test: _Test
+    names: frozenset[str] = frozenset()  # the steps of all its selectors; it reads no field of another name
 
     def __call__(self, row: Row) -> bool:
         return self.test(row)
@@ -31,7 +35,8 @@ def compile_filter(text: str, fields: Struct) -> Filter:
     """Compiles an expression. A blank expression matches every row. Raises InvalidFilter."""
     if not text.strip():
         return Filter(text, lambda row: True)
-    return Filter(text, _compile_tree(parse(text), fields))
+    selectors = (_resolve_alias(it, fields).selector for it in comparisons(text))
+    return Filter(text, _compile_tree(parse(text), fields), frozenset().union(*selectors))
 
 
 def comparisons(text: str) -> Iterator[Comparison]:
@@ -56,7 +61,12 @@ def _compile_tree(tree: Tree, fields: Struct) -> _Test:
         if tree.is_or:
             return lambda row: any(test(row) for test in tests)
         return lambda row: all(test(row) for test in tests)
-    return _compile_selector(tree, fields, 0)
+    return _compile_selector(_resolve_alias(tree, fields), fields, 0)
+
+
+def _resolve_alias(match: Comparison, fields: Struct) -> Comparison:
+    selector = fields.aliases.get(match.selector)
+    return replace(match, selector=selector) if selector else match
 
 
 def _compile_selector(match: Comparison, field: Field, depth: int) -> _Test:
@@ -71,7 +81,10 @@ def _compile_selector(match: Comparison, field: Field, depth: int) -> _Test:
         if step not in field.fields:
             raise InvalidFilter(f"Selector {'.'.join(match.selector)[:200]!r} is not valid")
         inner, zero = _compile_selector(match, field.fields[step], depth + 1), field.fields[step].zero
-        return lambda value: inner(zero if value is None or (got := value.get(step)) is None else got)
+        # A part that is stored as it was sent, such as `Proxy.MeshGateway`, may hold any JSON.
+        return lambda value: inner(
+            got if isinstance(value, dict) and (got := value.get(step)) is not None else zero
+        )
     if isinstance(field, MapOf):
         inner, missing = _compile_selector(match, field.item, depth + 1), _result_if_missing(match)
         return lambda value: inner(value[step]) if value and step in value else missing
@@ -96,9 +109,10 @@ def _compile_operator(match: Comparison, field: Field) -> _Test:
     if match.operation == EMPTY:
         return lambda value: not value
     if match.operation == MATCHES:
-        return _compile_regex(match.value)
+        matches = _compile_regex(match.value)
+        return lambda value: isinstance(value, str) and matches(value)
     if match.operation == IN:
-        return lambda value: value is not None and match.value in value
+        return lambda value: not isinstance(value, _NO_CONTAINERS) and match.value in value
     assert match.operation == EQUALS
     wanted = _coerce_value(match, cast(Text | Number | Flag, field))
     return lambda value: bool(value == wanted)

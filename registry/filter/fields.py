@@ -1,7 +1,23 @@
 """The types of the fields that filters can select, and the operations that each type supports."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import cache
+from types import NoneType, UnionType
+from typing import (
+    Annotated,
+    Any,
+    Literal,
+    NotRequired,
+    Required,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+    is_typeddict,
+)
+
+from weft.answers import Selectors
 
 EQUALS, IN, EMPTY, MATCHES = "equals", "in", "empty", "matches"
 
@@ -34,9 +50,11 @@ class Texts:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Struct:
-    """An object with known fields, by JSON name. It hashes by identity, because all Structs are constants."""
+    """An object with known fields, by JSON name. It hashes by identity, because all Structs are constants.
+    In a whole row, `aliases` maps a selector to another one that is read in its place."""
 
     fields: Mapping[str, "Field"]
+    aliases: Mapping[tuple[str, ...], tuple[str, ...]] = field(default_factory=dict)
     operations = frozenset[str]()
     zero = None
 
@@ -72,3 +90,34 @@ def struct(*, text: str = "", number: str = "", flag: str = "", **fields: Field)
     plain |= dict.fromkeys(number.split(), NUMBER)
     plain |= dict.fromkeys(flag.split(), FLAG)
     return Struct(plain | fields)
+
+
+_PLAIN: dict[object, Field] = {str: TEXT, int: NUMBER, float: NUMBER, bool: FLAG}
+
+
+@cache
+def fields_of(answer: type) -> Struct:
+    """Returns the fields that filters can select in a type of `weft.answers`."""
+    found = {name: _field_of(hint) for name, hint in get_type_hints(answer, include_extras=True).items()}
+    return Struct({name: it for name, it in found.items() if it})
+
+
+def _field_of(hint: Any) -> Field | None:
+    """Returns None for a value that filters cannot select, such as one without a type."""
+    origin, arguments = get_origin(hint), [it for it in get_args(hint) if it is not NoneType]
+    for mark in arguments:
+        if isinstance(mark, Selectors):
+            return Struct(dict.fromkeys(mark.names, TEXT)) if mark.names else None
+    if origin in (Annotated, NotRequired, Required):
+        return _field_of(arguments[0])
+    if origin in (Union, UnionType):
+        return _field_of(arguments[0]) if len(arguments) == 1 else None
+    if origin is Literal:
+        return TEXT
+    if origin is list:
+        item = _field_of(arguments[0])
+        return TEXTS if item is TEXT else item and ListOf(item)
+    if origin is dict:
+        item = _field_of(arguments[1])
+        return item and MapOf(item)
+    return fields_of(hint) if is_typeddict(hint) else _PLAIN.get(hint)

@@ -2,9 +2,10 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
 
 from ..catalog.cross_table.canaries import splitter_and_resolver
+from ..catalog.health import ServiceEntry
+from ..catalog.render import entry_filter
 from ..catalog.state import State
 from ..catalog.tables.change_watches import RUNNING_WATCHES
 from ..catalog.tables.config_entries import CONFIG_ENTRIES
@@ -14,8 +15,6 @@ from ..config_entries.canary_splitter import stable_split
 from ..config_entries.routing import Subset
 from ..config_entries.stop_conditions import parse
 from ..discovery_chain.chain import TargetRef
-from ..filter.expression import compile_filter
-from ..filter.rows import HEALTH_ENTRY
 
 FAST_REPORTING_MAX = 50  # a watch of more services leaves the report interval as it is, to spare the servers
 
@@ -28,8 +27,8 @@ class Version:
     subset: Subset | None  # None if the resolver lacks it
     target: str
 
-    def matches(self, row: Any) -> bool:
-        return self.subset is not None and compile_filter(self.subset.filter, HEALTH_ENTRY)(row)
+    def matches(self, state: State, entry: ServiceEntry) -> bool:
+        return self.subset is not None and entry_filter(state, self.subset.filter)(entry)
 
 
 @dataclass(frozen=True, slots=True)

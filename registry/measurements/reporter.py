@@ -36,7 +36,6 @@ from ..catalog.tables.services import (
 from ..discovery_chain.compile import compile_chain
 from ..errors import ImpossibleChain
 from ..intentions.match import action_for, policy_tables
-from ..mesh.filter_rows import to_filter_row
 from ..mesh.gateways.egress_links import find_egress_link
 from .graph import routed_service, service_and_subset
 from .method_callers import MethodCallers
@@ -307,7 +306,7 @@ class Reporter:
         if stamp != self._stamp:
             row = next(sidecars_of(state, self._row), self._row)  # the endpoint that callers connect to
             entry = read_service(state, row.node, row.id).rows
-            targets = (it.target for it in versions if entry and it.matches(to_filter_row(entry)))
+            targets = (it.target for it in versions if entry and it.matches(state, entry))
             self._target = next(targets, "")
             self._stamp = stamp
         return self._target

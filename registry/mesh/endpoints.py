@@ -10,15 +10,13 @@ from weft.kernel.addresses import join_host_port
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ..catalog.health import ServiceEntry, read_connect_nodes
+from ..catalog.render import entry_filter
 from ..catalog.state import State
 from ..catalog.tables.checks import CRITICAL, PASSING, WARNING, Check, checks_of, is_maintenance, worst_status
 from ..catalog.tables.services import SERVICES, SERVICES_BY_CONNECT, Service
 from ..config_entries.routing import Subset
 from ..discovery_chain.chain import Target
-from ..filter.expression import compile_filter
-from ..filter.rows import HEALTH_ENTRY
 from .absence import is_due_to_absence
-from .filter_rows import to_filter_row
 
 ALL_INSTANCES = Subset()
 LOCALITY_CHARS_MAX = 128  # limits a region's or zone's name, which is sent with every endpoint
@@ -50,12 +48,12 @@ def has_instance(state: State, service: str, subset: Subset = ALL_INSTANCES) -> 
     """Whether the subset has an instance in the mesh, healthy or not."""
     if not subset.filter.strip():
         return any(True for _ in state[SERVICES_BY_CONNECT].prefix((service,)))
-    return any(map(_subset_filter(subset), read_connect_nodes(state, service).rows))
+    return any(map(_subset_filter(state, subset), read_connect_nodes(state, service).rows))
 
 
 def port_names(state: State, service: str, subset: Subset) -> set[str]:
     """The named ports of the subset's instances, healthy or not."""
-    rows = filter(_subset_filter(subset), read_connect_nodes(state, service).rows)
+    rows = filter(_subset_filter(state, subset), read_connect_nodes(state, service).rows)
     return {name for it in rows for name in _build_endpoint(_with_application(state, it), False).ports}
 
 
@@ -66,7 +64,7 @@ def has_sidecars(state: State, service: str) -> bool:
 def build_endpoints(
     state: State, entries: Iterable[ServiceEntry], subset: Subset = ALL_INSTANCES
 ) -> pb.Endpoints:
-    matching = filter(_subset_filter(subset), entries)
+    matching = filter(_subset_filter(state, subset), entries)
     instances = (_with_application(state, entry) for entry in matching)
     if isinstance(subset, OneInstance):
         named = list(instances)
@@ -126,7 +124,7 @@ def endpoint_health(state: State, service: str, subset: Subset = ALL_INSTANCES) 
 def health_of_entries(
     state: State, entries: Iterable[ServiceEntry], subset: Subset = ALL_INSTANCES
 ) -> list[EndpointHealth]:
-    keeps = _subset_filter(subset)
+    keeps = _subset_filter(state, subset)
     instances = (_with_application(state, entry) for entry in entries)
     if isinstance(subset, OneInstance):
         named = [it for it in instances if keeps(it.entry)]
@@ -151,13 +149,12 @@ def _unhealthy_reason(checks: tuple[Check, ...], only_passing: bool) -> str:
     return named or "its weight is 0 for its current health status"
 
 
-def _subset_filter(subset: Subset) -> Callable[[ServiceEntry], bool]:
+def _subset_filter(state: State, subset: Subset) -> Callable[[ServiceEntry], bool]:
     if isinstance(subset, OneInstance):
         return lambda entry: entry.service.application_id == subset.id
     if not subset.filter.strip():
         return lambda entry: True
-    keeps = compile_filter(subset.filter, HEALTH_ENTRY)
-    return lambda entry: keeps(to_filter_row(entry))
+    return entry_filter(state, subset.filter)
 
 
 def _build_endpoint(it: _Instance, only_passing: bool) -> pb.Endpoint:

@@ -16,6 +16,7 @@ SANS_IO = (
     "registry.identity.login_rules",
     "registry.identity.login_warnings",
     "registry.identity.resolve",
+    "weft.answers",
     "weft.kernel.addresses",
     "weft.kernel.backoff",
     "weft.kernel.json_fields",

@@ -40,6 +40,14 @@ def test_help_lists_every_command_and_loads_no_heavy_library() -> None:
         assert line.split(".")[0][:40] in shown
 
 
+@pytest.mark.system
+def test_supervisors_and_sidecars_do_not_load_the_types_of_answers() -> None:
+    commands = ", ".join(map(program.module_of, ("run", "sidecar", "gateway")))
+    code = f"import sys, sidecar.app, weft_cli.supervisor.instance, {commands}; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
+    assert not [it for it in loaded if it.startswith("weft.answers.")]
+
+
 @pytest.mark.parametrize("name", program.COMMANDS)
 def test_every_listed_command_exists_and_has_help(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     command = importlib.import_module(program.module_of(name)).command

@@ -2,17 +2,20 @@
 
 import time
 from collections.abc import Iterator, Sequence
-from typing import Any
+from typing import TYPE_CHECKING
 from urllib.parse import quote
 
+from weft.answers import Json
 from weft.kernel.errors import Unavailable
 
 from .api import ApiClient
 
+if TYPE_CHECKING:
+    from weft.answers.catalog import CatalogService
+
 KIND = "acme-certificate"
 POLL_S = 0.5
 REPLICAS_S = 20  # how long the replicas may take to receive the certificate
-Json = dict[str, Any]
 
 
 def force_renewal(api: ApiClient, name: str, timeout_s: float) -> list[Json]:
@@ -49,7 +52,7 @@ def _await_issuance(api: ApiClient, name: str, deadline: float) -> Json:
 def _stale_replicas(api: ApiClient, entry: Json) -> Iterator[str]:
     for gateway in entry["Gateways"]:
         # The catalog also has the replicas that are cut off from the servers.
-        rows = api.get(f"/v1/catalog/service/{gateway}")
+        rows: list[CatalogService] = api.get(f"/v1/catalog/service/{gateway}")
         indexes = {f"{it['Datacenter']}/{it['Node']}/{it['ServiceID']}": 0 for it in rows}
         if hidden := api.acl_filter_hint(is_empty=not rows):
             yield f"failed to check the replicas of {gateway}: {hidden}"

@@ -1,18 +1,21 @@
 """Finds the sidecars of an instance, and the source of an intention, in API responses."""
 
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from weft.kernel.peers import format_source
 
 from .api import ApiClient, ApiError
+
+if TYPE_CHECKING:
+    from weft.answers.catalog import Service
 
 DRAIN_REASON = "draining"
 
 
 def instance_and_sidecar_ids(api: ApiClient, service_id: str) -> list[str]:
     """Returns the instance's id, followed by the ids of its proxies. Raises ApiError."""
-    services: dict[str, dict[str, Any]] = api.get("/v1/agent/services")
+    services: dict[str, Service] = api.get("/v1/agent/services")
     if service_id not in services:
         ids = ", ".join(sorted(key for key, row in services.items() if not row.get("Kind"))[:10])
         message = f'no instance "{service_id}" on this node that the token may read; found: {ids or "none"}'
@@ -23,7 +26,7 @@ def instance_and_sidecar_ids(api: ApiClient, service_id: str) -> list[str]:
     return [service_id, *proxies]
 
 
-def _proxy_destination(row: dict[str, Any]) -> tuple[str, str]:
+def _proxy_destination(row: "Service") -> tuple[str, str]:
     proxy = row.get("Proxy", {})
     return proxy.get("DestinationServiceName", ""), proxy.get("DestinationServiceID", "")
 

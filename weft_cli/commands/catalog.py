@@ -1,6 +1,6 @@
 """`weft catalog`: lists registered services, nodes and instances."""
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -15,6 +15,9 @@ from ..client.api import ApiClient, ApiError, api_options
 from ..views.failing_checks import failure_lines, last_passed, with_latest_output
 from ..views.figures import Figures, failure_rate, format_percent
 from ..views.output import say, show, takes_format
+
+if TYPE_CHECKING:
+    from weft.answers.catalog import HealthCheck, Node, ServiceEntry
 
 STATS_TIMEOUT_S = 1.0
 _takes_peer = click.option("--peer", default="", metavar="NAME", help="List what this peer exports to us.")
@@ -42,7 +45,7 @@ def services(api: ApiClient, form: str, peer: str) -> None:
 @_takes_peer
 def nodes(api: ApiClient, form: str, peer: str) -> None:
     """List nodes and their addresses."""
-    response: list[dict[str, Any]] = _get(api, "/v1/catalog/nodes", peer)
+    response: list[Node] = _get(api, "/v1/catalog/nodes", peer)
     rows = [(row["Node"], row["ID"][:8], row["Address"], row["Datacenter"]) for row in response]
     show(form, response, ("Node", "ID", "Address", "DC"), rows, _empty_message("nodes", peer))
 
@@ -65,7 +68,7 @@ def instances(api: ApiClient, form: str, service: str) -> None:
 
     If an instance fails calls, or callers have ejected it, the column Calls says so.
     """
-    response: list[dict[str, Any]] = api.get(f"/v1/health/service/{service}")
+    response: list[ServiceEntry] = api.get(f"/v1/health/service/{service}")
     peer = ""
     if not response and "@" in service:  # a local service outside the mesh may have @ in its name
         service, peer = split_qualified(service)
@@ -96,15 +99,16 @@ def _empty_message(what: str, peer: str) -> str:
     return f"no {what} imported from {peer}; see: weft peering status" if peer else f"no {what}"
 
 
-def _agent_checks(api: ApiClient, response: list[dict[str, Any]]) -> Any:
+def _agent_checks(api: ApiClient, response: "list[ServiceEntry]") -> "dict[str, HealthCheck]":
     """Fetches the agent's checks, because only the agent knows their last pass and newest output. Returns {}
     if all checks in `response` pass, or if the agent refuses."""
     if all(check["Status"] == "passing" for row in response for check in row["Checks"]):
         return {}
     try:
-        return api.get("/v1/agent/checks")
+        checks: dict[str, HealthCheck] = api.get("/v1/agent/checks")
     except ApiError:
         return {}
+    return checks
 
 
 def _call_problems(api: ApiClient, service: str) -> dict[tuple[str, ...], str]:
@@ -129,7 +133,7 @@ def _describe_problem(instance: Figures) -> str:
     return ", ".join([*words, *(it.replace("_", " ") for it in states)])
 
 
-def _instance_row(row: dict[str, Any]) -> tuple[str, ...]:
+def _instance_row(row: "ServiceEntry") -> tuple[str, ...]:
     on, of, checks = row["Node"], row["Service"], row["Checks"]
     failing = [check["CheckID"] for check in checks if check["Status"] != "passing"]
     worst = next((s for s in ("critical", "warning") if any(c["Status"] == s for c in checks)), "passing")

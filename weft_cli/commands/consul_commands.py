@@ -2,7 +2,7 @@
 
 import base64
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -12,6 +12,9 @@ from ..client.api import ApiClient, ApiError, api_options
 from ..options.basic import description_option
 from ..views.output import say, show, show_json, show_text, takes_format, warn_if_acl_filtered
 from . import acl, acl_logins, kv, services
+
+if TYPE_CHECKING:
+    from weft.answers.catalog import CatalogService, Node, NodeServices
 
 _takes_node_meta = click.option("--node-meta", multiple=True, metavar="KEY=VALUE")
 
@@ -59,7 +62,8 @@ def _services(api: ApiClient, tags: bool, node: str, node_meta: tuple[str, ...])
     """List the names of services."""
     tags_of: dict[str, list[str]] = {}
     if node:
-        for row in ((api.get(f"/v1/catalog/node/{node}") or {}).get("Services") or {}).values():
+        found: NodeServices | None = api.get(f"/v1/catalog/node/{node}")
+        for row in found["Services"].values() if found else ():
             tags_of.setdefault(row["Service"], []).extend(row["Tags"])
     else:
         tags_of = api.call("GET", "/v1/catalog/services", _meta_query(node_meta))
@@ -77,7 +81,7 @@ def _nodes(api: ApiClient, service: str, expression: str, node_meta: tuple[str, 
     """List nodes."""
     path = f"/v1/catalog/service/{service}" if service else "/v1/catalog/nodes"
     query = _meta_query(node_meta) | ({"filter": [expression]} if expression else {})
-    response = api.call("GET", path, query)
+    response: list[Node | CatalogService] = api.call("GET", path, query)
     rows = [(it["Node"], it["ID"][:8], it["Address"], it["Datacenter"]) for it in response]
     show("text", response, ("Node", "ID", "Address", "DC"), rows, "no nodes")
 

@@ -3,7 +3,7 @@
 import sys
 import time
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
@@ -17,6 +17,9 @@ from ..options.aliases import flag_alias
 from ..options.basic import seconds_between
 from ..supervisor.instance import is_supervised
 from ..views.output import say, show_result, takes_format
+
+if TYPE_CHECKING:
+    from weft.answers.catalog import HealthCheck
 
 POLL_S = 0.25
 QUIET_S = 2.5
@@ -147,12 +150,12 @@ def _await_drained(
 def _fetch_progress(api: ApiClient, sidecar: str, only_requests: bool) -> _Progress | None:
     """Fetches the sidecar's last drain report, if any. Asks the servers, because the agent has no copy."""
     check_id = f"_service_maintenance:{sidecar}"
-    ours: dict[str, dict[str, Any]] = api.get("/v1/agent/checks")
+    ours: dict[str, HealthCheck] = api.get("/v1/agent/checks")
     own = ours.get(check_id)
     if own is None:
         return None
     query = f'CheckID == "{check_id}" and Node == "{own["Node"]}"'
-    checks: list[dict[str, Any]] = api.get(f"/v1/health/checks/{own['ServiceName']}", filter=query)
+    checks: list[HealthCheck] = api.get(f"/v1/health/checks/{own['ServiceName']}", filter=query)
     for code, facts in map(code_of_check, checks):
         if code is Code.DRAINING:
             connections = 0 if only_requests else facts.get("connections", 0)

@@ -5,7 +5,7 @@ import json
 import os
 import socket
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from weft.kernel.errors import Unavailable, WeftError
 from weft.kernel.linux import memfd_create
@@ -14,6 +14,9 @@ from ..client.api import ApiClient, ApiError
 from ..supervisor.gateway_instance import local_ip
 from ..units import systemd
 from .join import AGENT, SETTINGS_FILE
+
+if TYPE_CHECKING:
+    from weft.answers.catalog import NodeServices
 
 DATA_DIR = Path("/var/lib/weft-agent")  # as set in weft-agent.service
 TIMEOUT_S = 10.0  # the request timeout; long enough for a server to report that it has no leader
@@ -97,10 +100,10 @@ class NodeRemoval:
 
 
 def _other_machine_address(api: ApiClient, node: str) -> str:
-    document = api.get(f"/v1/catalog/node/{node}")
+    document: NodeServices | None = api.get(f"/v1/catalog/node/{node}")
     if not document or document["Node"]["Node"].lower() != node.lower():
         return ""  # the API may match a name such as `db` as the prefix of another node's id
-    return "" if local_ip(document["Node"]["Address"]) else str(document["Node"]["Address"])
+    return "" if local_ip(document["Node"]["Address"]) else document["Node"]["Address"]
 
 
 def _read_agent_file(name: str, *needed: str) -> dict[str, Any]:

@@ -1,6 +1,6 @@
 """`weft maint`: maintenance mode for this node or one service, like `consul maint`."""
 
-from typing import Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -8,6 +8,9 @@ from ..client import name_completion
 from ..client.api import ApiClient, api_options
 from ..client.rows import instance_and_sidecar_ids
 from ..views.output import show, show_result, takes_format
+
+if TYPE_CHECKING:
+    from weft.answers.catalog import HealthCheck
 
 NODE = "_node_maintenance"
 SERVICE = "_service_maintenance:"
@@ -49,7 +52,7 @@ def command(api: ApiClient, enable: bool | None, service: str, reason: str, form
 
 
 def _list(api: ApiClient, form: str) -> None:
-    checks: dict[str, dict[str, Any]] = api.get("/v1/agent/checks")
+    checks: dict[str, HealthCheck] = api.get("/v1/agent/checks")
     active = [row for key, row in checks.items() if key == NODE or key.startswith(SERVICE)]
     rows = [(row["Node"], row["ServiceID"] or "(the node)", row["Notes"], row["Output"]) for row in active]
     show(form, active, ("Node", "Service", "Reason", "Open"), rows, "nothing is in maintenance")

@@ -1,7 +1,7 @@
 """`weft services`: registers, deregisters and lists this node's services."""
 
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 import orjson
@@ -23,6 +23,9 @@ from ..options.checks import (
     require_port,
 )
 from ..views.output import say, show, show_result, takes_format
+
+if TYPE_CHECKING:
+    from weft.answers.catalog import Service
 
 Body = dict[str, Any]
 CHECK_INTERVAL = "1s"  # the same interval that `weft run` uses
@@ -183,7 +186,7 @@ def deregister(api: ApiClient, form: str, service_id: str) -> None:
 @takes_format
 def list_all(api: ApiClient, form: str) -> None:
     """List the instances registered on this node."""
-    services: dict[str, dict[str, Any]] = api.get("/v1/agent/services")
+    services: dict[str, Service] = api.get("/v1/agent/services")
     rows = [
         (row["ID"], row["Service"], row.get("Kind", ""), row["Port"], ",".join(row["Tags"]))
         for row in services.values()

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from shlex import quote
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from weft.kernel.addresses import is_loopback
 from weft.kernel.check_outputs import code_of_check, is_expired
@@ -13,10 +13,13 @@ from weft.kernel.timestamps import rfc3339
 
 from ..client.rows import intention_source
 from ..supervisor import exposure
-from ..views.failing_checks import failure_lines, is_maintenance
+from ..views.failing_checks import format_check, is_maintenance
 from .cluster import format_span
 from .finding import Finding, Step, format_names, limit_findings, note, problem
 from .remedies import BACKUPS, Remedies, run_doctor_on
+
+if TYPE_CHECKING:
+    from weft.answers.catalog import HealthCheck, Service
 
 BACKUP_AGE = timedelta(days=8)  # an older backup is a problem; weekly backups stay below this age
 # A root with less lifetime left is a problem. The CA rotates earlier than this, whatever the leaf TTL.
@@ -46,7 +49,7 @@ def check_membership(node: str, rows: Iterable[Row], remedies: Remedies) -> Iter
 
 
 def check_lost_nodes(
-    checks: Sequence[Row], members: Sequence[Row], remedies: Remedies, proxies: Iterable[Row] = ()
+    checks: Sequence["HealthCheck"], members: Sequence[Row], remedies: Remedies, proxies: Iterable[Row] = ()
 ) -> Iterator[Finding]:
     """Reports nodes that lost contact with the leader. `checks` are the critical checks."""
     heard = {_node_of(it) for it in proxies if it["State"] not in ("absent", "stale")}
@@ -86,7 +89,9 @@ def check_lost_nodes(
             yield problem(text, run_doctor_on(node), explains=[node])
 
 
-def check_health(checks: Sequence[Row], explained: Collection[str], remedies: Remedies) -> Iterator[Finding]:
+def check_health(
+    checks: Sequence["HealthCheck"], explained: Collection[str], remedies: Remedies
+) -> Iterator[Finding]:
     """Reports failing health checks that no earlier finding explains. `checks` are the critical ones."""
     if not checks:
         yield Finding("ok", "no check of a node or service is critical")
@@ -108,10 +113,10 @@ def _is_proxy_explained(row: Row, explained: Collection[str]) -> bool:
     return _is_explained(_node_of(row), (row["Service"], row["Instance"].split("/", 2)[2]), explained)
 
 
-def _critical_check_finding(check: Row, remedies: Remedies) -> Finding:
+def _critical_check_finding(check: "HealthCheck", remedies: Remedies) -> Finding:
     node, instance = check["Node"], check["ServiceID"]
     name = f"{instance} on {node}" if instance else node
-    (line,) = failure_lines([{"Service": {"ID": name}, "Checks": [check]}], {}, datetime.min)
+    line = format_check(name, check, None, datetime.min)
     if is_maintenance(check):
         words = "maint --disable" + (f" --service {quote(instance)}" if instance else "")
         return note(line, remedies.run_weft(words) if node == remedies.here else Step(node, f"weft {words}"))
@@ -177,7 +182,9 @@ def _proxy_finding(row: Row, remedies: Remedies) -> Finding:
     return problem(f"{text}; start it as before, or else remove the instance", step, explains=[subject])
 
 
-def check_loopback_sidecars(services: Iterable[Row], own: str, addresses: Iterable[str]) -> Iterator[Finding]:
+def check_loopback_sidecars(
+    services: Iterable["Service"], own: str, addresses: Iterable[str]
+) -> Iterator[Finding]:
     """Checks that other machines can reach the local sidecars. `services` come from /v1/agent/services.
     `own` is this node's address, and `addresses` are those of all nodes.
     """
@@ -208,7 +215,9 @@ def check_unreachable(rows: Iterable[Row], explained: Collection[str]) -> Iterat
             )
 
 
-def troubled_services(checks: Iterable[Row], proxies: Iterable[Row], explained: Collection[str]) -> set[str]:
+def troubled_services(
+    checks: Iterable["HealthCheck"], proxies: Iterable[Row], explained: Collection[str]
+) -> set[str]:
     """Returns the services of which another problem explains why an instance gets no calls."""
     return {
         *(it["ServiceName"].removesuffix(SIDECAR) for it in checks if not is_maintenance(it)),
@@ -307,7 +316,7 @@ def check_unread_ports(rows: Iterable[Row]) -> Iterator[Finding]:
         )
 
 
-def check_exposed(checks: Iterable[Row]) -> Iterator[Finding]:
+def check_exposed(checks: Iterable["HealthCheck"]) -> Iterator[Finding]:
     """`checks` are passing ones. This is a note, because a firewall may guard the port."""
     for it in checks:
         code, facts = code_of_check(it)

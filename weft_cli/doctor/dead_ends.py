@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from shlex import quote
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from weft.kernel.dead_ends import NO_INTENTION, describe_dead_end
 from weft.kernel.errors import WeftError
@@ -13,6 +13,9 @@ from ..client.suggestions import LOOKUP_TIMEOUT_S, did_you_mean
 from ..views.output import say
 from .finding import SHOWN_MAX, Finding, Step, format_names, limit_findings
 from .remedies import Remedies
+
+if TYPE_CHECKING:
+    from weft.answers.catalog import Service
 
 PATH = "/v1/mesh/dead-ends"
 ROUTING_KINDS = frozenset(
@@ -53,7 +56,7 @@ def check_routes(rows: list[Row], registered: Iterable[str], remedies: Remedies)
     yield from limit_findings(results, remedies.run_weft("graph"))
 
 
-def check_upstream_typos(services: Iterable[Row], registered: Iterable[str]) -> Iterator[Finding]:
+def check_upstream_typos(services: Iterable["Service"], registered: Iterable[str]) -> Iterator[Finding]:
     """Reports likely typos in upstream names as notes, not problems: a service may exist only as a route."""
     for proxy in (it.get("Proxy") or {} for it in services):
         for upstream in proxy.get("Upstreams") or ():

@@ -4,7 +4,7 @@ import time
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from weft.kernel.check_outputs import EXPOSED_FILTER
 from weft.kernel.errors import WeftError
@@ -15,6 +15,9 @@ from . import certificates, credentials, dead_ends, peers, troubles
 from . import checks as mesh
 from .finding import Finding, is_consequence, limit_findings, note
 from .remedies import Remedies
+
+if TYPE_CHECKING:
+    from weft.answers.catalog import HealthCheck, Node, Service
 
 QUERY_TIMEOUT_S, TOTAL_TIMEOUT_S = 5.0, 15.0
 TIMEOUT_MIN_S = 0.1
@@ -75,12 +78,12 @@ def run_mesh_checks(
         with suppress(WeftError):  # it needs operator:read, and the roots tell the most without it
             state = client.last_client.get("/v1/connect/ca/configuration").get("State") or {}
         yield mesh.check_ca_root(response["Roots"], state, now, remedies)
-    nodes = client.get("/v1/catalog/nodes", "nodes")
+    nodes: list[Node] | None = client.get("/v1/catalog/nodes", "nodes")
     if not nodes:
         client.is_blind = True
         client.acl_filter_hint = client.last_client.acl_filter_hint(is_empty=True)
         return
-    services = client.get("/v1/agent/services", "services") or {}
+    services: dict[str, Service] = client.get("/v1/agent/services", "services") or {}
     members = client.get("/v1/agent/members", "members")
     is_whole = members is not None and not client.last_client.acl_filter_hint(is_empty=not members)
     if node := client.agent.get("Member"):
@@ -114,7 +117,7 @@ def _check_services(
     reports: Sequence[troubles.Report],
     unrouted: set[str],
 ) -> Iterator[Finding]:
-    checks = client.get("/v1/health/state/critical", "checks")
+    checks: list[HealthCheck] | None = client.get("/v1/health/state/critical", "checks")
     proxies = client.get("/v1/mesh/proxies", "sidecars", unread="true")
     rows = proxies["Proxies"] if proxies else []
     unexplained = [it for it in checks or () if it["Node"] not in explained]
@@ -158,7 +161,9 @@ def _check_services(
         yield mesh.check_allowed_callers(services, intentions, defaults, default_allow=check["Allowed"])
 
 
-def _check_peers(client: QueryClient, services: dict[str, Any], remedies: Remedies) -> Iterator[Finding]:
+def _check_peers(
+    client: QueryClient, services: dict[str, "Service"], remedies: Remedies
+) -> Iterator[Finding]:
     rows = client.get("/v1/peerings", "peerings") or []
     for row in rows:
         yield from peers.check_peering(row, remedies)

@@ -16,6 +16,8 @@ from .basic import GroupedCommand
 
 if TYPE_CHECKING:
     from registry.ads.bootstrap import Address
+    from weft.answers.agent import LocalService, LocalServiceXDS
+    from weft.answers.catalog import Service
 
 grpc_address_option = click.option(
     "--grpc-addr",
@@ -65,7 +67,8 @@ def find_sidecar(api: ApiClient, service_id: str, proxy_id: str = "") -> Sidecar
     from registry.xds.contract import DENIAL_REMEDY
 
     try:
-        row = api.get(f"/v1/agent/service/{proxy_id or _find_sidecar_id(api, service_id)}", xds="")
+        path = f"/v1/agent/service/{proxy_id or _find_sidecar_id(api, service_id)}"
+        row: LocalService = api.get(path, xds="")
     except ApiError as error:
         if error.status == 404:
             raise ConfigError(
@@ -77,7 +80,8 @@ def find_sidecar(api: ApiClient, service_id: str, proxy_id: str = "") -> Sidecar
         raise
     if row.get("Kind") != "connect-proxy":
         raise ConfigError(f"{row['ID']} is not a sidecar: use --sidecar-for, or `weft gateway` for a gateway")
-    proxy, xds = row["Proxy"], row.get("xDS", {"Node": "", "Port": -1})  # an older agent omits xDS
+    proxy = row["Proxy"]
+    xds: LocalServiceXDS = row.get("xDS") or {"Node": "", "Port": -1}  # an older agent omits xDS
     service, config = proxy["DestinationServiceName"], proxy.get("Config") or {}
     paths = _normalize_block(proxy.get("Expose")).get("paths") or []
     exposed = [_normalize_block(it) for it in (paths if isinstance(paths, list) else [paths])]
@@ -93,7 +97,7 @@ def _normalize_block(block: object) -> dict[str, Any]:
 
 def _find_sidecar_id(api: ApiClient, service: str) -> str:
     """Returns the id of the sidecar of `service`: an instance id, or a service with one instance here."""
-    services = api.get("/v1/agent/services")
+    services: dict[str, Service] = api.get("/v1/agent/services")
     rows = [it for it in services.values() if it.get("Kind") == "connect-proxy"]
     # Match the service name too, because another service's proxy may name the same instance id.
     if service in services:
@@ -101,7 +105,7 @@ def _find_sidecar_id(api: ApiClient, service: str) -> str:
             it for it in rows if it["Proxy"].get("DestinationServiceName") == services[service]["Service"]
         ]
     for key in ("DestinationServiceID", "DestinationServiceName"):
-        ids = sorted(str(it["ID"]) for it in rows if it["Proxy"].get(key) == service)
+        ids = sorted(it["ID"] for it in rows if it["Proxy"].get(key) == service)
         if len(ids) > 1:
             raise ConfigError(f"{service} has several sidecars ({', '.join(ids[:10])}): pass --proxy-id")
         if ids:

@@ -4,7 +4,7 @@ import contextlib
 import socket
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 import orjson
@@ -22,6 +22,9 @@ from weft.kernel.transparent import TRANSPARENT
 from ..client.api import ApiClient, ApiError, is_local
 from ..client.rows import DRAIN_REASON, instance_and_sidecar_ids
 from .local_lock import lock
+
+if TYPE_CHECKING:
+    from weft.answers.catalog import HealthCheck, Service
 
 TTL_S = 15
 UPSTREAM_HOST = "127.0.0.1"
@@ -147,16 +150,16 @@ class Registration:
             f"CheckID == {orjson.dumps(it).decode()}" for it in (instance.check_id, sidecar_id)
         )
         try:
-            checks = api.get("/v1/agent/checks", filter=expression)
-            own = checks.get(instance.check_id, {})
-            if own.get("Type") != "ttl" or is_expired(own):
+            checks: dict[str, HealthCheck] = api.get("/v1/agent/checks", filter=expression)
+            own = checks.get(instance.check_id)
+            if not own or own["Type"] != "ttl" or is_expired(own):
                 return False
             if not instance.kind:
-                return bool(checks.get(sidecar_id, {}).get("Status") == "passing")
+                return sidecar_id in checks and checks[sidecar_id]["Status"] == "passing"
             # A gateway has no sidecar check, so use its TTL check. A gateway registered at our own address
             # must be dead, because we hold the local lock on its id.
-            address = api.get(f"/v1/agent/service/{instance.id}")["Address"]
-            return bool(own["Status"] == "passing" and address != instance.address)
+            registered: Service = api.get(f"/v1/agent/service/{instance.id}")
+            return own["Status"] == "passing" and registered["Address"] != instance.address
         except WeftError:
             return False
 
@@ -259,9 +262,11 @@ class Registration:
 
 
 def is_supervised(api: ApiClient, instance_id: str) -> bool:
-    own = api.get("/v1/agent/checks").get(f"service:{instance_id}", {})
-    is_ours = (own.get("Name"), own.get("Type")) == (CHECK_NAME, "ttl")
-    return is_ours and not is_expired(own)
+    checks: dict[str, HealthCheck] = api.get("/v1/agent/checks")
+    own = checks.get(f"service:{instance_id}")
+    if not own or (own["Name"], own["Type"]) != (CHECK_NAME, "ttl"):
+        return False
+    return not is_expired(own)
 
 
 def own_address(registry: str) -> str:

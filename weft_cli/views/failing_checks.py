@@ -2,16 +2,18 @@
 
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime
-from typing import Any
+from typing import TYPE_CHECKING
 
 from weft.kernel.durations import format_duration
 
+if TYPE_CHECKING:
+    from weft.answers.catalog import HealthCheck, ServiceEntry
+
 LINE_CHARS_MAX = 200  # a check's output is cut to this length; --format json shows all of it
-Row = Mapping[str, Any]
 
 
 def failure_lines(
-    entries: Iterable[Row], passed: Mapping[tuple[str, str], datetime], now: datetime
+    entries: Iterable["ServiceEntry"], passed: Mapping[tuple[str, str], datetime], now: datetime
 ) -> Iterator[str]:
     """Yields a line for each failing check in a response of /v1/health/service.
     `passed` maps (node, check id) to the time of the last pass, if that is known.
@@ -20,14 +22,14 @@ def failure_lines(
         for check in entry["Checks"]:
             if check["Status"] != "passing":
                 passed_at = passed.get((check["Node"], check["CheckID"]))
-                yield _format_check(entry["Service"]["ID"], check, passed_at, now)
+                yield format_check(entry["Service"]["ID"], check, passed_at, now)
 
 
-def is_maintenance(check: Row) -> bool:
-    return str(check["CheckID"]).startswith(("_service_maintenance:", "_node_maintenance"))
+def is_maintenance(check: "HealthCheck") -> bool:
+    return check["CheckID"].startswith(("_service_maintenance:", "_node_maintenance"))
 
 
-def last_passed(checks: Mapping[str, Row]) -> dict[tuple[str, str], datetime]:
+def last_passed(checks: Mapping[str, "HealthCheck"]) -> dict[tuple[str, str], datetime]:
     """Maps (node, check id) to the time of the last pass. `checks` is the response of /v1/agent/checks."""
     return {
         (row["Node"], row["CheckID"]): datetime.fromisoformat(row["LastPassing"])
@@ -36,16 +38,21 @@ def last_passed(checks: Mapping[str, Row]) -> dict[tuple[str, str], datetime]:
     }
 
 
-def with_latest_output(entries: Iterable[Row], checks: Mapping[str, Row]) -> Iterator[Row]:
+def with_latest_output(
+    entries: Iterable["ServiceEntry"], checks: Mapping[str, "HealthCheck"]
+) -> Iterator["ServiceEntry"]:
     """Yields the catalog's health `entries` with the newer outputs from the agent's `checks`. While a check's
     status stays the same, its output reaches the catalog only after a delay."""
-    latest = {(it["Node"], it["CheckID"], it["Status"]): {"Output": it["Output"]} for it in checks.values()}
+    latest = {(it["Node"], it["CheckID"], it["Status"]): it["Output"] for it in checks.values()}
     for entry in entries:
-        own = [{**it, **latest.get((it["Node"], it["CheckID"], it["Status"]), {})} for it in entry["Checks"]]
+        own: list[HealthCheck] = [
+            {**it, "Output": latest.get((it["Node"], it["CheckID"], it["Status"]), it["Output"])}
+            for it in entry["Checks"]
+        ]
         yield {**entry, "Checks": own}
 
 
-def _format_check(instance: str, check: Row, passed: datetime | None, now: datetime) -> str:
+def format_check(instance: str, check: "HealthCheck", passed: datetime | None, now: datetime) -> str:
     if is_maintenance(check):
         return f"{instance} is in maintenance: {_first_line(check['Notes'])}"
     output = _first_line(check["Output"]) or f"check {check['Name']} has no output yet"

@@ -1,8 +1,12 @@
 """`/v1/agent/health/service/*`: a service's health on this node, as a status code."""
 
 from collections.abc import Iterable
+from typing import Final
+
+from weft.answers.agent import AggregatedStatus, LocalHealth
 
 from ...acl.access import Access
+from ...catalog.render import render_agent_service, render_check
 from ...catalog.tables.checks import (
     CRITICAL,
     NODE_ALIVE_ID,
@@ -16,10 +20,9 @@ from ...catalog.tables.services import Service
 from ...local_services.errors import UnknownService
 from ..http.handling import Call
 from ..http.respond import JSON_TYPE, TEXT_TYPE, Reply
-from ..http.views import Json, render_agent_service, render_check
 
-MAINTENANCE = "maintenance"
-_WORST_FIRST = (MAINTENANCE, CRITICAL, WARNING, PASSING)
+MAINTENANCE: Final = "maintenance"
+_WORST_FIRST: tuple[AggregatedStatus, ...] = (MAINTENANCE, CRITICAL, WARNING, PASSING)
 _STATUS = {PASSING: 200, WARNING: 429, CRITICAL: 503, MAINTENANCE: 503}
 
 
@@ -28,7 +31,7 @@ async def health_by_id(call: Call) -> Reply:
     try:
         row = call.parts.agent.service(service_id)
     except UnknownService:
-        nothing: Json = {"AggregatedStatus": CRITICAL, "Service": None, "Checks": []}
+        nothing: LocalHealth = {"AggregatedStatus": CRITICAL, "Service": None, "Checks": []}
         return _health_reply(call, 404, f"ServiceId {service_id} not found", nothing)
     call.caller.require_hiding_name("service", row.name, Access.READ)
     shown = _render_health(call, row)
@@ -44,7 +47,7 @@ async def health_by_name(call: Call) -> Reply:
     return _health_reply(call, _STATUS[worst], worst, shown)
 
 
-def _render_health(call: Call, row: Service) -> Json:
+def _render_health(call: Call, row: Service) -> LocalHealth:
     checks = [it for it in checks_of(call.parts.log.view(), row) if it.id != NODE_ALIVE_ID]
     latest = call.parts.runner.with_latest_output
     return {
@@ -58,7 +61,7 @@ def _check_status(row: Check) -> str:
     return MAINTENANCE if is_maintenance(row) else row.status
 
 
-def _worst_status(all_statuses: Iterable[str]) -> str:
+def _worst_status(all_statuses: Iterable[str]) -> AggregatedStatus:
     statuses = set(all_statuses)
     return next((status for status in _WORST_FIRST if status in statuses), PASSING)
 

@@ -1,12 +1,14 @@
 """`/v1/agent/*`: the services and checks of this node."""
 
 from weft import __version__
+from weft.answers.catalog import HealthCheck
 from weft.kernel.credential import secret_digest
 from weft.kernel.timestamps import rfc3339_ms
 from weft.kernel.warning_header import warning_header
 
 from ... import CONSUL_VERSION
 from ...catalog.proxy_config import parse_object
+from ...catalog.render import render_agent_service, render_check
 from ...catalog.tables.checks import PASSING, STATUSES, Check
 from ...catalog.tables.services import SERVICES, split_instance_key
 from ...changes.ignored import ignored_config
@@ -26,7 +28,6 @@ from ..http.errors import BadRequest
 from ..http.handling import Call, CallHandler
 from ..http.origin import is_plain_http
 from ..http.respond import JSON_TYPE, Reply
-from ..http.views import render_agent_service, render_check
 from ..operator.servers import own_member
 from .debug_config import debug_config
 
@@ -75,18 +76,18 @@ async def list_services(call: Call) -> Reply:
 
 
 async def list_checks(call: Call) -> Reply:
-    latest = call.parts.runner.with_latest_output
     rows = call.read_filter.filter(call.parts.agent.checks(), can_read.check)
-    shown = {row.id: render_check(latest(row)) | _last_passing_field(call, row) for row in rows}
+    shown = {row.id: _render_local_check(call, row) for row in rows}
     return call.json({key: row for key, row in shown.items() if call.matches(row)})
 
 
-def _last_passing_field(call: Call, row: Check) -> dict[str, str]:
-    """Returns the time when a failing check last passed. Weft adds this field for troubleshooting."""
+def _render_local_check(call: Call, row: Check) -> HealthCheck:
+    """Adds the time when a failing check last passed. Weft has this field for troubleshooting."""
+    shown = render_check(call.parts.runner.with_latest_output(row))
     ago_s = None if row.status == PASSING else call.parts.runner.seconds_since_pass(row)
-    if ago_s is None:
-        return {}
-    return {"LastPassing": rfc3339_ms(round((call.parts.clock.wall() - ago_s) * 1000))}
+    if ago_s is not None:
+        shown["LastPassing"] = rfc3339_ms(round((call.parts.clock.wall() - ago_s) * 1000))
+    return shown
 
 
 async def register_service(call: Call) -> Reply:

@@ -4,18 +4,21 @@
 """
 
 import hashlib
+from typing import cast
 
 import orjson
 
+from weft.answers.agent import LocalService
+
 from ...acl.access import Access
 from ...acl.caller import Caller
+from ...catalog.render import render_agent_service
 from ...catalog.tables.nodes import watch_node
 from ...local_services.errors import UnknownService
 from ..http.blocking import JITTER_DIVISOR, wait_for_change
 from ..http.errors import NotFound
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import Json, render_agent_service
 
 
 async def get_service(call: Call) -> Reply:
@@ -37,19 +40,20 @@ async def get_service(call: Call) -> Reply:
         caller = await wait_for_change(call, (watch_node(parts.agent.node.name),), index, left_s)
 
 
-def _render_service(call: Call, caller: Caller, name: str) -> Json:
+def _render_service(call: Call, caller: Caller, name: str) -> LocalService:
     try:
         row = call.parts.agent.service(name)
     except UnknownService:
         raise NotFound(f"unknown service ID: {name}") from None
     caller.require_hiding_name("service", row.name, Access.READ)
-    shown = render_agent_service(row)
+    shown = cast(LocalService, render_agent_service(row))  # its hash comes last
     # Adds the xDS port, because a service's token may not read it from `/v1/agent/self`.
     if call.query.flag("xds"):
         caller.require("service", row.connects_to or row.name, Access.WRITE)
         shown["xDS"] = {"Node": row.node, "Port": call.parts.xds_port()}
-    return shown | {"ContentHash": content_hash(shown)}
+    shown["ContentHash"] = content_hash(shown)
+    return shown
 
 
-def content_hash(shown: Json) -> str:
+def content_hash(shown: LocalService) -> str:
     return hashlib.sha256(orjson.dumps(shown, option=orjson.OPT_SORT_KEYS)).hexdigest()[:16]

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from ...catalog import case_insensitive
 from ...catalog.health import ServiceEntry, read_connect_nodes, read_service_nodes
+from ...catalog.render import render_catalog_check, render_health_entry
 from ...catalog.state import Read
 from ...catalog.tables.checks import (
     PASSING,
@@ -19,7 +20,6 @@ from ...catalog.tables.nodes import NODES, WATCH_NODES, Node
 from ..http import can_read
 from ..http.handling import ReadRequest, ReadResult, read_result
 from ..http.query import Query
-from ..http.views import render_catalog_check, render_health_entry
 from .near import sort_by_distance
 
 

@@ -5,8 +5,11 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from weft.answers.catalog import CatalogService, NodeServiceList, NodeServices
+
 from ...catalog import case_insensitive
 from ...catalog.health import ServiceEntry, read_service_nodes
+from ...catalog.render import render_catalog_service, render_node, render_service
 from ...catalog.state import Read
 from ...catalog.tables.nodes import WATCH_NODES, node_by_id, read_nodes
 from ...catalog.tables.services import WATCH_SERVICES, read_node, read_service_names, watch_service
@@ -14,7 +17,6 @@ from ...catalog.tables.virtual_addresses import virtual_address
 from ..http import can_read
 from ..http.handling import Call, ReadRequest, ReadResult, match_all, read_result
 from ..http.respond import Reply
-from ..http.views import Json, render_catalog_service, render_node, render_service
 from .health import filter_instances, has_meta, mesh_endpoints, read_instances
 from .near import sort_by_distance
 
@@ -51,14 +53,17 @@ def node_services(reading: ReadRequest) -> ReadResult:
     readable = reading.read_filter.filter(services, can_read.service)
     shown = {each.id: render_service(each, virtual(each.connects_to), peer) for each in readable}
     chosen = {key: each for key, each in shown.items() if reading.matches(each)}
-    return read_result(read, {"Node": render_node(row, peer), "Services": chosen})
+    return read_result(read, NodeServices(Node=render_node(row, peer), Services=chosen))
 
 
 def node_service_list(reading: ReadRequest) -> ReadResult:
     result = node_services(reading)
-    if result.body is None:
+    found: NodeServices | None = result.body
+    if found is None:
         return result
-    return replace(result, body={**result.body, "Services": list(result.body["Services"].values())})
+    return replace(
+        result, body=NodeServiceList(Node=found["Node"], Services=list(found["Services"].values()))
+    )
 
 
 def list_services(reading: ReadRequest) -> ReadResult:
@@ -91,6 +96,6 @@ def _render_instances(reading: ReadRequest, read: Read[tuple[ServiceEntry, ...]]
     return read_result(read, [row for row in shown if reading.matches(row)])
 
 
-def _render_instance(reading: ReadRequest, row: ServiceEntry) -> Json:
+def _render_instance(reading: ReadRequest, row: ServiceEntry) -> CatalogService:
     virtual = virtual_address(reading.state, row.service.connects_to)
     return render_catalog_service(row, virtual, reading.query.peer())

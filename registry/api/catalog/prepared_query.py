@@ -1,6 +1,11 @@
 """`/v1/query*`: prepared queries, and their execution."""
 
+from typing import Any
+
 import orjson
+
+from weft.answers import Json, omit_empty
+from weft.answers import catalog as answers
 
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
@@ -9,6 +14,7 @@ from ...acl.imports import may_read_imported
 from ...acl.secrets import HIDDEN
 from ...catalog import distance, query_rows
 from ...catalog.imported import fail_over, peer_state
+from ...catalog.render import render_health_entry
 from ...catalog.tables.prepared_queries import (
     QUERIES,
     WATCH_QUERIES,
@@ -26,7 +32,6 @@ from ..http import can_read
 from ..http.errors import BadRequest, Forbidden, NameTaken
 from ..http.handling import Call, ReadRequest, ReadResult
 from ..http.respond import Reply
-from ..http.views import Json, render_health_entry
 
 NOT_FOUND = "Query not found"
 TEMPLATE_TYPE = "name_prefix_match"
@@ -62,15 +67,18 @@ def get(reading: ReadRequest) -> ReadResult:
     return ReadResult([render_query(row)], read.index, read.keys)
 
 
-def render_query(row: PreparedQuery) -> Json:
+def render_query(row: PreparedQuery) -> answers.PreparedQuery:
     document = orjson.loads(row.definition)
-    template = {"Type": TEMPLATE_TYPE if row.template else "", "Regexp": row.regexp}
     return {
         "ID": row.id,
         "Name": row.name,
         "Session": row.session,
         "Token": HIDDEN if row.owner else "",
-        "Template": template | {"RemoveEmptyTags": bool(document.get("RemoveEmptyTags"))},
+        "Template": {
+            "Type": TEMPLATE_TYPE if row.template else "",
+            "Regexp": row.regexp,
+            "RemoveEmptyTags": bool(document.get("RemoveEmptyTags")),
+        },
         "Service": _empty_to_null(document["Service"]),
         "DNS": document["DNS"],
         "CreateIndex": row.indexes.create,
@@ -194,7 +202,7 @@ def _parse_service(fields: Fields) -> Json:
     }
 
 
-def _empty_to_null(service: Json) -> Json:
+def _empty_to_null(service: Json) -> Any:
     """Replaces empty lists and maps with None, because Consul returns null for them."""
     nested = {key: _empty_to_null(it) if key == "Failover" else it for key, it in service.items()}
     return {key: None if it in ([], {}) else it for key, it in nested.items()}
@@ -226,11 +234,10 @@ def _explain(reading: ReadRequest, name: str) -> ReadResult:
     if isinstance(rendered, ReadResult):
         return rendered
     _require_hiding_name(reading.caller, rendered.query, Access.READ)
-    explained = render_query(rendered.query) | {
-        "Service": _empty_to_null(rendered.document["Service"]),
-        "DNS": rendered.document["DNS"],
-    }
-    return ReadResult({"Query": explained}, reading.state.index_of(WATCH_QUERIES), ())
+    explained = render_query(rendered.query)
+    explained["Service"] = _empty_to_null(rendered.document["Service"])
+    explained["DNS"] = rendered.document["DNS"]
+    return ReadResult(answers.ExplainedQuery(Query=explained), reading.state.index_of(WATCH_QUERIES), ())
 
 
 def _resolve_query(reading: ReadRequest, name: str) -> Rendered | ReadResult:
@@ -245,7 +252,7 @@ def _execute(reading: ReadRequest, name: str) -> ReadResult:
     rendered = _resolve_query(reading, name)
     if isinstance(rendered, ReadResult):
         return rendered
-    selector: Json = rendered.document["Service"]
+    selector: answers.PreparedQueryService = rendered.document["Service"]
     selector["Connect"] = selector["Connect"] or reading.query.boolean("connect")
     reader = _effective_caller(reading, rendered.query)
     read_filter = reading.read_filter if reader is reading.caller else ReadFilter(reader)
@@ -262,14 +269,15 @@ def _execute(reading: ReadRequest, name: str) -> ReadResult:
     if node and can_read.node_name(reader.may, node):  # the order reveals the node's position
         ordered = distance.sort_by_distance(state, ordered, node, reading.parts.random)
     limit = reading.query.unsigned("limit") or len(ordered)
-    body = {
+    body: answers.QueryResult = {
         "Service": selector["Service"],
         "Nodes": [render_health_entry(row, state, peer) for row in ordered[:limit]],
         "DNS": rendered.document["DNS"],
-        **({"Datacenter": "", "PeerName": peer} if peer else {"Datacenter": datacenter}),
+        "Datacenter": "" if peer else datacenter,
+        "PeerName": peer,
         "Failovers": failovers,
     }
-    return ReadResult(body, reading.state.index_of(WATCH_QUERIES), ())
+    return ReadResult(omit_empty(body, "PeerName"), reading.state.index_of(WATCH_QUERIES), ())
 
 
 def _effective_caller(reading: ReadRequest, query: PreparedQuery) -> Caller:

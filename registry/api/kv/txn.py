@@ -16,6 +16,7 @@ from ...catalog.cross_table import txn
 from ...catalog.cross_table.txn import TXN_OPS_MAX
 from ...catalog.cross_table.txn import build_txn as txn_command
 from ...catalog.draft import Draft
+from ...catalog.render import render_catalog_check, render_node, render_service
 from ...catalog.rows import Indexes
 from ...catalog.schema import new_draft
 from ...catalog.state import State
@@ -31,7 +32,7 @@ from ...local_services.registrar import Registrar
 from ...local_services.service_definition import NodeRef
 from ...local_services.validation import check_node, check_rows
 from ..catalog import bodies, permission
-from ..http import can_read, views
+from ..http import can_read
 from ..http.blocking import await_consistency
 from ..http.errors import BadRequest, LimitExceeded
 from ..http.handling import Call
@@ -119,13 +120,13 @@ def _render_result(call: Call, result: pb.TxnResult) -> Json | None:
             return {"KV": keys.render_key(row)} if keep([row], keys.may_read) else None
         case "node":
             node = node_from_pb(result.node)
-            return {"Node": views.render_node(node)} if keep([node], can_read.node) else None
+            return {"Node": render_node(node)} if keep([node], can_read.node) else None
         case "service":
             service = service_from_pb(result.service)
-            return {"Service": views.render_service(service)} if keep([service], can_read.service) else None
+            return {"Service": render_service(service)} if keep([service], can_read.service) else None
         case _:
             check = check_from_pb(result.check)
-            shown = views.render_catalog_check(check, call.parts.log.view())
+            shown = render_catalog_check(check, call.parts.log.view())
             return {"Check": shown} if keep([check], can_read.check) else None
 
 

@@ -156,14 +156,7 @@ bodies:
     Token: string The token's secret.
 
 answers:
-  LocalService:
-    extends: Service
-    ContentHash: string
-    xDS?: {Node: string, Port: int}
-  LocalHealth:
-    AggregatedStatus: enum(passing,warning,critical,maintenance)
-    Service: Service|null
-    Checks: HealthCheck[]
+  LocalService: {extends: Service} # the released schema also has the fields of a request
   AgentMember:
     Name Addr: string
     Port: int

@@ -143,84 +143,11 @@ operations:
   GET /v1/internal/ui/node-summaries: {summary: List nodes in short, sees: *instances, internal: true}
 
 bodies:
-  Node:
-    ID: string A UUID.
-    Node: string The node's name.
-    Address Datacenter: string
-    PeerName: string The peer that it is imported from.
-    TaggedAddresses Meta: map<string>
-    CreateIndex ModifyIndex: int
-  TaggedAddress: {Address: string, Port: int}
-  Weights:
-    about: The instance's share of calls and DNS answers, by its health.
-    Passing Warning: int
-  NamedPort: {Name: string, Port: int, Default: bool}
-  ProxyUpstream:
-    DestinationName: string The service to call.
-    DestinationType: string Only `service`.
-    DestinationPeer Datacenter: string
-    DestinationPort: string The name of a port.
-    DestinationInstance: string Call only this instance.
-    LocalBindAddress: string A loopback address.
-    LocalBindPort: int
-    LocalBindSocketPath LocalBindSocketMode: string A Unix socket in place of the port, and its octal mode.
-    Config MeshGateway: object Stored as it is sent.
-  Proxy:
-    DestinationServiceName DestinationServiceID: string The application behind the proxy.
-    LocalServiceAddress LocalServiceSocketPath: string
-    LocalServicePort: int
-    Mode: string Empty, `direct` or `transparent`.
-    Upstreams: ProxyUpstream[]
-    Config: object Stored as it is sent.
-    MeshGateway Expose TransparentProxy MutualTLSMode EnvoyExtensions AccessLogs: any As in Consul, and stored as they are sent.
-  Instance:
-    ID: string Unique on its node. The default is the service's name.
-    Kind: string Empty, `connect-proxy`, or the kind of a gateway.
-    Tags: string[]
-    Address SocketPath: string
-    Port: int
-    Ports: NamedPort[]
-    TaggedAddresses: map<TaggedAddress>
-    Meta: map<string>
-    Weights: Weights
-    EnableTagOverride: bool Keep tags that others write to the catalog.
-    Locality: any `Region` and `Zone`.
-    Proxy: Proxy
+  Node TaggedAddress Weights NamedPort ProxyUpstream Proxy ServiceConnect Instance Probe: {}
   Service:
-    Service: string The service's name.
     Name: string In a request, the same as `Service`.
-    extends: Instance
-    Connect: {Native: bool The application speaks the mesh's TLS itself.}
-    Datacenter PeerName: string
-    CreateIndex ModifyIndex: int
-  Probe:
-    about: A check has one of `HTTP`, `TCP`, `UDP`, `GRPC`, `H2PING`, `OSService` and `TTL`.
-    HTTP: string A URL.
-    Method Body: string
-    Header: map<string[]>
-    TCP UDP H2PING: string `HOST:PORT`.
-    GRPC: string `HOST:PORT`, or `HOST:PORT/SERVICE`.
-    OSService: string A systemd unit.
-    TTL: duration|int The check turns critical without a report in this time. Answers give nanoseconds.
-    Interval Timeout: duration
-    DeregisterCriticalServiceAfter: duration At least 1m.
-    TLSServerName: string
-    TLSSkipVerify TCPUseTLS GRPCUseTLS H2PingUseTLS DisableRedirects: bool
   HealthCheck:
-    Node CheckID Name: string
     ID: string In a request, the same as `CheckID`.
-    Status: string `passing`, `warning` or `critical`.
-    Notes Output Type: string
-    Code: string The code of `Output`, if it has one.
-    Facts: map<any> The names and numbers that go with `Code`.
-    ServiceID ServiceName: string Empty for a check of the node.
-    ServiceTags: string[]
-    Interval Timeout: string
-    ExposedPort: int
-    Definition: Probe Empty unless an external monitor runs the check.
-    PeerName: string
-    LastPassing: time When a failing check last passed. Only `/v1/agent/checks` has it.
-    CreateIndex ModifyIndex: int
   CatalogRegistration:
     Node!: string
     ID Address Datacenter: string Of the node.
@@ -232,28 +159,8 @@ bodies:
   CatalogDeregistration:
     about: Without `ServiceID` and `CheckID`, the whole node goes.
     Node! ServiceID CheckID Datacenter: string
-  PreparedQuery:
-    ID Name: string
-    Session: string The query ends with this session.
-    Token: string The secret of the token that runs the query. Answers hide it.
-    Template:
-      Type: string Empty, or `name_prefix_match`.
-      Regexp: string
-      RemoveEmptyTags: bool
-    Service!:
-      Service!: string
-      OnlyPassing: bool Leave out instances with a warning.
-      Connect: bool
-      Near: string
-      Tags IgnoreCheckIDs: string[]|null
-      NodeMeta ServiceMeta: map<string>|null
-      Failover:
-        NearestN: int
-        Datacenters: string[]|null
-        Targets: QueryTarget[]|null
-    DNS: {TTL: string}
-    CreateIndex ModifyIndex: int
-  QueryTarget: {Peer Datacenter: string}
+  PreparedQuery PreparedQueryService: {Service!: ~}
+  PreparedQueryTemplate PreparedQueryServiceFailover PreparedQueryDNS QueryTarget: {}
   Coordinate:
     Vec!: number[] Eight numbers.
     Error Adjustment Height: number
@@ -265,40 +172,12 @@ answers:
     InstanceKey: string `DATACENTER/NODE/ID`.
     Secret RegistryCAPEM TrustDomain: string
     RegistryAddresses: string[]
-  NodeServices: {Node: Node, Services: map<Service>}
-  NodeServiceList:
-    Node: Node
-    Services: Service[]
-  CatalogService:
-    ID Node Address Datacenter: string Of the node.
-    TaggedAddresses NodeMeta ServiceMeta: map<string>
-    ServiceID ServiceName ServiceKind ServiceAddress ServiceSocketPath PeerName?: string
-    ServiceTags: string[]
-    ServicePort CreateIndex ModifyIndex: int
-    ServicePorts?: NamedPort[]
-    ServiceTaggedAddresses: map<TaggedAddress>
-    ServiceWeights: Weights
-    ServiceEnableTagOverride: bool
-    ServiceProxy: Proxy
-    ServiceConnect:
-      Native?: bool
-    ServiceLocality: any|null
   GatewayService:
     Gateway Service: {Name: string}
     GatewayKind Peer? Protocol? SNI? CAFile? CertFile? KeyFile?: string
     Port?: int
     Hosts?: string[]
     FromWildcard?: bool
-  ServiceEntry:
-    Node: Node
-    Service: Service
-    Checks: HealthCheck[] Those of the instance and of its node.
-  QueryResult:
-    Service Datacenter PeerName?: string
-    Nodes: ServiceEntry[] The healthy instances, shuffled or by distance.
-    DNS: {TTL: string}
-    Failovers: int The number of other clusters that were tried.
-  ExplainedQuery: {Query: PreparedQuery}
   DatacenterCoordinates:
     Datacenter AreaID: string
     Coordinates: NodeCoordinate[]
@@ -313,10 +192,6 @@ answers:
     GatewayConfig:
       AssociatedServiceCount?: int
     ConnectedWithGateway: bool
-  NodeInfo:
-    extends: Node
-    Services: Service[]
-    Checks: HealthCheck[]
   HealthCounts:
     Name?: string
     Total Passing Warning Critical: int

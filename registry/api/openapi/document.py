@@ -2,7 +2,10 @@
 
 A chapter has `title`, `about`, `parameters`, `operations` and two groups of schemas, in the types of
 `notation`. The fields of `answers` are required, and those of `bodies`, which clients also send, are
-optional. `common.yaml` has what all chapters share. An operation is named `METHOD /path/{parameter}`:
+optional. The types in `weft/answers/CHAPTER.py` are schemas too. If clients also send one, `bodies` names it,
+with the fields that only requests have and, as `Name!: ~`, those that they need. One key may name several.
+
+`common.yaml` has what all chapters share. An operation is named `METHOD /path/{parameter}`:
 
     summary, about   a title, and what else a user must know
     rights           what the handler checks itself; the route's guard adds its own right
@@ -18,21 +21,21 @@ The route adds what follows from its kind: blocking, consistency, `filter`, `pee
 """
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from importlib.resources import files
 from typing import Any
 
 import yaml
 
 from weft import __version__
+from weft.answers import Json
 from weft.kernel.codes import FACTS_HEADER, HEADER
 
 from ..http.permission import GuardKind, Label
 from ..http.respond import JSON_TYPE
 from ..http.route import Outage, Requires, Route
-from ..http.views import Json
 from ..routes import RouteTable
-from . import derived
+from . import derived, typed
 from .notation import parse_type, to_schema
 
 CHAPTERS = ("acl", "intentions", "config", "catalog", "agent", "kv", "peering", "traffic", "operator")
@@ -48,11 +51,9 @@ def document(routes: tuple[Route, ...]) -> Json:
     chapters = {name: _load_yaml(name) for name in CHAPTERS}
     schemas, paths = derived.schemas(chapters["config"]["read_only"]), dict[str, Json]()
     for tag, chapter in chapters.items():
-        for group in ("bodies", "answers"):
-            for name, declared in chapter.get(group, {}).items():
-                assert name not in schemas, f"two schemas are named {name}: rename one"
-                schemas[name] = to_schema(declared, schemas, is_required=group == "answers")
-                schemas[name] = schemas[name] | {"x-chapter": tag}
+        for name, declared, is_sent in _declarations(tag, chapter):
+            assert name not in schemas, f"two schemas are named {name}: rename one"
+            schemas[name] = to_schema(declared, schemas, is_required=not is_sent) | {"x-chapter": tag}
         parameters = common["parameters"] | chapter["parameters"]
         for key, spec in chapter["operations"].items():
             method, path = key.split()
@@ -82,6 +83,19 @@ def document(routes: tuple[Route, ...]) -> Json:
             "schemas": schemas,
         },
     }
+
+
+def _declarations(tag: str, chapter: Json) -> Iterator[tuple[str, Any, bool]]:
+    """Yields the name and the declaration of each of the chapter's schemas, and whether clients send it."""
+    bodies = {name: it for names, it in chapter.get("bodies", {}).items() for name in names.split()}
+    answers = dict(chapter.get("answers", {}))
+    for name, declared in typed.declarations(tag):
+        is_sent = name in bodies
+        yield name, declared | (bodies if is_sent else answers).pop(name, {}), is_sent
+    for name, declared in bodies.items():
+        yield name, declared, True
+    for name, declared in answers.items():
+        yield name, declared, False
 
 
 def _load_yaml(name: str) -> Any:

@@ -7,15 +7,15 @@ A type is one word, and the text after it is its description: `Link[]|null The t
     enum(a,b)                one of these strings    X|Y, X|null    either
 
 A mapping is an object, and a list with one mapping is a list of objects. A key names one field, or several
-with spaces between them. `Name?` may be absent, and `Name!` is required. The key `about` describes the
-object, and `extends` copies the fields of other objects.
+with spaces between them. `Name?` may be absent, and `Name!` is required. The type `~` only marks a field
+that the object already has. The key `about` describes the object, and `extends` copies the fields of others.
 """
 
 import re
 from collections.abc import Mapping
 from typing import Any
 
-from ..http.views import Json
+from weft.answers import Json
 
 SCHEMAS = "#/components/schemas/"
 _PLAIN: dict[str, Json] = {
@@ -66,7 +66,8 @@ def to_schema(declared: Any, known: Mapping[str, Json], *, is_required: bool) ->
     required = [name for base in bases for name in base.get("required", ())]
     for names, value in fields.items():
         for name in names.split():
-            properties[name.rstrip("?!")] = to_schema(value, known, is_required=is_required)
+            if value is not None:
+                properties[name.rstrip("?!")] = to_schema(value, known, is_required=is_required)
             if name.endswith("!") or (is_required and not name.endswith("?")):
                 required.append(name.rstrip("!"))
     return object_schema(properties, required, about)

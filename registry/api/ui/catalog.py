@@ -7,15 +7,18 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from weft.answers.catalog import NodeInfo
+
 from ...catalog import case_insensitive
 from ...catalog.health import ServiceEntry
+from ...catalog.render import render_catalog_check, render_health_entry, render_node, render_service
 from ...catalog.state import WatchKey
 from ...catalog.tables.checks import CHECKS, CRITICAL, PASSING, WARNING, Check, checks_of, worst_status
 from ...catalog.tables.nodes import NODES, WATCH_NODES, Node, watch_node
 from ...catalog.tables.services import CONNECT_PROXY, GATEWAY_KINDS, SERVICES, TERMINATING_GATEWAY, read_node
 from ...catalog.tables.virtual_addresses import virtual_address
 from ..connect import gateways
-from ..http import can_read, views
+from ..http import can_read
 from ..http.handling import ReadRequest, ReadResult, match_all, read_result
 from ..http.views import Json
 
@@ -63,7 +66,7 @@ def list_services(reading: ReadRequest) -> ReadResult:
     instances: dict[str, list[ServiceEntry]] = defaultdict(list)
     proxies: dict[str, list[ServiceEntry]] = defaultdict(list)
     for entry in (entry for it in _readable_nodes(reading) for entry in it.entries):
-        if reading.matches is match_all or reading.matches(views.render_health_entry(entry, reading.state)):
+        if reading.matches is match_all or reading.matches(render_health_entry(entry, reading.state)):
             instances[entry.service.name].append(entry)
             if entry.service.kind == CONNECT_PROXY:
                 proxies[entry.service.connects_to].append(entry)
@@ -140,12 +143,12 @@ def _read_result(reading: ReadRequest, body: object, *keys: WatchKey) -> ReadRes
     return read_result(reading.state.read(None, WATCH_NODES, *each_node, *keys), body)
 
 
-def _render_node(reading: ReadRequest, rows: _Readable) -> Json:
+def _render_node(reading: ReadRequest, rows: _Readable) -> NodeInfo:
     state, instances = reading.state, (it.service for it in rows.entries)
     return {
-        **views.render_node(rows.node),
-        "Services": [views.render_service(it, virtual_address(state, it.connects_to)) for it in instances],
-        "Checks": [views.render_catalog_check(it, state) for it in rows.checks],
+        **render_node(rows.node),
+        "Services": [render_service(it, virtual_address(state, it.connects_to)) for it in instances],
+        "Checks": [render_catalog_check(it, state) for it in rows.checks],
     }
 
 

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 from functools import lru_cache
+from typing import Final
 
 from weft.pb.catalog.v1 import command_pb2, state_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
@@ -20,7 +21,9 @@ from ..table import Table
 from .nodes import NODES, Node, watch_node
 from .services import SERVICES, SERVICES_BY_NAME, Service, health_watch_keys, watch_service
 
-PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
+PASSING: Final = "passing"
+WARNING: Final = "warning"
+CRITICAL: Final = "critical"
 STATUSES = (PASSING, WARNING, CRITICAL)
 NODE_ALIVE_ID, NODE_ALIVE_NAME = "serfHealth", "Serf Health Status"  # Consul's clients expect these names
 NODE_ALIVE_OUTPUT = "Agent alive and reachable"

@@ -8,7 +8,6 @@ from hypothesis import strategies as st
 
 from registry.agent_sync.plan import (
     Deregister,
-    Json,
     NodeState,
     Register,
     RegisterNode,
@@ -16,6 +15,7 @@ from registry.agent_sync.plan import (
     deregister_conflicts,
     plan,
 )
+from weft.answers import Json
 
 ALIVE = "serfHealth"
 NOT_OURS = frozenset((ALIVE,))

@@ -12,6 +12,8 @@ import pytest
 import schemathesis
 
 from registry.api.changes.proposal import Proposal
+from registry.api.openapi.document import CHAPTERS
+from registry.api.openapi.typed import declarations
 from registry.api.routes import ROUTES, RouteTable
 from tests.registry.access.requests import requests
 from tests.support.agents import running_agents
@@ -60,6 +62,23 @@ def test_documented_permissions_match_access_matrix():
         key: set(RIGHT.findall(it["x-rights"].partition("The token sees")[0])) for key, it in PUBLIC.items()
     }
     assert {key: (it, proven[key]) for key, it in stated.items() if it != proven[key]} == {}
+
+
+def test_requests_need_no_field_only_because_answers_always_have_it():
+    schemas = described()["components"]["schemas"]
+    sent, waiting = set(), [it.get("requestBody") for it in operations().values()]
+    while waiting:
+        names = set(re.findall(r"#/components/schemas/(\w+)", str(waiting.pop()))) - sent
+        sent |= names
+        waiting += (schemas[it] for it in names)
+    unmarked = [
+        name
+        for chapter in CHAPTERS
+        for name, fields in declarations(chapter)
+        if name in sent and (always := {it for it in fields if it != "about" and not it.endswith("?")})
+        if len(always) > 1 and always <= set(schemas[name].get("required", ()))
+    ]
+    assert not unmarked, "clients send these types: name them under `bodies` in their chapter"
 
 
 def test_released_operation_ids_are_stable():

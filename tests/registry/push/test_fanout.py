@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from registry.catalog.cross_table.registrations import deregister_services, register
-from registry.catalog.tables.checks import SERVICE_MAINTENANCE, update_check
+from registry.catalog.tables.checks import SERVICE_MAINTENANCE, CheckDefinition, update_check
 from registry.catalog.tables.credentials import mint_credential, record_leaf
 from registry.catalog.tables.intentions import set_intention
 from registry.catalog.tables.services import Upstream
@@ -104,6 +104,37 @@ def test_incremental_deltas_match_full_recompilation(world, monkeypatch, seed):
             followers.advance(world.state)
             followers.push(chance.randrange(3))
         followers.check(world.state)
+
+
+@pytest.mark.parametrize(
+    ("expression", "changed"),
+    [
+        (
+            "Service.Proxy.MeshGateway.Mode == local",
+            proxy("orders-1", "orders", "orders1", rest_json=b'{"MeshGateway":{"Mode":"local"}}'),
+        ),
+        (
+            "Service.Proxy.Upstreams.DestinationName == mail",
+            proxy("orders-1", "orders", "orders1", upstreams=UPSTREAMS[2:]),
+        ),
+        (
+            "Checks.Interval == 5s",
+            check("disk", on="orders1", definition=CheckDefinition(interval_ms=5000, tcp="10.1.0.1:80")),
+        ),
+    ],
+)
+def test_subset_is_pushed_again_when_a_field_of_its_filter_changes(world, expression, changed):
+    put(world, "service-resolver", "orders", Subsets={"x": {"Filter": expression}}, DefaultSubset="x")
+    followers = Followers(world.state, Settings(True))
+    web = followers.add("dc1/n1/web-1", NEW)
+
+    def pushed():
+        followers.check(world.state)
+        return [it.service_id for each in followers.held[web].values() for it in each.endpoints.endpoints]
+
+    assert pushed() == []
+    world.register(changed, on="orders1")
+    assert pushed() == ["orders-1"]
 
 
 def test_health_change_and_stop_send_small_deltas_without_recompiling(world):

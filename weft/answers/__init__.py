@@ -1,0 +1,45 @@
+"""Sans-IO. The answers of the HTTP API as `TypedDict`s, in one module for each chapter of its description.
+
+The servers' renderers return these types, the command line reads them, and both the fields of filters and the
+schemas of OpenAPI follow from them. Nothing checks them at run time.
+
+- A class's name, its docstring and the text in `Annotated[str, "A UUID."]` go into the OpenAPI document.
+- A field is `NotRequired` if an answer may lack it, even if only an older release's does. Read it with `get`.
+
+The modules import no library. Supervisors and sidecars load none of them.
+"""
+
+from collections.abc import Mapping
+from typing import Annotated, Any, NamedTuple, TypeVar
+
+Json = dict[str, Any]
+"""An object without a type: a request, a part that is stored as it is sent, or another program's document."""
+
+
+class Schema(NamedTuple):
+    """Gives a field another type in OpenAPI than its annotation has, in the notation of the YAML files."""
+
+    word: str
+
+
+class Selectors(NamedTuple):
+    """Names the texts that filters can select inside a field, in place of those that its type has."""
+
+    names: tuple[str, ...]
+
+
+NOT_SELECTABLE = Selectors(())
+
+Base64 = Annotated[str, Schema("base64")]
+Duration = Annotated[str, Schema("duration")]
+Time = Annotated[str, Schema("time")]
+
+_Answer = TypeVar("_Answer", bound=Mapping[str, object])
+
+
+def omit_empty(answer: _Answer, *keys: str) -> _Answer:
+    """Deletes those of `keys` whose values are empty, zero or false, as Go's `omitempty` does."""
+    for key in keys:
+        if not answer[key]:
+            del answer[key]  # type: ignore[attr-defined]  # a TypedDict is a dict
+    return answer

@@ -1,0 +1,23 @@
+"""An agent's views of its own service instances."""
+
+from typing import Literal, NotRequired, TypedDict
+
+from .catalog import HealthCheck, Service
+
+AggregatedStatus = Literal["passing", "warning", "critical", "maintenance"]
+
+
+class LocalServiceXDS(TypedDict):
+    Node: str
+    Port: int
+
+
+class LocalService(Service):
+    ContentHash: str
+    xDS: NotRequired[LocalServiceXDS]
+
+
+class LocalHealth(TypedDict):
+    AggregatedStatus: AggregatedStatus
+    Service: Service | None
+    Checks: list[HealthCheck]
