@@ -13,7 +13,7 @@ from tests.support.processes import Child
 from tests.support.waiting import eventually
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import Unavailable
-from weft.kernel.readiness import APP_FROZEN, healthy_marker
+from weft.kernel.readiness import APP_FROZEN, healthy_marker, not_ready_fields
 from weft_cli.client.api import ApiClient
 from weft_cli.supervisor import drain, process_tree, sidecar_process, supervisor, tether
 from weft_cli.supervisor.application_check import Checks, HealthResult
@@ -24,7 +24,7 @@ PLAN = supervisor.SupervisorSettings((), None, {}, 30.0, None, None, Checks(), l
 
 async def test_sidecar_is_polled_only_while_health_marker_is_missing(tmp_path, monkeypatch):
     asked, tasks, well = [], Tasks(), healthy_marker(tmp_path / "ready")
-    frozen = {"reason": APP_FROZEN, "registry_connected": True}
+    frozen = {**not_ready_fields(APP_FROZEN), "registry_connected": True}
     monkeypatch.setattr(sidecar_process, "get_admin_json", lambda *_: asked.append(1) or frozen)
     registration = Registration(ApiClient("127.0.0.1:1"), Instance("web", "web-1", port=1))
     running = supervisor.InstanceSupervisor(registration, PLAN)
