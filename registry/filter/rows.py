@@ -1,6 +1,6 @@
 """The filterable fields of the HTTP API's lists, by their JSON names."""
 
-from weft.answers import catalog
+from weft.answers import catalog, intentions
 
 from .fields import TEXT_MAP, Struct, fields_of, struct
 
@@ -17,12 +17,7 @@ HEALTH_ENTRY = Struct(
     fields_of(catalog.ServiceEntry).fields, aliases={("Service", "Datacenter"): ("Node", "Datacenter")}
 )
 
-INTENTION = struct(
-    text="ID Description SourceNS SourceName SourcePartition SourcePeer SourceSamenessGroup "
-    "DestinationNS DestinationName DestinationPartition SourceType Action CreatedAt UpdatedAt",
-    number=f"Precedence {_INDEXES}",
-    Meta=TEXT_MAP,
-)
+INTENTION = fields_of(intentions.Intention)
 
 CONFIG_ENTRY = struct(text="Kind Name Namespace Partition", number=_INDEXES, Meta=TEXT_MAP)
 

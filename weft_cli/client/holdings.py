@@ -1,15 +1,15 @@
 """Asks one cluster what a person or a token holds there."""
 
-from typing import Any, NamedTuple
+from typing import NamedTuple, NotRequired
 
 import click
 
+from weft.answers.acl import HeldToken, Holdings, RoleSharing, Token
 from weft.kernel.errors import Unavailable
 from weft.kernel.peers import split_qualified
 
 from .api import ApiClient, ApiError
 
-Row = dict[str, Any]
 PATH = "/v1/acl/holdings"
 FORBIDDEN, NOT_FOUND = 403, 404
 
@@ -29,6 +29,13 @@ class Holder(NamedTuple):
         return {name: value for name, value in self._asdict().items() if value is not None}
 
 
+class Survey(Holdings):
+    """The answer of PATH, or what an older server tells in its place."""
+
+    IsPartial: NotRequired[bool]  # an older server: only the tokens and the peers are known
+    Guessed: NotRequired[list[str]]  # the ids of the listed tokens that may never have existed
+
+
 def parse_holder(accessor: str | None, subject: str | None, issuer: str | None) -> Holder:
     """Raises click's UsageError."""
     if bool(accessor) == ((subject, issuer) != (None, None)):
@@ -38,7 +45,7 @@ def parse_holder(accessor: str | None, subject: str | None, issuer: str | None) 
     return Holder(accessor or None, subject, issuer)
 
 
-def require_one_issuer(tokens: list[Row]) -> None:
+def require_one_issuer(tokens: list[HeldToken]) -> None:
     """Two issuers may have given one subject to different people. Raises click's UsageError."""
     if len(issuers := sorted({it["Login"]["Issuer"] for it in tokens})) > 1:
         raise click.UsageError(
@@ -46,22 +53,24 @@ def require_one_issuer(tokens: list[Row]) -> None:
         )
 
 
-def fetch_holdings(api: ApiClient, holder: Holder) -> Row:
-    """Returns the answer of PATH. For an older server, it has `IsPartial`, and only tokens and peers.
-
-    Raises ApiError, and Unavailable if the server cannot select by subject.
-    """
+def fetch_holdings(api: ApiClient, holder: Holder) -> Survey:
+    """Raises ApiError, and Unavailable if the server cannot select by subject."""
     try:
-        return dict(api.get(PATH, consistent="", **holder.query))
+        survey: Survey = api.get(PATH, consistent="", **holder.query)
+        return survey
     except ApiError as error:
         if error.status != NOT_FOUND:
             raise
-    tokens = list_logins(api, holder) if holder.subject else _read_token(api, str(holder.accessor))
+    if holder.subject:
+        tokens = list(map(_as_held, list_logins(api, holder)))
+    else:
+        tokens = _read_token(api, str(holder.accessor))
     return {
         "IsPartial": True,
+        "Guessed": [it["AccessorID"] for it in tokens if holder.accessor and "Ended" in it],
         "TrustDomain": api.get("/v1/connect/ca/roots")["TrustDomain"],
         "Datacenter": "",
-        "Tokens": [it | {"Credentials": [], "Sessions": [], "ReadsSecrets": False} for it in tokens],
+        "Tokens": tokens,
         "Made": [],
         "Unrecorded": {},
         "AuthMethods": [],
@@ -73,19 +82,38 @@ def fetch_holdings(api: ApiClient, holder: Holder) -> Row:
     }
 
 
-def list_logins(api: ApiClient, holder: Holder) -> list[Row]:
+def bare_token(accessor: str) -> HeldToken:
+    """A token of which only the id is known."""
+    return {"AccessorID": accessor, "ReadsSecrets": False, "Credentials": [], "Sessions": []}
+
+
+def _as_held(token: Token) -> HeldToken:
+    held = bare_token(token["AccessorID"])
+    if "Login" in token:
+        held["Login"] = token["Login"]
+    if "Home" in token:
+        held["Home"] = token["Home"]
+        held["Blocked"] = token["Blocked"]
+    if "Ended" in token:
+        held["Ended"] = token["Ended"]
+    return held
+
+
+def list_logins(api: ApiClient, holder: Holder) -> list[Token]:
     """Returns the person's tokens, with their secrets if the client may see them. Raises as above."""
     if _sharing_statuses(api) is None:  # such a server ignores `subject`, and would send every secret
         raise Unavailable(
             "this server does not record the subjects of logins; upgrade the servers, and find older logins "
             "with: weft acl token list"
         )
-    rows = api.get("/v1/acl/tokens", subject=str(holder.subject), consistent="", imported="", ended="")
-    logins = [it for it in rows if it.get("Login", {}).get("Subject") == holder.subject]
+    rows: list[Token] = api.get(
+        "/v1/acl/tokens", subject=str(holder.subject), consistent="", imported="", ended=""
+    )
+    logins = [it for it in rows if "Login" in it and it["Login"]["Subject"] == holder.subject]
     return [it for it in logins if holder.issuer in (None, it["Login"]["Issuer"])]
 
 
-def _sharing_statuses(api: ApiClient) -> list[Row] | None:
+def _sharing_statuses(api: ApiClient) -> list[RoleSharing] | None:
     """None for a server from before shared roles, which came in one release with the subjects of logins."""
     try:
         return list(api.get("/v1/acl/peers"))
@@ -95,16 +123,16 @@ def _sharing_statuses(api: ApiClient) -> list[Row] | None:
     return None
 
 
-def _read_token(api: ApiClient, accessor: str) -> list[Row]:
+def _read_token(api: ApiClient, accessor: str) -> list[HeldToken]:
     """An older server finds a token only by its full id, and hides whether an ended one holds anything."""
     own_id, home = split_qualified(accessor)
     homes = [] if home else [it["Peer"] for it in _sharing_statuses(api) or () if it["Import"]]
     rows = []
     for name in accessor, *(f"{own_id}@{it}" for it in homes):
         try:
-            rows.append(api.get(f"/v1/acl/token/{name}"))
+            rows.append(_as_held(api.get(f"/v1/acl/token/{name}")))
         except ApiError as error:
             if error.status != FORBIDDEN:
                 raise
-            rows.append({"AccessorID": name, "Ended": True, "IsGuess": True})
+            rows.append(bare_token(name) | {"Ended": True})
     return rows

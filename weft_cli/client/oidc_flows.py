@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import parse_qs
 
+from weft.answers.acl import OidcAuthUrl, OidcDeviceGrant, OidcMethod, Token
 from weft.kernel.errors import Unavailable, WeftError
 
 from ..views.output import say
@@ -18,7 +19,6 @@ from .oidc_listener import listen_for_callback
 BROWSER_WAIT_S = 600  # the servers accept a state for as long
 SLOW_DOWN_S = 5  # RFC 8628, section 3.5
 PROVIDER_TEXT_CHARS_MAX = 300
-Token = dict[str, Any]
 
 
 class SignInFailed(WeftError):
@@ -28,7 +28,8 @@ class SignInFailed(WeftError):
 def list_methods(api: ApiClient) -> list[str]:
     """Returns the names of the auth methods of the type `oidc`. Raises ApiError, Unavailable."""
     try:
-        return [it["Name"] for it in api.get("/v1/internal/ui/oidc-auth-methods")]
+        methods: list[OidcMethod] = api.get("/v1/internal/ui/oidc-auth-methods")
+        return [it["Name"] for it in methods]
     except ApiError as refusal:
         if refusal.status == 404:  # an older server
             return []
@@ -43,7 +44,8 @@ def code_flow(
     flow = _new_flow(method)
     with listen_for_callback(*listen) as callback:
         body = flow | {"RedirectURI": callback.uri, "Meta": meta}
-        url = _web_address(api.call("POST", "/v1/acl/oidc/auth-url", None, body)["AuthURL"])
+        begun: OidcAuthUrl = api.call("POST", "/v1/acl/oidc/auth-url", None, body)
+        url = _web_address(begun["AuthURL"])
         state = parse_qs(url.partition("?")[2].partition("#")[0])["state"][0]
         callback.expect(state)
         hint = "Sign in with your browser. If it does not open, go to:" if browser else "To sign in, open:"
@@ -70,7 +72,7 @@ def device_flow(api: ApiClient, method: str, meta: Mapping[str, str]) -> Token:
     """Signs in by a browser on any machine (RFC 8628). Raises SignInFailed, ApiError, Unavailable."""
     flow = _new_flow(method)
     try:
-        grant = api.call("POST", "/v1/acl/oidc/device-auth", None, flow | {"Meta": meta})
+        grant: OidcDeviceGrant = api.call("POST", "/v1/acl/oidc/device-auth", None, flow | {"Meta": meta})
     except ApiError as refusal:
         if refusal.status not in (400, 403):
             raise

@@ -1,11 +1,15 @@
 """Asks the registry what a token may do."""
 
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from weft.kernel.errors import WeftError
 
 from ..views.output import say
 from .api import ApiClient, ApiError
+
+if TYPE_CHECKING:
+    from weft.answers.acl import Authorization
 
 ACLS_OFF, FORBIDDEN = 401, 403
 TIMEOUT_S = 5.0
@@ -16,7 +20,8 @@ def may_write(api: ApiClient, resource: str, name: str = "") -> bool | None:
     api = api.fresh_copy(TIMEOUT_S)
     question = {"Resource": resource, "Segment": name, "Access": "write"}
     try:
-        return bool(api.call("POST", "/v1/internal/acl/authorize", None, [question])[0]["Allow"])
+        answer: Authorization = api.call("POST", "/v1/internal/acl/authorize", None, [question])[0]
+        return answer["Allow"]
     except ApiError as error:
         if error.status not in (ACLS_OFF, FORBIDDEN):
             raise

@@ -1,7 +1,6 @@
 """Finds the sidecars of an instance, and the source of an intention, in API responses."""
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from weft.kernel.peers import format_source
 
@@ -9,6 +8,7 @@ from .api import ApiClient, ApiError
 
 if TYPE_CHECKING:
     from weft.answers.catalog import Service
+    from weft.answers.intentions import Intention
 
 DRAIN_REASON = "draining"
 
@@ -31,6 +31,6 @@ def _proxy_destination(row: "Service") -> tuple[str, str]:
     return proxy.get("DestinationServiceName", ""), proxy.get("DestinationServiceID", "")
 
 
-def intention_source(row: Mapping[str, Any]) -> str:
+def intention_source(row: "Intention") -> str:
     """The source of one of the API's intentions, as the command line spells it."""
     return format_source(row["SourceName"], row.get("SourcePeer", ""), row.get("SourceSamenessGroup", ""))

@@ -2,24 +2,26 @@
 
 import time
 from collections.abc import Callable, Collection
-from typing import Any
 
 import click
 
+from weft.answers.acl import RoleSharing
 from weft.kernel.peers import HOLDING_PEERS
 
 from ..views.output import say
 from .api import ApiClient
 
 CONFIRM_S = 5.0  # a connected peer needs a round trip, and one that reconnects a second more
-Row = dict[str, Any]
 
 
-def peer_statuses(api: ApiClient) -> dict[str, Row]:
-    return {it["Peer"]: it for it in api.get("/v1/acl/peers")}
+def peer_statuses(api: ApiClient) -> dict[str, RoleSharing]:
+    statuses: list[RoleSharing] = api.get("/v1/acl/peers")
+    return {it["Peer"]: it for it in statuses}
 
 
-def await_peers(api: ApiClient, peers: Collection[str], is_done: Callable[[Row, Row], object]) -> list[str]:
+def await_peers(
+    api: ApiClient, peers: Collection[str], is_done: Callable[[RoleSharing, RoleSharing], object]
+) -> list[str]:
     """Returns the peers that are not done in time. `is_done` gets a peer's first and newest status."""
     ends = time.monotonic() + CONFIRM_S
     first = now = peer_statuses(api) if peers else {}

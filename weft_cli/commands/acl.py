@@ -6,11 +6,20 @@ from typing import Any
 import click
 from click.decorators import FC
 
+from weft.answers.acl import HeldToken, Policy, Token
 from weft.kernel import holders
 from weft.kernel.errors import Unavailable
 
 from ..client.api import ApiClient, api_list_options, api_options, errors_in_file
-from ..client.holdings import Holder, Row, fetch_holdings, list_logins, parse_holder, require_one_issuer
+from ..client.holdings import (
+    Holder,
+    Survey,
+    bare_token,
+    fetch_holdings,
+    list_logins,
+    parse_holder,
+    require_one_issuer,
+)
 from ..client.impact import yes_option
 from ..client.shared_roles import affected_peers, confirm_revocation
 from ..options.basic import description_option, read_text_or_stdin
@@ -100,7 +109,7 @@ def _subject_options(function: FC) -> FC:
     return subject(issuer(function))
 
 
-def _list_tokens(api: ApiClient, subject: str | None, issuer: str | None) -> list[Row]:
+def _list_tokens(api: ApiClient, subject: str | None, issuer: str | None) -> list[Token]:
     if (subject, issuer) == (None, None):
         return list(api.get("/v1/acl/tokens", imported=""))
     holder = parse_holder(None, subject, issuer)
@@ -108,7 +117,7 @@ def _list_tokens(api: ApiClient, subject: str | None, issuer: str | None) -> lis
     return list_logins(api, holder)
 
 
-def _warn_of_nameless_logins(holdings: Row) -> None:
+def _warn_of_nameless_logins(holdings: Survey) -> None:
     count = (
         "this server cannot count them" if holdings.get("IsPartial") else holdings["Unrecorded"].get("login")
     )
@@ -127,7 +136,11 @@ def token_list(api: ApiClient, form: str, subject: str | None, issuer: str | Non
         (
             row["AccessorID"],
             _format_login(row) or row["Description"],
-            "blocked" if row.get("Blocked") else _ENDED if "Ended" in row else format_grants(row),
+            "blocked"
+            if row.get("Blocked")
+            else _ENDED
+            if "Ended" in row
+            else format_grants(row, row["Roles"]),
         )
         for row in rows
     ]
@@ -138,9 +151,9 @@ def _no_match(subject: str | None) -> str:
     return f"no token has the subject {subject}; {survivors.SUBJECT_HINT}" if subject else "no tokens"
 
 
-def _format_login(row: dict[str, Any]) -> str:
-    login = row.get("Login", {})
-    if login.get("Subject"):
+def _format_login(row: Token) -> str:
+    login = row.get("Login")
+    if login and login["Subject"]:
         person = f"{login['Subject']} at {login['Issuer'] or row.get('AuthMethod', '-')}"
         return f"{login['Name']} ({person})" if login.get("Name") else person
     return ""
@@ -163,7 +176,7 @@ def token_read(api: ApiClient, form: str, accessor: str) -> None:
 @takes_format
 def token_update(api: ApiClient, form: str, accessor: str, description: str | None, **grants: Any) -> None:
     """Change the given fields of a token, and keep the others. Its secret and its lifetime never change."""
-    row = update(api, "token", accessor, {"Description": description}, **grants)
+    row: Token = update(api, "token", accessor, {"Description": description}, **grants)
     _show_token(form, row | {"SecretID": "<hidden>"})
 
 
@@ -251,7 +264,7 @@ def _delete_in_one_cluster(api: ApiClient, holder: Holder, form: str, *, revokes
         )
 
 
-def _warn_of_survivors(rows: list[Row], holdings: Row, selection: str) -> None:
+def _warn_of_survivors(rows: list[HeldToken], holdings: Survey, selection: str) -> None:
     remedy = f"weft acl token delete {selection} --everything"
     texts = [it.text for it in survivors.made_by_holder("", holdings)]
     if count := sum(len(it["Sessions"]) for it in rows):
@@ -300,14 +313,16 @@ def token_unblock(
     show_result(form, {"Unblocked": blocked}, *lines)
 
 
-def _select_tokens(api: ApiClient, holder: Holder) -> tuple[list[Row], Row]:
+def _select_tokens(api: ApiClient, holder: Holder) -> tuple[list[HeldToken], Survey]:
     """Returns the tokens of one person, or the named one, and their holdings. The named one may be gone."""
     holdings = fetch_holdings(api, holder)
     rows = holdings["Tokens"]
     if holder.accessor:
-        named: Row = next((it for it in rows if it["AccessorID"] == holder.accessor), {"Sessions": []})
-        known = {} if named.get("Ended") else named  # the server answers for a token that is gone
-        return [known | {"AccessorID": holder.accessor, "Sessions": named["Sessions"]}], holdings
+        bare = bare_token(holder.accessor)
+        named = next((it for it in rows if it["AccessorID"] == holder.accessor), bare)
+        if named.get("Ended"):  # the server answers for a token that is gone
+            named = bare | {"Sessions": named["Sessions"]}
+        return [named], holdings
     _warn_of_nameless_logins(holdings)
     if not rows:
         raise click.ClickException(_no_match(holder.subject))
@@ -371,7 +386,7 @@ def policy_create(
 @takes_format
 def policy_list(api: ApiClient, form: str) -> None:
     """List all policies, the built-in ones first."""
-    rows = api.get("/v1/acl/policies")
+    rows: list[Policy] = api.get("/v1/acl/policies")
     shown = [(row["Name"], row["Description"], row["ID"]) for row in rows]
     show(form, rows, ("Name", "Description", "ID"), shown, "no policies")
 
@@ -423,20 +438,21 @@ def policy_delete(api: ApiClient, form: str, name: str, yes: bool) -> None:
     delete_by_name(api, form, "policy", name, yes=yes)
 
 
-def _show_token(form: str, row: dict[str, Any]) -> None:
+def _show_token(form: str, row: Token) -> None:
     facts = [
         ("AccessorID", row["AccessorID"]),
         ("SecretID", row["SecretID"]),
         ("Description", row["Description"] or "-"),
-        ("Grants", format_grants(row)),
+        ("Grants", format_grants(row, row["Roles"])),
         ("Expires", row.get("ExpirationTime", "never")),
         *([("Login", _format_login(row))] if _format_login(row) else []),
         *sharing_rows(row),
+        *([("Blocked", "yes")] if row.get("Blocked") else []),
     ]
     show(form, row, ("Token", ""), facts)
 
 
-def _show_policy(form: str, row: dict[str, Any]) -> None:
+def _show_policy(form: str, row: Policy) -> None:
     if form == "json":
         show_result(form, row, "")
         return

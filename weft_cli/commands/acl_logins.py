@@ -1,10 +1,13 @@
 """`weft acl role`, `auth-method` and `binding-rule`: the permissions that a login grants."""
 
+from collections.abc import Sequence
 from typing import Any
 
 import click
 import orjson
 
+from weft.answers import Json
+from weft.answers.acl import AuthMethod, BindingRule, Grants, Link, Role
 from weft.kernel.text import parse_json
 
 from ..client.api import ApiClient, api_options
@@ -22,7 +25,6 @@ _locality_option = click.option(
     help="With global, a new login also works at the peers to which its role is exported.",
 )
 _display_name_option = click.option("--display-name", metavar="TEXT", help="The name that the web UI shows.")
-Row = dict[str, Any]
 
 
 @click.group()
@@ -60,7 +62,8 @@ def role_create(
         "Policies": [{"Name": policy} for policy in policies],
         "ServiceIdentities": [{"ServiceName": service} for service in services],
     }
-    _show_created(form, "role", api.call("PUT", "/v1/acl/role", None, body))
+    row: Role = api.call("PUT", "/v1/acl/role", None, body)
+    show_result(form, row, f"Created: role {row['Name']}")
 
 
 @role.command("list")
@@ -68,9 +71,9 @@ def role_create(
 @takes_format
 def role_list(api: ApiClient, form: str) -> None:
     """List all roles. The name of an imported role ends in @PEER."""
-    response: list[Row] = api.get("/v1/acl/roles", imported="")
+    response: list[Role] = api.get("/v1/acl/roles", imported="")
     rows = [
-        (row["Name"], _format_names(row.get("Policies")), row.get("Error") or row["Description"], row["ID"])
+        (row["Name"], _format_names(row["Policies"]), row.get("Error") or row["Description"], row["ID"])
         for row in response
     ]
     show(form, response, ("Name", "Policies", "Description", "ID"), rows, "no roles")
@@ -163,14 +166,15 @@ def method_create(
     description: str,
 ) -> None:
     """Create the auth method NAME."""
-    body: Row = {"Name": name, "Type": kind, "Description": description, "Config": _read_config(config)}
+    body: Json = {"Name": name, "Type": kind, "Description": description, "Config": _read_config(config)}
     if ttl:
         body["MaxTokenTTL"] = ttl
     if locality:
         body["TokenLocality"] = locality
     if display_name:
         body["DisplayName"] = display_name
-    _show_created(form, "auth method", api.write("PUT", "/v1/acl/auth-method", None, body))
+    row: AuthMethod = api.write("PUT", "/v1/acl/auth-method", None, body)
+    show_result(form, row, f"Created: auth method {row['Name']}")
 
 
 def _read_config(name: str) -> Any:
@@ -182,8 +186,8 @@ def _read_config(name: str) -> Any:
 @takes_format
 def method_list(api: ApiClient, form: str) -> None:
     """List all auth methods."""
-    response: list[Row] = api.get("/v1/acl/auth-methods")
-    rows = [(row["Name"], row["Type"], row.get("Description", "")) for row in response]
+    response: list[AuthMethod] = api.get("/v1/acl/auth-methods")
+    rows = [(row["Name"], row["Type"], row["Description"]) for row in response]
     show(form, response, ("Name", "Type", "Description"), rows, "no auth methods")
 
 
@@ -273,7 +277,8 @@ def rule_create(
         "Selector": selector,
         "Description": description,
     }
-    _show_created(form, "binding rule", api.write("PUT", "/v1/acl/binding-rule", None, body))
+    row: BindingRule = api.write("PUT", "/v1/acl/binding-rule", None, body)
+    show_result(form, row, f"Created: binding rule {row['ID']}")
 
 
 @binding_rule.command("list")
@@ -283,10 +288,9 @@ def rule_create(
 def rule_list(api: ApiClient, form: str, method: str) -> None:
     """List all binding rules."""
     query = {"authmethod": method} if method else {}
-    response: list[Row] = api.call("GET", "/v1/acl/binding-rules", query)
+    response: list[BindingRule] = api.call("GET", "/v1/acl/binding-rules", query)
     rows = [
-        (row["AuthMethod"], row["BindType"], row["BindName"], row.get("Selector", ""), row["ID"])
-        for row in response
+        (row["AuthMethod"], row["BindType"], row["BindName"], row["Selector"], row["ID"]) for row in response
     ]
     show(form, response, ("Method", "Type", "Name", "Selector", "ID"), rows, "no binding rules")
 
@@ -310,7 +314,7 @@ def rule_read(api: ApiClient, form: str, rule_id: str) -> None:
 @takes_format
 def rule_update(api: ApiClient, form: str, rule_id: str, **params: str | None) -> None:
     """Change the given fields of a binding rule, and keep the others. Existing tokens do not change."""
-    fields: Row = {name.title().replace("_", ""): value for name, value in params.items()}
+    fields: Json = {name.title().replace("_", ""): value for name, value in params.items()}
     if params["bind_type"] not in (None, "templated-policy"):
         fields["BindVars"] = {}  # only a templated policy takes BindVars
     _show_fields(form, "Binding rule", update(api, "binding-rule", rule_id, fields))
@@ -326,28 +330,26 @@ def rule_delete(api: ApiClient, form: str, rule_id: str) -> None:
     show_result(form, {"ID": rule_id}, f"Deleted: binding rule {rule_id}")
 
 
-def _show_created(form: str, what: str, row: Row) -> None:
-    show_result(form, row, f"Created: {what} {row.get('Name') or row.get('ID')}")
-
-
-def _show_role(form: str, row: Row) -> None:
-    facts = [(name, row[name] or "-") for name in ("Name", "ID", "Description")]
-    show(form, row, ("Role", ""), [*facts, ("Grants", format_grants(row)), *sharing_rows(row)])
+def _show_role(form: str, row: Role) -> None:
+    facts = [
+        ("Name", row["Name"]),
+        ("ID", row["ID"]),
+        ("Description", row["Description"] or "-"),
+        ("Grants", format_grants(row)),
+        *sharing_rows(row),
+        *([("Error", row["Error"])] if "Error" in row else []),
+    ]
+    show(form, row, ("Role", ""), facts)
     for text in row.get("Rules", ()) if form != "json" else ():
         show_text(text)
 
 
-def sharing_rows(row: Row) -> list[tuple[str, str]]:
-    facts = {
-        "Home": row.get("Home", ""),
-        "Shared with": ", ".join(row.get("SharedWith", ())),
-        "Blocked": "yes" if row.get("Blocked") else "",
-        "Error": row.get("Error", ""),
-    }
+def sharing_rows(row: Grants) -> list[tuple[str, str]]:
+    facts = {"Home": row.get("Home", ""), "Shared with": ", ".join(row.get("SharedWith", ()))}
     return [it for it in facts.items() if it[1]]
 
 
-def _show_fields(form: str, title: str, row: Row) -> None:
+def _show_fields(form: str, title: str, row: AuthMethod | BindingRule) -> None:
     facts = [
         (name, orjson.dumps(value).decode() if isinstance(value, dict) else value or "-")
         for name, value in row.items()
@@ -356,18 +358,18 @@ def _show_fields(form: str, title: str, row: Row) -> None:
     show(form, row, (title, ""), facts)
 
 
-def format_grants(row: Row) -> str:
-    names = [it["Name"] for it in (*row["Policies"], *row.get("Roles", ()))]
+def format_grants(row: Grants, roles: Sequence[Link] = ()) -> str:
+    names = [it["Name"] for it in (*row["Policies"], *roles)]
     for identity in row["ServiceIdentities"]:
         only = f" in {' and '.join(identity['Datacenters'])}" if identity.get("Datacenters") else ""
         names.append(f"service:{identity['ServiceName']}{only}")
-    names += [f"node:{it['NodeName']}" for it in row.get("NodeIdentities", ())]
-    names += [f"template:{it['TemplateName']}" for it in row.get("TemplatedPolicies", ())]
+    names += [f"node:{it['NodeName']}" for it in row["NodeIdentities"]]
+    names += [f"template:{it['TemplateName']}" for it in row["TemplatedPolicies"]]
     return ", ".join(names) or "-"
 
 
-def _format_names(links: list[Row] | None) -> str:
-    return ", ".join(link["Name"] for link in links or ()) or "-"
+def _format_names(links: list[Link]) -> str:
+    return ", ".join(link["Name"] for link in links) or "-"
 
 
 GROUPS = (role, auth_method, binding_rule)

@@ -1,16 +1,15 @@
 """`weft acl peer`: roles that are shared with peered clusters."""
 
 from collections.abc import Iterable
-from typing import Any
 
 import click
+
+from weft.answers.acl import Role, RoleSharing
 
 from ..client.api import ApiClient, api_options
 from ..client.shared_roles import await_peers, confirm_revocation, peer_statuses, unconfirmed_peers
 from ..views.output import say, show, show_result, takes_format
 from .acl_update import fetch_by_name
-
-Row = dict[str, Any]
 
 
 @click.group()
@@ -28,7 +27,7 @@ def peer() -> None:
 @takes_format
 def export(api: ApiClient, form: str, name: str, roles: tuple[str, ...]) -> None:
     """Export roles to PEER, together with their non-local tokens."""
-    for role in [fetch_by_name(api, "role", it) for it in roles]:
+    for role in _fetch_roles(api, roles):
         api.write("PUT", f"/v1/acl/export/{name}", {"role": role["Name"]})
     unconfirmed_peers(api, [name])
     _show_status(api, form, name, f"Exported to {name}: {', '.join(roles)}")
@@ -41,7 +40,7 @@ def export(api: ApiClient, form: str, name: str, roles: tuple[str, ...]) -> None
 @takes_format
 def unexport(api: ApiClient, form: str, name: str, roles: tuple[str, ...]) -> None:
     """Stop exporting roles to PEER, and wait until it confirms that."""
-    for role in [fetch_by_name(api, "role", it) for it in roles]:
+    for role in _fetch_roles(api, roles):
         api.write("DELETE", f"/v1/acl/export/{name}", {"role": role["Name"]})
     _show_status(api, form, name, f"No longer exported to {name}: {', '.join(roles)}")
     confirm_revocation(api, [name])
@@ -87,7 +86,11 @@ def list_all(api: ApiClient, form: str) -> None:
     _warn_of_problems(rows)
 
 
-def _summary_row(row: Row) -> tuple[object, ...]:
+def _fetch_roles(api: ApiClient, names: Iterable[str]) -> list[Role]:
+    return [fetch_by_name(api, "role", it) for it in names]
+
+
+def _summary_row(row: RoleSharing) -> tuple[object, ...]:
     head = row["Peer"], ", ".join(row["Export"]["Roles"]) or "-"
     if not (it := row["Import"]):
         return *head, *"-----"
@@ -97,12 +100,12 @@ def _summary_row(row: Row) -> tuple[object, ...]:
 
 
 def _show_status(api: ApiClient, form: str, name: str, text: str) -> None:
-    row = peer_statuses(api).get(name, {"Peer": name, "Problems": []})
-    show_result(form, row, text)
-    _warn_of_problems([row])
+    row = peer_statuses(api).get(name)
+    show_result(form, row or {"Peer": name, "Problems": []}, text)
+    _warn_of_problems([row] if row else [])
 
 
-def _warn_of_problems(rows: Iterable[Row]) -> None:
+def _warn_of_problems(rows: Iterable[RoleSharing]) -> None:
     for row in rows:
         for problem in row["Problems"]:
             say(f"warning: {row['Peer']}: {problem}", err=True)

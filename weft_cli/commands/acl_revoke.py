@@ -6,13 +6,14 @@ from dataclasses import dataclass, field
 
 import click
 
+from weft.answers.acl import HeldToken
 from weft.kernel import holders
 from weft.kernel.codes import Code
 from weft.kernel.errors import Unavailable, WeftError
 
 from ..client import cluster_store
 from ..client.api import ApiClient, ApiError
-from ..client.holdings import Holder, Row, fetch_holdings, require_one_issuer
+from ..client.holdings import Holder, Survey, fetch_holdings, require_one_issuer
 from ..client.shared_roles import affected_peers, unconfirmed_peers
 from ..views import survivors
 from ..views.output import show_result
@@ -27,8 +28,8 @@ class Revocation:
 
     api: ApiClient
     holder: Holder
-    before: Row | None = None  # None if the cluster did not answer
-    latest: Row | None = None  # None if it did not answer the last time
+    before: Survey | None = None  # None if the cluster did not answer
+    latest: Survey | None = None  # None if it did not answer the last time
     peers: set[str] = field(default_factory=set)  # those that must drop a deleted token
     ended: dict[str, list[str]] = field(
         default_factory=lambda: {"Deleted": [], "Blocked": [], "Credentials": [], "Sessions": []}
@@ -56,7 +57,7 @@ class Revocation:
                         self.api.call("PUT", f"/v1/session/destroy/{session}")
                         self.ended["Sessions"].append(session)
 
-    def _end_token(self, token: Row) -> None:
+    def _end_token(self, token: HeldToken) -> None:
         accessor, is_stored = token["AccessorID"], not token.get("Ended")
         if is_stored and "Home" in token and not token["Blocked"]:
             with _unless_gone():
@@ -81,16 +82,19 @@ class Revocation:
         yield from (Survivor(Kind.FAILED, self.name, it) for it in dict.fromkeys(self.errors))
         if self.before and self.latest:
             yield from survivors.still_held(self.name, self.latest)
-            yield from survivors.beyond_tokens(self.name, self.before, self.latest)
+            is_partial = self.latest.get("IsPartial", False)
+            yield from survivors.beyond_tokens(self.name, self.before, self.latest, is_partial=is_partial)
             if self.ended["Credentials"]:
                 yield from survivors.cut_off_peers(self.name, self.latest)
 
     @property
     def has_match(self) -> bool:
-        found = self.before and (
-            self.before["Made"] or [it for it in self.before["Tokens"] if "IsGuess" not in it]
-        )
-        return bool(found) or any(self.ended.values())
+        if any(self.ended.values()):
+            return True
+        if not self.before:
+            return False
+        tokens = {it["AccessorID"] for it in self.before["Tokens"]}.difference(self.before.get("Guessed", ()))
+        return bool(tokens or self.before["Made"])
 
     @contextmanager
     def _recording_failure(self, what: str) -> Iterator[None]:

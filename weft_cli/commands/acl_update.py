@@ -8,12 +8,15 @@ from typing import Any, NamedTuple
 import click
 from click.decorators import FC
 
+from weft.answers import Json
+from weft.answers.acl import BindingRule, Policy, Role
+
 from ..client.api import ApiClient, ApiError
 from ..client.impact import write_after_warning
 from ..client.shared_roles import affected_peers, confirm_revocation, unconfirmed_peers
 from ..views.output import say, show_result
 
-Row = dict[str, Any]
+_ID_FIELDS = {"token": "AccessorID", "auth-method": "Name"}  # the others have an `ID`
 _READ_ONLY_FIELDS = ("SecretID", "ExpirationTime")
 _VARIABLE = re.compile(r"\$\{[^}]*\}")
 
@@ -54,19 +57,19 @@ def grant_options(*names: str) -> Callable[[FC], FC]:
     return add
 
 
-def fetch_by_name(api: ApiClient, kind: str, name: str) -> Row:
+def fetch_by_name(api: ApiClient, kind: str, name: str) -> Any:
     """The policy or role with this name, or else with this id. Raises ApiError."""
     try:
-        return dict(api.get(f"/v1/acl/{kind}/name/{name}"))
+        return api.get(f"/v1/acl/{kind}/name/{name}")
     except ApiError as error:
         if error.status != 404 or not re.fullmatch(r"[0-9a-f-]{36}", name):
             raise
-    return dict(api.get(f"/v1/acl/{kind}/{name}"))
+    return api.get(f"/v1/acl/{kind}/{name}")
 
 
 def update(
     api: ApiClient, kind: str, which: str, fields: Mapping[str, object], **grants: Sequence[str]
-) -> Row:
+) -> Any:
     """Changes the object with the name or id `which`, and returns it. A field that is None keeps its value.
 
     `grants` are the values of `grant_options`. Raises UsageError, ApiError.
@@ -74,9 +77,13 @@ def update(
     changes = {name: value for name, value in fields.items() if value is not None}
     if not changes and not any(grants.values()):
         raise click.UsageError("nothing to update; specify at least one option")
+    rules: list[BindingRule] = []
     if kind in ("policy", "role"):
-        which = fetch_by_name(api, kind, which)["ID"]
-    old = api.get(f"/v1/acl/{kind}/{which}", consistent="")
+        named: Policy | Role = fetch_by_name(api, kind, which)
+        which = named["ID"]
+        if changes.get("Name") not in (None, "", named["Name"]):
+            rules = _rules_that_bind(api, kind, named["Name"])
+    old: Json = api.get(f"/v1/acl/{kind}/{which}", consistent="")  # sent back with a newer server's fields
     for name, grant in _GRANTS.items():
         replacing, added = grants.get(name, ()), grants.get(f"append_{name}", ())
         if replacing or added:
@@ -86,19 +93,18 @@ def update(
             missing = [{grant.key: it} for it in (*replacing, *added) if it not in names]
             changes[grant.field] = retained + missing
     body = {name: value for name, value in old.items() if name not in _READ_ONLY_FIELDS} | changes
-    key = old.get("AccessorID") or old.get("ID") or old["Name"]
-    rules = _rules_that_bind(api, kind, old["Name"]) if body.get("Name") != old.get("Name") else ()
-    new: Row = api.write("PUT", f"/v1/acl/{kind}/{key}", None, body)
+    key = old[_ID_FIELDS.get(kind, "ID")]
+    new = api.write("PUT", f"/v1/acl/{kind}/{key}", None, body)
     for peer in unconfirmed_peers(api, affected_peers(api)):
         say(f"warning: {peer} has not confirmed the change; see: weft acl peer list", err=True)
     for rule in rules:
-        _warn_of_lost_binding(rule, f"update {rule['ID']} --bind-name {new['Name']}")
+        _warn_of_lost_binding(rule, f"update {rule['ID']} --bind-name {changes['Name']}")
     return new
 
 
 def delete_by_name(api: ApiClient, form: str, kind: str, name: str, *, yes: bool = False) -> None:
     """Deletes the policy or role with this name or id. Raises ApiError."""
-    row = fetch_by_name(api, kind, name)
+    row: Policy | Role = fetch_by_name(api, kind, name)
     rules = _rules_that_bind(api, kind, row["Name"])
     path = f"/v1/acl/{kind}/{row['ID']}"
     if kind == "policy":
@@ -111,16 +117,15 @@ def delete_by_name(api: ApiClient, form: str, kind: str, name: str, *, yes: bool
     confirm_revocation(api, affected_peers(api))
 
 
-def _rules_that_bind(api: ApiClient, kind: str, name: str) -> list[Row]:
+def _rules_that_bind(api: ApiClient, kind: str, name: str) -> list[BindingRule]:
     """Includes the rules that reach `name` through a variable, such as team-${value.name}."""
+    rules: list[BindingRule] = api.get("/v1/acl/binding-rules")
     return [
-        it
-        for it in api.get("/v1/acl/binding-rules")
-        if it["BindType"] == kind and fnmatchcase(name, _VARIABLE.sub("*", it["BindName"]))
+        it for it in rules if it["BindType"] == kind and fnmatchcase(name, _VARIABLE.sub("*", it["BindName"]))
     ]
 
 
-def _warn_of_lost_binding(rule: Row, remedy: str) -> None:
+def _warn_of_lost_binding(rule: BindingRule, remedy: str) -> None:
     if _VARIABLE.search(rule["BindName"]):  # the remedy would also hit the rule's other logins
         text = f"may no longer get this {rule['BindType']}; see: weft acl binding-rule read {rule['ID']}"
     else:

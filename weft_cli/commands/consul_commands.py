@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from weft import __version__
+from weft.answers.acl import Policy, Role
 
 from ..client.api import ApiClient, ApiError, api_options
 from ..options.basic import description_option
@@ -175,7 +176,9 @@ def _by_id_or_name(kind: str, target: click.Command) -> click.Command:
     def named(context: click.Context, api: ApiClient, form: str, row_id: str, name: str) -> None:
         if not row_id and not name:
             raise click.UsageError("specify -id or -name")
-        name = api.get(f"/v1/acl/{kind}/{row_id}")["Name"] if row_id else name
+        if row_id:
+            row: Policy | Role = api.get(f"/v1/acl/{kind}/{row_id}")
+            name = row["Name"]
         context.invoke(target, api=api, form=form, name=name)
 
     return named

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -15,6 +15,9 @@ from ..options.redirect import validate_service_name
 from ..options.sidecar import linger_option, sidecar_options
 from ..supervisor.options import supervise
 from ..views.output import show_result, takes_format
+
+if TYPE_CHECKING:
+    from weft.answers.acl import Policy, Token
 
 INSIDE_PORT, OUTSIDE_PORT, EGRESS_PORT = 8443, 8444, 8445
 CERTIFICATE = "inline-certificate"
@@ -204,9 +207,9 @@ def token(api: ApiClient, form: str, role: str, service: str, is_api: bool, out:
     about = f"{role} gateway {service}"
     name = f"gateway-{role}-{service.replace('.', '_')}"[:_POLICY_NAME_CHARS_MAX]
     _ensure_policy(api, name, about, f'{mesh}service "{service}" {{ policy = "write" }}\n{_READS}')
-    row = api.call("PUT", "/v1/acl/token", None, {"Description": about, "Policies": [{"Name": name}]})
+    row: Token = api.call("PUT", "/v1/acl/token", None, {"Description": about, "Policies": [{"Name": name}]})
     if out is None:
-        show_result(form, {it: row[it] for it in ("AccessorID", "SecretID")}, row["SecretID"])
+        show_result(form, {"AccessorID": row["AccessorID"], "SecretID": row["SecretID"]}, row["SecretID"])
         return
     try:
         write_private(out, f"{row['SecretID']}\n".encode())
@@ -219,9 +222,12 @@ def token(api: ApiClient, form: str, role: str, service: str, is_api: bool, out:
 
 def _ensure_policy(api: ApiClient, name: str, about: str, rules: str) -> None:
     """Creates the ACL policy if it is missing. Raises UsageError if it exists with other rules."""
-    if all(it["Name"] != name for it in api.get("/v1/acl/policies")):
+    policies: list[Policy] = api.get("/v1/acl/policies")
+    if all(it["Name"] != name for it in policies):
         api.call("PUT", "/v1/acl/policy", None, {"Name": name, "Description": about, "Rules": rules})
-    elif api.get(f"/v1/acl/policy/name/{name}")["Rules"] != rules:
+        return
+    policy: Policy = api.get(f"/v1/acl/policy/name/{name}")
+    if policy["Rules"] != rules:
         raise UsageError(
             f"the policy {name} already exists with different rules; if they are right, run: "
             f"weft acl token create --policy {name}"

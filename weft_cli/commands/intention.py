@@ -3,10 +3,12 @@
 import contextlib
 import json
 import shlex
-from typing import Any
+from typing import Any, TypedDict
 
 import click
 
+from weft.answers import Json
+from weft.answers.intentions import Intention, IntentionCheck
 from weft.kernel.errors import Unavailable
 from weft.kernel.peers import format_source, qualified, split_qualified, split_source
 from weft.kernel.ports import ANY_PORT, is_port_name, split_port
@@ -35,6 +37,13 @@ _port_option = click.option(
     metavar="PORT",
     help="Allow only this named port. With --deny, deny it and allow all others. May be repeated.",
 )
+
+
+class _Rule(TypedDict, total=False):
+    """What an intention decides. It has one of the two."""
+
+    Action: str
+    Permissions: list[Json]
 
 
 @click.group(commands=intention_learn.COMMANDS)
@@ -81,10 +90,10 @@ def create(
         raise click.ClickException(
             f"an intention {source} => {destination} exists: add --replace, or use: weft intention update"
         )
-    body = rule | {"Description": description}
-    fields = ("Action", "Permissions", "Description", "Meta", *rule)
-    is_same = old and all((old.get(it) or None) == (body.get(it) or None) for it in fields)
+    old_rule = _rule_of(old) if old else _Rule()
+    is_same = old and old_rule == rule and old["Description"] == description and not old["Meta"]
     if not is_same:
+        body = {**rule, "Description": description}
         api.write("PUT", EXACT, {"source": source, "destination": destination} | note_query(note), body)
     warn_unknown_services(api, source, destination, only_near=True)
     if group := split_source(source)[2]:
@@ -94,11 +103,11 @@ def create(
     show_result(form, document, f"Created: {source} => {destination} ({_format_action(rule)})")
     if is_same:
         say(UNCHANGED, err=form == "json")
-    if old and _format_action(old) != _format_action(rule):
-        say(f"note: the replaced intention's action was: {_format_action(old)}", err=True)
+    if old and _format_action(old_rule) != _format_action(rule):
+        say(f"note: the replaced intention's action was: {_format_action(old_rule)}", err=True)
     if old and old["Description"] and not description:
         say(f"warning: this removed the description {old['Description']!r}", err=True)
-    _warn_of_lost_permissions(old or {}, rule)
+    _warn_of_lost_permissions(old_rule, rule)
 
 
 @command.command()
@@ -132,21 +141,23 @@ def update(
     if not (allow or deny) and description is None:
         raise click.UsageError("nothing to update; specify at least one option")
     old = _require_intention(api, source, destination, consistent="")
-    kept = {"Description": old["Description"] if description is None else description, "Meta": old["Meta"]}
+    description = old["Description"] if description is None else description
+    kept = {"Description": description, "Meta": old["Meta"]}
+    old_rule = _rule_of(old)
     if allow or deny:
         rule = _build_rule(destination, "allow" if allow else "deny", ports)
         query = {"source": source, "destination": destination} | note_query(note)
-        api.write("PUT", EXACT, query, rule | kept)
+        api.write("PUT", EXACT, query, {**rule, **kept})
     else:
-        old = rule = _update_description(api, old, kept["Description"], note)
+        old_rule = rule = _update_description(api, old, description, note)
     _warn_of_unchecked_ports(api, destination, ports)
-    was = "" if _format_action(old) == _format_action(rule) else f"; was {_format_action(old)}"
+    was = "" if _format_action(old_rule) == _format_action(rule) else f"; was {_format_action(old_rule)}"
     document = {**_source_fields(source), "DestinationName": destination, **rule, **kept}
     show_result(form, document, f"Updated: {source} => {destination} ({_format_action(rule)}{was})")
-    _warn_of_lost_permissions(old, rule)
+    _warn_of_lost_permissions(old_rule, rule)
 
 
-def _update_description(api: ApiClient, row: dict[str, Any], description: str, note: str) -> dict[str, Any]:
+def _update_description(api: ApiClient, row: Intention, description: str, note: str) -> _Rule:
     """Changes only the description, and returns the intention's rule. It writes the destination's config
     entry, whose compare-and-set protects a denial that somebody makes meanwhile."""
     entry = api.get(f"{ENTRIES}/{row['DestinationName']}", consistent="")
@@ -155,11 +166,17 @@ def _update_description(api: ApiClient, row: dict[str, Any], description: str, n
         if source == intention_source(row):
             it["Description"] = description
             if api.write("PUT", "/v1/config", {"cas": str(entry["ModifyIndex"])} | note_query(note), entry):
-                return {key: it[key] for key in ("Action", "Permissions") if it.get(key)}
+                return (
+                    {"Permissions": it["Permissions"]} if it.get("Permissions") else {"Action": it["Action"]}
+                )
     raise click.ClickException(f"the intentions of {entry['Name']} were modified concurrently: try again")
 
 
-def _build_rule(destination: str, action: str, ports: tuple[str, ...]) -> dict[str, Any]:
+def _rule_of(row: Intention) -> _Rule:
+    return {"Permissions": row["Permissions"]} if row.get("Permissions") else {"Action": row["Action"]}
+
+
+def _build_rule(destination: str, action: str, ports: tuple[str, ...]) -> _Rule:
     if "" in ports:
         raise click.ClickException("--on-port needs the name of a port")
     if ports and destination == "*":
@@ -169,7 +186,7 @@ def _build_rule(destination: str, action: str, ports: tuple[str, ...]) -> dict[s
     return {"Permissions": permissions + others} if ports else {"Action": action}
 
 
-def _warn_of_lost_permissions(old: dict[str, Any], rule: dict[str, Any]) -> None:
+def _warn_of_lost_permissions(old: _Rule, rule: _Rule) -> None:
     for it in old.get("Permissions", ()):
         if it not in rule.get("Permissions", ()):
             say(f"warning: this removed the permission {json.dumps(it)}", err=True)
@@ -225,7 +242,7 @@ def read(api: ApiClient, form: str, source: str, destination: str) -> None:
 @takes_format
 def list_all(api: ApiClient, form: str) -> None:
     """List all intentions, highest precedence first."""
-    rows: list[dict[str, Any]] = api.get("/v1/connect/intentions")
+    rows: list[Intention] = api.get("/v1/connect/intentions")
     show(form, rows, _COLUMNS, [_table_row(row) for row in rows], "no intentions")
     with contextlib.suppress(ApiError):  # an older server does not know the kind
         for finding in check_audit_mode(api.get("/v1/config/default-intention")):
@@ -242,7 +259,9 @@ def check(context: click.Context, api: ApiClient, form: str, source: str, destin
     """Check whether SOURCE may call DESTINATION. Exit 0 if it may, and 2 if not."""
     if is_port_name(split_port(destination)[1]):
         raise click.ClickException(f"cannot check a single port; run: weft explain {source} {destination}")
-    answer = api.get("/v1/connect/intentions/check", source=source, destination=destination, guards="")
+    answer: IntentionCheck = api.get(
+        "/v1/connect/intentions/check", source=source, destination=destination, guards=""
+    )
     for text in answer.get("Notes", ()):
         say(f"note: {text}", err=True)
     if answer["Allowed"]:
@@ -262,7 +281,7 @@ def check(context: click.Context, api: ApiClient, form: str, source: str, destin
 @takes_format
 def match(api: ApiClient, form: str, service: str, by: str) -> None:
     """List the intentions that apply to calls from or to SERVICE."""
-    rows: list[dict[str, Any]] = api.get(MATCH, by=by, name=service)[service]
+    rows: list[Intention] = api.get(MATCH, by=by, name=service)[service]
     calls = f"calls {'of' if by == 'source' else 'to'} {service}"
     show(form, rows, _COLUMNS, [_table_row(row) for row in rows], f"no intentions for {calls}")
 
@@ -271,7 +290,7 @@ def _explain_denial(api: ApiClient, source: str, destination: str) -> str:
     """Returns the text that explains a denial, or just "Denied" if the token may not read intentions. The
     check endpoint has no HTTP request to evaluate, so it reports any L7 permissions as a denial."""
     try:
-        rows = api.get(MATCH, by="destination", name=destination)[destination]
+        rows: list[Intention] = api.get(MATCH, by="destination", name=destination)[destination]
         matching = {source, qualified("*", split_qualified(source)[1])}
         if any("SourceSamenessGroup" in row for row in rows):
             matching.update(map(intention_source, api.get(MATCH, by="source", name=source)[source]))
@@ -279,8 +298,8 @@ def _explain_denial(api: ApiClient, source: str, destination: str) -> str:
         if refusal.status != 403:
             raise
         return "Denied"
-    first: dict[str, Any] = next((row for row in rows if intention_source(row) in matching), {})
-    if not first.get("Permissions"):
+    first = next((row for row in rows if intention_source(row) in matching), None)
+    if not first or not first.get("Permissions"):
         return "Denied"
     for it in rows if "SourceSamenessGroup" in first else ():
         is_rival = intention_source(it) in matching and it["Precedence"] == first["Precedence"]
@@ -303,37 +322,42 @@ def _source_fields(source: str) -> dict[str, str]:
     return {name: value for name, value in fields if value}
 
 
-def _format_action(row: dict[str, Any]) -> str:
-    """An intention with permissions has no Action."""
-    permissions = row.get("Permissions") or [{}]
+def _format_action(rule: _Rule) -> str:
+    permissions = rule.get("Permissions") or [{}]
     if not all(it.keys() == {"Action", "Port"} for it in permissions):
-        return str(row.get("Action") or "by request")
+        return rule.get("Action", "by request")
     return ", ".join(
         f"{it['Action']} {'other ports' if it['Port'] == ANY_PORT else it['Port']}" for it in permissions
     )
 
 
-def _table_row(row: dict[str, Any]) -> tuple[object, ...]:
+def _table_row(row: Intention) -> tuple[object, ...]:
     source = intention_source(row)
-    return source, _format_action(row), row["DestinationName"], row["Precedence"], row["Description"]
+    return (
+        source,
+        _format_action(_rule_of(row)),
+        row["DestinationName"],
+        row["Precedence"],
+        row["Description"],
+    )
 
 
-def _require_intention(api: ApiClient, source: str, destination: str, **query: str) -> dict[str, Any]:
+def _require_intention(api: ApiClient, source: str, destination: str, **query: str) -> Intention:
     row = _find_intention(api, source, destination, **query)
     if row is None:
         raise click.ClickException(f"no intention {source} => {destination}; see: weft intention list")
     return row
 
 
-def _find_intention(api: ApiClient, source: str, destination: str, **query: str) -> dict[str, Any] | None:
-    return _get_or_none(api, EXACT, source=source, destination=destination, **query)
+def _find_intention(api: ApiClient, source: str, destination: str, **query: str) -> Intention | None:
+    row: Intention | None = _get_or_none(api, EXACT, source=source, destination=destination, **query)
+    return row
 
 
-def _get_or_none(api: ApiClient, path: str, **query: str) -> dict[str, Any] | None:
+def _get_or_none(api: ApiClient, path: str, **query: str) -> Any:
     try:
-        row: dict[str, Any] = api.get(path, **query)
+        return api.get(path, **query)
     except ApiError as refusal:
         if refusal.status == 404:
             return None
         raise
-    return row

@@ -2,9 +2,10 @@
 
 from pathlib import Path
 from shlex import quote
-from typing import Any
 
 import click
+
+from weft.answers.intentions import Intention, LearnedIntentions, Pair
 
 from ..client import name_completion
 from ..client.api import ApiClient, api_options
@@ -32,7 +33,8 @@ def audit(api: ApiClient, form: str, service: str, note: str) -> None:
     warn_unknown_services(api, service, only_near=True)
     calls = "Calls" if service == "*" else f"Calls to {service}"
     show_result(form, entry, f"{calls} without an intention now pass. To list them: weft intention learn")
-    for row in api.get("/v1/connect/intentions/match", by="destination", name=service)[service]:
+    rows: list[Intention] = api.get("/v1/connect/intentions/match", by="destination", name=service)[service]
+    for row in rows:
         if intention_source(row) == "*":
             say(f"warning: the intention * => {row['DestinationName']} still decides these calls", err=True)
 
@@ -57,7 +59,8 @@ def learn(
     --methods also narrows the intentions that exist. A caller keeps all methods if the record may lack some
     of its calls, and the output says why.
     """
-    learned = api.get("/v1/mesh/learned-intentions", service=service, **({"methods": ""} if methods else {}))
+    query = {"methods": ""} if methods else {}
+    learned: LearnedIntentions = api.get("/v1/mesh/learned-intentions", service=service, **query)
     if methods and "Methods" not in learned:
         raise click.ClickException("the servers' Weft version lacks --methods; upgrade them")
     limited = [it for it in learned.get("Methods", ()) if it["Methods"]]
@@ -69,7 +72,8 @@ def learn(
         kind, name = file.key
         if kind == "default-intention":
             return file.text.replace('"audit"', '"deny"') if file.text.count('"audit"') == 1 else None
-        callers = {it["Source"] for it in learned["Calls"] + failovers + limited if it["Destination"] == name}
+        pairs: list[Pair] = [*learned["Calls"], *failovers, *limited]
+        callers = {it["Source"] for it in pairs if it["Destination"] == name}
         entry = next(it for it in learned["Entries"] if entry_key(it) == file.key)
         local = (it for it in entry["Sources"] if not (it.get("Peer") or it.get("SamenessGroup")))
         return add_callers(file, [it for it in local if it["Name"] in callers], all_new=methods)
@@ -89,7 +93,7 @@ def learn(
     review = f"Review the files, then run: weft apply {quote(str(directory))} --strict --watch 2m"
     show_result(
         form,
-        learned | {"Files": files},
+        {**learned, "Files": files},
         *section("Calls without an intention", calls or ["none"]),
         *section("Limited to these methods", (f"{_pair(it)}: {', '.join(it['Methods'])}" for it in limited)),
         *section("Not limited to methods", (f"{_pair(it)}: {it['Obstacle']}" for it in unlimited)),
@@ -100,7 +104,7 @@ def learn(
     )
 
 
-def _pair(row: dict[str, Any]) -> str:
+def _pair(row: Pair) -> str:
     return f"{row['Source']} => {row['Destination']}"
 
 

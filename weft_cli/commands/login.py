@@ -5,6 +5,7 @@ from pathlib import Path
 
 import click
 
+from weft.answers.acl import Token
 from weft.kernel.addresses import is_loopback, split_host_port
 from weft.kernel.errors import ConfigError
 from weft.kernel.text import parse_token_text
@@ -113,15 +114,17 @@ def command(
         login_store.save_token(api.registry, token["SecretID"])
         _log_out(api, before)
     until = f", until {token['ExpirationTime']}" if token.get("ExpirationTime") else ""
-    fields = {key: token.get(key) for key in ("AccessorID", "AuthMethod", "ExpirationTime")}
+    fields = {
+        "AccessorID": token["AccessorID"],
+        "AuthMethod": token.get("AuthMethod"),
+        "ExpirationTime": token.get("ExpirationTime"),
+    }
     text = f"Logged in to {api.registry} as token {token['AccessorID']}{until}"
     show_result(form, fields | {"Registry": api.registry}, text)
     if not sink and (other := _overriding_token(asked)):
         say(f"warning: later commands still use the token of {other}; remove it to use this login", err=True)
     if api is not asked and not token.get("SharedWith"):
-        cause = (
-            "the auth method's logins are local" if token.get("Local") else "none of its roles is exported"
-        )
+        cause = "the auth method's logins are local" if token["Local"] else "none of its roles is exported"
         say(
             f"warning: this login does not work in {asked.cluster}: {cause}; see: weft acl peer --help",
             err=True,
@@ -136,13 +139,11 @@ def _overriding_token(api: ApiClient) -> str:
     return file and f"{file} in `weft cluster list`"
 
 
-def _jwt_login(
-    api: ApiClient, method: str | None, meta: dict[str, str], bearer: str | None
-) -> oidc_flows.Token:
+def _jwt_login(api: ApiClient, method: str | None, meta: dict[str, str], bearer: str | None) -> Token:
     if method is None or bearer is None:
         raise click.UsageError(f"Missing option '{'--method' if method is None else '--bearer-token-file'}'.")
     body = {"AuthMethod": method, "BearerToken": _read_bearer_token(bearer), "Meta": meta}
-    token: oidc_flows.Token = api.call("POST", "/v1/acl/login", None, body)
+    token: Token = api.call("POST", "/v1/acl/login", None, body)
     return token
 
 
@@ -153,7 +154,7 @@ def _oidc_login(
     listen: tuple[str, int] | None,
     *,
     is_device: bool,
-) -> oidc_flows.Token:
+) -> Token:
     if is_device and listen:
         raise click.UsageError("specify --device or --oidc-callback-listen-addr, not both")
     method, browser = _choose_method(oidc_flows.list_methods(api), method), find_browser()

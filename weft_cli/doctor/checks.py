@@ -5,6 +5,7 @@ from datetime import datetime, timedelta
 from shlex import quote
 from typing import TYPE_CHECKING, Any
 
+from weft.answers.intentions import Intention
 from weft.kernel.addresses import is_loopback
 from weft.kernel.check_outputs import code_of_check, is_expired
 from weft.kernel.codes import Code
@@ -330,7 +331,11 @@ def check_ignored_settings(rows: Iterable[Row]) -> Iterator[Finding]:
 
 
 def check_allowed_callers(
-    services: Iterable[str], intentions: Iterable[Row], defaults: Iterable[Row] = (), *, default_allow: bool
+    services: Iterable[str],
+    intentions: Iterable[Intention],
+    defaults: Iterable[Row] = (),
+    *,
+    default_allow: bool,
 ) -> Finding:
     """Reports services that have no allowed caller. `defaults` are the default-intention entries."""
     is_open = {it["Name"]: it["Action"] != "deny" for it in defaults}

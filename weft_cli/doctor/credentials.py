@@ -1,14 +1,15 @@
 """Sans-IO. Finds what a peer's tokens have left running here, although they no longer work."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from shlex import quote
-from typing import Any
+
+from weft.answers.acl import Holdings
 
 from .finding import Finding, format_names, note
 from .remedies import Remedies
 
 
-def check_orphans(holdings: Mapping[str, Any], remedies: Remedies) -> Iterator[Finding]:
+def check_orphans(holdings: Holdings, remedies: Remedies) -> Iterator[Finding]:
     """These are only notes, because an instance is meant to outlive the login that has registered it."""
     for token in holdings["Tokens"]:
         accessor, login = token["AccessorID"], token.get("Login")

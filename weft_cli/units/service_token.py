@@ -3,8 +3,10 @@
 import socket
 import time
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
+from weft.answers import Json
+from weft.answers.acl import Policy, Token
 from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
 
 from ..client import login_store
@@ -82,14 +84,18 @@ def _is_personal_token(api: ApiClient, service: str) -> bool:
     )
 
 
-def _create(api: ApiClient, service: str) -> Any:
-    about = {"Description": f"weft enable {service} on {socket.gethostname()}"}
+def _create(api: ApiClient, service: str) -> Token:
+    def put(grants: Json) -> Token:
+        about = {"Description": f"weft enable {service} on {socket.gethostname()}"}
+        token: Token = api.call("PUT", "/v1/acl/token", {}, about | grants)
+        return token
+
     try:
-        return api.call("PUT", "/v1/acl/token", {}, about | {"ServiceIdentities": [{"ServiceName": service}]})
+        return put({"ServiceIdentities": [{"ServiceName": service}]})
     except ApiError as error:
         if error.status != BAD_REQUEST:
             raise
-    return api.call("PUT", "/v1/acl/token", {}, about | {"Policies": [{"ID": _policy_for(api, service)}]})
+    return put({"Policies": [{"ID": _policy_for(api, service)}]})
 
 
 def _policy_for(api: ApiClient, service: str) -> str:
@@ -102,9 +108,9 @@ def _policy_for(api: ApiClient, service: str) -> str:
     name, rules = f"service-{digest}", SERVICE_RULES.replace("{name}", service)
     with suppress(ApiError):  # another instance has made it
         api.call("PUT", "/v1/acl/policy", {}, {"Name": name, "Description": service, "Rules": rules})
-    policy = api.get(f"/v1/acl/policy/name/{name}")
+    policy: Policy = api.get(f"/v1/acl/policy/name/{name}")
     if policy["Rules"] != rules:
         raise EnvironmentProblem(
             f"the policy {name} was edited; pass a token for {service} with --token-file"
         )
-    return str(policy["ID"])
+    return policy["ID"]

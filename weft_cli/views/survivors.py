@@ -2,9 +2,10 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from enum import StrEnum
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-Row = Mapping[str, Any]
+from weft.answers.acl import Holdings, MadeObject
+
 _PLURALS = {
     "login": "logins without a subject",
     "credential": "credentials",
@@ -41,7 +42,7 @@ class Survivor(NamedTuple):
     text: str
 
 
-def still_held(cluster: str, holdings: Row) -> Iterator[Survivor]:
+def still_held(cluster: str, holdings: Holdings) -> Iterator[Survivor]:
     """`holdings` are from after the revocation."""
     for token in holdings["Tokens"]:
         held = [
@@ -52,12 +53,12 @@ def still_held(cluster: str, holdings: Row) -> Iterator[Survivor]:
         yield from (Survivor(Kind.FAILED, cluster, f"{it} still works; repeat the command") for it in held)
 
 
-def made_by_holder(cluster: str, holdings: Row) -> Iterator[Survivor]:
+def made_by_holder(cluster: str, holdings: Holdings) -> Iterator[Survivor]:
     """Services may depend on these, so a revocation only names them."""
     return (Survivor(Kind.MADE, cluster, _describe_made(it)) for it in holdings["Made"])
 
 
-def _describe_made(row: Row) -> str:
+def _describe_made(row: MadeObject) -> str:
     name, about = row["ID"], f" ({row['Description']})" if row["Description"] else ""
     match row["Kind"]:
         case "token":
@@ -84,7 +85,7 @@ def _describe_made(row: Row) -> str:
     return f"{what}; to end it: weft {remedy}"
 
 
-def beyond_tokens(cluster: str, before: Row, after: Row) -> Iterator[Survivor]:
+def beyond_tokens(cluster: str, before: Holdings, after: Holdings, *, is_partial: bool) -> Iterator[Survivor]:
     """What the end of tokens, credentials and sessions does not reach in this cluster."""
     yield from made_by_holder(cluster, after)
     if any(it["ReadsSecrets"] for it in before["Tokens"]):
@@ -99,7 +100,7 @@ def beyond_tokens(cluster: str, before: Row, after: Row) -> Iterator[Survivor]:
             "at the identity provider, and wait until their last JWT has expired"
         )
         yield Survivor(Kind.LOGIN, cluster, text)
-    if after.get("IsPartial"):
+    if is_partial:
         text = (
             "this server is too old to tell of sessions, of tokens that they made, and of logins; upgrade it"
         )
@@ -109,7 +110,7 @@ def beyond_tokens(cluster: str, before: Row, after: Row) -> Iterator[Survivor]:
         yield Survivor(Kind.UNRECORDED, cluster, text)
 
 
-def unasked_peers(asked: Mapping[str, Row], silent: Sequence[str]) -> Iterator[Survivor]:
+def unasked_peers(asked: Mapping[str, Holdings], silent: Sequence[str]) -> Iterator[Survivor]:
     """Names the peers that share roles with the clusters `asked`. The `silent` ones are named as failures."""
     domains = {it["TrustDomain"] for it in asked.values()}
     names = {*asked, *(it["Datacenter"].lower() for it in asked.values())}
@@ -122,7 +123,7 @@ def unasked_peers(asked: Mapping[str, Row], silent: Sequence[str]) -> Iterator[S
                 yield Survivor(Kind.UNASKED, peer["Name"], text)
 
 
-def cut_off_peers(cluster: str, holdings: Row) -> Iterator[Survivor]:
+def cut_off_peers(cluster: str, holdings: Holdings) -> Iterator[Survivor]:
     """For a cluster that has just revoked certificates."""
     for peer in holdings["Peers"]:
         if peer["CutOff"]:

@@ -1,9 +1,11 @@
 """`/v1/acl/holdings`: what a person or a token holds in this cluster, and where else they may hold more."""
 
 from collections.abc import Collection, Iterator
+from typing import TypedDict
 
 from msgspec.structs import replace
 
+from weft.answers import acl as answers
 from weft.kernel.peers import split_qualified
 
 from ...acl.access import Access
@@ -21,9 +23,17 @@ from ...identity import holdings
 from ..http.errors import BadRequest
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import Json
 from .context import latest_state, require_acls
 from .warnings import token_peers
+
+
+class _Standing(TypedDict, total=False):
+    """The optional fields in the middle of a HeldToken."""
+
+    Login: answers.Person
+    Home: str
+    Blocked: bool
+    Ended: bool
 
 
 async def read(call: Call) -> Reply:
@@ -53,52 +63,58 @@ async def read(call: Call) -> Reply:
     else:  # nothing says where an ended token or an earlier login has been used
         holders = {it.name for it in established_peers(state) if shares_roles(state, it.name)}
         holders |= {it.peer for it in state[FORMER_EXPORTS].values()}
-    return call.json(
-        {
-            "TrustDomain": state.cluster.trust_domain if state.cluster else "",
-            "Datacenter": state.datacenter,
-            "Tokens": [_render_token(call, state, *it) for it in sorted(tokens.items())],
-            "Made": [_render_made(call, state, it) for it in made],
-            "Unrecorded": dict(+unrecorded),
-            "AuthMethods": methods,
-            "Peers": list(_render_peers(state, homes | holders)),
-        }
-    )
+    shown: answers.Holdings = {
+        "TrustDomain": state.cluster.trust_domain if state.cluster else "",
+        "Datacenter": state.datacenter,
+        "Tokens": [_render_token(call, state, *it) for it in sorted(tokens.items())],
+        "Made": [_render_made(call, state, it) for it in made],
+        "Unrecorded": dict(+unrecorded),
+        "AuthMethods": methods,
+        "Peers": list(_render_peers(state, homes | holders)),
+    }
+    return call.json(shown)
 
 
 def _visible(call: Call, name: str) -> str:
     return name if call.caller.may.allows("acl", "", Access.WRITE) else HIDDEN
 
 
-def _render_token(call: Call, state: State, accessor: str, login: Login | None) -> Json:
+def _render_token(call: Call, state: State, accessor: str, login: Login | None) -> answers.HeldToken:
     own_id, home = split_qualified(accessor)
     caller = require_acls(call).by_accessor(state, accessor)
-    exists = caller or (accessor,) in state[TOKENS] or get_imported(state, TOKEN, accessor)
+    standing: _Standing = {}
+    if login:
+        standing["Login"] = {"Issuer": login.issuer, "Subject": login.subject}
+    if home:
+        standing["Home"] = home
+        standing["Blocked"] = is_blocked(state, own_id)
+    if not (caller or (accessor,) in state[TOKENS] or get_imported(state, TOKEN, accessor)):
+        standing["Ended"] = True
     return {
         "AccessorID": accessor,
-        **({"Login": {"Issuer": login.issuer, "Subject": login.subject}} if login else {}),
-        **({"Home": home, "Blocked": is_blocked(state, own_id)} if home else {}),
-        **({} if exists else {"Ended": True}),
+        **standing,
         "ReadsSecrets": caller is not None and caller.may.allows("acl", "", Access.WRITE),
         "Credentials": [_visible(call, it) for it in obtained_by_token(state, accessor)],
         "Sessions": [_visible(call, it.id) for it in holdings.sessions_of(state, accessor)],
     }
 
 
-def _render_made(call: Call, state: State, row: makers.Maker) -> Json:
+def _render_made(call: Call, state: State, row: makers.Maker) -> answers.MadeObject:
     joined = state[JOIN_TOKENS].get((row.id,)) if row.kind == makers.JOIN_TOKEN else None
     token = state[TOKENS].get((row.id,)) if row.kind == makers.TOKEN else joined
-    is_renewal = row.kind == makers.PEERING_TOKEN and established_peer(state, row.id)
-    return {
+    shown: answers.MadeObject = {
         "Kind": row.kind,
         "ID": _visible(call, row.id),
         "Description": _visible(call, token.description if token else ""),
-        **({"UsedBy": _visible(call, joined.redeemed_by)} if joined and joined.redeemed_by else {}),
-        **({"Renews": True} if is_renewal else {}),
     }
+    if joined and joined.redeemed_by:
+        shown["UsedBy"] = _visible(call, joined.redeemed_by)
+    if row.kind == makers.PEERING_TOKEN and established_peer(state, row.id):
+        shown["Renews"] = True
+    return shown
 
 
-def _render_peers(state: State, holders: Collection[str]) -> Iterator[Json]:
+def _render_peers(state: State, holders: Collection[str]) -> Iterator[answers.HoldingPeer]:
     """`holders` may include former peers."""
     for name in sorted({*(it.name for it in established_peers(state)), *holders}):
         peering = established_peer(state, name)

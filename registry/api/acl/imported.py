@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from weft.answers import acl as answers
 from weft.kernel.peers import qualified, split_qualified
 
 from ...acl.rules import to_policy_texts
@@ -15,7 +16,6 @@ from ...identity.errors import TokenUnknown
 from ...identity.imported_tokens import imported_permissions
 from ..http.errors import BadRequest
 from ..http.handling import Call
-from ..http.views import Json
 from . import views
 from .context import latest_state
 
@@ -34,25 +34,27 @@ def reject_if_imported(state: State, qualified_id: str) -> None:
         )
 
 
-def render_role(row: Imported, state: State) -> Json:
+def render_role(row: Imported, state: State) -> answers.Role:
     shared = row.role()
     role_id = qualified(row.id, row.peer)
     own = Role(role_id, qualified(shared.name, row.peer), shared.description, indexes=row.indexes)
-    error = {"Error": shared.error} if shared.error else {}
-    return views.render_role(own, state) | {"Home": row.peer, "Rules": list(shared.policies)} | error
+    shown = views.render_role(own, state) | {"Home": row.peer, "Rules": list(shared.policies)}
+    if shared.error:
+        shown["Error"] = shared.error
+    return shown
 
 
-def render_token(row: Imported, state: State, secret: str = HIDDEN) -> Json:
+def render_token(row: Imported, state: State, secret: str = HIDDEN) -> answers.Token:
     own = row.token()
-    links = [
+    links: list[answers.Link] = [
         {"ID": qualified(it.id, it.peer), "Name": qualified(it.role().name, it.peer)}
         for it in imported_roles_of(state, own)
     ]
-    more = {"Roles": links, "Home": row.peer, "Blocked": is_blocked(state, row.id)}
-    return views.render_token(own, state, secret) | more
+    shown = views.render_token(own, state, secret)
+    return {**shown, "Roles": links, "Home": row.peer, "Blocked": is_blocked(state, row.id)}
 
 
-def render_expanded(call: Call, row: Imported) -> Json:
+def expand_token(call: Call, shown: answers.Token, row: Imported) -> answers.Token:
     """Lists the rights that remain within the ceiling as ordinary policies, which agents of any version
     enforce."""
     state = latest_state(call)
@@ -63,4 +65,4 @@ def render_expanded(call: Call, row: Imported) -> Json:
             raise  # an agent would apply its default policy to a token without rules
         texts = []
     policies = [views.render_policy(Policy("", "effective-rights", rules=it)) for it in texts]
-    return views.render_expanded(row.token(), state) | {"ExpandedPolicies": policies}
+    return views.expand_token(shown, row.token(), state) | {"ExpandedPolicies": policies}

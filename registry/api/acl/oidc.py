@@ -9,6 +9,8 @@ import structlog
 from msgspec.structs import replace
 from multidict import CIMultiDict
 
+from weft.answers import acl as answers
+
 from ...catalog.tables.acl_auth_methods import AUTH_METHODS, OIDC, AuthMethod
 from ...catalog.tables.acl_tokens import Token
 from ...catalog.tables.used_sign_ins import is_used
@@ -53,7 +55,8 @@ class Completion:
 async def list_methods(call: Call) -> Reply:
     """Shows a page that has no token yet which providers it can offer."""
     rows = latest_state(call)[AUTH_METHODS].values() if call.parts.server.authenticator else ()
-    return call.json([{"Name": it.name, "DisplayName": it.display_name} for it in rows if it.type == OIDC])
+    offered = (it for it in rows if it.type == OIDC)
+    return call.json([answers.OidcMethod(Name=it.name, DisplayName=it.display_name) for it in offered])
 
 
 async def auth_url(call: Call) -> Reply:
@@ -72,7 +75,7 @@ async def auth_url(call: Call) -> Reply:
     sign_in = new_sign_in(call.parts.entropy, client_nonce, description)
     sign_in = replace(sign_in, ends_ms=ends_ms, redirect_uri=redirect_uri)
     url = oidc_messages.authorization_url(endpoints, config, sign_in, _seal(call, sign_in, method))
-    return call.json({"AuthURL": url}, _NO_STORE)
+    return call.json(answers.OidcAuthUrl(AuthURL=url), _NO_STORE)
 
 
 async def callback(call: Call) -> Reply:
@@ -94,7 +97,7 @@ async def device_auth(call: Call) -> Reply:
         grant = await providers.begin_device_flow(config, _client_secret(call, method), sign_in)
     ends_ms = call.parts.writer.now_ms() + grant.lifetime_s * 1000
     sign_in = replace(sign_in, ends_ms=ends_ms, device_code=grant.device_code)
-    shown = {
+    shown: answers.OidcDeviceGrant = {
         "State": _seal(call, sign_in, method),
         "UserCode": grant.user_code,
         "VerificationURI": grant.uri,
@@ -110,7 +113,7 @@ async def device_token(call: Call) -> Reply:
     try:
         return _token_reply(call, *await token_for_sign_in(call, call.parse_body(_parse_poll)))
     except SignInPending as pending:
-        return replace(call.json({"Status": str(pending)}), status=ACCEPTED)
+        return replace(call.json(answers.OidcPending(Status=str(pending))), status=ACCEPTED)
 
 
 async def token_for_sign_in(call: Call, asked: Completion, ttl_ms_max: int = 0) -> tuple[Token, str]:

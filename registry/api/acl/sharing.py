@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from functools import partial
 
+from weft.answers import acl as answers
 from weft.kernel.durations import format_duration
 from weft.kernel.peers import qualified, split_qualified
 from weft.kernel.timestamps import rfc3339_ms
@@ -39,7 +40,6 @@ from .. import impact
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call, Dependencies
 from ..http.respond import Reply
-from ..http.views import Json
 from . import bodies
 from .context import latest_state, not_found_error, require_acls
 
@@ -140,7 +140,7 @@ async def list_peers(call: Call) -> Reply:
     return call.json([sharing_status(call.parts, state, it) for it in established_peers(state)])
 
 
-def sharing_status(parts: Dependencies, state: State, peering: Peering) -> Json:
+def sharing_status(parts: Dependencies, state: State, peering: Peering) -> answers.RoleSharing:
     """`Problems` names no ACL object, because a reader of peerings sees it too."""
     link, consent = state[PEER_LINKS].get((peering.name,)), state[ROLE_IMPORTS].get((peering.name,))
     contact = parts.server.peer_links.peer_state(link) if link else PeerState()
@@ -148,12 +148,14 @@ def sharing_status(parts: Dependencies, state: State, peering: Peering) -> Json:
     return {
         "Peer": peering.name,
         "Export": _export_status(state, peering, contact, problems),
-        "Import": consent and _import_status(parts, state, consent, contact, problems),
+        "Import": _import_status(parts, state, consent, contact, problems) if consent else None,
         "Problems": problems,
     }
 
 
-def _export_status(state: State, peering: Peering, contact: PeerState, problems: list[str]) -> Json:
+def _export_status(
+    state: State, peering: Peering, contact: PeerState, problems: list[str]
+) -> answers.ExportedRoles:
     roles, index = exported_roles(state, peering.name), state.index_of(WATCH_ACL)
     outbox = contact.open_session.outbox if contact.open_session else None
     confirmed = index  # a peer that accepts no roles holds none
@@ -175,7 +177,7 @@ def _export_status(state: State, peering: Peering, contact: PeerState, problems:
 
 def _import_status(
     parts: Dependencies, state: State, consent: RoleImport, contact: PeerState, problems: list[str]
-) -> Json:
+) -> answers.ImportedRoles:
     peer, now_ms, until_ms = consent.peer, parts.writer.now_ms(), consent.valid_until_ms(state)
     roles = [it.role() for it in state[IMPORTED_ACL].prefix((peer, ROLE))]
     ceiling, health = ceiling_policy(state, consent), health_of(state, peer)
@@ -202,7 +204,7 @@ def _import_status(
         "Roles": sorted(qualified(it.name, peer) for it in roles),
         "Tokens": sum(1 for _ in state[IMPORTED_ACL].prefix((peer, TOKEN))),
         "Blocked": sorted({qualified(it.token, peer) for it in blocks}),
-        "Ceiling": ceiling and {"ID": ceiling.id, "Name": ceiling.name},
+        "Ceiling": {"ID": ceiling.id, "Name": ceiling.name} if ceiling else None,
         "MaxStale": format_duration(consent.max_stale_ms / 1000),
         "Synced": bool(contact.open_session and contact.open_session.has_synced_roles(state)),
         "LagSeconds": contact.age_s(parts.clock, health.fresh_ms),

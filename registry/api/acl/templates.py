@@ -2,13 +2,14 @@
 
 from functools import partial
 
+from weft.answers import acl as answers
+
 from ...acl.access import LABELLED, PLAIN, Access
 from ...acl.templates import TEMPLATES, Template
 from ...local_services.fields import Fields, decode_json, decode_object, read_strict
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import Json
 from . import views
 from .context import require_acls
 
@@ -30,7 +31,7 @@ async def preview(call: Call) -> Reply:
     template = _require_template(call)
     body = decode_object(call.body) if call.body.strip() else {}
     name = read_strict(body, "", lambda fields: fields.text("Name"))
-    shown: Json = {
+    shown: answers.Policy = {
         "ID": "",
         "Name": f"synthetic-policy-{template.name.rpartition('/')[2]}-{name}".rstrip("-"),
         "Description": f"synthetic policy generated from templated policy: {template.name}",
@@ -53,18 +54,17 @@ def _require_template(call: Call) -> Template:
 async def replication_status(call: Call) -> Reply:
     """Reports that ACL replication is off. Each datacenter has its own ACLs."""
     require_acls(call)
-    return call.json(
-        {
-            "Enabled": False,
-            "Running": False,
-            "SourceDatacenter": "",
-            "ReplicationType": "",
-            "ReplicatedIndex": 0,
-            "ReplicatedTokenIndex": 0,
-            "LastSuccess": "0001-01-01T00:00:00Z",
-            "LastError": "0001-01-01T00:00:00Z",
-        }
-    )
+    shown: answers.Replication = {
+        "Enabled": False,
+        "Running": False,
+        "SourceDatacenter": "",
+        "ReplicationType": "",
+        "ReplicatedIndex": 0,
+        "ReplicatedTokenIndex": 0,
+        "LastSuccess": "0001-01-01T00:00:00Z",
+        "LastError": "0001-01-01T00:00:00Z",
+    }
+    return call.json(shown)
 
 
 async def authorize(call: Call) -> Reply:
@@ -76,7 +76,7 @@ async def authorize(call: Call) -> Reply:
     return call.json([read_strict(it, f"[{n}]", check) for n, it in enumerate(questions)])
 
 
-def _check_permission(call: Call, fields: Fields) -> dict[str, object]:
+def _check_permission(call: Call, fields: Fields) -> answers.Authorization:
     resource, segment = fields.text("Resource"), fields.text("Segment")
     word = fields.text("Access")
     if word not in ("read", "list", "write"):

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 from ca.sealing import NONCE_BYTES
+from weft.answers import acl as answers
 from weft.kernel import holders
 
 from ...acl.access import Access
@@ -30,7 +31,6 @@ from ...local_services.fields import Fields, decode_object, read_strict
 from ..http.errors import BadRequest, Forbidden, NotFound
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import Json
 from . import bodies, imported, views
 from .context import client_secret, generate_id, latest_state, not_found_error, remove, require_acls, store
 
@@ -56,8 +56,8 @@ async def bootstrap(call: Call) -> Reply:
         if bootstrapped_at(call.parts.log.view()) not in (0, reset):  # another request came first
             raise Forbidden(str(error)) from None
         raise
-    shown = _render_token(call, row.accessor_id, secret)
-    return call.json({"ID": secret, **shown})
+    shown: answers.BootstrapToken = {"ID": secret, **_render_token(call, row.accessor_id, secret)}
+    return call.json(shown)
 
 
 def _bootstrap_reset_index(call: Call, authenticator: Authenticator) -> int:
@@ -131,7 +131,7 @@ async def read(call: Call) -> Reply:
     row = _require_token(call, call.require_name("Missing token AccessorID"))
     shown = views.render_token(row, latest_state(call), _visible_secret(call, row))
     if call.query.flag("expanded"):
-        shown |= views.render_expanded(row, latest_state(call))
+        shown = views.expand_token(shown, row, latest_state(call))
     return call.json(shown)
 
 
@@ -152,12 +152,12 @@ async def read_self(call: Call) -> Reply:
     if row is None:
         raise TokenUnknown("ACL not found")
     shown = views.render_token(row, state, secret)
-    return call.json(shown | (views.render_expanded(row, state) if call.query.flag("expanded") else {}))
+    return call.json(views.expand_token(shown, row, state) if call.query.flag("expanded") else shown)
 
 
 def _imported_token_reply(call: Call, row: Imported, secret: str) -> Reply:
     shown = imported.render_token(row, latest_state(call), secret)
-    return call.json(shown | (imported.render_expanded(call, row) if call.query.flag("expanded") else {}))
+    return call.json(imported.expand_token(call, shown, row) if call.query.flag("expanded") else shown)
 
 
 async def update(call: Call) -> Reply:
@@ -268,7 +268,7 @@ def _visible_secret(call: Call, row: Token) -> str:
     return _decrypt_secret(call, row) if may_see else HIDDEN
 
 
-def _render_token(call: Call, accessor: str, secret: str) -> Json:
+def _render_token(call: Call, accessor: str, secret: str) -> answers.Token:
     state = latest_state(call)
     row = get_token(state, accessor)
     if row is None:  # deleted concurrently

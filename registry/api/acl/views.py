@@ -2,55 +2,75 @@
 
 import base64
 import hashlib
-from typing import Any
+from collections.abc import Mapping
 
 import orjson
 
+from weft.answers import acl as answers
+from weft.answers import omit_empty
 from weft.kernel.durations import format_duration
 from weft.kernel.timestamps import rfc3339_ms
 
 from ...acl.templates import TEMPLATES, Template
-from ...catalog.rows import Indexes
 from ...catalog.state import State
 from ...catalog.tables.acl_auth_methods import AuthMethod
 from ...catalog.tables.acl_binding_rules import BindingRule
 from ...catalog.tables.acl_policies import Policy, get_policy
 from ...catalog.tables.acl_roles import Grants, Role, get_role
-from ...catalog.tables.acl_tokens import Token
+from ...catalog.tables.acl_tokens import Login, Token
 from ...catalog.tables.shared_roles import exported_to, shareable_roles
-from ..http.views import Json
+
+_UNHASHED = ("SecretID", "SharedWith", "CreateTime", "Hash", "CreateIndex", "ModifyIndex")
+_NO_LOGIN: answers.Login = {"Issuer": "", "Subject": "", "BindingRules": []}  # only holds the key's place
 
 
-def render_token(row: Token, state: State, secret: str) -> Json:
-    """Returns a token as JSON. `secret` is its SecretID, or the placeholder HIDDEN."""
-    shown: Json = {
+def render_token(row: Token, state: State, secret: str) -> answers.Token:
+    """`secret` is its SecretID, or the placeholder HIDDEN."""
+    grants = row.grants
+    shown: answers.Token = {
         "AccessorID": row.accessor_id,
         "SecretID": secret,
         "Description": row.description,
-        **_render_grants(row.grants, state),
+        "Policies": _policy_links(grants, state),
+        "Roles": [{"ID": role.id, "Name": role.name} for it in grants.roles if (role := get_role(state, it))],
+        "ServiceIdentities": _service_identities(grants),
+        "NodeIdentities": _node_identities(grants),
+        "TemplatedPolicies": _templated_policies(grants),
         "Local": row.local,
+        "AuthMethod": row.auth_method,
+        "Login": _render_login(row.login, row.login_name) if row.login else _NO_LOGIN,
+        "ExpirationTime": rfc3339_ms(row.expires_ms, row.expires_zone_s) if row.expires_ms else "",
+        "SharedWith": exported_to(state, shareable_roles(row)),
+        "CreateTime": rfc3339_ms(row.created_ms),
+        "Hash": "",
+        "CreateIndex": row.indexes.create,
+        "ModifyIndex": row.indexes.modify,
     }
-    if row.auth_method:
-        shown["AuthMethod"] = row.auth_method
-    if login := row.login:
-        shown["Login"] = {
-            "Issuer": login.issuer,
-            "Subject": login.subject,
-            **({"Name": row.login_name} if row.login_name else {}),
-            "BindingRules": list(login.binding_rules),
-        }
-    if row.expires_ms:
-        shown["ExpirationTime"] = rfc3339_ms(row.expires_ms, row.expires_zone_s)
-    content = {key: value for key, value in shown.items() if key != "SecretID"}
-    shown |= _render_shared_with(state, shareable_roles(row))
-    shown |= {"CreateTime": rfc3339_ms(row.created_ms), "Hash": _hash(content)}
-    return shown | _render_indexes(row.indexes)
+    if not row.login:
+        del shown["Login"]
+    omit_empty(shown, "AuthMethod", "ExpirationTime", "SharedWith")
+    shown["Hash"] = _hash(shown)
+    return shown
 
 
-def render_expanded(row: Token, state: State) -> Json:
+def _render_login(login: Login, name: str) -> answers.Login:
+    shown: answers.Login = {
+        "Issuer": login.issuer,
+        "Subject": login.subject,
+        "Name": name,
+        "BindingRules": list(login.binding_rules),
+    }
+    if not name:
+        del shown["Name"]
+    return shown
+
+
+def expand_token(shown: answers.Token, row: Token, state: State) -> answers.Token:
+    """Returns the rendered token with the fields of `?expanded`."""
     roles = [role for it in row.grants.roles if (role := get_role(state, it))]
     ids = dict.fromkeys((*row.grants.policies, *(it for role in roles for it in role.grants.policies)))
     return {
+        **shown,
         "ExpandedPolicies": [render_policy(linked) for it in ids if (linked := get_policy(state, it))],
         "ExpandedRoles": [render_role(role, state) for role in roles],
         "NamespaceDefaultPolicyIDs": None,
@@ -61,39 +81,48 @@ def render_expanded(row: Token, state: State) -> Json:
     }
 
 
-def render_policy(row: Policy) -> Json:
-    shown: Json = {"ID": row.id, "Name": row.name, "Description": row.description, "Rules": row.rules}
-    return shown | _common_policy_fields(row)
-
-
-def render_policy_stub(row: Policy) -> Json:
-    return {"ID": row.id, "Name": row.name, "Description": row.description} | _common_policy_fields(row)
-
-
-def _common_policy_fields(row: Policy) -> Json:
-    content = {"Name": row.name, "Description": row.description, "Rules": row.rules}
-    datacenters: Json = {"Datacenters": list(row.datacenters)} if row.datacenters else {}
-    return datacenters | {"Hash": _hash(content | datacenters), **_render_indexes(row.indexes)}
-
-
-def render_role(row: Role, state: State) -> Json:
-    shown = {
+def render_policy(row: Policy) -> answers.Policy:
+    shown: answers.Policy = {
         "ID": row.id,
         "Name": row.name,
         "Description": row.description,
-        **_render_grants(row.grants, state),
+        "Rules": row.rules,
+        "Datacenters": list(row.datacenters),
+        "Hash": "",
+        "CreateIndex": row.indexes.create,
+        "ModifyIndex": row.indexes.modify,
     }
-    del shown["Roles"]
+    omit_empty(shown, "Datacenters")
+    shown["Hash"] = _hash(shown, ("ID", *_UNHASHED))
+    return shown
+
+
+def render_policy_stub(row: Policy) -> answers.Policy:
+    shown = render_policy(row)
+    del shown["Rules"]
+    return shown
+
+
+def render_role(row: Role, state: State) -> answers.Role:
+    shown: answers.Role = {
+        "ID": row.id,
+        "Name": row.name,
+        "Description": row.description,
+        "Policies": _policy_links(row.grants, state),
+        "ServiceIdentities": _service_identities(row.grants),
+        "NodeIdentities": _node_identities(row.grants),
+        "TemplatedPolicies": _templated_policies(row.grants),
+        "Hash": "",
+        "SharedWith": exported_to(state, (row.id,)),
+        "CreateIndex": row.indexes.create,
+        "ModifyIndex": row.indexes.modify,
+    }
     shown["Hash"] = _hash(shown)
-    return shown | _render_shared_with(state, (row.id,)) | _render_indexes(row.indexes)
+    return omit_empty(shown, "SharedWith")
 
 
-def _render_shared_with(state: State, role_ids: tuple[str, ...]) -> Json:
-    return {"SharedWith": peers} if (peers := exported_to(state, role_ids)) else {}
-
-
-def render_auth_method(row: AuthMethod) -> Json:
-    shown: Json = {
+def render_auth_method(row: AuthMethod) -> answers.AuthMethod:
+    return {
         "Name": row.name,
         "Type": row.type,
         "DisplayName": row.display_name,
@@ -101,31 +130,33 @@ def render_auth_method(row: AuthMethod) -> Json:
         "MaxTokenTTL": format_duration(row.max_token_ttl_ms / 1000) if row.max_token_ttl_ms else "0s",
         "TokenLocality": row.token_locality,
         "Config": orjson.loads(row.config_json or b"{}"),
+        "CreateIndex": row.indexes.create,
+        "ModifyIndex": row.indexes.modify,
     }
-    return shown | _render_indexes(row.indexes)
 
 
-def render_method_stub(row: AuthMethod) -> Json:
+def render_method_stub(row: AuthMethod) -> answers.AuthMethod:
     shown = render_auth_method(row)
     del shown["Config"]
     return shown
 
 
-def render_binding_rule(row: BindingRule) -> Json:
-    shown: Json = {
+def render_binding_rule(row: BindingRule) -> answers.BindingRule:
+    shown: answers.BindingRule = {
         "ID": row.id,
         "Description": row.description,
         "AuthMethod": row.auth_method,
         "Selector": row.selector,
         "BindType": row.bind_type,
         "BindName": row.bind_name,
+        "BindVars": dict(row.bind_vars),
+        "CreateIndex": row.indexes.create,
+        "ModifyIndex": row.indexes.modify,
     }
-    if row.bind_vars:
-        shown["BindVars"] = dict(row.bind_vars)
-    return shown | _render_indexes(row.indexes)
+    return omit_empty(shown, "BindVars")
 
 
-def render_template(row: Template) -> Json:
+def render_template(row: Template) -> answers.PolicyTemplate:
     schema = ""
     if row.takes_name:
         schema = orjson.dumps(
@@ -144,43 +175,43 @@ def render_template(row: Template) -> Json:
     }
 
 
-def render_templates() -> Json:
+def render_templates() -> dict[str, answers.PolicyTemplate]:
     return {name: render_template(row) for name, row in TEMPLATES.items()}
 
 
-def _render_grants(row: Grants, state: State) -> Json:
-    return {
-        "Policies": [
-            {"ID": linked.id, "Name": linked.name} for it in row.policies if (linked := get_policy(state, it))
-        ],
-        "Roles": [{"ID": role.id, "Name": role.name} for it in row.roles if (role := get_role(state, it))],
-        "ServiceIdentities": [
-            {"ServiceName": it.service_name, **_render_datacenters(it.datacenters)}
-            for it in row.service_identities
-        ],
-        "NodeIdentities": [
-            {"NodeName": it.node_name, "Datacenter": it.datacenter} for it in row.node_identities
-        ],
-        "TemplatedPolicies": [
-            {
-                "TemplateName": it.template_name,
-                # Both spellings: Consul sends "name", and clients of Weft 0.1.0 read "Name".
-                **({"TemplateVariables": {"name": it.name, "Name": it.name}} if it.name else {}),
-                **_render_datacenters(it.datacenters),
-            }
-            for it in row.templated_policies
-        ],
-    }
+def _policy_links(grants: Grants, state: State) -> list[answers.Link]:
+    return [{"ID": row.id, "Name": row.name} for it in grants.policies if (row := get_policy(state, it))]
 
 
-def _render_datacenters(names: tuple[str, ...]) -> Json:
-    return {"Datacenters": list(names)} if names else {}
+def _service_identities(grants: Grants) -> list[answers.ServiceIdentity]:
+    return [
+        {"ServiceName": it.service_name, "Datacenters": list(it.datacenters)}
+        if it.datacenters
+        else {"ServiceName": it.service_name}
+        for it in grants.service_identities
+    ]
 
 
-def _render_indexes(indexes: Indexes) -> Json:
-    return {"CreateIndex": indexes.create, "ModifyIndex": indexes.modify}
+def _node_identities(grants: Grants) -> list[answers.NodeIdentity]:
+    return [{"NodeName": it.node_name, "Datacenter": it.datacenter} for it in grants.node_identities]
 
 
-def _hash(content: Any) -> str:
+def _templated_policies(grants: Grants) -> list[answers.TemplatedPolicy]:
+    rows = []
+    for policy in grants.templated_policies:
+        shown: answers.TemplatedPolicy = {"TemplateName": policy.template_name}
+        if policy.name:
+            # Both spellings: Consul sends "name", and clients of Weft 0.1.0 read "Name".
+            shown["TemplateVariables"] = {"name": policy.name, "Name": policy.name}
+        if policy.datacenters:
+            shown["Datacenters"] = list(policy.datacenters)
+        rows.append(shown)
+    return rows
+
+
+def _hash(shown: Mapping[str, object], ignored: tuple[str, ...] = _UNHASHED) -> str:
     """Returns the `Hash` field. Clients only compare hashes, so the algorithm need not be Consul's."""
+    content = dict(shown)
+    for key in ignored:
+        content.pop(key, None)
     return base64.b64encode(hashlib.blake2b(orjson.dumps(content), digest_size=32).digest()).decode()

@@ -1,5 +1,6 @@
 """`POST /v1/agent/connect/authorize`: may the holder of this certificate call this service?"""
 
+from weft.answers.intentions import ConnectionDecision
 from weft.kernel.peers import qualified
 from weft.kernel.spiffe import InvalidSpiffeId, SpiffeId
 
@@ -28,7 +29,7 @@ async def authorize(call: Call) -> Reply:
     except InvalidSpiffeId:
         raise BadRequest("ClientCertURI not a valid Connect identifier") from None
     allowed, reason = decide(call.parts.log.view(), caller, target, default_allow=call.parts.default_allow)
-    return call.json({"Authorized": allowed, "Reason": reason})
+    return call.json(ConnectionDecision(Authorized=allowed, Reason=reason))
 
 
 def _parse_request(fields: Fields) -> tuple[str, str]:

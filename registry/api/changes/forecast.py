@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator
 from functools import partial
 
+from weft.answers import intentions as answers
 from weft.kernel.change_limits import PROBLEMS_MAX
 from weft.kernel.dead_ends import describe_dead_end
 from weft.kernel.peers import split_qualified
@@ -29,6 +30,7 @@ from ..http import can_read
 from ..http.handling import Call
 from ..http.views import Json
 from ..mesh import dead_ends
+from ..mesh.intention_preview import render_effect
 from ..mesh.traffic_view import data_start_note, render_coverage
 from .methods import denial_warnings, render_matches
 from .proposal import Proposal
@@ -107,7 +109,7 @@ async def forecast(call: Call, plan: Plan, proposal: Proposal) -> Json:
     if len(others) > PROXIES_MAX:
         notes.append(f"The plan checks only {PROXIES_MAX} services with Envoy or proxyless gRPC.")
     uncut = {service for service, _ in others}
-    traffic = [_render_effect(it, cuts=it.destination not in uncut) for it in effects]
+    traffic = [_describe_effect(it, cuts=it.destination not in uncut) for it in effects]
     shown: Json = {
         "Warnings": warnings[:PROBLEMS_MAX],
         "Traffic": traffic,
@@ -176,7 +178,7 @@ def _collect_warnings(call: Call, plan: Plan, reach: Impact, recent: RecentTraff
     return [*({"Text": it} for it in texts), *(it.document for it in found)]
 
 
-def _render_effect(it: Effect, *, cuts: bool) -> Json:
+def _describe_effect(it: Effect, *, cuts: bool) -> answers.Effect:
     calls, kept = (
         f"{n:,} {noun}{'s' * (n != 1)}" if n else ""
         for n, noun in ((it.requests, "call"), (it.open, "open connection"))
@@ -189,14 +191,7 @@ def _render_effect(it: Effect, *, cuts: bool) -> Json:
         text = f"{calls or 'new calls'} {_EFFECTS[it.action]}; {kept} may stay: {NO_CUTS}"
     else:
         text = f"{' and '.join(filter(None, (calls, kept)))} {_EFFECTS[it.action]}"
-    return {
-        "Source": it.source,
-        "Destination": it.destination,
-        "Requests": it.requests,
-        "Open": it.open,
-        "Effect": it.action,
-        "Text": f"{it.source} → {it.destination}: {text}",
-    }
+    return {**render_effect(it), "Text": f"{it.source} → {it.destination}: {text}"}
 
 
 def _coverage_notes(

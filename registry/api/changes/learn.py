@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from weft.answers import intentions as answers
 from weft.kernel.peers import METHOD_REPORTS
 from weft.kernel.timestamps import rfc3339_ms
 
@@ -21,7 +22,6 @@ from ...observe.traffic import compute_in_slices
 from ..http.errors import BadRequest
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import Json
 
 
 async def get_learned_intentions(call: Call) -> Reply:
@@ -47,7 +47,9 @@ async def get_learned_intentions(call: Call) -> Reply:
     return call.json(await compute_in_slices(_build_response(call, service, sorted(silent), unreported)))
 
 
-def _build_response(call: Call, service: str, silent: list[str], unreported: set[str]) -> Steps[Json]:
+def _build_response(
+    call: Call, service: str, silent: list[str], unreported: set[str]
+) -> Steps[answers.LearnedIntentions]:
     state = call.parts.log.view()
     if not all_servers_support(state, FeatureLevel.CHANGES):
         raise BadRequest("calls are recorded only after all servers are upgraded")
@@ -60,7 +62,9 @@ def _build_response(call: Call, service: str, silent: list[str], unreported: set
     destinations = {*named, *(it for _, it in (*lesson.unseen, *lesson.grants))}
     if not all(call.caller.may.allows_intention(it, Access.READ) for it in destinations):
         raise call.caller.denied_error("intention:read", "each service")
-    entries, calls, notes = [], [], list(_coverage_notes(state, lesson, silent))
+    entries = []
+    calls: list[answers.LearnedCall] = []
+    notes = list(_coverage_notes(state, lesson, silent))
     for entry in lesson.entries:
         entries.append(to_document(entry))
         if entry.name != WILDCARD and not can_add_caller(state, entry.name):
@@ -72,16 +76,22 @@ def _build_response(call: Call, service: str, silent: list[str], unreported: set
             {"Source": it.source, "Destination": it.destination, "Audited": it.audited, "LastSeen": last}
         )
         yield
-    unused = [{"Source": it.source, "Destination": it.destination} for it in lesson.unused]
-    failovers = [{"Source": source, "Destination": destination} for source, destination in lesson.failovers]
-    shown = {"Entries": entries, "Calls": calls, "Failovers": failovers, "Unused": unused, "Notes": notes}
-    return shown | {"Methods": (yield from _render_grants(lesson))} if by_method else shown
+    shown: answers.LearnedIntentions = {
+        "Entries": entries,
+        "Calls": calls,
+        "Failovers": [{"Source": source, "Destination": target} for source, target in lesson.failovers],
+        "Unused": [{"Source": it.source, "Destination": it.destination} for it in lesson.unused],
+        "Notes": notes,
+    }
+    if by_method:
+        shown["Methods"] = yield from _render_grants(lesson)
+    return shown
 
 
-def _render_grants(lesson: LearnedIntentions) -> Steps[list[Json]]:
-    rows: list[Json] = []
+def _render_grants(lesson: LearnedIntentions) -> Steps[list[answers.LearnedMethods]]:
+    rows: list[answers.LearnedMethods] = []
     for (source, destination), it in lesson.grants.items():
-        pair = {"Source": source, "Destination": destination}
+        pair: answers.Pair = {"Source": source, "Destination": destination}
         rows.append({**pair, "Methods": list(it.methods), "Obstacle": it.obstacle})
         yield
     return rows

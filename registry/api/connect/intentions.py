@@ -4,6 +4,7 @@ import uuid
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from weft.answers import intentions as answers
 from weft.kernel.peers import format_source, split_qualified, split_source
 from weft.kernel.ports import with_port
 from weft.kernel.regex import pattern_budget
@@ -32,8 +33,8 @@ from ..http.errors import BadRequest, MissingParameter
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
 from ..http.query import Query
 from ..http.respond import Reply
-from ..http.views import Json, render_intention
 from . import warnings
+from .intention_view import render_intention
 
 NOT_FOUND = "Intention not found"
 # Body fields that the parser ignores. Clients send them back from a read, but their values come from the
@@ -130,7 +131,7 @@ def check(reading: ReadRequest) -> ReadResult:
         raise BadRequest('Invalid source-type: use "consul"')
     allow = reading.parts.default_allow
     read = matching.check(reading.state, source, destination, default_allow=allow)
-    shown: Json = {"Allowed": read.rows.allowed}
+    shown: answers.IntentionCheck = {"Allowed": read.rows.allowed}
     if not (reading.query.flag("guards") and reading.caller.may.allows_intention(destination, Access.READ)):
         return read_result(read, shown)
     if notes := list(_guard_notes(reading.state, source, destination, read.rows, allow)):

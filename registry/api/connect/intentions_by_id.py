@@ -3,6 +3,8 @@
 import uuid
 from dataclasses import replace
 
+from weft.answers.intentions import Created
+
 from ...acl.access import Access
 from ...acl.caller import Caller
 from ...catalog.state import State
@@ -17,7 +19,7 @@ from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
 from ..http.query import parse_uuid
 from ..http.respond import Reply
-from ..http.views import render_intention
+from .intention_view import render_intention
 from .intentions import NOT_FOUND, parse_service_name, read_body, remove, store
 
 
@@ -41,7 +43,7 @@ async def create(call: Call) -> Reply:
     if read_intention(call.parts.log.view(), source, destination).rows:
         raise BadRequest(f"duplicate intention found: {source} => {destination}")
     fresh = replace(row, id=str(uuid.UUID(bytes=call.parts.entropy(16), version=4)))
-    return call.json({"ID": fresh.id}, await store(call, fresh))
+    return call.json(Created(ID=fresh.id), await store(call, fresh))
 
 
 async def update(call: Call) -> Reply:
@@ -54,7 +56,7 @@ async def update(call: Call) -> Reply:
     if (source or old.source, destination or old.destination) != (old.source, old.destination):
         raise BadRequest("Cannot modify SourceName or DestinationName: delete and recreate the intention")
     updated = replace(row, source=old.source, destination=old.destination, id=old.id)
-    return call.json({"ID": old.id}, await store(call, updated))
+    return call.json(Created(ID=old.id), await store(call, updated))
 
 
 async def delete(call: Call) -> Reply:

@@ -1,5 +1,7 @@
 """`/v1/mesh/intention-preview`: what a change to an intention would have done in the last hour."""
 
+from weft.answers import intentions as answers
+
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
 from ...catalog.tables.intentions import SERVICE_INTENTIONS
@@ -52,28 +54,31 @@ async def preview(call: Call) -> Reply:
     access = await visible_findings(call, States(state, after), [(SERVICE_INTENTIONS, change.destination)])
     coverage["Notes"][:0] = (f"Warning: {it}." for it in format_findings(access, Level.WARNING))
     coverage["Notes"] += BLIND_NOTES
-    sums = {"WouldDeny": "deny", "WouldAllow": "allow", "Undecided": "permissions"}
-    return call.json(
-        {
-            **coverage,
-            "Summary": summary(visible) + f" {NO_CUTS}." * stay,
-            **{
-                key: sum(it.requests for it in visible if it.action == action) for key, action in sums.items()
-            },
-            "WouldCut": sum(it.open for it in visible),
-            "Pairs": len(visible),
-            "Edges": [
-                {
-                    "Source": it.source,
-                    "Destination": it.destination,
-                    "Requests": it.requests,
-                    "Open": it.open,
-                    "Effect": it.action,
-                }
-                for it in visible[:EDGES_MAX]
-            ],
-        }
-    )
+    shown: answers.IntentionPreview = {
+        **coverage,
+        "Summary": summary(visible) + f" {NO_CUTS}." * stay,
+        "WouldDeny": _count_requests(visible, "deny"),
+        "WouldAllow": _count_requests(visible, "allow"),
+        "Undecided": _count_requests(visible, "permissions"),
+        "WouldCut": sum(it.open for it in visible),
+        "Pairs": len(visible),
+        "Edges": list(map(render_effect, visible[:EDGES_MAX])),
+    }
+    return call.json(shown)
+
+
+def render_effect(effect: Effect) -> answers.Effect:
+    return {
+        "Source": effect.source,
+        "Destination": effect.destination,
+        "Requests": effect.requests,
+        "Open": effect.open,
+        "Effect": effect.action,
+    }
+
+
+def _count_requests(effects: list[Effect], action: str) -> int:
+    return sum(it.requests for it in effects if it.action == action)
 
 
 def _is_readable(may: Authorizer, effect: Effect) -> bool:

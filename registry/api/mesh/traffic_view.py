@@ -6,6 +6,7 @@ from functools import cache, cached_property, partial
 from operator import is_
 from typing import NamedTuple
 
+from weft.answers.intentions import Coverage
 from weft.kernel.durations import InvalidDuration, parse_duration_s
 from weft.kernel.peers import split_qualified
 from weft.kernel.timestamps import rfc3339_ms
@@ -180,7 +181,7 @@ def data_start_note(call: Call) -> str:
     return f"The figures begin at {since}, when this server started or the leader changed."
 
 
-def render_coverage(call: Call, traffic: Traffic, *own_notes: str) -> Json:
+def render_coverage(call: Call, traffic: Traffic, *own_notes: str) -> Coverage:
     """Returns the period that the figures cover, with notes on calls that are missing from them. Only a token
     that may read all services gets the number of missing calls."""
     aggregator, (lost, not_allowed) = call.parts.server.aggregator, traffic.left_out

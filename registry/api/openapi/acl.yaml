@@ -116,7 +116,7 @@ operations:
   POST /v1/acl/oidc/callback: {summary: Exchange the provider's redirect for a token, body: OidcCallbackRequest, 200: Token, 502: *provider}
   POST /v1/acl/oidc/device-auth: {summary: Begin an OIDC sign-in on a device, body: OidcDeviceRequest, 200: OidcDeviceGrant, 502: *provider}
   POST /v1/acl/oidc/device-token: {summary: Poll for the token of a device, body: OidcPollRequest, 200: Token, 202: OidcPending, 502: *provider}
-  GET /v1/internal/ui/oidc-auth-methods: {summary: List the names of the OIDC auth methods, internal: true}
+  GET /v1/internal/ui/oidc-auth-methods: {summary: List the names of the OIDC auth methods, internal: true, 200: "OidcMethod[]"}
   POST /v1/acl/logout:
     headers: X-Weft-Warnings X-Weft-Peers
     summary: Delete the request's own token
@@ -171,72 +171,17 @@ operations:
   GET /v1/acl/replication: {summary: Read the state of ACL replication, about: It is always off., 200: Replication}
 
 bodies:
-  Link:
-    about: A policy or role. A request gives `ID` or `Name`.
-    ID Name: string
+  Link ServiceIdentity NodeIdentity TemplatedPolicy Grants Login Policy Role AuthMethod BindingRule: {}
+  Token: &token
+    ExpirationTTL: duration Only in a request that creates the token, in place of `ExpirationTime`.
+  BootstrapToken: {<<: *token, ID!: ~}
+  Authorization: {Resource! Access!: ~}
   TemplateVariables:
     Name: string The service or node that the policy is for.
-  Grants:
-    Policies: Link[]
-    ServiceIdentities:
-      - ServiceName: string The service to register and to act as.
-        Datacenters: string[] Where it applies. Empty means everywhere.
-    NodeIdentities:
-      - NodeName Datacenter: string
-    TemplatedPolicies:
-      - TemplateName: string
-        TemplateVariables: map<string> `Name` is the service or node. Answers also have it as `name`, and the two must agree.
-        Datacenters: string[]
-    SharedWith: string[] Read-only. The peers that it is exported to.
-    Home: string Read-only. The peer that it is imported from.
-    Hash: string Read-only. It changes with the content.
-    CreateIndex ModifyIndex: int Read-only.
-  Token:
-    AccessorID: string The public id, a UUID. The server makes one by default.
-    SecretID: string What clients send. The server makes one by default. Reading another token's secret needs `acl:write`.
-    Description: string
-    Roles: Link[]
-    extends: Grants
-    Local: bool A local token never works at a peer.
-    ExpirationTTL: duration Only in a request that creates the token, in place of `ExpirationTime`.
-    ExpirationTime: time
-    CreateTime: time Read-only.
-    AuthMethod: string Read-only. The auth method of the login that made it.
-    Login:
-      about: Read-only. What the login has verified.
-      Issuer Subject: string
-      Name: string What an OIDC provider calls the person. Only `Subject` identifies them.
-      BindingRules: string[] The ids of the rules that matched.
-    Ended: bool Read-only. The token is gone, but credentials that it issued still work.
-    Blocked: bool Read-only. Whether this cluster blocks the imported token.
-    ExpandedPolicies: Policy[] Read-only. With `expanded`. For an imported token, its rights within the ceiling.
-    ExpandedRoles: Role[] Read-only. With `expanded`.
-    NamespaceDefaultPolicyIDs NamespaceDefaultRoleIDs: string[]|null Always null.
-    AgentACLDefaultPolicy AgentACLDownPolicy ResolvedByAgent: string Always empty.
   BootstrapRequest:
     BootstrapSecret: string The token's secret. The server makes one by default.
   CloneRequest:
     Description: string
-  Authorization:
-    Resource!: string Such as `service`, `key` or `operator`.
-    Segment: string The name of the service, key or other object.
-    Access!: enum(read,list,write)
-    Allow: bool Only in the answer.
-  Policy:
-    ID: string The server sets it.
-    Name: string Unique. An update without one keeps it.
-    Description: string
-    Rules: string HCL or JSON. An update without them erases them, unless it has the `Hash` of a listed policy.
-    Datacenters: string[] Where it applies. Empty means everywhere.
-    Hash: string|null Read-only. It changes with the content.
-    CreateIndex ModifyIndex: int Read-only.
-  Role:
-    ID: string The server sets it.
-    Name: string Unique. An update without one keeps it.
-    Description: string
-    extends: Grants
-    Rules: string[] Read-only. The rules of an imported role, before the ceiling.
-    Error: string Read-only. Why the import failed.
   LoginRequest:
     AuthMethod!: string
     BearerToken!: string The JWT.
@@ -258,92 +203,6 @@ bodies:
   OidcPollRequest:
     AuthMethod! State!: string
     ClientNonce: string
-  AuthMethod:
-    Name: string
-    Type: string `jwt` or `oidc`.
-    DisplayName Description: string
-    MaxTokenTTL: duration The life of its tokens. `0s` means no end.
-    TokenLocality: string `local`, the default, or `global`. Only global tokens work at peers.
-    Config: object For `jwt`, give `JWTValidationPubKeys`, `JWKSURL` or `OIDCDiscoveryURL`. The other keys are `JWKSCACert`,
-      `OIDCDiscoveryCACert`, `JWTSupportedAlgs`, `BoundIssuer`, `BoundAudiences`, `ClaimMappings`, `ListClaimMappings`,
-      `ExpirationLeeway`, `NotBeforeLeeway` and `ClockSkewLeeway`. For `oidc`, give `OIDCDiscoveryURL`, `OIDCClientID`,
-      `OIDCClientSecret` and `AllowedRedirectURIs`. Its other keys are `OIDCDiscoveryCACert`, `OIDCScopes`, `OIDCACRValues`,
-      `JWTSupportedAlgs`, `BoundAudiences`, `ClaimMappings`, `ListClaimMappings` and `VerboseOIDCLogging`.
-      Keys read back as they were spelt. The secret reads as `<hidden>`, which keeps it in an update.
-    CreateIndex ModifyIndex: int Read-only.
-  BindingRule:
-    ID: string The server sets it.
-    AuthMethod: string It cannot change.
-    Description: string
-    Selector: string A filter on the claims in `value` and `list`. Empty matches every login.
-    BindType: BindType
-    BindName: string What the token gets. It may hold a claim, as in `${value.team}`.
-    BindVars: map<string> The variables of a templated policy.
-    CreateIndex ModifyIndex: int Read-only.
   RoleImport:
     Ceiling!: Link The local policy that limits the rights of the peer's tokens.
     MaxStale: duration How long they work while the peer is cut off. Without it, the setting stays.
-
-answers:
-  OidcAuthUrl:
-    AuthURL: string Where to send the browser. Its parameter `state` comes back in the redirect.
-  OidcDeviceGrant:
-    State: string For the polls.
-    UserCode VerificationURI: string The user enters the code at this address.
-    VerificationURIComplete: string The address with the code in it. It may be empty.
-    ExpiresIn Interval: int In seconds. Wait `Interval` before each poll.
-  OidcPending:
-    Status: string `authorization_pending`, or `slow_down`, which adds five seconds to the interval.
-  BootstrapToken:
-    extends: Token
-    ID: string The same as `SecretID`.
-  Holdings:
-    TrustDomain Datacenter: string
-    Tokens:
-      - AccessorID: string
-        Login?:
-          Issuer Subject: string
-        Home?: string The peer that it is or was imported from.
-        Blocked?: bool
-        Ended?: bool The token is gone.
-        ReadsSecrets: bool It has `acl:write`.
-        Credentials: string[] Instance keys, and `service/NAME` for a service's certificate.
-        Sessions: string[] Their ids.
-    Made:
-      - Kind: enum(token,join-token,agent,peering-token,peering)
-        ID: string For an agent its node, and for a peering or its token the peer's name.
-        Description: string
-        UsedBy?: string The last node that joined with it.
-        Renews?: bool The peering token is for an established peering.
-    Unrecorded: map<int> By kind, how many objects have no recorded maker.
-    AuthMethods: string[] With `subject`, the methods by which a new login may succeed.
-    Peers:
-      - Name: string
-        TrustDomain: string Empty if the peering is deleted.
-        MayHold: bool It shares or shared roles with this cluster, so ask it too.
-        CutOff: bool No revocation reaches it now.
-  PolicyTemplate:
-    TemplateName Description: string
-    Schema: string The JSON Schema of its variables.
-    Template: string Its rules.
-  RoleSharing:
-    Peer: string
-    Export:
-      Roles: string[]
-      Index: int The index of this cluster's ACLs.
-      ConfirmedIndex: int The peer has applied all changes up to this one.
-    Import: ImportedRoles|null Null unless this cluster accepts the peer's roles.
-    Problems: string[]
-  ImportedRoles:
-    Roles: string[]
-    Tokens: int
-    Blocked: string[] The ids of blocked tokens.
-    Ceiling: Link|null Null if the policy is missing, or not valid here.
-    MaxStale: duration
-    Synced: bool Whether the open stream has sent all roles and tokens.
-    LagSeconds: number|null The time since the peer confirmed them.
-  Replication:
-    Enabled Running: bool
-    SourceDatacenter ReplicationType: string
-    ReplicatedIndex ReplicatedTokenIndex: int
-    LastSuccess LastError: time

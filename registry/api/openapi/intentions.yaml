@@ -93,63 +93,8 @@ operations:
     404: text
 
 bodies:
-  Intention:
-    ID: string Read-only.
-    SourceName DestinationName: string A service, or `*`.
-    SourcePeer: string The caller's cluster.
-    SourceSamenessGroup: string The caller is in any member of this group.
-    Action: string `allow` or `deny`. It is empty if there are `Permissions`.
-    Permissions: Permission[] The first that matches a request decides.
-    Description: string
-    Meta: map<string>|null
-    SourceNS SourcePartition DestinationNS DestinationPartition: string Always `default`.
-    SourceType: string Always `consul`.
-    Precedence CreateIndex ModifyIndex: int Read-only.
-    CreatedAt UpdatedAt: time Read-only.
+  Intention: {}
   ConnectionRequest:
     Target!: string The called service.
     ClientCertURI!: string The caller's SPIFFE id.
     ClientCertSerial: string Ignored.
-
-answers:
-  Created:
-    ID: string
-  IntentionCheck:
-    Allowed: bool
-    Notes?: string[] What else decides about the call.
-  ConnectionDecision:
-    Authorized: bool
-    Reason: string
-  Pair:
-    Source Destination: string
-  Effect:
-    extends: Pair
-    Requests: int The calls in the last hour.
-    Open: int The open connections.
-    Effect: enum(allow,deny,permissions,touched)
-    Text?: string The same as a sentence.
-  Coverage:
-    Since Until: time The period that the figures cover.
-    LeftOut: int The calls that are missing. It is 0 without `service:read` on all services.
-    Notes: string[] What else the figures lack.
-  IntentionPreview:
-    extends: Coverage
-    Summary: string
-    WouldDeny WouldAllow: int Calls.
-    Undecided: int Calls that are left to permissions.
-    WouldCut: int Open connections.
-    Pairs: int The number of edges.
-    Edges: Effect[] At most 100.
-  LearnedIntentions:
-    Entries: ConfigEntry[] They admit the callers that were seen, and deny all others.
-    Calls:
-      - extends: Pair
-        Audited: int The calls that only the audit mode let pass.
-        LastSeen: time
-    Failovers: Pair[] Calls that a fail-over would make.
-    Methods?:
-      - extends: Pair
-        Methods: string[] The only gRPC methods that the entries allow. Empty if there is an obstacle.
-        Obstacle: string Why the caller keeps all methods.
-    Unused: Pair[] Intentions without a call.
-    Notes: string[]

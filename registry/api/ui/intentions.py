@@ -1,14 +1,18 @@
 """The data of the UI's intention matrix. It omits intention ids, which would dominate the compressed size."""
 
+from collections.abc import Mapping
+
+from weft.answers import Json
+
 from ...acl.access import Access
 from ...catalog.tables.config_entries import read_config_entries
 from ...catalog.tables.intentions import WILDCARD, Intention
 from ...config_entries.service_intentions import DefaultIntention
 from ...intentions.groups import WATCH_GROUPS, expand_groups
 from ...intentions.match import WATCH_DEFAULTS, default_action, list_all
+from ..connect.intention_view import render_intention
 from ..http import can_read
 from ..http.handling import ReadRequest, ReadResult, read_result
-from ..http.views import Json, render_intention
 
 _FIELDS = (
     *("SourceName", "SourcePeer", "SourceSamenessGroup", "DestinationName"),
@@ -46,5 +50,5 @@ def summaries(reading: ReadRequest) -> ReadResult:
 
 
 def _summary(row: Intention) -> Json:
-    shown = render_intention(row)
+    shown: Mapping[str, object] = render_intention(row)
     return {name: shown[name] for name in _FIELDS if name in shown}

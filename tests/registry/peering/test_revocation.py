@@ -18,7 +18,7 @@ from tests.support.peering import accept, imported, invite, join
 from tests.support.processes import free_port
 from tests.support.shared_roles import ACCEPT, acl, login_at, refusal, save, state, writes
 from tests.support.waiting import until
-from weft_cli.client import cluster_store, shared_roles
+from weft_cli.client import cluster_store, holdings, shared_roles
 from weft_cli.client.api import ApiClient
 from weft_cli.program import run
 
@@ -215,6 +215,15 @@ async def test_what_was_made_beside_an_older_server_is_named_as_unrecorded(pair,
         await pair.token("ops")
     _, left = await revoke("--subject ada --cluster east,west --accept login", 1)
     assert "(sessions: 1, tokens: 1)" in left["unrecorded east"]
+
+
+async def test_server_without_holdings_tells_a_real_token_from_a_misspelt_one(pair, ada, revoke, monkeypatch):
+    monkeypatch.setattr(holdings, "PATH", "/v1/acl/absent")
+    _, left = await revoke(f"{ada['AccessorID'][:-1]}x --cluster east,west", 1)
+    assert "unmatched east, west" in left
+    ended, left = await revoke(f"{ada['AccessorID']} --cluster east,west", 1)
+    assert ended["east"]["Deleted"] == [ada["AccessorID"]]
+    assert set(left) == {"unrecorded east", "unrecorded west"}
 
 
 async def test_credential_of_a_shared_token_is_shown_and_ended_after_the_peering(pair, ada, revoke, weft):

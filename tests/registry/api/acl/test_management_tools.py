@@ -40,6 +40,16 @@ def login(**claims):
     }
 
 
+@pytest.mark.parametrize("kind", ["policy", "role", "token"])
+async def test_hash_follows_only_the_content(api, kind):
+    old = await api.told("PUT", f"/v1/acl/{kind}", BODIES[kind])
+    path = f"/v1/acl/{kind}/{old.get('ID') or old['AccessorID']}"
+    assert (await api.told("PUT", path, old | {"Description": "new"}))["Hash"] != old["Hash"]
+    await api.told("PUT", path, old)
+    reader = await api.secret('acl = "read"')  # it gets no SecretID
+    assert (await api.told("GET", path, None, reader))["Hash"] == old["Hash"]
+
+
 @pytest.mark.parametrize("kind", BODIES)
 async def test_stale_cas_index_returns_409(api, kind):
     old = await api.told("PUT", f"/v1/acl/{kind}", BODIES[kind])
