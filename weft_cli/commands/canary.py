@@ -8,6 +8,7 @@ from typing import Any
 
 import click
 
+from weft.answers import Json
 from weft.kernel.durations import format_duration, parse_duration_s
 from weft.kernel.errors import Unavailable, WeftError
 
@@ -26,7 +27,6 @@ OUTAGE_S = 120.0  # how long --watch keeps polling a registry that is down or ha
 PROGRESS_S = 30.0  # the interval of progress lines while no event occurs
 ACTIVE = ("running", "paused")
 COLUMNS = ("Service", "To", "Phase", "Weight", "Step", "Requests", "Errors", "p99", "Next")
-Row = dict[str, Any]
 
 
 @click.group()
@@ -55,7 +55,7 @@ def _parse_steps(_context: click.Context, option: click.Parameter, value: str) -
 _STICKY = {"header": "header", "cookie": "cookie", "query": "query_parameter"}
 
 
-def _parse_sticky(_context: click.Context, option: click.Parameter, value: str | None) -> list[Row]:
+def _parse_sticky(_context: click.Context, option: click.Parameter, value: str | None) -> list[Json]:
     if not value:
         return []
     kind, _, name = value.partition(":")
@@ -161,7 +161,7 @@ def start(
     conditions: tuple[str, ...],
     min_requests: int,
     patience: str,
-    sticky: list[Row],
+    sticky: list[Json],
     watch: bool,
 ) -> None:
     """Start a canary of SERVICE.
@@ -176,7 +176,7 @@ def start(
     To change the limits of a running canary, run this command again with all its options. An omitted
     option returns to its default. The subsets and the steps cannot change.
     """
-    entry: Row = {
+    entry: Json = {
         "Kind": KIND,
         "Name": service,
         "ServiceSubset": subset,
@@ -210,17 +210,17 @@ def start(
         _watch(api, service, form)
 
 
-def _active_canary(api: ApiClient, service: str) -> Row | None:
+def _active_canary(api: ApiClient, service: str) -> Json | None:
     """Returns the service's running or paused canary. Only a message depends on it, so no error is raised."""
     try:
-        row: Row = api.fresh_copy(LOOKUP_TIMEOUT_S).get(f"/v1/config/{KIND}/{service}")
+        row: Json = api.fresh_copy(LOOKUP_TIMEOUT_S).get(f"/v1/config/{KIND}/{service}")
     except WeftError:
         return None
     return row if row["Status"]["Phase"] in ACTIVE else None
 
 
-def _describe_changes(old: Row, new: Row) -> str:
-    def format_value(row: Row, key: str) -> str:
+def _describe_changes(old: Json, new: Json) -> str:
+    def format_value(row: Json, key: str) -> str:
         return json.dumps(row[key]) if key in row else "the default"
 
     keys = (it for it in old | new if it not in ("Status", "ModifyIndex") and old.get(it) != new.get(it))
@@ -230,7 +230,7 @@ def _describe_changes(old: Row, new: Row) -> str:
     return changes or "Nothing changed."
 
 
-def _warn_of_unused_sticky(api: ApiClient, service: str, sticky: list[Row]) -> None:
+def _warn_of_unused_sticky(api: ApiClient, service: str, sticky: list[Json]) -> None:
     """Only a step writes the splitter, and it keeps a Sticky that the splitter already has."""
     try:
         client = api.fresh_copy(LOOKUP_TIMEOUT_S)
@@ -321,16 +321,16 @@ def list_all(context: click.Context, api: ApiClient, form: str) -> None:
     context.invoke(status, api=api, form=form)
 
 
-def _fetch_canaries(api: ApiClient, service: str) -> list[Row]:
+def _fetch_canaries(api: ApiClient, service: str) -> list[Json]:
     query = {"service": service} if service else {}
-    rows: list[Row] = api.call("GET", "/v1/mesh/canaries", query)
+    rows: list[Json] = api.call("GET", "/v1/mesh/canaries", query)
     if service and not rows:
         visible = " is visible" if warn_if_acl_filtered(is_empty=True) else ""
         raise click.ClickException(f"no canary of {service}{visible}; see: weft canary status")
     return rows
 
 
-def _status_row(row: Row) -> tuple[str, ...]:
+def _status_row(row: Json) -> tuple[str, ...]:
     state, live = row.get("Status", {}), row.get("Live", {})
     reason = (_history(row) or [{}])[-1].get("Reason")
     return (
@@ -346,12 +346,12 @@ def _status_row(row: Row) -> tuple[str, ...]:
     )
 
 
-def _history(row: Row) -> list[Row]:
-    events: list[Row] = row.get("Status", {}).get("History", [])
+def _history(row: Json) -> list[Json]:
+    events: list[Json] = row.get("Status", {}).get("History", [])
     return events
 
 
-def _event_row(event: Row) -> tuple[str, ...]:
+def _event_row(event: Json) -> tuple[str, ...]:
     return event["Time"], event["Event"], f"{event.get('Weight', 0):g} %", reword(event.get("Reason", ""))
 
 
@@ -371,7 +371,7 @@ def _watch(api: ApiClient, service: str, form: str) -> None:
         raise click.ClickException(f"canary of {service} {phase}: {_history(row)[-1].get('Reason', '')}")
 
 
-def _poll(api: ApiClient, service: str) -> Iterator[Row]:
+def _poll(api: ApiClient, service: str) -> Iterator[Json]:
     """Yields the canary each second until it ends. Tolerates an election or a restart of the registry."""
     row, answered_at = _fetch_canaries(api, service)[0], time.monotonic()
     yield row
@@ -387,10 +387,10 @@ def _poll(api: ApiClient, service: str) -> Iterator[Row]:
             yield row
 
 
-def _log_progress(rows: Iterator[Row], *, err: bool) -> Row:
+def _log_progress(rows: Iterator[Json], *, err: bool) -> Json:
     """Prints events and periodic progress as plain lines, for a CI log. Returns the canary's last state."""
-    row: Row = {}
-    printed: list[Row] = []
+    row: Json = {}
+    printed: list[Json] = []
     printed_at = time.monotonic()
     for row in rows:
         lines = ["  ".join(_event_row(it)) for it in _history(row) if it not in printed]

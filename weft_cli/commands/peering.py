@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from weft.answers import Json
 from weft.kernel.codes import Code
 from weft.kernel.durations import format_duration
 from weft.kernel.files import read_text
@@ -18,7 +19,6 @@ from ..views.output import say, show, show_result, takes_format, warn_if_acl_fil
 
 ACTIVE_WAIT_S = 30.0  # how long `accept` waits for the first sync, which takes seconds in a large cluster
 NAMES_SHOWN_MAX = 20  # the most names in one list of the text output; `--format json` shows all
-Row = dict[str, Any]
 
 
 @click.group()
@@ -111,7 +111,7 @@ def _file_label(file: str) -> str:
     return "standard input" if file == "-" else file
 
 
-def _post(api: ApiClient, path: str, query: dict[str, str] | None, body: Row) -> Any:
+def _post(api: ApiClient, path: str, query: dict[str, str] | None, body: Json) -> Any:
     try:
         return api.call("POST", path, query, body)
     except ApiError as error:
@@ -122,13 +122,13 @@ def _post(api: ApiClient, path: str, query: dict[str, str] | None, body: Row) ->
         raise
 
 
-def _print_warnings(answer: Row) -> bool:
+def _print_warnings(answer: Json) -> bool:
     for line in answer.get("Warnings", ()):
         say(f"warning: {line}", err=True)
     return "Warnings" in answer
 
 
-def _await_active(api: ApiClient, name: str) -> Row:
+def _await_active(api: ApiClient, name: str) -> Json:
     ends, pause_s = time.monotonic() + ACTIVE_WAIT_S, 0.05
     while (row := _fetch_peering(api, name))["State"] != "ACTIVE":
         if time.monotonic() > ends:
@@ -140,9 +140,9 @@ def _await_active(api: ApiClient, name: str) -> Row:
     return row
 
 
-def _fetch_peering(api: ApiClient, name: str) -> Row:
+def _fetch_peering(api: ApiClient, name: str) -> Json:
     try:
-        row: Row = api.get(f"/v1/peering/{name}")
+        row: Json = api.get(f"/v1/peering/{name}")
     except ApiError as error:
         if error.has_code(Code.NOT_FOUND):
             raise click.ClickException(f"there is no peering {name}; see: weft peering status") from None
@@ -186,7 +186,7 @@ def list_all(context: click.Context, api: ApiClient, form: str) -> None:
     context.invoke(status, api=api, form=form)
 
 
-def _summary_row(row: Row) -> tuple[object, ...]:
+def _summary_row(row: Json) -> tuple[object, ...]:
     link, stream = row["Link"], row["StreamStatus"]
     return (
         row["Name"],
@@ -198,7 +198,7 @@ def _summary_row(row: Row) -> tuple[object, ...]:
     )
 
 
-def _detail_rows(row: Row) -> list[tuple[str, str]]:
+def _detail_rows(row: Json) -> list[tuple[str, str]]:
     link, stream, remote = row["Link"], row["StreamStatus"], row["Remote"]
     lines = [("Peer", row["Name"]), ("State", row["State"])]
     if link["TokenExpirationTime"]:
@@ -223,7 +223,7 @@ def _detail_rows(row: Row) -> list[tuple[str, str]]:
     ]
 
 
-def _problem_rows(row: Row) -> list[tuple[str, str]]:
+def _problem_rows(row: Json) -> list[tuple[str, str]]:
     link = row["Link"]
     lines = [
         ("Last error", link["LastError"]),

@@ -2,10 +2,11 @@
 
 import gzip
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import NoReturn
 
 import orjson
 
+from weft.answers import Json
 from weft.kernel.change_limits import PROBLEMS_MAX
 from weft.kernel.codes import Code
 from weft.kernel.errors import UsageError
@@ -19,7 +20,6 @@ from .files import EntryFile, read_folder
 from .own_cluster import LocalFolder, localize
 
 PACKED_BYTES_MAX = 512 * 1024  # the API's limit for a body
-Json = dict[str, Any]
 
 
 class InvalidFolder(UsageError):

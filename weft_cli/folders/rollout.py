@@ -5,11 +5,12 @@ from dataclasses import dataclass, field
 
 import click
 
+from weft.answers import Json
 from weft.kernel.errors import InvariantBroken, WeftError
 
 from ..client.api import ApiClient
 from ..views.output import say, show_json
-from .planning import InvalidFolder, Json
+from .planning import InvalidFolder
 
 _STATES = {
     "not-tried": "not tried",

@@ -1,22 +1,22 @@
 """Draws the progress of a canary in a terminal."""
 
 from collections.abc import Iterator
-from typing import Any
 
 from rich.console import Console, Group
 from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
+from weft.answers import Json
+
 from .stored_texts import reword
 
 BAR_CELLS = 40
 HISTORY_LINES = 12
 _STYLES = {"running": "cyan", "paused": "yellow", "promoted": "green"}  # other phases are red
-Row = dict[str, Any]
 
 
-def show_live(rows: Iterator[Row]) -> Row:
+def show_live(rows: Iterator[Json]) -> Json:
     row = next(rows)
     with Live(render(row), console=Console(), auto_refresh=False) as live:
         for row in rows:
@@ -24,7 +24,7 @@ def show_live(rows: Iterator[Row]) -> Row:
     return row
 
 
-def render(row: Row) -> Group:
+def render(row: Json) -> Group:
     state = row.get("Status", {})
     phase, style = state.get("Phase", ""), _STYLES.get(state.get("Phase", ""), "red")
     head = Text.assemble(
@@ -36,7 +36,7 @@ def render(row: Row) -> Group:
     return Group(head, bar, _render_live_stats(row), _history_table(state.get("History", [])))
 
 
-def _progress_bar(row: Row, style: str) -> Text:
+def _progress_bar(row: Json, style: str) -> Text:
     full = round(row["Weight"] / 100 * BAR_CELLS)
     marks = {max(1, round(step / 100 * BAR_CELLS)) - 1 for step in row["Steps"]}
     bar = Text()
@@ -48,7 +48,7 @@ def _progress_bar(row: Row, style: str) -> Text:
     return bar.append(f"  {row['Weight']:g} %")
 
 
-def _render_live_stats(row: Row) -> Text:
+def _render_live_stats(row: Json) -> Text:
     live = row.get("Live")
     if not live:
         return Text("")
@@ -57,11 +57,11 @@ def _render_live_stats(row: Row) -> Text:
     return Text(f"{seen}; {reword(live['Next'])}{old}")
 
 
-def _format_stats(it: Row) -> str:
+def _format_stats(it: Json) -> str:
     return f"{it['Requests']} calls, {it['ErrorRate'] * 100:.2f} % failed, p99 {it['P99Ms']:.1f} ms"
 
 
-def _history_table(events: list[Row]) -> Table:
+def _history_table(events: list[Json]) -> Table:
     table = Table(box=None, padding=(0, 2, 0, 0), show_header=False)
     for event in events[-HISTORY_LINES:]:
         at = event["Time"].partition("T")[2][:8]

@@ -1,14 +1,13 @@
 """Plans, diffs and the history of config entries as text."""
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
-from typing import Any
+from collections.abc import Iterable, Iterator
 
 import orjson
 
-from .stored_texts import reword
+from weft.answers import Json
 
-Row = Mapping[str, Any]
+from .stored_texts import reword
 
 HISTORY_COLUMNS = ("Change", "Time", "By", "How", "Entries", "Note")
 _SIGNS = {"create": "+", "update": "~", "delete": "-"}
@@ -23,7 +22,7 @@ _VERDICTS = {
 }
 
 
-def plan_lines(plan: Row) -> Iterator[str]:
+def plan_lines(plan: Json) -> Iterator[str]:
     if not plan["Entries"]:
         yield f"No change: the registry has {format_entry_count(plan['Unchanged'])} as the files do."
         yield from section("Warnings", map(format_finding, plan["Warnings"]))
@@ -48,18 +47,18 @@ def section(title: str, lines: Iterable[str]) -> list[str]:
     return [f"{title}:", *body, ""] if body else []
 
 
-def format_finding(row: Row) -> str:
+def format_finding(row: Json) -> str:
     place = (
         f"{row['File']}:{row['Line']}: " if "File" in row else f"{name_of(row)}: " if "Kind" in row else ""
     )
     return f"{place}{reword(row['Text'])}" + (f" [{row['Risk']}]" if "Risk" in row else "")
 
 
-def name_of(entry: Row) -> str:
+def name_of(entry: Json) -> str:
     return f"{entry['Kind']}/{entry['Name']}"
 
 
-def diff_lines(entries: Iterable[Row]) -> Iterator[str]:
+def diff_lines(entries: Iterable[Json]) -> Iterator[str]:
     for entry in entries:
         remark = "" if "Fields" in entry else " (fields left out)"
         yield f"{_SIGNS[entry['Action']]} {name_of(entry)}" + remark
@@ -71,12 +70,12 @@ def diff_lines(entries: Iterable[Row]) -> Iterator[str]:
     yield ""
 
 
-def format_verdict(change: Row) -> str:
+def format_verdict(change: Json) -> str:
     outcome, reason = change["Watch"]["Outcome"], reword(change["Watch"]["Reason"])
     return f"Change {change['Number']} {_VERDICTS.get(outcome, outcome)}{': ' if reason else ''}{reason}."
 
 
-def history_row(change: Row) -> tuple[object, ...]:
+def history_row(change: Json) -> tuple[object, ...]:
     first, more = change["Entries"][0], change["Count"] - 1
     entries = f"{_SIGNS[first['Action']]} {name_of(first)}" + (f" and {more:,} more" if more else "")
     how = _cause(change) + (f", {change['Watch']['Outcome']}" if change["Watch"] else "")
@@ -84,7 +83,7 @@ def history_row(change: Row) -> tuple[object, ...]:
     return change["Number"], f"{change['Time'][:19]}Z", who, how, entries, change["Note"]
 
 
-def change_lines(change: Row) -> Iterator[str]:
+def change_lines(change: Json) -> Iterator[str]:
     who = ", ".join(filter(None, (change["Actor"], change["AccessorID"] and f"token {change['AccessorID']}")))
     by = f" by {who}" if who else ""
     yield f"Change {change['Number']} ({_cause(change)}) at {change['Time'][:19]}Z" + by
@@ -96,5 +95,5 @@ def change_lines(change: Row) -> Iterator[str]:
     yield from list(diff_lines(change["Entries"]))[:-1]
 
 
-def _cause(change: Row) -> str:
+def _cause(change: Json) -> str:
     return f"undo of {change['Undoes']}" if change["Undoes"] else str(change["Cause"])
