@@ -4,7 +4,7 @@ The keys, their order and the use of null follow Consul.
 """
 
 from collections.abc import Callable, Container
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any
 
 import orjson
@@ -42,6 +42,8 @@ def entry_filter(state: State, expression: str) -> Callable[[ServiceEntry], bool
     """
     keeps = compile_filter(expression, HEALTH_ENTRY)
     names, unread = keeps.names, {"Proxy", "Upstreams"} - keeps.names
+    # Of the selectors, the catalog's view of a check changes only `Type`.
+    render = partial(render_catalog_check, state=state) if "Type" in names else render_check
 
     def matches(entry: ServiceEntry) -> bool:
         shown: Json = {}
@@ -51,8 +53,8 @@ def entry_filter(state: State, expression: str) -> Callable[[ServiceEntry], bool
             virtual = virtual_address(state, entry.service.connects_to) if "TaggedAddresses" in names else ""
             shown["Service"] = render_service(entry.service, virtual, unread=unread)
         if "Checks" in names:
-            shown["Checks"] = [render_catalog_check(row, state) for row in entry.checks]
-        return keeps(shown)
+            shown["Checks"] = list(map(render, entry.checks))
+        return keeps.test(shown)
 
     return matches
 
@@ -107,7 +109,7 @@ def _common_service_fields(row: Service, virtual: str = "") -> answers.Service:
         "Service": row.name,
         "Tags": list(row.tags),
         "Address": row.address,
-        "TaggedAddresses": _render_addresses(row, virtual),
+        "TaggedAddresses": _render_addresses(row, virtual) if virtual or row.tagged_addresses else {},
         "Meta": dict(row.meta),
         "Port": row.port,
         "Ports": _render_ports(row) if row.ports else [],
@@ -116,9 +118,18 @@ def _common_service_fields(row: Service, virtual: str = "") -> answers.Service:
         "Weights": _render_weights(row),
         "EnableTagOverride": row.enable_tag_override,
     }
+    # Not by `omit_empty`, because this runs for each instance of each read.
+    if not row.kind:
+        del shown["Kind"]
+    if not shown["TaggedAddresses"]:
+        del shown["TaggedAddresses"]
+    if not row.ports:
+        del shown["Ports"]
+    if not row.socket_path:
+        del shown["SocketPath"]
     if not row.locality_json:
         del shown["Locality"]
-    return omit_empty(shown, "Kind", "TaggedAddresses", "Ports", "SocketPath")
+    return shown
 
 
 def render_catalog_service(entry: ServiceEntry, virtual: str = "", peer: str = "") -> answers.CatalogService:
@@ -136,7 +147,7 @@ def render_catalog_service(entry: ServiceEntry, virtual: str = "", peer: str = "
         "ServiceName": row.name,
         "ServiceTags": list(row.tags),
         "ServiceAddress": row.address,
-        "ServiceTaggedAddresses": _render_addresses(row, virtual),
+        "ServiceTaggedAddresses": _render_addresses(row, virtual) if virtual or row.tagged_addresses else {},
         "ServiceWeights": _render_weights(row),
         "ServiceMeta": dict(row.meta),
         "ServicePort": row.port,
@@ -150,7 +161,11 @@ def render_catalog_service(entry: ServiceEntry, virtual: str = "", peer: str = "
         "CreateIndex": row.indexes.create,
         "ModifyIndex": row.indexes.modify,
     }
-    return omit_empty(shown, "ServicePorts", "PeerName")
+    if not row.ports:
+        del shown["ServicePorts"]
+    if not peer:
+        del shown["PeerName"]
+    return shown
 
 
 def _render_addresses(row: Service, virtual: str) -> dict[str, answers.TaggedAddress]:

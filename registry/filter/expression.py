@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
-from functools import lru_cache
+from functools import lru_cache, reduce
 from types import NoneType
 from typing import Any, cast
 
@@ -58,10 +58,17 @@ def _compile_tree(tree: Tree, fields: Struct) -> _Test:
         return lambda row: not inner(row)
     if isinstance(tree, Junction):
         tests = tuple(_compile_tree(part, fields) for part in tree.parts)
-        if tree.is_or:
-            return lambda row: any(test(row) for test in tests)
-        return lambda row: all(test(row) for test in tests)
+        return _any_of(tests) if tree.is_or else _all_of(tests)
     return _compile_selector(_resolve_alias(tree, fields), fields, 0)
+
+
+def _any_of(tests: tuple[_Test, ...]) -> _Test:
+    """A chain of calls costs a row less than a generator does."""
+    return reduce(lambda first, second: lambda row: first(row) or second(row), tests)
+
+
+def _all_of(tests: tuple[_Test, ...]) -> _Test:
+    return reduce(lambda first, second: lambda row: first(row) and second(row), tests)
 
 
 def _resolve_alias(match: Comparison, fields: Struct) -> Comparison:
@@ -73,7 +80,7 @@ def _compile_selector(match: Comparison, field: Field, depth: int) -> _Test:
     """Builds the test for a value of `field`, following the selector from position `depth`."""
     if isinstance(field, ListOf) and (depth < len(match.selector) or match.operation != EMPTY):
         item = _compile_selector(match, field.item, depth)
-        return lambda value: any(item(each) for each in value or ())
+        return lambda value: any(map(item, value or ()))
     if depth == len(match.selector):
         return _compile_leaf(match, field)
     step = match.selector[depth]
