@@ -3,12 +3,13 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import PurePath
-from typing import Any, NamedTuple
+from typing import NamedTuple
+
+from weft.answers import Json
 
 from ..xds.contract import TOKEN_KEY
 from ..xds.names import CERTIFICATE_PROVIDER, ENVOY_RUNTIME, EXPOSED_PATHS_FILTER, SERVER_LISTENER_TEMPLATE
 
-Json = dict[str, Any]
 Address = tuple[str, int] | str  # an IP address with a port, or the path of a Unix socket
 
 SOCKET, CERTIFICATES = "xds.sock", "certs"  # in the directory of a gRPC instance

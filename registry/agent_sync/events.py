@@ -6,9 +6,10 @@ An old server ignores the parameter EVERY_NODE, and returns only the events for 
 from collections.abc import Sequence
 from urllib.parse import urlencode
 
+from weft.answers import Json
+
 from ..api.http.handling import Call
 from ..api.http.respond import TEXT_TYPE, Reply
-from ..api.http.views import Json
 from ..api.kv.event import EVERY_NODE, event_index
 from ..catalog.tables.events import EVENTS_MAX, Event, matches_node
 from ..identity.management import extract_token

@@ -4,10 +4,11 @@ In older versions, an inverted condition on a header's value also matched reques
 is unaffected if an adjacent rule with the same action matches the missing header explicitly.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
-Json = Mapping[str, Any]
+from weft.answers import Json
+
 INTENTIONS = "service-intentions"
 # For each kind: the field that lists its rules, and the path from a rule to its HTTP conditions.
 _LISTS: dict[str, tuple[str, tuple[str, ...]]] = {

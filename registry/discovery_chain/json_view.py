@@ -1,15 +1,12 @@
 """The JSON of a chain, as Consul's clients read it."""
 
-from typing import Any
-
+from weft.answers import Json
 from weft.kernel.durations import format_duration
 
 from ..config_entries.api_rules import to_client_json
 from ..config_entries.routing import NEAREST_FIRST, ServiceResolver
 from ..config_entries.schema import to_document
 from .chain import Chain, Node, RouterNode, SplitterNode, Target
-
-Json = dict[str, Any]
 
 
 def chain_to_json(chain: Chain, trust_domain: str, *, connect_timeout_ms: int = 0) -> Json:

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote, quote_plus, urlencode, urlsplit
 
+from weft.answers import Json
 from weft.kernel.errors import UsageError
 from weft.kernel.escape import printable
 
@@ -34,8 +35,6 @@ REFUSALS = {
     "invalid_scope": "the provider refuses a scope; correct the auth method's OIDCScopes",
     "unauthorized_client": "the provider does not allow this client to sign in so; check the client there",
 }
-
-Json = Mapping[str, Any]
 
 
 class InvalidAnswer(UsageError):
@@ -64,7 +63,7 @@ class DeviceGrant:
     interval_s: int
 
 
-def parse_discovery(document: Json, url: str) -> Endpoints:
+def parse_discovery(document: Mapping[str, Any], url: str) -> Endpoints:
     """Raises InvalidAnswer."""
     if document.get("issuer") != url:
         raise InvalidAnswer(
@@ -82,7 +81,7 @@ def parse_discovery(document: Json, url: str) -> Endpoints:
     )
 
 
-def _get_url(document: Json, name: str, *, is_optional: bool = False) -> str:
+def _get_url(document: Mapping[str, Any], name: str, *, is_optional: bool = False) -> str:
     url = document.get(name)
     if is_optional and not url:
         return ""

@@ -9,6 +9,7 @@ from http import HTTPStatus
 
 import structlog
 
+from weft.answers import Json
 from weft.kernel import pem
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import ConfigError
@@ -24,7 +25,7 @@ from .errors import ProviderFailed, SignInPending
 from .key_sets import FRESH_S, RETRY_DELAY_S, SOURCES_MAX, STALE_S
 from .login_rules import TOKEN_BYTES_MAX, LoginRefused
 from .oidc_config import OidcConfig
-from .oidc_messages import DeviceGrant, Endpoints, InvalidAnswer, Json, quoted
+from .oidc_messages import DeviceGrant, Endpoints, InvalidAnswer, quoted
 from .oidc_state import SignIn
 
 log = structlog.get_logger(__name__)

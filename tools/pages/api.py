@@ -5,9 +5,9 @@ from collections.abc import Iterable, Iterator
 from itertools import groupby
 from pathlib import Path
 
-from registry.api.http.views import Json
 from registry.api.openapi.document import document
 from registry.api.routes import ROUTES
+from weft.answers import Json
 
 FOLDER = Path(__file__).resolve().parents[2] / "docs" / "reference"
 USUAL = ("index", "wait", "stale", "max_stale", "consistent", "dc", "pretty")

@@ -2,13 +2,13 @@
 
 import socket
 import ssl
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
-from typing import Any
 
+from weft.answers import Json
 from weft.kernel.addresses import host_of, is_loopback, join_host_port, port_of
 from weft.kernel.clock import utc_now
 from weft.kernel.errors import Unavailable, WeftError
@@ -26,8 +26,6 @@ from .queries import FORBIDDEN, QUERY_TIMEOUT_S, QueryClient
 from .remedies import AGENT, DATA_DIR, SERVER, Remedies
 from .servers import is_listening, probe_servers
 from .troubles import Report
-
-Row = Mapping[str, Any]
 
 
 def run_checks(
@@ -51,8 +49,8 @@ class _Diagnosis:
         self._is_own = bool(machine.units) and api.registry == machine.registry
         self._leader: str | None = None
         self._connect_error = ""
-        self._membership: Row = {}
-        self._condition: Row = {}
+        self._membership: Json = {}
+        self._condition: Json = {}
         self._registry = Server(api.registry.partition("://")[2], "the registry")
         self._shares_token, self._is_operator = shares_token, False
         self._is_local = is_loopback(self._registry.host) and api.registry.startswith("http")
@@ -217,7 +215,7 @@ class _Diagnosis:
         except Unavailable as error:
             self._connect_error = str(error)
 
-    def _get_membership(self) -> Row:
+    def _get_membership(self) -> Json:
         """An agent answers this without a server, and a server refuses it at once. Raises Unavailable."""
         try:
             return self._api.fresh_copy(QUERY_TIMEOUT_S).get("/v1/agent/membership") or {}
@@ -256,7 +254,7 @@ class _Diagnosis:
             reported |= {it["Address"]: it for it in rows.get("Servers", ())}
         return [self._with_node_name(it, reported.get(it.address), machine) for it in servers]
 
-    def _with_node_name(self, server: Server, row: Row | None, machine: Machine) -> Server:
+    def _with_node_name(self, server: Server, row: Json | None, machine: Machine) -> Server:
         if row:
             is_heard = row["Alive"] and server.reach is not Reachability.ANSWERS
             server = replace(server, name=row["Node"], is_alive=is_heard)

@@ -3,8 +3,9 @@
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from shlex import quote
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
+from weft.answers import Json
 from weft.answers.intentions import Intention
 from weft.kernel.addresses import is_loopback
 from weft.kernel.check_outputs import code_of_check, is_expired
@@ -33,10 +34,9 @@ ALIVE = 1
 SIDECAR = "-sidecar-proxy"
 STILL_SERVING = "keep getting mesh calls for as long as they answer, but DNS omits them"
 RENEW_CHAIN = "have a new request signed, and install the answer with weft ca install-chain"
-Row = Mapping[str, Any]
 
 
-def check_membership(node: str, rows: Iterable[Row], remedies: Remedies) -> Iterator[Finding]:
+def check_membership(node: str, rows: Iterable[Json], remedies: Remedies) -> Iterator[Finding]:
     """Checks that this machine's agent holds a lease. `rows` come from /v1/agent/members."""
     status = next((row["Status"] for row in rows if row["Name"] == node), None)
     if status == ALIVE:
@@ -50,7 +50,7 @@ def check_membership(node: str, rows: Iterable[Row], remedies: Remedies) -> Iter
 
 
 def check_lost_nodes(
-    checks: Sequence["HealthCheck"], members: Sequence[Row], remedies: Remedies, proxies: Iterable[Row] = ()
+    checks: Sequence["HealthCheck"], members: Sequence[Json], remedies: Remedies, proxies: Iterable[Json] = ()
 ) -> Iterator[Finding]:
     """Reports nodes that lost contact with the leader. `checks` are the critical checks."""
     heard = {_node_of(it) for it in proxies if it["State"] not in ("absent", "stale")}
@@ -110,7 +110,7 @@ def _is_explained(node: str, names: Iterable[str], explained: Collection[str]) -
     return node in explained or any(f"{node}/{it.removesuffix(SIDECAR)}" in explained for it in names)
 
 
-def _is_proxy_explained(row: Row, explained: Collection[str]) -> bool:
+def _is_proxy_explained(row: Json, explained: Collection[str]) -> bool:
     return _is_explained(_node_of(row), (row["Service"], row["Instance"].split("/", 2)[2]), explained)
 
 
@@ -132,9 +132,9 @@ def _critical_check_finding(check: "HealthCheck", remedies: Remedies) -> Finding
     return problem(f"{line}; start or fix the application", step)
 
 
-def check_proxies(response: Row, explained: Collection[str], remedies: Remedies) -> Iterator[Finding]:
+def check_proxies(response: Json, explained: Collection[str], remedies: Remedies) -> Iterator[Finding]:
     """Reports proxies that lack or refuse their configuration, according to /v1/mesh/proxies."""
-    rows: Sequence[Row] = response["Proxies"]
+    rows: Sequence[Json] = response["Proxies"]
     wrong = [row for row in rows if row["State"] not in ("synced", "waiting")]
     if wrong:
         own = (it for it in wrong if it["State"] != "stale" or it["Server"] not in explained)
@@ -150,11 +150,11 @@ def check_proxies(response: Row, explained: Collection[str], remedies: Remedies)
         yield problem(f"the server {name} did not report its sidecars", run_doctor_on(name), explains=[name])
 
 
-def _node_of(row: Row) -> str:
+def _node_of(row: Json) -> str:
     return str(row["Instance"].split("/")[1])
 
 
-def _proxy_finding(row: Row, remedies: Remedies) -> Finding:
+def _proxy_finding(row: Json, remedies: Remedies) -> Finding:
     node, service = _node_of(row), row["Service"]
     if row["State"] == "refused":
         return problem(
@@ -205,7 +205,7 @@ def check_loopback_sidecars(
         yield Finding("ok", "sidecars of this machine listen where others reach them")
 
 
-def check_unreachable(rows: Iterable[Row], explained: Collection[str]) -> Iterator[Finding]:
+def check_unreachable(rows: Iterable[Json], explained: Collection[str]) -> Iterator[Finding]:
     """Reports instances that callers cannot connect to. `rows` are `Unreachable` of /v1/mesh/graph."""
     for row in rows:
         if row["Node"] not in explained:
@@ -217,7 +217,7 @@ def check_unreachable(rows: Iterable[Row], explained: Collection[str]) -> Iterat
 
 
 def troubled_services(
-    checks: Iterable["HealthCheck"], proxies: Iterable[Row], explained: Collection[str]
+    checks: Iterable["HealthCheck"], proxies: Iterable[Json], explained: Collection[str]
 ) -> set[str]:
     """Returns the services of which another problem explains why an instance gets no calls."""
     return {
@@ -227,7 +227,7 @@ def troubled_services(
     }
 
 
-def check_unserved(rows: Sequence[Row], troubled: Collection[str], remedies: Remedies) -> Iterator[Finding]:
+def check_unserved(rows: Sequence[Json], troubled: Collection[str], remedies: Remedies) -> Iterator[Finding]:
     """Reports services whose calls fail for lack of an instance. `rows` are `Unserved` of /v1/mesh/graph."""
     if not rows:
         yield Finding("ok", "no recent call has failed at a service that lacks a usable instance")
@@ -240,7 +240,7 @@ def check_unserved(rows: Sequence[Row], troubled: Collection[str], remedies: Rem
             )
 
 
-def check_ca_root(roots: Iterable[Row], state: Row, now: datetime, remedies: Remedies) -> Finding:
+def check_ca_root(roots: Iterable[Json], state: Json, now: datetime, remedies: Remedies) -> Finding:
     """Checks the expiry of the CA's root, or of its external chain. `roots` come from /v1/connect/ca/roots.
     `state` comes from /v1/connect/ca/configuration, and is empty if the token may not read it."""
     active = next((row for row in roots if row["Active"]), None)
@@ -263,7 +263,7 @@ def check_ca_root(roots: Iterable[Row], state: Row, now: datetime, remedies: Rem
     return problem(f"{expiry}, and should have been replaced by now", remedies.run_as_operator("ca rotate"))
 
 
-def _check_external_chain(ends: str, state: Row, now: datetime, remedies: Remedies) -> Finding:
+def _check_external_chain(ends: str, state: Json, now: datetime, remedies: Remedies) -> Finding:
     text = f"the CA's external chain is valid until {ends}"
     if datetime.fromisoformat(ends) - now > CHAIN_LEFT:
         return Finding("ok", text)
@@ -282,7 +282,7 @@ def check_server_certificate(ends: datetime, now: datetime, name: str, host: str
     return problem(f"{text}; create a new one, and replace the server's two files with it", step)
 
 
-def check_backup(last: Row, now: datetime, remedies: Remedies, secrets_index: int = 0) -> Finding:
+def check_backup(last: Json, now: datetime, remedies: Remedies, secrets_index: int = 0) -> Finding:
     """Checks that the last backup is recent and holds the current secrets. `last` comes from
     /v1/operator/backup. `secrets_index` is the Raft index of the secrets' last change."""
     step = remedies.run_as_operator(f"backup {BACKUPS}")
@@ -299,7 +299,7 @@ def check_backup(last: Row, now: datetime, remedies: Remedies, secrets_index: in
     return Finding("ok", text)
 
 
-def check_audit_mode(defaults: Iterable[Row]) -> Iterator[Finding]:
+def check_audit_mode(defaults: Iterable[Json]) -> Iterator[Finding]:
     if names := [it["Name"] for it in defaults if it["Action"] == "audit"]:
         yield note(
             f"audit mode lets calls without an intention reach {format_names(names)}; to end it, see `weft "
@@ -307,7 +307,7 @@ def check_audit_mode(defaults: Iterable[Row]) -> Iterator[Finding]:
         )
 
 
-def check_unread_ports(rows: Iterable[Row]) -> Iterator[Finding]:
+def check_unread_ports(rows: Iterable[Json]) -> Iterator[Finding]:
     """`rows` are the `Proxies` of /v1/mesh/proxies. This is a note, as only an HTTP server reads headers."""
     if names := sorted({name for row in rows for name in row.get("UnreadPorts", ())}):
         yield note(
@@ -325,7 +325,7 @@ def check_exposed(checks: Iterable["HealthCheck"]) -> Iterator[Finding]:
             yield note(f"{it['ServiceID']} on {it['Node']} {exposure.describe(facts['addresses'])}")
 
 
-def check_ignored_settings(rows: Iterable[Row]) -> Iterator[Finding]:
+def check_ignored_settings(rows: Iterable[Json]) -> Iterator[Finding]:
     """`rows` come from /v1/mesh/ignored."""
     return (note(f"{it['Kind']}/{it['Name']}: {it['Text']}") for it in rows)
 
@@ -333,7 +333,7 @@ def check_ignored_settings(rows: Iterable[Row]) -> Iterator[Finding]:
 def check_allowed_callers(
     services: Iterable[str],
     intentions: Iterable[Intention],
-    defaults: Iterable[Row] = (),
+    defaults: Iterable[Json] = (),
     *,
     default_allow: bool,
 ) -> Finding:

@@ -1,10 +1,11 @@
 """Reports routes that lead nowhere, for `weft config write` and `weft doctor`."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from shlex import quote
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
+from weft.answers import Json
 from weft.kernel.dead_ends import NO_INTENTION, describe_dead_end
 from weft.kernel.errors import WeftError
 
@@ -22,7 +23,6 @@ ROUTING_KINDS = frozenset(
     ("service-router", "service-splitter", "service-resolver", "ingress-gateway", "api-gateway", "http-route",
      "tcp-route", "service-defaults")
 )  # fmt: skip
-Row = Mapping[str, Any]
 
 
 def warn_of_dead_ends(api: ApiClient, entries: Iterable[tuple[str, str]]) -> None:
@@ -42,7 +42,7 @@ def warn_of_dead_ends(api: ApiClient, entries: Iterable[tuple[str, str]]) -> Non
         say(f"warning: {warning}", err=True)
 
 
-def check_routes(rows: list[Row], registered: Iterable[str], remedies: Remedies) -> Iterator[Finding]:
+def check_routes(rows: list[Json], registered: Iterable[str], remedies: Remedies) -> Iterator[Finding]:
     if not rows:
         yield Finding("ok", "each route leads to instances that its callers may call")
     results = (
@@ -65,7 +65,7 @@ def check_upstream_typos(services: Iterable["Service"], registered: Iterable[str
                 yield Finding("note", f"{caller} has the upstream {name}, which is not registered{near}")
 
 
-def _remedy(row: Row, remedies: Remedies) -> tuple[Step, ...]:
+def _remedy(row: Json, remedies: Remedies) -> tuple[Step, ...]:
     if is_denied(row):
         return tuple(remedies.run_as_operator(_allow_command(it, row)) for it in row["Callers"][:SHOWN_MAX])
     return tuple(
@@ -73,15 +73,15 @@ def _remedy(row: Row, remedies: Remedies) -> tuple[Step, ...]:
     )
 
 
-def is_denied(row: Row) -> bool:
+def is_denied(row: Json) -> bool:
     return bool(row["Problem"] == NO_INTENTION)
 
 
-def _allow_command(caller: str, row: Row) -> str:
+def _allow_command(caller: str, row: Json) -> str:
     return f"intention create {quote(caller)} {quote(row['Target'])}"
 
 
-def _describe_with_hint(row: Row, registered: Iterable[str]) -> str:
+def _describe_with_hint(row: Json, registered: Iterable[str]) -> str:
     callers = format_names(row["Callers"])
     text = describe_dead_end(
         row["Service"], row["Target"], row["Subset"], row["Problem"], callers, row.get("Port", "")

@@ -7,8 +7,9 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TypeVar
 
+from weft.answers import Json
 from weft.kernel.addresses import host_of, join_host_port
 from weft.kernel.disk import Space, disk_space
 from weft.kernel.own_address import address_family
@@ -23,7 +24,6 @@ from .remedies import AGENT, SERVER
 SETTINGS, STATE = Path("/etc/weft"), Path("/var/lib")
 HTTP_PORT, HTTPS_PORT = 8500, 8501
 TOKEN_FOLDERS = {"weft-service": "services", "weft-gateway": "gateways"}
-Row = Mapping[str, Any]
 T = TypeVar("T")
 
 
@@ -33,7 +33,7 @@ class Machine:
 
     name: str
     units: Mapping[str, UnitState] = field(default_factory=dict)
-    settings: Row = field(default_factory=dict)  # server.toml, or else agent.toml
+    settings: Json = field(default_factory=dict)  # server.toml, or else agent.toml
     own_server: str = ""  # the HTTPS address of this machine's server
     servers: tuple[str, ...] = ()  # the server addresses that this machine's files list
     root_pem: str = ""  # the servers' root certificate
@@ -78,7 +78,7 @@ def read_machine() -> Machine:
 def with_own_process(machine: Machine, process: OwnProcess) -> Machine:
     """Adds the servers that a process knows which runs without a unit."""
     disk, folder = _Disk(), process.data_dir
-    saved: Row = {}
+    saved: Json = {}
     if folder:
         file = folder / ("membership.json" if process.role == "agent" else "keys/servers.join")
         saved = disk.read(file, _parse_file, saved)
@@ -103,7 +103,7 @@ def _read_machine(disk: _Disk) -> Machine:
         return Machine(socket.gethostname(), disabled=disabled, disks=_disk_space(disk, units))
     own = SERVER if SERVER in units else AGENT
 
-    def parse(path: Path) -> Row:
+    def parse(path: Path) -> Json:
         return disk.read(path, _parse_file, {})
 
     # The settings come first, because the state is more likely to be on a disk that hangs.
@@ -222,7 +222,7 @@ def _https_servers(value: object) -> list[object]:
     return [it for it in value if not str(it).startswith("http://")] if isinstance(value, list) else []
 
 
-def _parse_file(path: Path) -> Row:
+def _parse_file(path: Path) -> Json:
     """Parses a TOML or JSON file. Returns {} if it is damaged; doctor then shows the unit's own error."""
     try:
         document = tomllib.loads(_read_text(path)) if path.suffix == ".toml" else json.loads(_read_text(path))

@@ -1,11 +1,11 @@
 """Checks peerings for `weft doctor`: the stream, exports, intentions, and the path of a call."""
 
 import ssl
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from shlex import quote
-from typing import Any
 
+from weft.answers import Json
 from weft.kernel import trust
 from weft.kernel.addresses import join_host_port
 from weft.kernel.outgoing.connecting import connect
@@ -17,7 +17,6 @@ from .remedies import Remedies, run_doctor_on
 
 PROBE_S = 3.0
 PROBES_MAX = 32  # the most paths to peers that doctor probes, all in parallel
-Row = Mapping[str, Any]
 _REMEDIES = {
     "PENDING": "the token is unused; run weft peering accept with it in the other cluster",
     "ESTABLISHING": "the first sync is in progress",
@@ -29,7 +28,7 @@ _ALERTS = {
 }
 
 
-def check_peering(row: Row, remedies: Remedies) -> Iterator[Finding]:
+def check_peering(row: Json, remedies: Remedies) -> Iterator[Finding]:
     """Checks one peering. `row` is an item of /v1/peerings."""
     name, state, link = row["Name"], row["State"], row["Link"]
     status = remedies.run_weft(f"peering status {quote(name)}")
@@ -57,7 +56,7 @@ def check_peering(row: Row, remedies: Remedies) -> Iterator[Finding]:
     yield from limit_findings(warnings, status)
 
 
-def check_peer_reachability(views: list[Row]) -> Iterator[Finding]:
+def check_peer_reachability(views: list[Json]) -> Iterator[Finding]:
     """Probes the paths to peers. `views` are the responses of /v1/mesh/proxy for the local sidecars."""
     probes: dict[tuple[str, str, int], tuple[str, str]] = {}
     for view in views:
@@ -82,7 +81,7 @@ def check_peer_reachability(views: list[Row]) -> Iterator[Finding]:
         yield Finding("note", f"{len(probes) - PROBES_MAX} more paths to peers were not tried")
 
 
-def _endpoints_of(view: Row, target: str) -> list[list[Row]]:
+def _endpoints_of(view: Json, target: str) -> list[list[Json]]:
     return [
         it["endpoints"].get("endpoints", [])
         for it in view["Resources"]

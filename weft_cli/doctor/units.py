@@ -1,11 +1,12 @@
 """Sans-IO. Checks this machine's units and its agent for `weft doctor`."""
 
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator
 from dataclasses import replace
 from shlex import quote
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
+from weft.answers import Json
 from weft.kernel.codes import UNCODED, Code
 
 from .finding import Finding, Step, note, problem
@@ -15,7 +16,6 @@ if TYPE_CHECKING:
     from ..units.state import UnitState
     from .machine import Machine
 
-Row = Mapping[str, Any]
 SECRET_ID = " | awk '/^SecretID/ {print $2}'"
 _SETTINGS = re.compile(r"/etc/weft/[\w./@-]+\.(toml|env|hcl|json)")
 _KEY = re.compile(r"[\w-]+")  # needs no quoting in a script of sed
@@ -152,7 +152,9 @@ def _edit(path: str, remedies: Remedies) -> Step:
     return remedies.run_here(f"${{EDITOR:-vi}} {quote(path)}")
 
 
-def check_membership(row: Row, host_name: str, remedies: Remedies, *, has_address: bool) -> Iterator[Finding]:
+def check_membership(
+    row: Json, host_name: str, remedies: Remedies, *, has_address: bool
+) -> Iterator[Finding]:
     """Checks that the local agent has joined the cluster. `row` is the response of /v1/agent/membership."""
     node, state = row["Node"], row["State"]
     if state == "joined":
@@ -182,7 +184,7 @@ _STATES = {
 }
 
 
-def _rejoin_steps(row: Row, host_name: str, remedies: Remedies) -> tuple[Step, ...]:
+def _rejoin_steps(row: Json, host_name: str, remedies: Remedies) -> tuple[Step, ...]:
     node, state = row["Node"], row["State"]
     if state == "wrong clock":
         return (fix_clock(remedies.here),)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import orjson
 
+from weft.answers import Json
 from weft.kernel.errors import UsageError
 
 from ..client.api import ApiClient
@@ -20,8 +21,6 @@ from .files import EntryFile
 
 if TYPE_CHECKING:
     from registry.config_entries.entry import Entry
-
-Json = dict[str, Any]
 
 
 @dataclass(slots=True)

@@ -17,7 +17,9 @@ from .registries import Registry
 from .report import build_report, show_check, show_plan
 
 if TYPE_CHECKING:
-    from ..translators.plan import Json, Key, Plan, Target
+    from weft.answers import Json
+
+    from ..translators.plan import Key, Plan, Target
 
 accepts_wider = click.option(
     "--accept-wider-access", is_flag=True, help="Continue even if the plan widens access."

@@ -25,8 +25,9 @@ from ..views.output import say
 from .registries import Registry
 
 if TYPE_CHECKING:
+    from weft.answers import Json
+
     from ..translators.consul.bridge import Bridge, DesiredState, RegistryState
-    from ..translators.plan import Json
 
 STOP_S = 35.0  # how long a proxy may drain before it is killed
 SIDECAR_START_S, POLL_S = 60.0, 0.05

@@ -16,9 +16,10 @@ from ..views.output import say
 from .registries import Registry
 
 if TYPE_CHECKING:
+    from weft.answers import Json
+
     from ..translators.consul.definitions import Agent
     from ..translators.consul.translate import Dump
-    from ..translators.plan import Json
 
 PARTS = ("acl", "config", "kv", "queries", "services")
 

@@ -16,8 +16,10 @@ from ..client import kv_import
 from ..client.api import ApiClient, ApiError
 
 if TYPE_CHECKING:
+    from weft.answers import Json
+
     from ..translators.consul.rows import Request
-    from ..translators.plan import Json, Key, Target
+    from ..translators.plan import Key, Target
 
 RESPONSE_BYTES_MAX = 512 * 1024 * 1024  # large: the whole KV store is read in one response, for consistency
 

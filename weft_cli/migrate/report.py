@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING
 from ..views.output import say, show
 
 if TYPE_CHECKING:
-    from ..translators.plan import Json, Key, Plan
+    from weft.answers import Json
+
+    from ..translators.plan import Key, Plan
 
 NAMES_MAX = 20  # the most names per kind in the text report; the JSON report lists all
 _HEADINGS = {

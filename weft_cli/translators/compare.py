@@ -5,8 +5,9 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from registry.config_entries.schema import canonical_json
+from weft.answers import Json
 
-from .plan import Json, Key
+from .plan import Key
 
 WRITE_ORDER = (
     *("policy", "role", "token", "auth-method", "binding-rule", "mesh", "proxy-defaults", "service-defaults"),

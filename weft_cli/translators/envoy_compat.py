@@ -4,7 +4,9 @@ from collections import Counter
 from collections.abc import Iterator
 from urllib.parse import unquote_plus
 
-from .plan import Json, Key, Level, Plan
+from weft.answers import Json
+
+from .plan import Key, Level, Plan
 
 RETRY_BODY_BYTES = 2**20  # the largest body that is buffered for a retry, as in Envoy by default
 PATHS = (

@@ -4,8 +4,9 @@ from collections.abc import Iterable
 
 from registry.catalog.feature_level import SERVER_SERVICE
 from registry.catalog.tables.checks import NODE_ALIVE_ID
+from weft.answers import Json
 
-from .plan import Json, compact
+from .plan import compact
 
 KIND = "external-service"
 _SERVICE = (

@@ -5,10 +5,11 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, NamedTuple
 
+from weft.answers import Json
+
 from .budget import CHARS_PER_STEP, Budget
 from .source import Field
 
-Json = dict[str, Any]
 OUTPUT_STEPS = 8  # the work-budget cost of copying, checking and writing one value
 
 

@@ -3,9 +3,10 @@
 from collections.abc import Iterator
 from itertools import chain, cycle
 
+from weft.answers import Json
 from weft.kernel.transparent import LISTENER_PORT, TRANSPARENT
 
-from .plan import Json, Level, Plan
+from .plan import Level, Plan
 
 PORT_KEY = "OutboundListenerPort"
 # The ports to assign after the default one: above the egress proxy and xDS ports, below SIDECAR_PORTS.

@@ -4,10 +4,11 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from registry.config_entries.service_defaults import OVERRIDES_MAX, UpstreamConfig
+from weft.answers import Json
 from weft.proxy_rules.routes import ALL
 from weft.proxy_rules.targets import PENDING_DEFAULT
 
-from .plan import Json, Key, Level, Plan, compact
+from .plan import Key, Level, Plan, compact
 from .source import Field
 from .validation import prune_block
 

@@ -1,10 +1,10 @@
 """`DebugConfig` of `/v1/agent/self`: the settings that Consul's clients read, by Consul's names."""
 
+from weft.answers import Json
 from weft.kernel.addresses import port_of
 
 from ... import CONSUL_VERSION
 from ..http.handling import Dependencies
-from ..http.views import Json
 
 OFF = -1  # Consul reports this port for a disabled listener
 

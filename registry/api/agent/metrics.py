@@ -8,6 +8,7 @@ from operator import attrgetter
 from cryptography import x509
 
 from weft import __version__
+from weft.answers import Json
 from weft.kernel.exposition import Family, Format, single_metric, write
 from weft.kernel.process_metrics import process_families
 
@@ -30,7 +31,6 @@ from ...observe.proxies import REFUSED
 from ...replica.port import Status
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import Json
 from .troubles import own_troubles
 
 

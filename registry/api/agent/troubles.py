@@ -2,12 +2,12 @@
 
 from collections.abc import Iterable, Iterator
 
+from weft.answers import Json
 from weft.kernel.troubles import TROUBLES, Fault, Part, Trouble
 
 from ...catalog.tables.services import get_instance, split_instance_key
 from ..http import can_read
 from ..http.handling import Call, Dependencies
-from ..http.views import Json
 
 
 def own_troubles(parts: Dependencies) -> list[Trouble]:

@@ -2,6 +2,8 @@
 
 from collections.abc import Iterable
 
+from weft.answers import Json
+
 from ...acl.access import Access
 from ...catalog.feature_level import is_server_node
 from ...catalog.state import State
@@ -18,7 +20,6 @@ from ...local_services.fields import Fields
 from ..http import can_read
 from ..http.handling import Call, ReadRequest, ReadResult
 from ..http.respond import Reply
-from ..http.views import Json
 
 UNKNOWN = Coordinate("", vec=(0.0,) * DIMENSIONS, error=1.5, height=1e-5)
 """The coordinate of an unmeasured node: the origin, with Consul's initial error."""

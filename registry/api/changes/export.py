@@ -6,6 +6,7 @@ from typing import Any
 
 import orjson
 
+from weft.answers import Json
 from weft.kernel import hcl_writer
 from weft.kernel.assets import asset_folder
 
@@ -23,7 +24,6 @@ from ..connect.config_permission import may_access, may_access_any, require_acce
 from ..http.errors import NotFound
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import Json
 from .proposal import HCL_BYTES_MAX
 
 

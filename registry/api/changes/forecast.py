@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator
 from functools import partial
 
+from weft.answers import Json
 from weft.answers import intentions as answers
 from weft.kernel.change_limits import PROBLEMS_MAX
 from weft.kernel.dead_ends import describe_dead_end
@@ -28,7 +29,6 @@ from ...observe.traffic import compute_in_slices
 from ..connect.warnings import PROXIES_MAX, visible_findings, xds_gap_warnings, xds_proxies
 from ..http import can_read
 from ..http.handling import Call
-from ..http.views import Json
 from ..mesh import dead_ends
 from ..mesh.intention_preview import render_effect
 from ..mesh.traffic_view import data_start_note, render_coverage

@@ -6,6 +6,8 @@ A reader sees only the entries that it may read, and only the changes that have 
 from collections.abc import Callable
 from functools import partial
 
+from weft.answers import Json
+
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
 from ...catalog.cross_table.entry_sets import apply_entries
@@ -21,7 +23,6 @@ from ..connect.config_permission import may_access, require_access, require_writ
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import Json
 from . import views
 from .proposal import redact_refusal
 

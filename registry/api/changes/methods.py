@@ -4,6 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from functools import partial
 
+from weft.answers import Json
 from weft.kernel.change_risks import Risk
 from weft.kernel.timestamps import rfc3339_ms
 
@@ -21,7 +22,6 @@ from ...measurements.flows import Steps
 from ...measurements.preview import Effect
 from ..http import can_read
 from ..http.handling import Call
-from ..http.views import Json
 from .views import caller_name, visible_source
 
 RULES_SHOWN = 100

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 
+from weft.answers import Json
 from weft.kernel.change_risks import Risk
 from weft.kernel.timestamps import rfc3339_ms
 
@@ -13,7 +14,6 @@ from ...changes.scope import Scope
 from ...changes.warnings import PlanWarning
 from ...observe.traffic import compute_in_slices
 from ..http.handling import Call
-from ..http.views import Json
 from .methods import rule_warnings
 from .proposal import Proposal
 from .views import unmeasured_warning

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from weft.answers import Json
 from weft.kernel.timestamps import rfc3339_ms
 
 from ...catalog.state import State
@@ -16,7 +17,6 @@ from ...measurements.flows import Steps
 from ...measurements.history import HOUR_S
 from ..http import can_read
 from ..http.handling import Call
-from ..http.views import Json
 from .history import recent_changes
 
 MARKS_MAX = 200  # of changes, and of other events

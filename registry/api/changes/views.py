@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 
+from weft.answers import Json
 from weft.kernel.durations import format_duration
 from weft.kernel.outcomes import OUTSIDE
 from weft.kernel.timestamps import rfc3339_ms
@@ -15,7 +16,6 @@ from ...changes.diff import field_changes
 from ...measurements.flows import Steps
 from ...measurements.preview import Effect
 from ..http import can_read
-from ..http.views import Json
 
 FIELDS_MAX = 30_000  # later entries of a diff have no fields, so that a follower can pass the response on
 ENTRIES_NAMED, BLIND_NAMED = 5, 20

@@ -7,6 +7,7 @@ import re
 
 from ca.authority import root_name
 from ca.rotation import FALL_BACK, Phase, due_ms
+from weft.answers import Json
 from weft.kernel.durations import format_duration
 from weft.kernel.timestamps import rfc3339, rfc3339_ms
 from weft.kernel.warning_header import warning_header
@@ -27,7 +28,6 @@ from .. import impact
 from ..http.errors import BadRequest
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
 from ..http.respond import Reply
-from ..http.views import Json
 
 PROVIDER = "consul"  # clients know the built-in CA by this name
 KEY_TYPE, KEY_BITS = "ec", 256

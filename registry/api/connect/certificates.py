@@ -2,6 +2,7 @@
 
 from ca.bundle import chain_to_pem, colon_hex, der_to_pem, read_der, serial_bytes
 from ca.external_chain import without_root
+from weft.answers import Json
 from weft.kernel.timestamps import rfc3339_ms
 
 from ...acl.access import Access
@@ -11,7 +12,6 @@ from ...identity.service_leaves import CachedLeaf
 from ..http.blocking import JITTER_DIVISOR, wait_for_change
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
 from ..http.respond import Reply
-from ..http.views import Json
 
 PEM_TYPE = "application/pem-certificate-chain"
 UINT64_MAX = 2**64 - 1

@@ -1,5 +1,6 @@
 """`/v1/config*`: config entries."""
 
+from weft.answers import Json
 from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.catalog.v1.command_pb2 import Command
 
@@ -25,7 +26,6 @@ from ...observe.traffic import compute_in_slices
 from ..http.errors import BadRequest, EntryUnreadable, NotFound
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
 from ..http.respond import Reply
-from ..http.views import Json
 from . import gateways, warnings
 from .config_permission import may_access, may_access_any, require_access, require_write
 

@@ -5,6 +5,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
+from weft.answers import Json
 from weft.kernel.peers import qualified, split_qualified
 from weft.kernel.timestamps import rfc3339_ms
 
@@ -28,7 +29,6 @@ from ...mesh.gateways.ingress_status import backend_watch_keys, conditions, stat
 from ..catalog import health
 from ..http import can_read
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
-from ..http.views import Json
 
 T = TypeVar("T")
 

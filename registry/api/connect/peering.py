@@ -4,6 +4,7 @@ from typing import NamedTuple
 
 import structlog
 
+from weft.answers import Json
 from weft.kernel.peers import qualified
 from weft.kernel.timestamps import rfc3339_ms
 from weft.kernel.warning_header import warning_header
@@ -39,7 +40,6 @@ from ..http.handling import Call, Dependencies, ReadRequest, ReadResult, read_re
 from ..http.permission import PEERING_READ, PEERING_WRITE
 from ..http.respond import Reply
 from ..http.route import Route, at_leader, read, write
-from ..http.views import Json
 
 log = structlog.get_logger(__name__)
 

@@ -3,6 +3,8 @@
 import base64
 import uuid
 
+from weft.answers import Json
+
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
 from ...catalog.tables.events import EVENTS, WATCH_EVENTS, Event, fire_event, matches_node
@@ -11,7 +13,6 @@ from ..acl.context import generate_id
 from ..http.errors import BadRequest
 from ..http.handling import Call, ReadRequest, ReadResult
 from ..http.respond import Reply
-from ..http.views import Json
 
 VERSION = 1
 EVERY_NODE = "every-node"

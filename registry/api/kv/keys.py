@@ -8,6 +8,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from weft.answers import Json
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.pb.catalog.v1.kv_pb2 import KvOp
 
@@ -33,7 +34,6 @@ from ..http.errors import BadRequest
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
 from ..http.query import Query
 from ..http.respond import Reply
-from ..http.views import Json
 
 MISSING_NAME = "Missing key name"
 MISSING_SESSION = "missing session"

@@ -2,6 +2,7 @@
 
 from functools import partial
 
+from weft.answers import Json
 from weft.kernel.durations import InvalidDuration, parse_duration_ns
 
 from ...acl.access import Access
@@ -28,7 +29,6 @@ from ..acl.context import generate_id
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
 from ..http.respond import Reply
-from ..http.views import Json
 
 LOCK_DELAY_DEFAULT_S = 15.0
 SECONDS_BELOW = 1000  # a numeric LockDelay below this value is in seconds, otherwise in nanoseconds

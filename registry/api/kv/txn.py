@@ -6,6 +6,7 @@ from typing import Any, NoReturn
 import orjson
 from msgspec.structs import replace
 
+from weft.answers import Json
 from weft.kernel.errors import ConfigError
 from weft.kernel.text import decode_base64
 from weft.pb.catalog.v1 import kv_pb2
@@ -37,7 +38,6 @@ from ..http.blocking import await_consistency
 from ..http.errors import BadRequest, LimitExceeded
 from ..http.handling import Call
 from ..http.respond import JSON_TYPE, Reply
-from ..http.views import Json
 from . import keys
 
 _Verb = kv_pb2.KvOp

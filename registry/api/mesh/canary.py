@@ -8,6 +8,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
+from weft.answers import Json
+
 from ...acl.access import Access
 from ...canary import transition as moves
 from ...canary.transition import Transition
@@ -33,7 +35,6 @@ from ..connect.config_permission import may_access
 from ..http.errors import NotFound
 from ..http.handling import Call, CallHandler
 from ..http.respond import Reply
-from ..http.views import Json
 
 REASON_CHARS_MAX = 256
 ATTEMPTS = 3  # of one command, while others update the same canary

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from functools import partial
 
+from weft.answers import Json
 from weft.kernel.json_fields import canonical_key
 from weft.kernel.regex import pattern_budget
 from weft.kernel.timestamps import rfc3339
@@ -31,7 +32,6 @@ from ..http import can_read
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import Json
 from .chaos_effect import render_effects, start_warnings
 
 DURATION_MS = 5 * 60 * 1000  # an experiment's default duration

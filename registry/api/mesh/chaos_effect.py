@@ -1,5 +1,6 @@
 """Says whether an experiment injects anything, and why not."""
 
+from weft.answers import Json
 from weft.kernel.peers import METHOD_REPORTS
 
 from ...catalog.tables.experiments import Experiment, decode_fault
@@ -10,7 +11,6 @@ from ...mesh.gateways.egress_links import find_egress_link
 from ...observe.traffic import compute_in_slices
 from ..changes.methods import visible_evidence
 from ..http.handling import Call
-from ..http.views import Json
 
 
 async def start_warnings(call: Call, row: Experiment) -> list[str]:

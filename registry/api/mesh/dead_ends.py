@@ -1,5 +1,6 @@
 """`/v1/mesh/dead-ends`: route targets that no call can reach."""
 
+from weft.answers import Json
 from weft.kernel.dead_ends import NO_INTENTION
 
 from ...acl.access import Access
@@ -11,7 +12,6 @@ from ..http import can_read
 from ..http.errors import BadRequest
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import Json
 
 
 async def list_all(call: Call) -> Reply:

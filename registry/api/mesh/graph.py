@@ -1,5 +1,6 @@
 """`/v1/mesh/graph`: recent calls between services, with the rates and errors that sidecars measured."""
 
+from weft.answers import Json
 from weft.kernel.peers import split_qualified
 
 from ...acl.authorizer import Authorizer
@@ -10,7 +11,6 @@ from ...measurements.verdict import Health
 from ..http import can_read
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import Json
 from .service_states import ServiceState, evaluate_health, render_failures
 from .traffic_view import TrafficView, cached_reply
 from .unreachable import list_unreachable

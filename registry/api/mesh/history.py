@@ -2,6 +2,8 @@
 
 from functools import cache, partial
 
+from weft.answers import Json
+
 from ...acl.access import Access
 from ...measurements.flows import Figures, LeftOut, Traffic
 from ...measurements.history import HOUR_S, MINUTE_STEPS, STEP_S, Block, chunks_for_service
@@ -10,7 +12,6 @@ from ..changes.timeline import timeline_marks
 from ..http import can_read
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import Json
 from .traffic_view import QUANTILES_NOTE, data_start_note, render_coverage, require_readable, to_rfc3339
 
 # With more stored flows than this, the response has one point per minute. Unpacking this many takes 0.5 s.

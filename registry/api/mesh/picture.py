@@ -4,6 +4,8 @@ import zlib
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
+from weft.answers import Json
+
 from ...acl.access import Access
 from ...measurements.flows import Flow, Pair, Steps
 from ...measurements.verdict import Health
@@ -13,7 +15,6 @@ from ...ui.picture.layout import is_small, lay_out
 from ..http.errors import BadRequest
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import Json
 from .service_states import ServiceState, evaluate_health, render_failures
 from .traffic_view import TrafficView, cached_reply
 

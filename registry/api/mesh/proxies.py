@@ -1,5 +1,6 @@
 """`/v1/mesh/proxies`: the connected sidecars, and whether each has accepted its configuration."""
 
+from weft.answers import Json
 from weft.kernel.pacing import collect_in_slices
 from weft.kernel.peers import CLEAN_TUNNELS
 from weft.kernel.timestamps import rfc3339_ms
@@ -22,7 +23,6 @@ from ...observe.proxies import ConnectedProxy, ProxyStatus
 from ..http import can_read
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import Json
 
 ABSENT = "absent"
 

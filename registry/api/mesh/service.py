@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from weft.answers import Json
 from weft.kernel.instance_states import Rank, State
 
 from ...catalog.tables.checks import CRITICAL, PASSING
@@ -21,7 +22,6 @@ from ...measurements.verdict import Health, explain_health, failure_level, healt
 from ..http.errors import BadRequest
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import Json
 from .service_states import (
     ServiceState,
     count_by_state,

@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
+from weft.answers import Json
 from weft.kernel.instance_states import REPORTED, Rank, State
 from weft.kernel.peers import split_qualified
 
@@ -15,7 +16,6 @@ from ...catalog.tables.services import split_instance_key
 from ...measurements.flows import UNKNOWN_SOURCE, Callers, Flow, Pair, Steps
 from ...measurements.verdict import Health, failure_level, was_denied
 from ..http import can_read
-from ..http.views import Json
 from .traffic_view import TrafficView
 
 SICK_INSTANCES_MAX = 20  # a response lists at most this many failing instances per service

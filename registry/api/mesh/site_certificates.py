@@ -2,6 +2,7 @@
 
 from functools import partial
 
+from weft.answers import Json
 from weft.kernel.site_certificates import covers_host, parse_leaf
 from weft.kernel.timestamps import rfc3339
 
@@ -17,7 +18,6 @@ from ...mesh.gateways.ingress_certificates import ServedCertificate, served_cert
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import Json
 
 
 async def list_all(call: Call) -> Reply:

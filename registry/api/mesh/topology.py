@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from functools import partial
 
+from weft.answers import Json
 from weft.kernel.peers import split_qualified
 
 from ...catalog.health import ServiceEntry, read_service_nodes
@@ -26,7 +27,6 @@ from ...intentions.match import WATCH_DEFAULTS, allows_by_default, check
 from ..http import can_read
 from ..http.errors import BadRequest
 from ..http.handling import ReadRequest, ReadResult, read_result
-from ..http.views import Json
 from ..ui.catalog import service_summary
 
 REGISTRATION = "proxy-registration"  # Consul's `Source` for an upstream that a proxy declares

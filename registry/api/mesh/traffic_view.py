@@ -6,6 +6,7 @@ from functools import cache, cached_property, partial
 from operator import is_
 from typing import NamedTuple
 
+from weft.answers import Json
 from weft.answers.intentions import Coverage
 from weft.kernel.durations import InvalidDuration, parse_duration_s
 from weft.kernel.peers import split_qualified
@@ -34,7 +35,6 @@ from ..http.errors import BadRequest
 from ..http.handling import Call
 from ..http.read_cache import cache_key
 from ..http.respond import JSON_TYPE, Reply, json_bytes
-from ..http.views import Json
 
 WINDOW_S = 30.0  # the default of `?window=`
 ANSWERS_MAX, ANSWER_BYTES_MAX = 64, 16 * 1024 * 1024  # limits of the response cache of each time window

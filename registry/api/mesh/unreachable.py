@@ -1,12 +1,13 @@
 """Instances that pass their checks, but to which a caller's sidecar cannot connect."""
 
+from weft.answers import Json
+
 from ...catalog.health import read_connect_nodes
 from ...catalog.tables.checks import CRITICAL
 from ...catalog.tables.services import SERVICES, split_instance_key
 from ...measurements.flows import Steps
 from ...measurements.tally import UNREACHABLE
 from ..http import can_read
-from ..http.views import Json
 from .traffic_view import TrafficView
 
 ROWS_MAX = 100

@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Iterable
 from functools import cache, partial
 
+from weft.answers import Json
 from weft.kernel.peers import split_qualified
 
 from ...catalog.health import read_connect_nodes
@@ -13,7 +14,6 @@ from ...catalog.tables.checks import CRITICAL
 from ...measurements.flows import Flow, Steps
 from ...measurements.reasons import NO_INSTANCE
 from ...mesh.gateways.egress_links import find_egress_link
-from ..http.views import Json
 from .traffic_view import TrafficView
 
 ROWS_MAX = 100

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from google.protobuf.json_format import MessageToDict
 
+from weft.answers import Json
 from weft.kernel.peers import CLAIMS
 from weft.pb.mesh.v1.mesh_pb2 import GatewayAddress
 
@@ -19,7 +20,6 @@ from ...mesh.peer_reachability import ExportStatus, PeerTargetStatus
 from ...mesh.view import View, build_view
 from ..http import can_read
 from ..http.handling import ReadRequest, ReadResult, read_result
-from ..http.views import Json
 from .released_fields import as_released
 from .view_filter import filter_view
 

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from types import NoneType, UnionType
 from typing import Any, get_args, get_origin, get_type_hints
 
+from weft.answers import Json
 from weft.kernel.change_risks import Risk
 
 from ...catalog.tables.acl_binding_rules import BIND_TYPES
@@ -15,7 +16,6 @@ from ...config_entries.kinds import KINDS
 from ...config_entries.schema import fields_of
 from ...filter.fields import Field, ListOf, MapOf, Struct
 from ...measurements.verdict import Health
-from ..http.views import Json
 from ..mesh.chaos import ExperimentRequest
 from .notation import SCHEMAS, object_schema, parse_type
 

@@ -1,5 +1,6 @@
 """`/v1/operator/autopilot/*`: the rules for removing dead servers, and each server's health."""
 
+from weft.answers import Json
 from weft.kernel.durations import format_duration
 from weft.kernel.timestamps import rfc3339_ms
 
@@ -12,7 +13,6 @@ from ...local_services.fields import Fields
 from ..http.errors import BadRequest
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import Json
 from .servers import raft_servers
 
 UNHEALTHY_STATUS = 429  # as in Consul; a load balancer can check the status without parsing JSON

@@ -5,6 +5,7 @@ from typing import NamedTuple
 import structlog
 from google.protobuf import json_format
 
+from weft.answers import Json
 from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.agent.v1.agent_pb2 import JoinRequest
 
@@ -20,7 +21,6 @@ from ..http.handling import Call, ReadRequest, ReadResult
 from ..http.permission import ACL_READ, ACL_WRITE, IN_HANDLER, OPEN, OPERATOR_READ, OPERATOR_WRITE
 from ..http.respond import JSON_TYPE, Reply
 from ..http.route import Route, read, write
-from ..http.views import Json
 from . import cluster_secrets
 
 log = structlog.get_logger(__name__)

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 from weft import __version__
+from weft.answers import Json
 from weft.kernel.addresses import host_of, port_of
 
 from ...catalog.state import State
@@ -15,7 +16,6 @@ from ..http import can_read
 from ..http.errors import BadRequest, NoSuchPeer
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import Json
 
 ALIVE, FAILED = 1, 4  # member statuses in Serf, Consul's gossip library
 RAFT_PROTOCOL = "3"  # the version that Consul's clients expect

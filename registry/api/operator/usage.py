@@ -2,6 +2,8 @@
 
 from collections import Counter
 
+from weft.answers import Json
+
 from ...catalog.feature_level import SERVER_SERVICE
 from ...catalog.state import State
 from ...catalog.tables.nodes import NODES
@@ -10,7 +12,6 @@ from ..http.blocking import await_consistency
 from ..http.errors import BadRequest
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import Json
 
 _MESH_KINDS = (
     *("connect-native", "connect-proxy", "mesh-gateway"),

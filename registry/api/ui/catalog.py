@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from weft.answers import Json
 from weft.answers.catalog import NodeInfo
 
 from ...catalog import case_insensitive
@@ -20,7 +21,6 @@ from ...catalog.tables.virtual_addresses import virtual_address
 from ..connect import gateways
 from ..http import can_read
 from ..http.handling import ReadRequest, ReadResult, match_all, read_result
-from ..http.views import Json
 
 
 class _Readable(NamedTuple):

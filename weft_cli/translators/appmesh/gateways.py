@@ -1,6 +1,8 @@
 """Translates an App Mesh virtual gateway into an api-gateway entry, and its routes into http-routes."""
 
-from ..plan import Json, Level, Plan, compact
+from weft.answers import Json
+
+from ..plan import Level, Plan, compact
 from ..source import Field
 from . import nodes
 from .routes import Route

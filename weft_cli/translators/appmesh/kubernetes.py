@@ -4,7 +4,9 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any
 
-from ..plan import Json, Level, Plan
+from weft.answers import Json
+
+from ..plan import Level, Plan
 from ..source import Field
 
 GROUP, VERSION = "appmesh.k8s.aws", "v1beta2"

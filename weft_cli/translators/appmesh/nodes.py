@@ -2,10 +2,11 @@
 
 from typing import NamedTuple
 
+from weft.answers import Json
 from weft.kernel.durations import format_duration
 
 from .. import traffic
-from ..plan import Json, Level, Plan, compact
+from ..plan import Level, Plan, compact
 from ..source import Field
 
 REQUEST_TIMEOUT_MS = 15_000  # App Mesh's default, at the route and at the listener

@@ -3,7 +3,9 @@
 import re
 from typing import NamedTuple
 
-from ..plan import Json, Plan, compact
+from weft.answers import Json
+
+from ..plan import Plan, compact
 from ..source import Field
 from ..traffic import NO_RETRY_BUDGET, range_pattern
 from .nodes import PROTOCOLS, REQUEST_TIMEOUT_MS, duration

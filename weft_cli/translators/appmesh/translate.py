@@ -6,11 +6,12 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address
 
 from registry.config_entries.routing import RouteDestination
+from weft.answers import Json
 
 from .. import traffic
 from ..budget import Budget
 from ..documents import Document
-from ..plan import OUTPUT_STEPS, Json, Key, Level, Plan, Target, compact
+from ..plan import OUTPUT_STEPS, Key, Level, Plan, Target, compact
 from ..source import Field, placeholders_in
 from ..validation import DENY_ALL, INTENTIONS, add_definition, finalize_plan, prune_block
 from . import gateways, nodes, routes

@@ -21,11 +21,12 @@ from registry.discovery_chain.validate import KINDS as CHAIN_KINDS
 from registry.discovery_chain.validate import ROUTING
 from registry.filter.expression import compile_filter
 from registry.filter.rows import HEALTH_ENTRY
+from weft.answers import Json
 from weft.kernel.addresses import join_host_port
 from weft.kernel.errors import WeftError
 
 from .. import external
-from ..plan import Json, Key, compact
+from ..plan import Key, compact
 from ..validation import INTENTIONS, normalize_entry
 from .overlay import (
     BRIDGE,

@@ -4,9 +4,10 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from registry.catalog.tables.services import TERMINATING_GATEWAY
+from weft.answers import Json
 
 from ..compare import fingerprint, write_order
-from ..plan import Json, Key, compact
+from ..plan import Key, compact
 from ..validation import INTENTIONS, normalize_entry
 from .bridge import DesiredState, RegistryState, bridge_fingerprint
 from .overlay import BRIDGE, RESOLVER, is_bridge_name, with_failover, without_bridge

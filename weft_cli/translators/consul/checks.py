@@ -2,9 +2,10 @@
 
 from collections.abc import Sequence
 
+from weft.answers import Json
 from weft.kernel.addresses import join_host_port
 
-from ..plan import Json, Level, Plan, compact
+from ..plan import Level, Plan, compact
 from ..source import Field
 
 TTL_GUESS = "2m"  # the TTL given to migrated TTL checks; enough for one heartbeat a minute

@@ -13,9 +13,10 @@ from registry.catalog.proxy_config import ENVOY_KEYS
 from registry.catalog.tables.checks import NODE_ALIVE_ID
 from registry.config_entries.schema import fields_of
 from registry.config_entries.service_defaults import UpstreamConfig
+from weft.answers import Json
 from weft.kernel.json_fields import canonical_key
 
-from ..plan import Json, Level, Plan, compact
+from ..plan import Level, Plan, compact
 from ..source import Field
 from ..validation import add_definition
 from .checks import replacement_checks

@@ -5,7 +5,9 @@
 
 from collections.abc import Collection
 
-from ..plan import Json, compact
+from weft.answers import Json
+
+from ..plan import compact
 from ..validation import INTENTIONS
 
 # The service name under which the bridge makes calls. Also the Meta key that marks its registrations.

@@ -8,11 +8,12 @@ from registry.acl.rules import normalize_rules
 from registry.acl.templates import GLOBAL_MANAGEMENT_ID, GLOBAL_READ_ONLY_ID
 from registry.catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR
 from registry.identity.login_rules import normalize_config
+from weft.answers import Json
 from weft.kernel.timestamps import rfc3339
 
 from .. import external
 from ..compare import fingerprint
-from ..plan import Json, Key, compact
+from ..plan import Key, compact
 from ..validation import normalize_entry
 from .overlay import preserve_bridge_parts, without_bridge
 

@@ -18,12 +18,13 @@ from registry.catalog.tables.kv import KV_VALUE_BYTES_MAX, validate_key
 from registry.config_entries.kinds import KINDS
 from registry.identity.login_rules import parse_jwt_config
 from registry.identity.oidc_config import parse_oidc_config
+from weft.answers import Json
 from weft.kernel.durations import parse_duration_s
 from weft.kernel.errors import UsageError, WeftError
 
 from .. import external
 from ..compare import write_order
-from ..plan import Json, Key, Level, Plan, Target, compact
+from ..plan import Key, Level, Plan, Target, compact
 from ..source import Field
 from ..validation import DENY_ALL, INTENTIONS, finalize_plan
 from .definitions import BIND_KEYS, Agent, add_definitions, drop_extensions, supported_config

@@ -3,10 +3,11 @@
 from collections.abc import Mapping
 from copy import deepcopy
 
+from weft.answers import Json
 from weft.kernel.json_fields import canonical_key
 
 from .. import traffic
-from ..plan import Json, Key, Level, Plan
+from ..plan import Key, Level, Plan
 from ..source import Field
 
 _NO_TCP_LIMIT = "Weft does not limit a caller's TCP connections. Set MaxInboundConnections at the callee."

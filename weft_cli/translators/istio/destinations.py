@@ -5,9 +5,10 @@ import re
 from collections.abc import Collection, Mapping
 
 from registry.config_entries.routing import ServiceResolver
+from weft.answers import Json
 
 from .. import traffic
-from ..plan import Json, Level, Plan, compact
+from ..plan import Level, Plan, compact
 from ..source import Field
 from ..validation import prune_block
 from .external_hosts import ExternalHosts

@@ -6,8 +6,10 @@ catalog, and an egress gateway dials them.
 
 from typing import NamedTuple
 
+from weft.answers import Json
+
 from .. import external, traffic
-from ..plan import Json, Key, Level, compact
+from ..plan import Key, Level, compact
 from ..source import Field
 from .inventory import Inventory, Service, is_mesh_internal, to_protocol
 

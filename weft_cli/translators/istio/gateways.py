@@ -3,9 +3,10 @@
 from typing import NamedTuple
 
 from registry.config_entries.ingress_gateways import LISTENERS_MAX
+from weft.answers import Json
 from weft.proxy_rules.headers import FORWARDED
 
-from ..plan import Json, Key, Level, compact
+from ..plan import Key, Level, compact
 from ..source import Field
 from ..traffic import NO_ROUTE
 from ..validation import remove_edits

@@ -6,12 +6,13 @@ from dataclasses import dataclass, field
 from itertools import compress
 from typing import NamedTuple
 
+from weft.answers import Json
 from weft.kernel.errors import UsageError
 from weft.kernel.ports import PORTS_MAX, is_port_name
 
 from .. import traffic
 from ..documents import Document
-from ..plan import Json, Level, Plan
+from ..plan import Level, Plan
 from ..source import Field, add_unique
 from .labels import LabelIndex
 

@@ -3,9 +3,11 @@
 import re
 from urllib.parse import unquote_plus
 
+from weft.answers import Json
+
 from .. import traffic
 from ..envoy_compat import has_path_condition
-from ..plan import Json, Key, Level, compact
+from ..plan import Key, Level, compact
 from ..source import Field
 from ..traffic import NO_ROUTE
 from .destinations import subset_filter, subset_name

@@ -9,8 +9,10 @@ from collections.abc import Collection, Iterable, Mapping
 from itertools import product
 from typing import NamedTuple
 
+from weft.answers import Json
+
 from ..budget import CHARS_PER_STEP
-from ..plan import OUTPUT_STEPS, Json, Level, compact
+from ..plan import OUTPUT_STEPS, Level, compact
 from ..source import Field
 from .inventory import Inventory
 

@@ -5,7 +5,9 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
-from ..plan import Json, Level, compact
+from weft.answers import Json
+
+from ..plan import Level, compact
 from ..source import Field
 from ..validation import INTENTIONS
 from .inventory import Inventory, Service

@@ -3,11 +3,12 @@
 from collections.abc import Sequence
 
 from registry.catalog.tables.services import UPSTREAMS_MAX
+from weft.answers import Json
 
 from .. import traffic
 from ..budget import Budget
 from ..documents import Document
-from ..plan import Json, Level, Plan, Target, compact
+from ..plan import Level, Plan, Target, compact
 from ..source import Field
 from ..validation import add_definition, finalize_plan
 from .destinations import Destinations
