@@ -26,7 +26,7 @@ from .sidecar import Content, Service, Sidecar
 T = TypeVar("T")
 Json = dict[str, Any]
 POPULAR = "popular"
-PATIENCE_S, SCRAPE_S, RENEW_S = 180.0, 15.0, 5.0
+PATIENCE_S, SCRAPE_S, RENEW_S = 300.0, 15.0, 5.0
 LOCKS = 20
 
 
