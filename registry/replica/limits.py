@@ -14,7 +14,8 @@ RESERVE_BYTES = 1024 * 1024
 file system's journal, which takes milliseconds on a shared disk."""
 
 SNAPSHOT_AFTER_BYTES = 64 * 1024 * 1024
-"""A snapshot is due after this much log, which takes about a second to replay."""
+"""A snapshot is due after this much log, which takes a second to replay if it holds registrations.
+Large config entries take up to a minute."""
 
 SNAPSHOT_SLICE_S = 0.002
 """Encoding or restoring a snapshot yields after this time, so that readers and the election timer run."""

@@ -202,9 +202,16 @@ class Replica:
         self._tasks.spawn(work, "membership")
 
     async def _elect_self(self) -> None:
-        """Elects the only voter without waiting for the election timeout."""
+        """Elects the only voter without waiting for the election timeout. Then waits for the replay of the
+        log, for as long as that makes progress."""
         self._driver.node.campaign()
-        await self._await_startup(self.read_index(consistent=True))
+        while True:
+            applied = self._machine.state.index
+            try:
+                return await self._await_startup(self.read_index(consistent=True))
+            except NotReady:
+                if self._machine.state.index == applied:
+                    raise
 
     async def _await_startup(self, progress: Awaitable[object]) -> None:
         """Awaits `progress` during startup. If the log fails meanwhile, raises the cause of the failure."""

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from registry.catalog.cross_table.registrations import register
+from registry.errors import NotReady
 from registry.replica.data_dir import FORMAT, DataDir
 from registry.replica.replica import Replica
 from tests.support.catalog import node, stamp
@@ -48,6 +49,21 @@ async def test_log_files_are_readable_by_the_owner_only(tmp_path: Path) -> None:
     await log.propose(register(stamp(), node()))
     await log.close()
     assert {stat.S_IMODE(it.stat().st_mode) for it in (tmp_path / "log").iterdir()} == {0o600}
+
+
+async def test_start_outlasts_a_read_timeout_only_while_the_replay_advances(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    read_index, reads = Replica.read_index, []
+
+    async def time_out(self: Replica, *, consistent: bool) -> int:
+        reads.append(await read_index(self, consistent=consistent))
+        raise NotReady("late")
+
+    monkeypatch.setattr(Replica, "read_index", time_out)
+    with pytest.raises(NotReady):
+        await Replica.open(tmp_path)
+    assert len(reads) == 2, "entries were applied during the first read, and none during the second"
 
 
 def test_data_dir_with_unknown_format_version_is_rejected(tmp_path: Path) -> None:
