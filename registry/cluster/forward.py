@@ -16,6 +16,7 @@ import grpc
 
 from weft.kernel import codes, trust
 from weft.kernel.aio import Tasks
+from weft.kernel.backoff import exponential_delay
 from weft.kernel.bodies import BodyTooLarge, read_all
 from weft.kernel.durations import parse_duration_s
 from weft.kernel.errors import ConfigError, UsageError
@@ -48,6 +49,7 @@ FORWARDED = "X-Weft-Forwarded"
 TIMEOUT_S = 30.0
 WAIT_S_MAX = 25.0  # caps a blocking query, so that it ends within TIMEOUT_S even with jitter
 REPORT_TIMEOUT_S = 2.0  # the timeout for sending a report; the next one follows within a second
+REPORT_TIMEOUT_S_MAX = 8.0  # after timeouts; still within a new leader's grace period
 RESPONSE_BYTES_MAX = 16 * 1024 * 1024
 _REQUEST_HEADERS = ("Accept", "Authorization", "Cache-Control", "X-Consul-Token")
 _RESPONSE_HEADERS = (
@@ -76,6 +78,7 @@ class LeaderClient:
         self._context: tuple[bytes, ssl.SSLContext] | None = None
         self._channel: tuple[str, bytes, grpc.aio.Channel] | None = None
         self._ending = Tasks()
+        self._late_reports = 0  # reports of agents in a row that have timed out
 
     @property
     def is_elsewhere(self) -> bool:
@@ -156,17 +159,21 @@ class LeaderClient:
         """Reports this server's agents to the leader. Raises the same errors as `sign`.
 
         A timeout drops the connection. Otherwise TCP's back-off could double the length of a partition, and
-        the leader would declare this server's agents dead meanwhile.
+        the leader would declare this server's agents dead meanwhile. The next report gets longer, because a
+        new connection to a busy leader may need that.
         """
+        timeout_s = exponential_delay(REPORT_TIMEOUT_S, REPORT_TIMEOUT_S_MAX, self._late_reports)
         stub: Any = ServersStub(self._cached_channel(self._address(GRPC_META)))
         try:
             answer: ReportAgentsResponse = await stub.ReportAgents(
-                request, metadata=metadata, timeout=REPORT_TIMEOUT_S
+                request, metadata=metadata, timeout=timeout_s
             )
         except grpc.aio.AioRpcError as error:
             if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
+                self._late_reports += 1
                 self._close_channel()
             raise
+        self._late_reports = 0
         return answer
 
     async def tap(

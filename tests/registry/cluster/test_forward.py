@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -53,3 +53,23 @@ async def test_timed_out_report_to_leader_forces_new_connection(monkeypatch) -> 
         silent.close()
         for writer in accepted:
             writer.close()
+
+
+async def test_report_timeout_grows_until_the_leader_answers(monkeypatch) -> None:
+    timeouts = []
+
+    async def report_agents(request, metadata, **options):
+        timeouts.append(options["timeout"])
+        if len(timeouts) <= 3:
+            empty = grpc.aio.Metadata()
+            raise grpc.aio.AioRpcError(grpc.StatusCode.DEADLINE_EXCEEDED, empty, empty)
+
+    stub = SimpleNamespace(ReportAgents=report_agents)
+    monkeypatch.setattr("registry.cluster.forward.ServersStub", lambda _: stub)
+    monkeypatch.setattr(LeaderClient, "_address", lambda *_: "leader:8502")
+    monkeypatch.setattr(LeaderClient, "_cached_channel", lambda *_: None)
+    to_leader = LeaderClient(None, None, "server.dc1")
+    for _ in range(5):
+        with suppress(grpc.aio.AioRpcError):
+            await to_leader.report_agents(ReportAgentsRequest(), ())
+    assert timeouts == [2, 4, 8, 8, 2]
