@@ -25,6 +25,10 @@ class InvalidKeyResponse(UsageError):
     """Expected. The response is not a valid key set or OIDC discovery document."""
 
 
+class KeysWithdrawn(InvalidKeyResponse):
+    """Expected. The set is well-formed, but has no usable key any more."""
+
+
 @dataclass(frozen=True, slots=True)
 class RemoteKeys:
     """The URL of an auth method's keys. `ca_pem`, if set, replaces the system's roots for that URL."""
@@ -86,7 +90,7 @@ def read_key_set(body: bytes) -> tuple[PublicKey, ...]:
         raise InvalidKeyResponse(f"the response must be a key set of at most {KEYS_MAX} keys")
     keys = tuple(key for row in rows if (key := parse_jwk(row)) is not None)
     if not keys:
-        raise InvalidKeyResponse("the key set has no key that can verify tokens")
+        raise KeysWithdrawn("the key set has no key that can verify tokens")
     return keys
 
 

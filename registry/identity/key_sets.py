@@ -12,7 +12,14 @@ from weft.kernel import pem
 from weft.kernel.jose import PublicKey
 from weft.kernel.outgoing import outside
 
-from ..acl.key_set import DISCOVERY_PATH, InvalidKeyResponse, RemoteKeys, parse_jwks_uri, read_key_set
+from ..acl.key_set import (
+    DISCOVERY_PATH,
+    InvalidKeyResponse,
+    KeysWithdrawn,
+    RemoteKeys,
+    parse_jwks_uri,
+    read_key_set,
+)
 from .errors import KeysUnreachable
 
 log = structlog.get_logger(__name__)
@@ -60,10 +67,10 @@ class KeySets:
             return entry.keys
 
     def _on_fetch_error(self, source: RemoteKeys, entry: _Entry, now: float, error: Exception) -> None:
-        """Logs a failed fetch. Raises KeysUnreachable if the cached keys are older than STALE_S."""
+        """Logs a failed fetch. Raises KeysUnreachable if the cached keys are withdrawn or too old."""
         log.warning("failed to fetch JWKS", url=source.url, error=str(error) or type(error).__name__)
-        if now - entry.fetched_at >= STALE_S:
-            entry.keys = ()
+        if isinstance(error, KeysWithdrawn) or now - entry.fetched_at >= STALE_S:
+            entry.keys, entry.fetched_at = (), float("-inf")
             raise KeysUnreachable
 
     def _entry(self, source: RemoteKeys) -> _Entry:

@@ -15,7 +15,7 @@ from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
 from weft.kernel.outgoing.outside import get
 from weft.kernel.troubles import TROUBLES, Fault, Part, Trouble
-from weft.proxy_rules.key_sets import JWKS_BYTES_MAX, parse_jwks
+from weft.proxy_rules.key_sets import JWKS_BYTES_MAX, NoSigningKeys, parse_jwks
 
 from ..config.admission import JwtProvider, RemoteKeys
 from ..policy.jwks_refresh import RefreshSchedule
@@ -132,6 +132,8 @@ class KeySets:
             body = await self._fetch(remote.uri, remote.timeout_s, JWKS_BYTES_MAX)
             keys = parse_jwks(body.decode())
         except (WeftError, UnicodeDecodeError) as error:
+            if isinstance(error, NoSigningKeys):
+                entry.keys.keys = ()
             self._on_fetch_failed(entry, f"{error}")
             return
         self._telemetry.count(KEY_FETCHES, entry.provider, "fetched").value += 1

@@ -13,6 +13,10 @@ JWKS_BYTES_MAX = 256 * 1024
 KEYS_MAX = 64  # per set; a token without a key id is tried with every key
 
 
+class NoSigningKeys(Unusable):
+    """Expected. The set is well-formed, so its provider has withdrawn any keys that it had."""
+
+
 class Key(NamedTuple):
     key: PublicKey
     algorithms: tuple[str, ...]
@@ -29,7 +33,10 @@ def parse_jwks(jwks: str) -> tuple[Key, ...]:
     is_list = isinstance(entries, list) and len(entries) <= KEYS_MAX
     require(is_list, f"the key set must be a list of at most {KEYS_MAX} keys")
     keys = tuple(filter(None, map(_parse_key, entries)))
-    require(keys, f"the key set has no public key for signatures (RSA of {RSA_BITS_MIN}+ bits, EC, Ed25519)")
+    if not keys:
+        raise NoSigningKeys(
+            f"the key set has no public key for signatures (RSA of {RSA_BITS_MIN}+ bits, EC, Ed25519)"
+        )
     return keys
 
 

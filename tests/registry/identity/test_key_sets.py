@@ -84,6 +84,16 @@ async def test_unknown_signing_key_triggers_rate_limited_jwks_refetch(server: Ke
     assert len(server.asked) == 2
 
 
+async def test_emptied_jwks_withdraws_the_cached_keys(server: KeyServer) -> None:
+    times = Times()
+    sets = KeySets(times)
+    assert await sets.keys(source(server))
+    server.says = answer(b'{"keys": []}')
+    times.now += FRESH_S
+    with pytest.raises(KeysUnreachable):
+        await sets.keys(source(server))
+
+
 async def test_cached_jwks_survives_provider_outage_for_an_hour(server: KeyServer) -> None:
     times = Times()
     sets = KeySets(times)

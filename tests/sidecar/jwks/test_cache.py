@@ -86,7 +86,7 @@ async def test_cached_keys_are_used_during_outage_until_max_stale(
     asked_for(service, server, cache_s=0.05)
     calls = await service.caller()
     await until(lambda: keys(service), "the keys")
-    for said in (None, answer(b"oops"), answer(b'{"keys": []}'), answer(b"", "500 Oops")):
+    for said in (None, answer(b"oops"), answer(b"{}"), answer(b"", "500 Oops")):
         server.says, before = said, counted(service, "failed")
         if said is None:
             await server.stop()
@@ -104,6 +104,17 @@ async def with_first_keys(service: Service, server: KeyServer) -> Calls:
     asked_for(service, server)
     await until(lambda: keys(service), "the keys")
     return await service.caller()
+
+
+async def test_emptied_key_set_withdraws_the_cached_keys(service: Service, server: KeyServer) -> None:
+    server.says = answer(jwks("p256").encode())
+    asked_for(service, server, cache_s=0.05)
+    calls = await service.caller()
+    await until(lambda: keys(service), "the keys")
+    assert await status(calls) == "0"
+    server.says = answer(b'{"keys": []}')
+    await until(lambda: not keys(service), "the next fetch")
+    assert await status(calls) == UNAUTHENTICATED
 
 
 def begin(calls: Calls, by: str) -> int:
