@@ -34,23 +34,27 @@ def least_request(endpoints: Sequence[E], random: Callable[[], float]) -> E:
     second = int(random() * (count - 1))
     if second >= first:  # makes the two distinct, with every pair equally likely
         second += 1
-    best = _less_loaded(endpoints[first], endpoints[second])
+    best = less_loaded(endpoints[first], endpoints[second], random)
     if best.health.slowness > 1:  # both may be slow
-        return _less_loaded(best, endpoints[int(random() * count)])
+        return less_loaded(best, endpoints[int(random() * count)], random)
     return best
 
 
-def _less_loaded(one: E, other: E) -> E:
+def less_loaded(one: E, other: E, random: Callable[[], float]) -> E:
     """Each request of a slow instance counts for more, unless the other instance has more trouble."""
     health, other_health = one.health, other.health
-    # The +1 counts the new request, so that the higher weight wins if both instances are idle.
+    # The +1 counts the new request.
     load, other_load = one.active + health.extra_load, other.active + other_health.extra_load
     cost: float = (load + 1 if load > 0 else 1) * other.weight
     other_cost: float = (other_load + 1 if other_load > 0 else 1) * one.weight
     if health.slowness != other_health.slowness:
         cost *= _slowness(health, beside=other_health)
         other_cost *= _slowness(other_health, beside=health)
-    return one if cost <= other_cost else other
+    winner, loser = (one, other) if cost <= other_cost else (other, one)
+    if loser.weight < winner.weight and (load if loser is one else other_load) <= 0:
+        # The lighter instance is idle. It would lose every time under light load, so draw lots.
+        return one if random() * (cost + other_cost) < other_cost else other
+    return winner
 
 
 def _slowness(health: InstanceHealth, beside: InstanceHealth) -> float:

@@ -6,13 +6,14 @@ BALANCE_SOME_NAME is the policy "some_name". The registry allows HashPolicies fo
 
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
+from functools import partial, reduce
 from itertools import accumulate
 from typing import NamedTuple, Protocol, TypeVar
 
 from weft.proxy_rules.targets import RING_POINTS_MAX
 
 from ..config.traffic import Target
-from .balance import RoundRobin
+from .balance import RoundRobin, less_loaded
 from .hash_balancers import HashedHost, MaglevBalancer, RingHashBalancer
 from .instance_health import InstanceHealth
 
@@ -115,4 +116,4 @@ class LeastRequestBalancer:
             drawn = [*live[first:], *live[:first]]
         else:
             drawn = [live[first], *(live[int(self._random() * count)] for _ in range(self.settings - 1))]
-        return min(drawn, key=lambda it: (max(it.active + it.health.extra_load, 0) + 1) / it.weight)
+        return reduce(partial(less_loaded, random=self._random), drawn)

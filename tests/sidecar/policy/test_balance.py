@@ -50,6 +50,14 @@ def test_least_request_distributes_load_by_weight() -> None:
     assert (light.active, heavy.active) == (100, 300)
 
 
+@pytest.mark.parametrize(("heavy", "light"), [(11, 10), (5, 1), (100, 1)])
+def test_calls_one_at_a_time_are_shared_by_weight(heavy: int, light: int) -> None:
+    rng = random.Random(2)
+    endpoints = [Endpoint("light", weight=light), Endpoint("heavy", weight=heavy)]
+    picked = Counter(least_request(endpoints, rng.random).name for _ in range(10_000))
+    assert picked["light"] / 10_000 == pytest.approx(light / (heavy + light), rel=0.2)
+
+
 def test_round_robin_cycles_through_endpoints() -> None:
     endpoints = [Endpoint("a"), Endpoint("b"), Endpoint("c")]
     turns = RoundRobin()

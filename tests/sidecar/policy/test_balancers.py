@@ -120,6 +120,12 @@ def test_least_request_picks_lowest_load_per_weight() -> None:
     assert len({balancer.pick(equals, None).key for _ in range(50)}) == 3
 
 
+def test_least_request_with_more_choices_starves_no_light_instance() -> None:
+    balancer, live = LeastRequestBalancer(3, random.Random(1).random), [One("a", 5), One("b", 1)]
+    count = Counter(balancer.pick(live, None).key for _ in range(6000))
+    assert count["b"] == pytest.approx(1000, rel=0.1)
+
+
 def test_a_balancer_is_kept_while_its_settings_are_the_same() -> None:
     target = Target("t", "orders", ORDERS, balance="ring_hash")
     first = balancer_for(target, None, random.random)
