@@ -50,7 +50,7 @@ only stays in maintenance, until you stop or restart it.
     show_default=True,
     callback=seconds_between(0, WAIT_MAX_S),
     metavar="DURATION",
-    help="How long to wait for open requests. Requests still open after that are cut off.",
+    help="How long to wait for open requests. Without --keep, those still open are then cut off.",
 )
 @click.option("--keep", is_flag=True, help="Leave the instance registered, in maintenance.")
 @click.option(
@@ -67,6 +67,8 @@ def command(
     omit it. The command shows the number of open requests until that is 0 or --drain-timeout has passed. If
     you interrupt the command, the instance stays in maintenance. A TCP connection or WebSocket counts as a
     request unless it is idle.
+
+    After a timeout, the last line says what was still open, and the exit code is still 0.
     """
     say = _discard_progress if form == "json" else _print_progress
     ids = instance_and_sidecar_ids(api, service_id)
@@ -74,9 +76,10 @@ def command(
         api.call("PUT", _path("maintenance", each), {"enable": "true", "reason": DRAIN_REASON})
     if not api.print_warnings():
         say(f"{service_id} takes no new requests")
+    sidecar = ids[-1] if len(ids) > 1 else ""
     begun = time.monotonic()
     try:
-        left = _await_drained(api, ids[-1] if len(ids) > 1 else "", wait_s, say, only_requests)
+        left = _await_drained(api, sidecar, wait_s, say, only_requests)
     except KeyboardInterrupt:
         _print_progress("")
         _print_progress(
@@ -90,14 +93,23 @@ def command(
     if not keep:
         api.call("PUT", _path("deregister", service_id))
     done = f"{service_id} is {'in maintenance' if keep else 'deregistered'}"
-    cut = f"; {left} requests were cut off" if left and not keep else ""
+    if left != 0 and sidecar:
+        done += f"; the drain timed out after {wait_s:g} s, and {_describe_left(left, is_kept=keep)}"
     document = {
         "ID": service_id,
         "Open": left,
         "WaitedSeconds": round(time.monotonic() - begun, 1),
         "Deregistered": not keep,
     }
-    show_result(form, document, done + cut)
+    show_result(form, document, done)
+
+
+def _describe_left(left: int | None, *, is_kept: bool) -> str:
+    if left is None:
+        return "the sidecar has not reported how many requests are open"
+    if is_kept:
+        return "1 request is still open" if left == 1 else f"{left} requests are still open"
+    return "1 request was cut off" if left == 1 else f"{left} requests were cut off"
 
 
 def _path(verb: str, service_id: str) -> str:

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.dev import Dev, running_dev
+from weft_cli.commands import drain as drain_command
 from weft_cli.commands.drain import EPILOG
 from weft_cli.program import run
 
@@ -43,3 +44,22 @@ def test_reload_restores_drained_instance_from_definition_file(dev: Dev) -> None
     assert not in_use(dev, BY_FILE)
     dev.ok("PUT", "/v1/agent/reload")
     assert in_use(dev, BY_FILE)
+
+
+@pytest.mark.parametrize(
+    ("left", "flags", "state", "remainder"),
+    [
+        (1, ["--keep"], "in maintenance", "1 request is still open"),
+        (2, ["--keep"], "in maintenance", "2 requests are still open"),
+        (1, [], "deregistered", "1 request was cut off"),
+        (None, ["--keep"], "in maintenance", "the sidecar has not reported how many requests are open"),
+        (None, [], "deregistered", "the sidecar has not reported how many requests are open"),
+        (0, ["--keep"], "in maintenance", ""),
+    ],
+)
+def test_last_line_says_what_a_timeout_left_open(dev, monkeypatch, capsys, left, flags, state, remainder):
+    dev.register({"ID": "busy-1", "Name": "busy", "Port": 9003, "Connect": {"SidecarService": {}}})
+    monkeypatch.setattr(drain_command, "_await_drained", lambda *_: left)
+    assert run(["drain", "busy-1", *flags, "--http-addr", dev.http]) == 0
+    timeout = remainder and f"; the drain timed out after 30 s, and {remainder}"
+    assert capsys.readouterr().out.splitlines()[-1] == f"busy-1 is {state}{timeout}"
