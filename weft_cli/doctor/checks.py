@@ -96,14 +96,18 @@ def check_health(
     """Reports failing health checks that no earlier finding explains. `checks` are the critical ones."""
     if not checks:
         yield Finding("ok", "no check of a node or service is critical")
-    # Skip the sidecar of a failing service, because the sidecar's check mirrors that failure.
-    failing = {(it["Node"], it["ServiceID"] + SIDECAR) for it in checks}
-    own = (it for it in checks if (it["Node"], it["ServiceID"]) not in failing)
+    own = _without_mirrors(checks)
     left = (
         it for it in own if not _is_explained(it["Node"], (it["ServiceName"], it["ServiceID"]), explained)
     )
     findings = (_critical_check_finding(it, remedies) for it in left)
     yield from limit_findings(findings, remedies.run_weft("catalog services"))
+
+
+def _without_mirrors(checks: Sequence["HealthCheck"]) -> list["HealthCheck"]:
+    """Leaves out the sidecar of an instance that fails or is in maintenance, as its check mirrors that."""
+    failing = {(it["Node"], it["ServiceID"] + SIDECAR) for it in checks}
+    return [it for it in checks if (it["Node"], it["ServiceID"]) not in failing]
 
 
 def _is_explained(node: str, names: Iterable[str], explained: Collection[str]) -> bool:
@@ -217,11 +221,15 @@ def check_unreachable(rows: Iterable[Json], explained: Collection[str]) -> Itera
 
 
 def troubled_services(
-    checks: Iterable["HealthCheck"], proxies: Iterable[Json], explained: Collection[str]
+    checks: Sequence["HealthCheck"], proxies: Iterable[Json], explained: Collection[str]
 ) -> set[str]:
     """Returns the services of which another problem explains why an instance gets no calls."""
     return {
-        *(it["ServiceName"].removesuffix(SIDECAR) for it in checks if not is_maintenance(it)),
+        *(
+            it["ServiceName"].removesuffix(SIDECAR)
+            for it in _without_mirrors(checks)
+            if not is_maintenance(it)
+        ),
         *(it["Service"] for it in proxies if _is_proxy_explained(it, explained)),
         *(it.partition("/")[2] for it in explained),
     }

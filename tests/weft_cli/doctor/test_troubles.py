@@ -24,6 +24,11 @@ from weft_cli.units.state import UnitState
 pytestmark = pytest.mark.usefixtures("registry")
 CRITICAL = {"Node": "vm1", "CheckID": "c", "Name": "tcp", "Status": "critical", "Output": "refused"}
 CRITICAL |= {"ServiceID": "web", "ServiceName": "web", "Notes": ""}
+MIRRORED = CRITICAL | {
+    "CheckID": "alias",
+    "ServiceID": "web-sidecar-proxy",
+    "ServiceName": "web-sidecar-proxy",
+}
 LOST = CRITICAL | {"CheckID": "serfHealth", "ServiceID": "", "ServiceName": ""}
 STALE = PROXY | {"State": "stale", "Server": "s1"}
 
@@ -101,7 +106,10 @@ def test_stale_sidecar_gives_one_finding(registry, capsys, is_silent, check, wor
     [
         ([], "calls from shop to web fail (12 recently)"),
         ([CRITICAL | {"CheckID": "_service_maintenance:web"}], "calls from shop to web fail"),
+        ([CRITICAL | {"CheckID": "_service_maintenance:web"}, MIRRORED], "calls from shop to web fail"),
         ([CRITICAL], "web on vm1 is critical"),
+        ([CRITICAL, MIRRORED], "web on vm1 is critical"),
+        ([MIRRORED], "web-sidecar-proxy on vm1 is critical"),
     ],
 )
 def test_calls_that_find_no_instance_give_one_finding(registry, capsys, checks, words):
