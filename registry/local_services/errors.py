@@ -10,6 +10,7 @@ AgentError              expected
 └── ForbiddenAddress    a check points where checks must not go
 """
 
+from weft.kernel.codes import Code, Coded
 from weft.kernel.errors import UsageError, WeftError
 
 
@@ -28,9 +29,13 @@ class Undecodable(AgentError, UsageError):
 class UnknownService(AgentError):
     """Expected. No service by that id on this node."""
 
+    coded = Coded(Code.NOT_FOUND)
+
 
 class UnknownCheck(AgentError):
     """Expected. No check by that id on this node."""
+
+    coded = Coded(Code.NOT_FOUND)
 
 
 class NotTtl(AgentError):

@@ -5,6 +5,7 @@ from dataclasses import replace
 from ca.sealing import NONCE_BYTES
 from weft.answers import acl as answers
 from weft.kernel import holders
+from weft.kernel.codes import Code
 
 from ...acl.access import Access
 from ...acl.secrets import HIDDEN, SECRET_CHARS_MAX, reject_placeholder
@@ -236,7 +237,7 @@ async def delete(call: Call) -> Reply:
 def _require_token(call: Call, accessor: str) -> Token:
     row = get_token(latest_state(call), accessor)
     if row is None:  # 403 as in Consul: clients take a 404 for an empty answer
-        raise Forbidden("Requested token does not exist: ACL not found")
+        raise Forbidden("Requested token does not exist: ACL not found").with_code(Code.NOT_FOUND)
     return row
 
 

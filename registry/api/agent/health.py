@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from weft.answers.agent import AggregatedStatus, LocalHealth
+from weft.kernel.codes import Code, Coded
 
 from ...acl.access import Access
 from ...catalog.render import render_agent_service, render_check
@@ -68,6 +69,8 @@ def _worst_status(all_statuses: Iterable[str]) -> AggregatedStatus:
 
 def _health_reply(call: Call, status: int, reason: str, shown: object) -> Reply:
     headers = {"X-Consul-Reason": reason if reason.isascii() and reason.isprintable() else ""}
+    if status == 404:
+        headers |= Coded(Code.NOT_FOUND).headers()
     wants_text = call.headers.get("Accept", "").startswith("text/plain")
     if call.query.text("format") == "text" or wants_text:
         return Reply(status, reason.encode(), TEXT_TYPE, headers)

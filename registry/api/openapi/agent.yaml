@@ -96,6 +96,7 @@ operations:
     rights: none, but the call must come from the agent's machine
     routeless: true
     200: Membership
+    404: text The process is a server.
   PUT /v1/agent/reload: {summary: Reload the definition files, about: Valid files take effect even if another is invalid., headers: X-Weft-Warnings, 200: empty}
   PUT /v1/agent/token/{type}:
     summary: Set one of this process's own tokens

@@ -29,13 +29,13 @@ codes: |
   | `disk_full` | The server cannot write its log or its audit log. The request had no effect. | |
   | `invalid_peer_name` | A peering cannot have this name. | |
   | `no_leader` | The cluster has no leader. The request had no effect. | |
-  | `not_found` | The object does not exist. | |
+  | `not_found` | The object does not exist. For an ACL token, the status may be 403, as in Consul. | |
   | `permission_denied` | The token lacks a right. | `name`: what the right is on, if the token may know |
   | `token_revoked` | A rotation names a management token that was revoked. | |
   | `token_unknown` | The token does not exist, or does not work here. | `peer`: the cluster that issued it, if another |
   | `unknown_endpoint` | This version has no such path. | |
   | `unknown_kind` | This version has no such kind of config entry. | |
-  | `other` | Any other error, also one that a later version may give a code above. Decide by the status. | |
+  | `other` | Any other error, also one that a later version may give a code above. Decide by the status. An agent that reaches no server sends it with 500. | |
 
   A TTL, alias or maintenance check has the fields `Code` and `Facts` while its `Output` is one of these:
 
