@@ -243,7 +243,10 @@ class ServiceSplitter(Entry):
 class Subset:
     filter: str = text(
         "Filter",
-        "A filter on `Service`, `Node` and `Checks`, such as `Service.Meta.version == v2`.",
+        "A filter on `Service`, `Node` and `Checks`, such as `Service.Meta.version == v2`. "
+        "As in Consul, it reads the entries of `/v1/health/connect/NAME`, so `Service` is the sidecar's "
+        "record. Select one instance with `Service.Proxy.DestinationServiceID == orders-1`, not by "
+        "`Service.ID`.",
         maximum=4096,
     )
     only_passing: bool = flag("OnlyPassing", "Also excludes instances with a warning.")

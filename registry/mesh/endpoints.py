@@ -137,7 +137,8 @@ def _instance_health(it: _Instance, subset: Subset, is_kept: bool) -> EndpointHe
     endpoint = _build_endpoint(it, subset.only_passing)
     out = "" if endpoint.healthy or endpoint.is_unknown else _unhealthy_reason(it.checks, subset.only_passing)
     if not is_kept:
-        out = f"the subset's filter excludes it: {subset.filter}"
+        record = f"its sidecar's record, {it.entry.service.id}" if it.entry.service.proxy else "it"
+        out = f"the subset's filter excludes {record}: {subset.filter}"
     status, node = worst_status(it.checks), it.entry.node.name
     address = join_host_port(endpoint.address, endpoint.port)
     return EndpointHealth(endpoint.instance_key, endpoint.service_id, node, address, status, out)

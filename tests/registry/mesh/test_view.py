@@ -77,10 +77,12 @@ def test_view_lists_excluded_instances_with_reason(world: MemoryCatalog) -> None
     sick = check("app-orders-3", "orders-3", "critical", "orders3")
     world.do(register(stamp(), node("orders3", address="10.1.0.3"), (), [sick]))
     rows = shown(world).endpoint_health[f"v2.{ORDERS}"]
-    left_out = "the subset's filter excludes it: Service.Meta.version == v2"
+    left_out = (
+        "the subset's filter excludes its sidecar's record, {}-sidecar-proxy: Service.Meta.version == v2"
+    )
     assert [(it.service_id, it.out) for it in rows] == [
-        ("orders-1", left_out),
-        ("orders-2", left_out),
+        ("orders-1", left_out.format("orders-1")),
+        ("orders-2", left_out.format("orders-2")),
         ("orders-3", "check app-orders-3 is critical"),
     ]
 

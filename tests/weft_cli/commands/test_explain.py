@@ -123,7 +123,8 @@ def test_a_request_is_explained_as_a_tree(weft: Weft) -> None:
         "  [service-splitter/orders; service-resolver/orders Subsets[v2]]",
         "|  |- requests go to 1 of 3 instances",
         "|  |  `- orders-v3 at ",
-        "left out: the subset's filter excludes it: Service.Meta.version == v1",
+        "left out: the subset's filter excludes its sidecar's record, orders-v2-sidecar-proxy: "
+        "Service.Meta.version == v1",
         "orders allows the request for /items: permission 1 of intention web => orders allows",
         "[intention web => orders, precedence 9]",
         "rate limit each allows 50 requests/s and bursts of 50 for each caller"
