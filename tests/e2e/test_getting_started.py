@@ -24,9 +24,11 @@ def test_readme_denies_a_call_and_then_allows_it(reader: Reader) -> None:
     text = (PROJECT / "README.md").read_text()
     (block,) = STEP.finditer(text)
     dev, orders, web = block["typed"].splitlines()
-    allow, status, stop = re.search(r"`(.*?)` allows the call.*?`(.*?)`.*?`(.*?)` stops", text).groups()
+    allow, status = re.search(r"`(.*?)` allows the call.*?`(.*?)`", text).groups()
+    deny, stop = re.search(r"`(.*?)` denies it again.*?`(.*?)` stops", text).groups()
     lines = [(dev, ""), (orders, ""), (web, block["shown"]), (allow, None), (web, f"HTTP/1.1 {status}\n…")]
-    reader.follow(*(Step("README.md", *it) for it in (*lines, (stop, None))))
+    lines += [(deny, None), (web, block["shown"]), (stop, None)]
+    reader.follow(*(Step("README.md", *it) for it in lines))
     reader.check_that_nothing_runs()
 
 
