@@ -124,7 +124,9 @@ def command(
     if not sink and (other := _overriding_token(asked)):
         say(f"warning: later commands still use the token of {other}; remove it to use this login", err=True)
     if api is not asked and not token.get("SharedWith"):
-        cause = "the auth method's logins are local" if token["Local"] else "none of its roles is exported"
+        cause = (
+            "the auth method's logins are local" if token.get("Local") else "none of its roles is exported"
+        )
         say(
             f"warning: this login does not work in {asked.cluster}: {cause}; see: weft acl peer --help",
             err=True,
