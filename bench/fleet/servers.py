@@ -6,7 +6,7 @@ import gzip
 import json
 import re
 import ssl
-from collections import Counter
+from collections import Counter, defaultdict
 from pathlib import Path
 from typing import Any
 
@@ -39,7 +39,7 @@ class FleetServers:
         self.killed: list[Child] = []
         self.has_traffic = asyncio.Event()  # until then, the sidecars have nothing to report
         self.lag = LoopLag()  # of the simulator, whose delay real agents would not share
-        self._dialling = asyncio.Lock()
+        self._dialling = defaultdict[str, asyncio.Lock](asyncio.Lock)  # by address
         self.counts = Counter[str]()
         self.roots = (folder / "weft-server-ca.pem").read_bytes()
         self.tls = ssl.create_default_context(cadata=self.roots.decode())
@@ -47,8 +47,9 @@ class FleetServers:
         self.tls.set_ecdh_curve(CURVE)
 
     async def dial(self, address: str, tls: ssl.SSLContext, source: str, timeout_s: float) -> Channel:
-        """Raises OSError. One handshake begins in each turn, or simulated agents would miss heartbeats."""
-        async with self._dialling:
+        """Raises OSError. One handshake begins in each turn, or simulated agents would miss heartbeats.
+        Each port has its own queue, because a real agent does not wait for sidecars to dial."""
+        async with self._dialling[address]:
             await asyncio.sleep(0)
         try:
             async with self.lag.timeout(timeout_s):
