@@ -1,9 +1,11 @@
 """Writes the number of a draining instance's open requests into the output of its maintenance check.
 
-Every server can read that output, whichever server holds the sidecar's stream.
+Every server can read that output, whichever server holds the sidecar's stream. `weft drain` takes an
+unchanged output for an idle instance, so the output is cleared when the sidecar's reports stop.
 """
 
 import asyncio
+from contextlib import suppress
 
 import structlog
 
@@ -21,36 +23,64 @@ log = structlog.get_logger(__name__)
 
 PAUSE_S = 0.5
 """The pause between two writes for one instance. Sidecars report once a second."""
+REPORT_TTL_S = 2.0
+"""How long a report stands. It is shorter than the quiet time for which `weft drain` waits."""
 
 
 class Drains:
     def __init__(self, writer: Writer) -> None:
         self._writer = writer
         self._tasks = Tasks()
-        self._busy: set[str] = set()
+        self._reports: dict[str, asyncio.Queue[str]] = {}  # by instance, the next output to write
 
     async def close(self) -> None:
         await self._tasks.close()
 
     def report(self, instance_key: str, open_: pb.Open) -> None:
-        """Stores a drain's progress. Skips it if unchanged or if a write is pending; more reports follow."""
-        check = draining_check(self._writer.view(), instance_key)
-        output = format_progress(open_)
-        if check is None or check.output == output or instance_key in self._busy:
-            return
-        self._busy.add(instance_key)
-        self._tasks.spawn(self._write(instance_key, check, output), f"drain of {instance_key}")
+        """Stores a drain's progress. It replaces a report that is not yet written."""
+        if instance_key not in self._reports:
+            self._reports[instance_key] = asyncio.Queue()
+            self._tasks.spawn(self._record_reports(instance_key), f"drain of {instance_key}")
+        reports = self._reports[instance_key]
+        if not reports.empty():
+            reports.get_nowait()
+        reports.put_nowait(format_progress(open_))
 
-    async def _write(self, instance_key: str, check: Check, output: str) -> None:
+    async def _record_reports(self, instance_key: str) -> None:
+        """Writes each report. When they have stopped, clears the output and returns."""
+        reports = self._reports[instance_key]
+        try:
+            output = reports.get_nowait()
+            while True:
+                is_written = await self._write(instance_key, output)
+                if is_written and not output and reports.empty():
+                    return
+                output = await _next_output(reports)
+        finally:
+            del self._reports[instance_key]
+
+    async def _write(self, instance_key: str, output: str) -> bool:
+        """Returns False if the check still has another output."""
+        check = draining_check(self._writer.view(), instance_key)
+        if check is None or check.output == output:
+            return True
         try:
             await self._writer.propose(
                 lambda stamp: update_check(stamp, check.node, check.id, check.status, output)
             )
-            await asyncio.sleep(PAUSE_S)
         except WeftError as error:
             log.warning("failed to record drain progress", instance=instance_key, error=str(error))
-        finally:
-            self._busy.discard(instance_key)
+            return False
+        return True
+
+
+async def _next_output(reports: asyncio.Queue[str]) -> str:
+    """Returns the next report, or "" if none comes in time."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(REPORT_TTL_S):
+            await asyncio.sleep(PAUSE_S)
+            return await reports.get()
+    return ""
 
 
 def format_progress(open_: pb.Open) -> str:

@@ -24,7 +24,8 @@ if TYPE_CHECKING:
 POLL_S = 0.25
 QUIET_S = 2.5
 """The drain ends after this long without a request. The sidecar reports each second, so this spans two
-reports. By then, every caller that is connected to the registry knows of the drain."""
+reports, and a server withdraws a report that none follows. By then, every caller that is connected to the
+registry knows of the drain."""
 WAIT_MAX_S = 24 * 3600.0
 EPILOG = """
 \b
