@@ -211,6 +211,7 @@ def _check_input(arguments: Sequence[str]) -> None:
 
 
 def main() -> None:
+    _open_closed_streams()
     if os.getpid() == 1:
         signal.signal(signal.SIGTERM, _exit_on_signal)
     journal.mark_crashes()
@@ -219,6 +220,15 @@ def main() -> None:
         # Prevent the import of `rich`. structlog loads it (5 MB, 40 ms) for tracebacks that we never print.
         sys.modules.setdefault("rich", None)  # type: ignore[arg-type]  # None is how Python says "not here"
     sys.exit(run(sys.argv[1:]))
+
+
+def _open_closed_streams() -> None:
+    """After `2>&-`, the next file or socket would get descriptor 2, and with it the log's lines."""
+    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+        if getattr(sys, name) is None:
+            descriptor = os.open(os.devnull, os.O_RDWR)  # the lowest one that is free
+            os.set_inheritable(descriptor, True)
+            setattr(sys, name, os.fdopen(descriptor, mode, errors="backslashreplace", closefd=False))
 
 
 def _exit_on_signal(number: int, _frame: object) -> None:

@@ -41,6 +41,17 @@ def test_help_lists_every_command_and_loads_no_heavy_library() -> None:
 
 
 @pytest.mark.system
+def test_closed_standard_streams_lead_to_the_null_device(tmp_path):
+    script = (
+        "import atexit, os, sys; from weft import cli; sys.argv[1:] = ['--version']\n"
+        "atexit.register(os.system, 'readlink /proc/$PPID/fd/[012] > targets')\n"
+        "cli.main()"
+    )
+    closing = ["sh", "-c", 'exec "$0" -c "$1" <&- >&- 2>&-', sys.executable, script]
+    assert subprocess.run(closing, cwd=tmp_path).returncode == 0
+    assert (tmp_path / "targets").read_text().split() == ["/dev/null"] * 3
+
+
 def test_supervisors_and_sidecars_do_not_load_the_types_of_answers() -> None:
     commands = ", ".join(map(program.module_of, ("run", "sidecar", "gateway")))
     code = f"import sys, sidecar.app, weft_cli.supervisor.instance, {commands}; print(*sys.modules)"
