@@ -70,7 +70,11 @@ class SidecarProcess:
         return await asyncio.to_thread(self.ready_file.exists)
 
     async def wait_until_serving(self) -> None:
-        while not await self.is_serving():  # noqa: ASYNC110 - another process makes the file
+        has_warned = False
+        while not await self.is_serving():
+            if self.is_frozen and not has_warned:  # any other sidecar logs what it waits for
+                log.warning("sidecar failed to start; waiting", error="it is frozen; send it SIGCONT")
+                has_warned = True
             await asyncio.sleep(POLL_S)
 
     async def start(

@@ -42,6 +42,20 @@ async def test_sidecar_is_polled_only_while_health_marker_is_missing(tmp_path, m
     await tasks.close()
 
 
+async def test_sidecar_that_is_frozen_before_it_serves_is_logged_once(monkeypatch):
+    errors, sidecar = [], sidecar_process.SidecarProcess()
+    answers = iter([False, False, False, True])
+    monkeypatch.setattr(sidecar, "is_serving", lambda: asyncio.sleep(0, next(answers)))
+    monkeypatch.setattr(
+        sidecar_process, "log", SimpleNamespace(warning=lambda _, error: errors.append(error))
+    )
+    with Child(["sleep", "60"], graceful=False) as sidecar._process:
+        sidecar._process.signal(signal.SIGSTOP)
+        eventually(lambda: sidecar.is_frozen, "the process stops")
+        await sidecar.wait_until_serving()
+    assert errors == ["it is frozen; send it SIGCONT"]
+
+
 @pytest.mark.parametrize("missing", ["", "shell", "python"])
 def test_watchdog_process_ignores_signals_and_stops_app_when_its_stdin_closes(missing, monkeypatch):
     if missing == "shell":
