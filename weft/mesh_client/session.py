@@ -131,7 +131,8 @@ class Session:
                 watchdog.on_open()
                 self._lineage = self._lineage.after_meeting(Lineage.parse(str(headers.get(LINEAGE_KEY, ""))))
                 async for delta in stream:
-                    self._failed_dials = self._failed_openings = 0
+                    self._failed_dials = 0
+                    self._failed_openings = 0
                     watchdog.is_listening = False
                     outbox.put_nowait(await _answer(delta, take))
                     watchdog.on_message(delta.heartbeat_ms)
