@@ -147,7 +147,8 @@ def test_an_upgrade_and_a_rollback_under_load_fail_no_call():
                 lambda: ["vm1" in it for it in behind(mesh)] == [True] * 2, "vm1 and its sidecar are behind"
             )
             caller.run(block("upgrading.md", "Roll back").replace("VERSION", "old"))
-            caller.run("systemctl reload weft-sidecar@web && dpkg-reconfigure weft")
+            caller.run("systemctl reload weft-sidecar@web")
+            caller.run("WEFT_NO_RELOAD=1 dpkg-reconfigure weft")  # `behind` needs today's command line there
             mesh.until(lambda: f"{DATACENTER}/s1/web" in behind(mesh), "a reload follows the link")
 
         mesh.front.power_off()
