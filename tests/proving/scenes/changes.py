@@ -112,7 +112,8 @@ def picker(log):
 def applied(mesh, folder, entries, watch):
     for at, it in enumerate(entries):
         mesh.front.write(f"{folder}/{at}.json", json.dumps(it))
-    return json.loads(mesh.weft(f"apply {folder} --watch {watch} --format json", check=False))
+    is_verdict = "[ $? = 4 -o $? = 5 ]"  # undone, or in need of attention
+    return json.loads(mesh.weft(f"apply {folder} --watch {watch} --format json || {is_verdict}"))
 
 
 def failures_since(mesh, since):
