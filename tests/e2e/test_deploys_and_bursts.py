@@ -11,7 +11,6 @@ instances that pass at that moment.
 
 import asyncio
 import itertools
-import json
 import math
 import os
 import signal
@@ -20,7 +19,6 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
-from datetime import datetime
 from pathlib import Path
 from typing import NamedTuple
 
@@ -194,7 +192,6 @@ class Health:
 
     def __init__(self) -> None:
         self._history: list[tuple[float, list[int]]] = [(-math.inf, [])]
-        self.returns: list[tuple[float, int]] = []  # when an instance passed again, and at which index
 
     def passing(self) -> list[int]:
         return self._history[-1][1]
@@ -209,8 +206,6 @@ class Health:
             async with http.get(url, params={"passing": "", "index": index}, raise_for_status=True) as answer:
                 index, entries = answer.headers["X-Consul-Index"], await answer.json()
             ports = sorted(it["Service"]["Proxy"]["LocalServicePort"] for it in entries)
-            if set(ports) - set(self.passing()):
-                self.returns.append((time.monotonic(), int(index)))
             self._history.append((time.monotonic(), ports))
 
 
@@ -245,7 +240,6 @@ class DevDeployment:
     ) -> None:
         self._server, self._dev, self._processes = server, dev, processes
         self._http, self._stack = http, stack
-        self._callers: dict[str, Child] = {}
         self.client = Client(http, stack, server.is_grpc)
 
     async def start_application(self, port: int, work_ms: int) -> Child:
@@ -275,15 +269,7 @@ class DevDeployment:
         upstreams = [f"--upstream={it.name}={port}" for it, port in zip(services, ports, strict=True)]
         sidecar = self._weft(name, "sidecar", f"--service={name}", sidecar_port_flag(), *upstreams)
         await until(lambda: "in service" in sidecar.said(), f"{name} is in service")
-        self._callers[name] = sidecar
         return ports
-
-    def applied_at(self, caller: str, index: int) -> float:
-        """When the caller's sidecar had the registry's change at this index, by its log."""
-        for line in self._callers[caller].log.read_text().splitlines():
-            if "configuration applied" in line and (event := json.loads(line))["index"] >= index:
-                return datetime.fromisoformat(event["timestamp"]).timestamp() - time.time() + time.monotonic()
-        return -math.inf  # the change undid one that the sidecar had not got yet
 
     async def declare_protocol(self, name: str) -> None:
         entry = {
@@ -351,15 +337,13 @@ async def deploy_under_load(site: DevDeployment, service: Service, upstream: int
         await asyncio.sleep(2)  # the last restart may have consequences, too
 
     # A stopping server may drop a call that it has not accepted yet, and chance decides whose call that is.
-    # Only the direct client hears of an instance's return as soon as the deploy does, which then stops the
-    # other one. So a call that was open during a stop or during that push counts only towards the totals.
-    pushes = [(at, site.applied_at("caller", index)) for at, index in service.health.returns]
+    # So a call that was open during a stop counts only towards the totals.
     kept_directly = [
         call
         for call, partner in zip(weft, direct, strict=True)
         if call.error
         and not partner.error
-        and not any(call.began <= end and begin <= call.ended for begin, end in stops + pushes)
+        and not any(call.began <= exited and signalled <= call.ended for signalled, exited in stops)
     ]
     refused = [it for it in weft if it.error == "no_instance" and service.health.fewest_passing(*it[:2])]
     print(f"\n{service.name}, {deploys} deploys: Weft {summary(weft)}; the direct client {summary(direct)}")
