@@ -151,6 +151,7 @@ class EgressEngine(Engine):
             self.outbox,
             AppPools(make),
             self.telemetry,
+            tasks=self._tasks,
             own=linked.target.spiffe_id,
             tls=lambda: self._tls,
             clock=self._clock,

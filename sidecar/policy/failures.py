@@ -122,7 +122,7 @@ class Failure(NamedTuple):
     destination: str = ""  # for the caller's message
     detail: str = ""  # for the caller's message
     reset_code: int = -1  # only for RESET
-    expects_instance: bool = False  # for CONNECT_FAILED: nobody listened, but an instance may start soon
+    expects_instance: bool = False  # a sidecar or an application is down, but an instance may start soon
     unreachable: LocalReply = LOCAL_REPLIES[ConnectFailed]  # the reply if no instance took the request
     remote: bool = False  # a gateway or the link may have lost the connection, so the instance is not blamed
     stray: bool = False  # a request that is not gRPC went to a service of gRPC
@@ -174,19 +174,19 @@ class Decision(NamedTuple):
     outlier_status: int | None = None
     reply: LocalReply | None = None
     wait_s: float = 0.0
-    blameless: bool = False  # the reply does not count against the instance when the request ends
+    blameless: bool = False  # the end of the request does not count against the instance
 
 
 _PASS_ON = Decision(Action.PASS_ON)
-_WAIT = Decision(Action.WAIT_FOR_INSTANCE)
+_WAIT = Decision(Action.WAIT_FOR_INSTANCE, blameless=True)
 
 
 # --- decisions ---------------------------------------------------------------------------------------
 
 
 def evaluate_failure(attempt: Attempt, failure: Failure) -> Decision:
-    may_wait = _can_wait_for_instance(attempt.number, failure.expects_instance)
-    # After the first refused connection, try another instance. After more, wait: all may be restarting.
+    may_wait = attempt.replayable and _can_wait_for_instance(attempt.number, failure.expects_instance)
+    # After the first refusal, try another instance. After more, wait: all may be restarting.
     if may_wait and not (attempt.number == 1 and attempt.has_other_instances()):
         return _WAIT
     if (retry := _retry_action(attempt, failure)) is not None:

@@ -1,8 +1,11 @@
 """Sans-IO. How long requests wait for a pool whose instances are all gone.
 
-A killed sidecar is back in about two seconds, and a replacement instance some seconds later. Unsent requests
-lose nothing by waiting. All requests share one deadline. After it, new requests fail at once.
+A killed sidecar or application is back in about two seconds, and a replacement instance some seconds later.
+A request that no application has seen loses nothing by waiting. All requests share one deadline. After it,
+new requests fail at once.
 """
+
+import math
 
 # How long requests wait for a sidecar to restart. systemd takes a second (RestartSec=), and the start from
 # the cache takes another.
@@ -17,10 +20,11 @@ PAUSE_S = 0.1
 class InstanceWait:
     """The deadline until which one pool's requests wait for an instance. Times are monotonic seconds."""
 
-    __slots__ = ("_deadline",)
+    __slots__ = ("_app_down_at", "_deadline")
 
     def __init__(self) -> None:
         self._deadline: float | None = None  # the deadline, or None while an instance seems reachable
+        self._app_down_at = -math.inf  # when an instance's application last went down
 
     def start(self, now: float) -> None:
         if self._deadline is None:
@@ -44,3 +48,10 @@ class InstanceWait:
         if connected:
             return now < since + RESTART_WAIT_S
         return self._deadline is not None and now < self._deadline
+
+    def on_app_down(self, now: float) -> None:
+        self._app_down_at = now
+
+    def can_wait_for_app(self, since: float, now: float) -> bool:
+        """Whether a request that began at `since` may wait, if it finds an application down."""
+        return now < min(since, self._app_down_at) + RESTART_WAIT_S

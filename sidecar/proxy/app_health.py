@@ -5,19 +5,18 @@ streams continue, as the application may be finishing them.
 """
 
 import asyncio
-import contextlib
 from collections.abc import Callable, Iterator, Sequence
 
 import structlog
 
 from weft.kernel.aio import Tasks
-from weft.kernel.listening import listeners
 from weft.kernel.probe_results import ProbeResult
 
 from ..config.traffic import Address, HealthCheck, ProbeKind
 from ..h2.outbox import Outbox
 from .app_liveness import AppLiveness
-from .app_pools import AppPools, connect
+from .app_outage import is_listening
+from .app_pools import AppPools
 from .endpoint import Endpoint
 from .health_checker import ProbeClient, Streak
 from .internal_downstream import InternalDownstream
@@ -89,13 +88,8 @@ class AppHealth:
         pool = self._app.http2 if check.kind is ProbeKind.GRPC else self._app.pool_for_http1
         endpoint = _only_endpoint(pool)
         if check.kind is ProbeKind.TCP:
-            if _has_listener(endpoint.address):
-                return ProbeResult.PASSED
-            with contextlib.suppress(OSError):  # includes TimeoutError
-                _, writer = await connect(endpoint.address, check.timeout_s)
-                writer.close()
-                return ProbeResult.PASSED
-            return ProbeResult.FAILED
+            passes = await is_listening(endpoint.address, check.timeout_s)
+            return ProbeResult.PASSED if passes else ProbeResult.FAILED
         return await client.probe(pool, endpoint)
 
     def _update_status(self) -> None:
@@ -108,13 +102,6 @@ class AppHealth:
             else:
                 log.info("application healthy")
             self._changed(trouble)
-
-
-def _has_listener(address: Address) -> bool:
-    """Whether the kernel lists a listener at `address`. This spares the application an empty connection."""
-    if address.host not in ("127.0.0.1", "::1") or address.path:
-        return False
-    return any(it.accepts_host(address.host) for it in listeners(address.port))
 
 
 def _only_endpoint(pool: Pool) -> Endpoint:

@@ -156,11 +156,14 @@ class AppPools:
         self.detected = Protocol.UNKNOWN
         self.address = Address()
         self._may_wait: Callable[[], bool] = lambda: False
+        self._on_dial_refused: Callable[[], None] | None = None
 
-    def watch(self, on_busy: Callable[[], None], may_wait: Callable[[], bool]) -> None:
+    def watch(
+        self, on_busy: Callable[[], None], on_dial_refused: Callable[[], None], may_wait: Callable[[], bool]
+    ) -> None:
         """`may_wait` says whether a connection that takes long may still come about."""
         self.http2.on_busy = self.http1.on_busy = on_busy
-        self._may_wait = may_wait
+        self._on_dial_refused, self._may_wait = on_dial_refused, may_wait
 
     def configure(self, address: Address, declared: Protocol, connect_timeout_s: float) -> None:
         """Without a `connect_timeout_s`, requests wait for a busy application, as they would directly."""
@@ -171,6 +174,7 @@ class AppPools:
             is_quick = self.is_on_loopback and pool in (self.http1, self.tcp)
             pool.connect_timeout_s = connect_timeout_s or (REDIAL_S if is_quick else CONNECT_S)
             pool.may_wait = None if connect_timeout_s else self._may_wait
+            pool.on_dial_refused = self._on_dial_refused
             pool.configure([Endpoint(str(address), address)])
 
     def set_proxy_protocol(self, version: int) -> None:

@@ -206,10 +206,12 @@ def _on_stream_failed(upstream: "Upstream", stream: Stream, kind: FailureKind, c
     if _was_tunnel(exchange) and _is_normal_tunnel_end(exchange, upstream, kind):
         exchange.conn.reset_stream(exchange, code if code >= 0 else ErrorCode.INTERNAL_ERROR)
         return
+    is_app_down = kind is FailureKind.REFUSED_STREAM and upstream.is_app_down
     failure = Failure(
         kind,
         pool.name,
         reset_code=code,
+        expects_instance=is_app_down and pool.expects_app(exchange),
         unreachable=pool.unreachable_reply,
         remote=pool.is_remote,
         stray=_is_http_to_grpc(exchange),

@@ -76,8 +76,12 @@ class Endpoint(SharedGroup):
         return self.health.errors is not None
 
     @property
+    def is_app_down(self) -> bool:
+        return any(it.is_app_down for it in self.all_conns())
+
+    @property
     def seems_reachable(self) -> bool:
-        return bool(self.conns) or not self.is_failing
+        return not self.is_app_down if self.conns else not self.is_failing
 
     @property
     def groups(self) -> list[ConnectionGroup]:

@@ -305,6 +305,7 @@ class Engine:
             self.outbox,
             AppPools(self._make_app_pool),
             self.telemetry,
+            tasks=self._tasks,
             own=self.snapshot.identity,
             tls=lambda: self._tls,
             clock=self._clock,

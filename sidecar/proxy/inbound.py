@@ -53,6 +53,7 @@ from ..policy.verdicts import Findings, VerdictCache
 from ..telemetry.stats import Direction, Telemetry
 from . import reports
 from .app_liveness import AppLiveness
+from .app_outage import AppOutage
 from .app_pools import AppPools
 from .connection_manager import ConnectionManager, is_grpc
 from .downstream import Downstream
@@ -92,6 +93,7 @@ class InboundManager(ConnectionManager):
         app: AppPools,
         telemetry: Telemetry,
         *,
+        tasks: Tasks,
         own: SpiffeId,
         tls: Callable[[], TlsContexts],
         clock: Clock,
@@ -101,8 +103,11 @@ class InboundManager(ConnectionManager):
         super().__init__(outbox, app.http2, telemetry)
         self.app = app
         self.liveness = AppLiveness(app)
-        self._reported = State.SERVING
-        app.watch(self._report_state, lambda: self.liveness.is_worth_waiting_for)
+        self._outage = AppOutage(app, tasks, self._report_state)
+        self._reported, self._is_reported_down = State.SERVING, False
+        app.watch(
+            self._report_state, self._outage.on_dial_refused, lambda: self.liveness.is_worth_waiting_for
+        )
         app.changed = self.clear_plan_cache
         self.own = own
         self._tls = tls
@@ -137,9 +142,10 @@ class InboundManager(ConnectionManager):
         self._turns_away_until = self._clock.monotonic() + REPORT_S
         self._report_state()
 
-    def _is_dialed_directly(self) -> bool:
-        """Whether it takes calls while unhealthy, as the members of a cluster need to form a quorum."""
-        return self._configured is not None and self._configured.app_policy.dialed_directly
+    def _refuses_as_unhealthy(self) -> bool:
+        """An instance that is dialled directly takes calls anyway, as a cluster's members need a quorum."""
+        is_dialed_directly = self._configured is not None and self._configured.app_policy.dialed_directly
+        return self._unhealthy and not is_dialed_directly
 
     def tick(self, tasks: Tasks, silence_max_s: float) -> None:
         self.liveness.tick(tasks, silence_max_s)
@@ -152,15 +158,22 @@ class InboundManager(ConnectionManager):
     def _report_state(self, *, is_anew: bool = False) -> None:
         """Tells the callers of the application's trouble. Tells them once that it has recovered."""
         before, self._reported = self._reported, self._app_state()
+        was_down = self._is_reported_down
+        self._is_reported_down = self._outage.is_down or self._refuses_as_unhealthy()
+        has_recovered = (before.rank and not self._reported.rank) or (was_down and not self._is_reported_down)
         self.telemetry.set_app_busy(self, self.liveness.is_under_load)
-        if is_anew or (before.rank and not self._reported.rank):
-            reports.send(self.connections, State.SERVING)
-        if self._reported is not State.SERVING:
-            reports.send(self.connections, self._reported)
+        if is_anew or has_recovered:
+            reports.send(self.connections, reports.frame(State.SERVING))
+        if trouble := self._trouble_frames():
+            reports.send(self.connections, trouble)
+
+    def _trouble_frames(self) -> bytes:
+        state = b"" if self._reported is State.SERVING else reports.frame(self._reported)
+        return state + (reports.APP_DOWN_FRAME if self._is_reported_down else b"")
 
     def greet(self, conn: Downstream) -> None:
-        if self._reported is not State.SERVING:
-            conn.send(reports.frame(self._reported))
+        if trouble := self._trouble_frames():
+            conn.send(trouble)
         if self.limit is not None:
             conn.send_frame(frames.QUEUE, frames.ROOM, 0, b"")
 
@@ -245,7 +258,7 @@ class InboundManager(ConnectionManager):
         if verdict.allowed and head.method == b"CONNECT" and self._http_only:
             # This replaces any denial, because it makes the caller's sidecar wait for an HTTP request.
             refusal = _NOT_PARSED
-        if refusal is None and self._unhealthy and not self._is_dialed_directly():
+        if refusal is None and self._refuses_as_unhealthy():
             refusal = _UNHEALTHY
         limiters = matching_rules(self._limiters, arrived.head, source) if self._limiters else ()
         faults = matching_rules(self._faults, arrived.head, source) if self._faults else ()

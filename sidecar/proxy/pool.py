@@ -68,9 +68,9 @@ class Pool:
         "_resend_scheduled", "_selection", "_sibling", "_streams_max", "_tasks", "_unassigned",
         "answers_to_sample", "connect_timeout_s", "contacts", "dialer", "dials", "endpoints", "failover",
         "hand_backs", "hash", "health", "hosts", "is_closed", "is_one_instance", "is_watching",
-        "keep_alive_s", "latencies", "live", "may_wait", "name", "on_busy", "only_live", "outbox",
-        "pending_max", "prologue", "proxy_protocol", "random", "requests", "requests_max",
-        "separates_callers", "series", "serves_grpc", "telemetry", "unreachable_reply",
+        "keep_alive_s", "latencies", "live", "may_wait", "name", "on_busy", "on_dial_refused",
+        "only_live", "outbox", "pending_max", "prologue", "proxy_protocol", "random", "requests",
+        "requests_max", "separates_callers", "series", "serves_grpc", "telemetry", "unreachable_reply",
     )  # fmt: skip
 
     is_remote = False  # whether the instances are in another cluster
@@ -129,6 +129,7 @@ class Pool:
         self._avoided: dict[str, State] = {}  # by key, as last reported
         self.is_watching = False  # whether `evidence` wants to hear of good answers
         self.on_busy: Callable[[], None] | None = None  # called when an instance begins to refuse for load
+        self.on_dial_refused: Callable[[], None] | None = None  # nothing listens; called before requests fail
         # If set, a dial that times out is repeated. Requests then wait for CONNECT_S, and while this is true.
         self.may_wait: Callable[[], bool] | None = None
         self._lifo_until = 0.0
@@ -477,6 +478,13 @@ class Pool:
         now = self.outbox.clock()
         return self._can_wait and self._instance_wait.can_wait(exchange.started, now, connected=connected)
 
+    def on_app_down(self) -> None:
+        self._instance_wait.on_app_down(self.outbox.clock())
+
+    def expects_app(self, exchange: Exchange) -> bool:
+        """Whether the request should wait for an instance, if it finds an application down."""
+        return self._can_wait and self._instance_wait.can_wait_for_app(exchange.started, self.outbox.clock())
+
     def _dial_unknown(self) -> None:
         """Looks for unknown instances that answer, since this pool lacks instances."""
         for pool in (self, *self.failover):
@@ -489,27 +497,35 @@ class Pool:
 
     def wait_for_instance(self, exchange: Exchange) -> None:
         """Queues the request, and picks an instance again after a pause."""
+        self._schedule_resend()
+        self.enqueue(exchange, self._unassigned)
+
+    def _schedule_resend(self) -> None:
         if not self._resend_scheduled:
             self._resend_scheduled = True
             self._tasks.spawn(self._resend_unassigned(), f"wait for an instance of {self.name}")
-        self.enqueue(exchange, self._unassigned)
 
     async def _resend_unassigned(self) -> None:
         await asyncio.sleep(PAUSE_S)
         self._resend_scheduled = False
-        better = next((endpoint for endpoint in self.live if endpoint.seems_reachable), None)
+        better = next((it for it in (*self.live, *self._selection.standby) if it.seems_reachable), None)
         for exchange in [exchange for group in self._unassigned.groups for exchange in group.pending]:
-            if exchange.queued_on is self._unassigned:  # another request may have pushed it out of the queue
+            if exchange.queued_on is not self._unassigned:  # another request has pushed it out of the queue
+                continue
+            endpoint = self._pick_after_wait(exchange, better)
+            if endpoint is not None and endpoint.is_app_down and endpoint.pool.expects_app(exchange):
+                self._schedule_resend()  # its sidecar will say when the application is back
+            else:
                 self._dequeue(exchange, self._unassigned)
-                endpoint = self.pick(
-                    exchange.request_state.hash_key if exchange.request_state is not None else None
-                )
-                if endpoint is not None and not endpoint.seems_reachable:
-                    endpoint = (
-                        better or (self._fail_over(exchange) if self._proportional else None) or endpoint
-                    )
                 self.enqueue(exchange, endpoint)
         self.outbox.flush()
+
+    def _pick_after_wait(self, exchange: Exchange, better: Endpoint | None) -> Endpoint | None:
+        endpoint = self.pick(exchange.request_state.hash_key if exchange.request_state is not None else None)
+        if endpoint is None or endpoint.seems_reachable:
+            return endpoint
+        may_fail_over = self._proportional or endpoint.is_app_down
+        return better or (self._fail_over(exchange) if may_fail_over else None) or endpoint
 
     def has_other_instances(self, failed: Endpoint | None) -> bool:
         groups = (
@@ -645,6 +661,8 @@ class Pool:
                     attempts.on_connect_failed(exchange, endpoint, "its backlog is full", False)
                 self.dispatch_pending(endpoint)
                 return
+        if self.on_dial_refused is not None and isinstance(error, ConnectionRefusedError | FileNotFoundError):
+            self.on_dial_refused()
         refused = isinstance(error, OSError) and not isinstance(error, ssl.SSLError | TimeoutError)
         self._on_connect_failed(endpoint, group, str(error) or type(error).__name__, began, refused)
 

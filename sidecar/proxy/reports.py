@@ -3,6 +3,9 @@
 The payload is the value of a `State`. A state that callers should avoid travels in an AVOID frame, which
 sidecars before 0.4 obey too, and send without a payload. The others travel in a REPORT frame, which they
 ignore.
+
+The payload APP_DOWN says that the sidecar refuses all requests, because the application does not listen or
+fails a check. It ranks nothing, and only tells those refusals from ones for load. SERVING ends it.
 """
 
 from collections.abc import Iterable
@@ -15,6 +18,8 @@ from ..h2 import frames
 if TYPE_CHECKING:
     from .downstream import Downstream
 
+APP_DOWN = b"app_down"
+APP_DOWN_FRAME = frames.header(len(APP_DOWN), frames.REPORT, 0, 0) + APP_DOWN
 _REPORTED = State.SERVING, State.BUSY, State.NOT_RESPONDING, State.CHECK_FAILED
 _BY_PAYLOAD = {b"": State.NOT_RESPONDING} | {it.encode(): it for it in _REPORTED}
 
@@ -25,10 +30,10 @@ def frame(state: State) -> bytes:
     return frames.header(len(payload), kind, 0, 0) + payload
 
 
-def send(conns: Iterable["Downstream"], state: State) -> None:
+def send(conns: Iterable["Downstream"], report: bytes) -> None:
     for conn in conns:
         if conn.peer_is_sidecar and not conn.closing:
-            conn.send(frame(state))
+            conn.send(report)
 
 
 def parse(payload: bytes) -> State | None:

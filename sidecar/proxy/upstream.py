@@ -7,6 +7,7 @@ import os
 from typing import TYPE_CHECKING, cast
 
 from weft.kernel.errors import Unavailable
+from weft.kernel.instance_states import State
 
 from ..h2 import abuse, control, frames, probes, settings
 from ..h2.abuse import INFORMATIONAL_BYTES_MAX
@@ -23,6 +24,7 @@ from ..h2.outbox import NEVER, Outbox
 from ..h2.settings import HEADER_LIST_BYTES_MAX
 from ..h2.stream import CLOSED, RECV_DONE, SENT_DONE, Stream
 from ..http1 import websocket
+from ..policy.instance_health import REPORT_S
 from ..policy.local_replies import DEADLINE_EXCEEDED
 from ..policy.response_filter import all_fields
 from . import attempts, evidence, reports
@@ -62,8 +64,8 @@ class Upstream(Connection, asyncio.Protocol):
     """The client side of an HTTP/2 connection."""
 
     __slots__ = (
-        "cancelled_at", "connect_error", "endpoint", "group", "pool", "probed_calls", "ready", "resets_sent",
-        "retired", "sni", "stream_limit", "tls_peer",
+        "app_down_until", "cancelled_at", "connect_error", "endpoint", "group", "pool", "probed_calls",
+        "ready", "resets_sent", "retired", "sni", "stream_limit", "tls_peer",
     )  # fmt: skip
 
     is_client = True
@@ -80,7 +82,7 @@ class Upstream(Connection, asyncio.Protocol):
         self.stream_limit = 0  # the current stream limit; 0 before SETTINGS, and while paused or retired
         self.retired = False
         self.resets_sent = 0
-        self.cancelled_at = -NEVER
+        self.cancelled_at = self.app_down_until = -NEVER
         self.probed_calls = 0  # `streams_opened` at the last probe
         self.tls_peer: Peer | None = None  # the verified peer; None for our own application
         self.ready: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -169,8 +171,19 @@ class Upstream(Connection, asyncio.Protocol):
             self.pool.dispatch_pending(self.endpoint)
 
     def on_report(self, payload: bytes) -> None:
-        if (state := reports.parse(payload)) is not None:
+        if payload == reports.APP_DOWN:
+            if not (self.is_app_down or self.endpoint.is_app_down):
+                self.pool.on_app_down()
+            self.app_down_until = self.outbox.clock() + REPORT_S
+        elif (state := reports.parse(payload)) is not None:
+            if state is State.SERVING:
+                self.app_down_until = -NEVER
             self.pool.on_report(self.endpoint, state)
+
+    @property
+    def is_app_down(self) -> bool:
+        """Whether the peer sidecar has said that its application takes no requests."""
+        return self.outbox.clock() < self.app_down_until
 
     def on_probe_answered(self) -> None:
         self.pool.contacts.on_contact(self.endpoint)

@@ -88,6 +88,11 @@ class TrafficMesh(Edge):
     """It hands the engines their configuration itself, because a gRPC stream would need the real clock."""
 
     @cached_property
+    def zones(self):
+        """By the name of an instance or a caller. Set it before they start."""
+        return {}
+
+    @cached_property
     def _switches(self):
         return proxy_engines.EngineMesh(self.client.registry.log.view().cluster.trust_domain)
 
@@ -96,6 +101,8 @@ class TrafficMesh(Edge):
         return compile_snapshot(compile_proxy(state, f"dc1/n1/{name}", Settings(True)), state.index)
 
     async def start(self, definition):
+        if zone := self.zones.get(definition["ID"]):
+            definition = definition | {"Locality": {"Region": "eu", "Zone": zone}}
         await self.client.put("/v1/agent/service/register", definition)
         name, tls = definition["ID"], self._switches.tls(definition["Name"], ttl=timedelta(days=1))
         self.engines[name] = await self._switches.engine(self._snapshot(name), tls)

@@ -20,6 +20,7 @@ ALL = RetryPolicy(3, frozenset(RetryOn))
 CONNECT = Failure(FailureKind.CONNECT_FAILED, "orders", "refused")
 RESTARTING = CONNECT._replace(expects_instance=True)
 REFUSED = Failure(FailureKind.REFUSED_STREAM, "orders", reset_code=ErrorCode.REFUSED_STREAM)
+APP_DOWN = REFUSED._replace(expects_instance=True)
 GOAWAY = Failure(FailureKind.ABOVE_GOAWAY, "orders")
 STALE = Failure(FailureKind.STALE, "orders")
 LOST = Failure(FailureKind.CONNECTION_LOST, "orders")
@@ -68,6 +69,10 @@ DECISIONS = {
     "both restart": (RESTARTING, Attempt(ALL, number=2), WAIT, None),
     "the only instance restarts": (RESTARTING, Attempt(ALL, other=NONE), WAIT, None),
     "a restart over the budget": (RESTARTING, Attempt(other=FAILING, budget=False), WAIT, None),
+    "one of two applications is down": (APP_DOWN, Attempt(), NOW, None),
+    "both applications are down": (APP_DOWN, Attempt(number=2), WAIT, None),
+    "the only application is down": (APP_DOWN, Attempt(ALL, other=NONE), WAIT, None),
+    "a wait needs the body": (APP_DOWN, Attempt(other=NONE, replayable=False), REPLY, None),
     "mirrors and probes never wait": (RESTARTING, Attempt(number=NO_RETRY), REPLY, None),
     "lost": (LOST, Attempt(), REPLY, None),
     "lost, with a policy": (LOST, Attempt(ALL), BACKOFF, 0),

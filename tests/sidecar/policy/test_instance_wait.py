@@ -15,6 +15,15 @@ def test_wait_for_missing_instances_has_one_shared_deadline() -> None:
     assert not wait.can_wait(late + 1, late + 1), "who stays away is not waited for again"
 
 
+def test_further_outages_of_applications_do_not_prolong_the_wait_of_a_request() -> None:
+    wait = InstanceWait()
+    assert not wait.can_wait_for_app(10.0, 10.0)
+    late = 10.0 + RESTART_WAIT_S
+    wait.on_app_down(late)
+    assert wait.can_wait_for_app(late, late)
+    assert not wait.can_wait_for_app(10.0, late)
+
+
 def test_wait_restarts_after_instances_return() -> None:
     wait = InstanceWait()
     wait.start(10.0)

@@ -1,0 +1,57 @@
+"""Notices that nothing listens at the application's address, and when something does again."""
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+
+from weft.kernel.aio import Tasks
+from weft.kernel.listening import listeners
+
+from ..config.traffic import Address
+from ..policy.instance_wait import PAUSE_S, RESTART_WAIT_S
+from .app_pools import AppPools, connect
+
+SLOW_PAUSE_S = 1.0  # between probes, once no request waits any longer
+PROBE_S = 1.0
+
+
+class AppOutage:
+    """Watches one port. Calls `changed` when `is_down` changes."""
+
+    def __init__(self, app: AppPools, tasks: Tasks, changed: Callable[[], None]) -> None:
+        self._app = app
+        self._tasks = tasks
+        self._changed = changed
+        self.is_down = False
+
+    def on_dial_refused(self) -> None:
+        if not self.is_down:
+            self.is_down = True
+            self._changed()
+            self._tasks.spawn(self._wait_for_listener(), "wait for the application")
+
+    async def _wait_for_listener(self) -> None:
+        app, outbox = self._app, self._app.http2.outbox
+        slow_from = outbox.clock() + RESTART_WAIT_S
+        while self.is_down and not app.http2.is_closed:
+            await asyncio.sleep(PAUSE_S if outbox.clock() < slow_from else SLOW_PAUSE_S)
+            self.is_down = not await is_listening(app.address, PROBE_S)
+        self._changed()
+        outbox.flush()
+
+
+async def is_listening(address: Address, timeout_s: float) -> bool:
+    if _has_listener(address):
+        return True
+    with contextlib.suppress(OSError):  # includes TimeoutError
+        _, writer = await connect(address, timeout_s)
+        writer.close()
+        return True
+    return False
+
+
+def _has_listener(address: Address) -> bool:
+    """Whether the kernel lists a listener at `address`. This spares the application an empty connection."""
+    if address.host not in ("127.0.0.1", "::1") or address.path:
+        return False
+    return any(it.accepts_host(address.host) for it in listeners(address.port))
