@@ -15,6 +15,7 @@ from ..h2 import frames, settings
 from ..h2.block import Head
 from ..policy import proxy_protocol
 from . import attempts
+from .dial import wait_for_backlog
 from .endpoint import ConnectionGroup, Endpoint
 from .exchange import SENT_AS_HTTP1
 from .pool import CONNECT_S, Pool
@@ -97,7 +98,7 @@ async def connect(
     """Opens a connection outside any pool. Raises OSError."""
     async with asyncio.timeout(timeout_s):
         if address.path:
-            return await asyncio.open_unix_connection(address.path)
+            return await wait_for_backlog(lambda: asyncio.open_unix_connection(address.path))
         return await dialling.open_connection(address.host, address.port)
 
 

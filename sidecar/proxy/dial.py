@@ -1,7 +1,8 @@
 """How a connection to an instance is made: mTLS to a peer's sidecar, plain to our own application."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
 
 from weft.kernel import dialling
 from weft.kernel.clock import Clock
@@ -18,6 +19,19 @@ from .upstream import Upstream
 SERVER_NAME = "weft.internal"
 TLS_SHUTDOWN_S = 1.0
 EXPIRED = "the certificate of this sidecar has expired; check that it reaches a server"
+FULL_BACKLOG_PAUSE_S = 0.05
+
+Dialled = TypeVar("Dialled")
+
+
+async def wait_for_backlog(dial: Callable[[], Awaitable[Dialled]]) -> Dialled:
+    """Repeats the dial to a Unix socket while its backlog is full. For TCP, the kernel does that.
+    The caller sets the deadline."""
+    while True:
+        try:
+            return await dial()
+        except BlockingIOError:
+            await asyncio.sleep(FULL_BACKLOG_PAUSE_S)
 
 
 class PlainDialer:
@@ -25,7 +39,8 @@ class PlainDialer:
 
     async def dial(self, address: Address, upstream: Upstream) -> None:
         if address.path:
-            await asyncio.get_running_loop().create_unix_connection(lambda: upstream, address.path)
+            loop = asyncio.get_running_loop()
+            await wait_for_backlog(lambda: loop.create_unix_connection(lambda: upstream, address.path))
         else:
             transport, _ = await dialling.create_connection(lambda: upstream, address.host, address.port)
             tune_socket(transport.get_extra_info("socket"), tls=False)

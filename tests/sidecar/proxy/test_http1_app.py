@@ -3,10 +3,15 @@
 import asyncio
 import contextlib
 import dataclasses
+import socket
 from collections.abc import Awaitable, Callable
 from functools import partial
 
+import pytest
+import uvloop
+
 from sidecar.config.snapshot import Address, Protocol
+from sidecar.proxy.dial import FULL_BACKLOG_PAUSE_S
 from tests.support.http1 import aiohttp_app, pair, raw_app
 from tests.support.waiting import until
 from tests.support.wire import EchoApp
@@ -177,6 +182,32 @@ async def test_app_is_reachable_over_unix_socket(tmp_path: object) -> None:
     async with pair(Address(path=path)) as there:
         assert b" 200 " in await there.ask(LAST)
     server.close()
+
+
+@pytest.mark.parametrize("declared", [Protocol.HTTP, Protocol.UNKNOWN])
+def test_request_waits_for_room_in_the_backlog_of_a_unix_socket(tmp_path, declared):
+    """On uvloop, as in production: asyncio's own loop takes such a dial for a success."""
+    path = f"{tmp_path}/app.sock"
+
+    async def served(reader, writer):
+        with contextlib.closing(writer), contextlib.suppress(asyncio.IncompleteReadError):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(OK)
+
+    async def ask(listener):
+        async with pair(Address(path=path), app_protocol=declared) as there:
+            asking, pools = asyncio.create_task(there.ask(LAST)), there.orders.apps.all
+            await until(lambda: asking.done() or any(it.has_pending() for it in pools), "it dials")
+            await asyncio.sleep(2 * FULL_BACKLOG_PAUSE_S)
+            async with await asyncio.start_unix_server(served, sock=listener.dup()):
+                return await asking
+
+    with socket.socket(socket.AF_UNIX) as listener, socket.socket(socket.AF_UNIX) as earlier:
+        listener.bind(path)
+        listener.listen(0)
+        earlier.connect(path)
+        earlier.shutdown(socket.SHUT_WR)
+        assert b" 200 " in uvloop.run(ask(listener))
 
 
 async def test_protocol_is_redetected_when_app_address_changes() -> None:
