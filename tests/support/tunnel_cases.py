@@ -1,5 +1,6 @@
 """TCP streams in which a caller claims to be billing and root, for the sidecar's cleaner and for Envoy's."""
 
+from http.client import HTTPMessage
 from http.server import BaseHTTPRequestHandler
 from io import BytesIO
 
@@ -63,8 +64,9 @@ class Lenient(BaseHTTPRequestHandler):
         return self._serve
 
     def _serve(self):
-        self.heads.append(self.headers)
-        self.rfile.read(int(self.headers["content-length"] or 0))
+        head = self.headers or HTTPMessage()  # for HTTP/0.9, newer Pythons give an empty dict
+        self.heads.append(head)
+        self.rfile.read(int(head["content-length"] or 0))
 
     def log_message(self, *_):
         pass

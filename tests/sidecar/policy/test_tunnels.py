@@ -5,7 +5,7 @@ from contextlib import suppress
 import hpack
 import pytest
 from h2.events import DataReceived, PingReceived, RequestReceived, TrailersReceived
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from sidecar.http1.errors import BadMessage
@@ -119,6 +119,7 @@ def test_other_protocols_pass_at_once_and_then_unread(first, reply):
 
 
 @given(damaged_requests(), st.integers(1, 300))
+@example(FORGED + FORGED.replace(b"/a", b"/\na", 1), 1)
 def test_lenient_server_never_reads_a_claim_in_damaged_requests(data, size):
     through, got = cleaner(), b""
     with suppress(BadMessage):
