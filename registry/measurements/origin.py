@@ -4,10 +4,10 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 
 from .flows import Flow
-from .reasons import FAULT, NO_INSTANCE
+from .reasons import APP_UNREACHABLE, CONNECT_FAILED, FAULT, NO_INSTANCE
 from .verdict import failure_level
 
-_NOT_REACHED = (FAULT, NO_INSTANCE, "connect_failed", "app_unreachable", "app_unhealthy")
+_NOT_REACHED = (FAULT, NO_INSTANCE, CONNECT_FAILED, APP_UNREACHABLE, "app_unhealthy")
 """Calls that fail for these reasons never reach the application, so its upstreams are not the cause."""
 
 

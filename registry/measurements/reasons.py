@@ -6,14 +6,15 @@ from .packed import Packing
 
 DENIED, EGRESS_DENIED, RATE_LIMITED, FAULT = "denied", "egress_denied", "rate_limited", "fault"
 NO_INSTANCE, OVERLOADED = "no_instance", "overloaded"
+CONNECT_FAILED, APP_UNREACHABLE = "connect_failed", "app_unreachable"
 REFUSALS = (
     *(DENIED, EGRESS_DENIED, RATE_LIMITED, "unauthenticated", "not_authorized", "not_parsed"),
     *("no_route", "ambiguous", "malformed", "headers_too_large", "body_too_large"),
 )
 REASONS = (
     *REFUSALS,
-    *(FAULT, NO_INSTANCE, "connect_failed", "deadline_exceeded", "upstream_lost"),
-    *("connections_full", "requests_full", "pending_full", "app_unreachable", "app_unhealthy"),
+    *(FAULT, NO_INSTANCE, CONNECT_FAILED, "deadline_exceeded", "upstream_lost"),
+    *("connections_full", "requests_full", "pending_full", APP_UNREACHABLE, "app_unhealthy"),
     *("malformed_response", "max_forwards", "authorizer_failed", "temp_file_full", OVERLOADED),
     "other",  # any unknown reason from a newer sidecar
 )

@@ -1,7 +1,7 @@
 """Services without a usable instance, whose callers' requests fail for that reason."""
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import cache, partial
 
 from weft.answers import Json
@@ -12,7 +12,7 @@ from ...catalog.imported import read_qualified
 from ...catalog.state import State
 from ...catalog.tables.checks import CRITICAL
 from ...measurements.flows import Flow, Steps
-from ...measurements.reasons import NO_INSTANCE
+from ...measurements.reasons import APP_UNREACHABLE, CONNECT_FAILED, NO_INSTANCE
 from ...mesh.gateways.egress_links import find_egress_link
 from .traffic_view import TrafficView
 
@@ -22,15 +22,25 @@ ROWS_MAX = 100
 def list_unserved(view: TrafficView, flows: Iterable[Flow]) -> Steps[list[Json]]:
     """The calls are the evidence, because the catalog forgets a service when its last instance leaves."""
     failed: dict[str, Counter[str]] = {}
+    down = _with_all_applications_down(view.traffic.instances)
     is_served = cache(partial(_is_served, view.state))
     for flow in flows if view.is_live else ():
-        if count := flow.figures.reasons.get(NO_INSTANCE):
+        reasons = flow.figures.reasons
+        if NO_INSTANCE in reasons or CONNECT_FAILED in reasons:
             reached = [it[0] for it in flow.arrivals]
-            if view.may_read(reached[0]) and not any(map(is_served, reached)):
+            count = 0 if any(map(is_served, reached)) else reasons.get(NO_INSTANCE, 0)
+            count += reasons.get(CONNECT_FAILED, 0) if down.issuperset(reached) else 0
+            if count and view.may_read(reached[0]):
                 failed.setdefault(reached[0], Counter())[flow.source] += count
             yield
     worst = sorted(failed.items(), key=lambda it: (-it[1].total(), it[0]))[:ROWS_MAX]
     return [{"Sources": sorted(by), "Destination": name, "Errors": by.total()} for name, by in worst]
+
+
+def _with_all_applications_down(instances: Sequence[Flow]) -> set[str]:
+    """Finds services whose sidecars have reached no application. Without a check, those stay passing."""
+    refusing = {it.destination for it in instances if APP_UNREACHABLE in it.figures.reasons}
+    return refusing - {it.destination for it in instances if it.figures.errors < it.figures.requests}
 
 
 def _is_served(state: State, service: str) -> bool:

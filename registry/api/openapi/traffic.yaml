@@ -192,8 +192,8 @@ answers:
         Destination Node ID Address: string
         Port: int
     Unserved:
-      - about: In a graph of the present, at most 100 services that have no instance or only critical ones, and to which `Errors`
-          calls of `Sources` have failed for that reason.
+      - about: In a graph of the present, at most 100 services that have no instance, only critical ones, or only ones whose application
+          is down, and to which `Errors` calls of `Sources` have failed for that reason.
         Sources: string[]
         Destination: string
         Errors: int

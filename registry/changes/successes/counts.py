@@ -3,10 +3,10 @@
 from typing import NamedTuple
 
 from ...catalog.tables.change_watches import Profile
-from ...measurements.reasons import FAULT, NO_INSTANCE, unpack_reasons
+from ...measurements.reasons import APP_UNREACHABLE, CONNECT_FAILED, FAULT, NO_INSTANCE, unpack_reasons
 from ...measurements.tally import Tally
 
-_UNROUTABLE = NO_INSTANCE, FAULT, "connect_failed", "app_unreachable"
+_UNROUTABLE = NO_INSTANCE, FAULT, CONNECT_FAILED, APP_UNREACHABLE
 
 
 class Counts(NamedTuple):

@@ -289,6 +289,18 @@ async def test_traffic_history_keeps_calls_routed_to_missing_or_denied_targets(m
     assert await reasons(f"at={start}") == await reasons(f"at={start + 110}&window=2m") == expected
 
 
+async def test_service_whose_only_applications_are_down_is_listed_although_they_pass(mesh):
+    web, first, second = [await mesh.sidecar(*it) for it in (["web"], ["orders", "o1"], ["orders", "o2"])]
+    lost = web, told(to("orders", failed=5, reasons={"connect_failed": 5}))
+    refusing = told(by("web", failed=5, reasons={"app_unreachable": 5}))
+    await mesh.runs(2, lost, (first, refusing), (second, refusing))
+    assert (await mesh.get("graph"))["Unserved"] == [
+        {"Sources": ["web"], "Destination": "orders", "Errors": 10}
+    ]
+    await mesh.runs(2, lost, (first, refusing), (second, told(by("web", ok=1))))
+    assert (await mesh.get("graph"))["Unserved"] == []
+
+
 async def test_service_without_instance_is_listed_only_while_calls_to_it_fail(mesh):
     web = await mesh.sidecar("web")
     await mesh.runs(5, (web, told(to("stock", "stock", failed=5, reasons={"connect_failed": 5}))))
