@@ -34,13 +34,15 @@ STUCK_S = 4  # after so long without progress, callers prefer other instances
 # An event loop may work through all the calls that it has read before it writes a byte. So each call that
 # waits when the silence begins postpones the verdict "frozen" by a second.
 WORK_S_MAX = 280
+STUCK_DIAL_S = 0.5
 BEHIND_S = 3.0  # a server whose newest answer is to a call of this age has a queue
 
 log = structlog.get_logger(__name__)
 
 
 class _Backlog:
-    """The connections that the application has not accepted yet. The kernel shows them on loopback."""
+    """The connections that the application has not accepted yet. The kernel shows them on loopback.
+    At a Unix socket, a dial takes no time unless the backlog is full."""
 
     def __init__(self) -> None:
         self._inodes = frozenset[int]()
@@ -49,6 +51,10 @@ class _Backlog:
 
     def sample(self, app: AppPools, dialled: int, is_probed: bool) -> None:
         """`dialled` counts our new connections. `is_probed` says that a probe has connected since."""
+        if app.address.path:
+            self.is_late = self.is_full = _has_stuck_dial(app)
+            self.has_moved = dialled > 0
+            return
         before = self.waiting + is_probed
         address, is_wanted = app.address, (before or dialled) and app.is_on_loopback
         own = [it for it in listeners(address.port) if it.accepts_host(address.host)] if is_wanted else []
@@ -59,6 +65,12 @@ class _Backlog:
         inodes = frozenset(it.inode for it in own)
         self.is_new = bool(inodes and self._inodes) and inodes.isdisjoint(self._inodes)
         self._inodes = inodes or self._inodes
+
+
+def _has_stuck_dial(app: AppPools) -> bool:
+    long_ago = app.http2.outbox.clock() - STUCK_DIAL_S
+    queues = (it.pending for pool in app.all for it in pool.endpoints.values())
+    return any(next(iter(it)).started < long_ago for it in queues if it)
 
 
 class AppLiveness:

@@ -210,6 +210,34 @@ def test_request_waits_for_room_in_the_backlog_of_a_unix_socket(tmp_path, declar
         assert b" 200 " in uvloop.run(ask(listener))
 
 
+@pytest.mark.parametrize(("full_s", "status"), [(15, b" 200 "), (60, b" 503 ")], ids=["busy", "frozen"])
+async def test_request_waits_at_a_unix_socket_until_the_application_counts_as_frozen(
+    tmp_path, virtual_clock, monkeypatch, full_s, status
+):
+    path, loop = f"{tmp_path}/app.sock", asyncio.get_running_loop()
+    dial, has_room_at = loop.create_unix_connection, loop.time() + full_s
+
+    async def dial_like_uvloop(*arguments):
+        if loop.time() < has_room_at:
+            raise BlockingIOError
+        return await dial(*arguments)
+
+    async def served(reader, writer):
+        with contextlib.closing(writer):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(OK)
+
+    monkeypatch.setattr(loop, "create_unix_connection", dial_like_uvloop)
+    async with (
+        await asyncio.start_unix_server(served, path),
+        pair(Address(path=path), app_protocol=Protocol.HTTP) as there,
+    ):
+        reader, writer = await asyncio.open_connection("127.0.0.1", there.port)
+        with contextlib.closing(writer):
+            writer.write(LAST)
+            assert status in await asyncio.wait_for(reader.readline(), 40)
+
+
 async def test_protocol_is_redetected_when_app_address_changes() -> None:
     """The snapshot names another address: nothing that was found out holds for it."""
     async with raw_app(_answering(OK)) as one, aiohttp_app() as two, pair(one) as there:
