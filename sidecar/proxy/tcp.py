@@ -8,8 +8,6 @@ application. Flow control applies as usual. A half-close becomes END_STREAM, and
 import asyncio
 from typing import TYPE_CHECKING, cast
 
-from weft.kernel.instance_names import ONE_INSTANCE
-
 from ..h2.block import NO_EXTRA
 from ..h2.errors import ErrorCode
 from ..h2.fields import request_head, response_head
@@ -94,11 +92,12 @@ class TcpDownstream(Http1Downstream):
         super().write(data)
 
     def _write_head(self, encoded: bytes, end: int, parts: list[bytes]) -> None:
-        """Opens the tunnel on a 2xx. Any other status aborts the connection, as TCP cannot report it."""
+        """Opens the tunnel on a 2xx. Any other status resets the connection: that is as near as TCP gets to
+        a refusal, and a client would take a plain close for success."""
         self.head_sent = self.until_close = encoded[10:11] == b"2"
         if not self.head_sent:
-            if self.aio is not None and self.manager.pool.series.target.startswith(ONE_INSTANCE):
-                reset_at_close(self.aio)  # as near as it gets to the refusal that such a client expects
+            if self.aio is not None:
+                reset_at_close(self.aio)
                 self.receiving = False  # or a FIN goes first, because uvloop aborts only in its next turn
             self.abort()
 

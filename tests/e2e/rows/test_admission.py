@@ -104,11 +104,13 @@ async def test_non_http_bytes_are_rejected_under_l7_rules(shop: Shop) -> None:
 
         async def refused() -> bool:
             try:
-                return await raw(shop, garbage) == b""
-            except ConnectionResetError:  # the new rules cut a connection that is open when they arrive
-                return False
+                await raw(shop, garbage)
+            except ConnectionResetError:
+                return True
+            return False
 
-        await until(refused, "nothing of it arrives")
+        await until(refused, "the rules arrive")  # they also cut a connection that is open then
+        assert await refused(), "nothing of it arrives"
         assert (await shop.ask()).status == 200
 
 

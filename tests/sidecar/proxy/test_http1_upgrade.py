@@ -172,7 +172,8 @@ async def test_upgrade_request_with_body_is_forwarded_without_upgrade() -> None:
 async def test_connect_request_is_not_forwarded_to_http_app() -> None:
     async with seen_through_two(OK) as (seen, there), calling(there.port) as (reader, writer):
         writer.write(b"CONNECT a:80 HTTP/1.1\r\nHost: a:80\r\n\r\n" + LAST)
-        assert await reader.read() == b"", "it is a TCP stream, which a service of HTTP refuses"
+        with pytest.raises(ConnectionResetError):  # it is a TCP stream, which a service of HTTP refuses
+            await reader.read(1)
         assert not any(b"forged" in head for head in seen.heads)
 
 
