@@ -364,7 +364,8 @@ def _give_up(failure: Failure) -> Decision:
             return _reply(failure.unreachable, f"no connection to {name}: {failure.detail}")
         case FailureKind.REFUSED_STREAM | FailureKind.ABOVE_GOAWAY | FailureKind.STALE:
             message = f"{name} did not take the request ({failure.kind.label})"
-            return _reply(failure.unreachable, message, acquitted=True)
+            detail = failure.detail and f": {failure.detail}"
+            return _reply(failure.unreachable, message + detail, acquitted=True)
         case FailureKind.CONNECTION_LOST:
             return _reply(_LOST, f"lost the connection to {name}", acquitted=failure.remote)
         case FailureKind.TIMED_OUT:

@@ -4,6 +4,8 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 
+import structlog
+
 from weft.kernel.aio import Tasks
 from weft.kernel.listening import listeners
 
@@ -13,6 +15,8 @@ from .app_pools import AppPools, connect
 
 SLOW_PAUSE_S = 1.0  # between probes, once no request waits any longer
 PROBE_S = 1.0
+
+log = structlog.get_logger(__name__)
 
 
 class AppOutage:
@@ -27,17 +31,22 @@ class AppOutage:
     def on_dial_refused(self) -> None:
         if not self.is_down:
             self.is_down = True
+            log.warning(
+                "the application is down: nothing listens at its address", address=str(self._app.address)
+            )
             self._changed()
             self._tasks.spawn(self._wait_for_listener(), "wait for the application")
 
     async def _wait_for_listener(self) -> None:
         app, outbox = self._app, self._app.http2.outbox
-        slow_from = outbox.clock() + RESTART_WAIT_S
+        began = outbox.clock()
         while self.is_down and not app.http2.is_closed:
-            await asyncio.sleep(PAUSE_S if outbox.clock() < slow_from else SLOW_PAUSE_S)
+            await asyncio.sleep(PAUSE_S if outbox.clock() < began + RESTART_WAIT_S else SLOW_PAUSE_S)
             self.is_down = not await is_listening(app.address, PROBE_S)
-        self._changed()
-        outbox.flush()
+        if not self.is_down:
+            log.info("the application is listening again", seconds=round(outbox.clock() - began, 1))
+            self._changed()
+            outbox.flush()
 
 
 async def is_listening(address: Address, timeout_s: float) -> bool:

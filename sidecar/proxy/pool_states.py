@@ -1,5 +1,6 @@
 """Shows the states of a pool's instances in the log, the counters and `/config`."""
 
+import math
 from typing import TYPE_CHECKING
 
 import structlog
@@ -37,7 +38,7 @@ def _report_change(pool: "Pool", endpoint: "Endpoint", before: State | None) -> 
         pool.series.ejections += 1
         if target:  # an egress gateway's pools have no target
             pool.telemetry.recent.count_ejection((target, endpoint.key))
-        seconds = round(health.ejection.early_trial_at - pool.outbox.clock())
+        seconds = math.ceil(health.ejection.early_trial_at - pool.outbox.clock())
         log.warning("instance ejected", **where, cause=health.ejection.cause, seconds=seconds)
     elif health.rank is Rank.AVOIDED:
         log.warning("instance avoided", **where, cause=health.reason)
