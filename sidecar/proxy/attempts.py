@@ -89,7 +89,8 @@ class _Attempt:
         self.number = exchange.attempts
         self.unprocessed = unprocessed
         self.policy = exchange.plan.retry if unprocessed or not _is_repeated_by_client(exchange) else None
-        has_body = exchange.replay is not None or exchange.peer.conn is None
+        is_small = unprocessed or exchange.replay_bytes <= exchange.plan.replay_max
+        has_body = (exchange.replay is not None and is_small) or exchange.peer.conn is None
         self.replayable = has_body and exchange.state != CLOSED
         self.answered = exchange.responded
         self.failed = _candidate_state(endpoint)
@@ -210,6 +211,7 @@ def _on_stream_failed(upstream: "Upstream", stream: Stream, kind: FailureKind, c
     failure = Failure(
         kind,
         pool.name,
+        "its application is down" if is_app_down else "",
         reset_code=code,
         expects_instance=is_app_down and pool.expects_app(exchange),
         unreachable=pool.unreachable_reply,

@@ -61,7 +61,7 @@ INITIAL_PEAK, GROWTH_PER_TURN = 128, 4
 # The streams of a lost caller end in batches of this size, as each causes a reset at every later hop.
 LOST_PER_TURN = 16
 SLOW_S = 0.002
-# Flow control lets one window of a body wait at a full instance, and about one more here.
+# Flow control lets one window of a body wait at an instance that reads nothing, and about one more here.
 UNREAD_BYTES_MAX = 4 * STREAM_WINDOW_BYTES
 NOT_DRAINING: Final = 0
 DRAIN_ANNOUNCED: Final = 1  # the first GOAWAY was sent; new streams are still served
@@ -258,11 +258,11 @@ class Downstream(Connection, asyncio.Protocol):
             self.update_stream_quota()
 
     def replay_max(self, stream: Stream) -> int:
-        """A request may yet be handed back while its instance has not read from it."""
+        """A sidecar may yet refuse a request or hand it back, while it has not read from it."""
         exchange: Exchange = stream  # type: ignore[assignment]  # all of ours are; cast() costs 0.05 µs
-        endpoint, limit = exchange.endpoint, exchange.plan.replay_max
+        limit, conn = exchange.plan.replay_max, exchange.peer.conn
         is_unread = exchange.replay_bytes - exchange.peer.parked_bytes <= STREAM_WINDOW_BYTES
-        if is_unread and endpoint is not None and endpoint.has_queue:
+        if is_unread and (conn is None or conn.peer_is_sidecar):
             return max(limit, UNREAD_BYTES_MAX)
         return limit
 

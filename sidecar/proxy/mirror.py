@@ -87,6 +87,7 @@ class MirrorSender:
         body, size = exchange.replay, exchange.replay_bytes
         if (
             body is None
+            or size > exchange.plan.replay_max
             or not exchange.state & RECV_DONE
             or self.in_flight >= IN_FLIGHT_MAX
             or outbox.buffered + size > outbox.buffered_max // HELD_SHARE

@@ -1,11 +1,14 @@
 """An application is down while its sidecar runs. Calls that no other instance can take wait for one."""
 
 import asyncio
+import random
 
 import pytest
+from structlog.testing import capture_logs
 
 from sidecar.policy.instance_wait import PAUSE_S, RESTART_WAIT_S
-from tests.support.changes import entry
+from tests.support.changes import entry, router
+from tests.support.listener import HOST
 from tests.support.waiting import until
 
 SOON_S = 3 * PAUSE_S  # one pause of the called sidecar, one of the caller, and some room
@@ -148,3 +151,71 @@ async def test_full_instance_refuses_at_once_even_just_after_a_restart(mesh, vir
     assert (await dialling)[0] == "a"
     with virtual_clock.within(PAUSE_S / 2):
         assert (await mesh.dial())[0] == ""
+
+
+async def test_tcp_client_sees_a_reset_if_no_application_takes_its_connection(mesh):
+    (a,) = await mesh.instances("a")
+    await mesh.write(entry("defaults", "api", Protocol="tcp"))
+    await mesh.caller()
+    await a.stop()
+    reader, writer = await asyncio.open_connection(HOST, mesh.port)
+    mesh.stack.callback(writer.close)
+    writer.write(b"a line for a log collector\n")
+    with pytest.raises(ConnectionResetError):
+        await reader.read()
+
+
+async def test_outage_is_logged_once_and_named_to_grpc_callers(mesh):
+    (a,) = await mesh.instances("a", "2")
+    await mesh.caller()
+    await a.stop()
+    with capture_logs() as logs:
+        await mesh.calls(5)
+        reply = await mesh.get(headers={"content-type": "application/grpc"}, method="POST")
+        await a.restart()
+        await asyncio.sleep(2)
+    assert reply.headers["grpc-message"].endswith("its application is down")
+    assert [it["event"] for it in logs if "application" in it["event"]] == [
+        "the application is down: nothing listens at its address",
+        "the application is listening again",
+    ]
+
+
+@pytest.mark.parametrize("size", [100_000, 1_000_000])
+@pytest.mark.parametrize("is_alone", [True, False], ids=["it returns", "another takes over"])
+async def test_refused_upload_of_any_size_arrives_whole_and_once(mesh, size, is_alone):
+    bodies = []
+
+    async def store(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        bodies.append(await reader.readexactly(size))
+        writer.write(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n")
+
+    a, *others = await mesh.instances("a" if is_alone else "ab")
+    for app in (a, *others):
+        app.serve = store
+        await app.restart()
+    await mesh.write(entry("defaults", "api", Protocol="http"))
+    await mesh.caller()
+    await a.stop()
+    sent = [random.Random(it).randbytes(size) for it in range(6)]
+    uploads = asyncio.gather(*(mesh.get(method="POST", data=it) for it in sent))
+    await asyncio.sleep(1)
+    assert refusals(mesh, "a") > 0
+    if is_alone:
+        await a.restart()
+    assert [it.status for it in await uploads] == [204] * len(sent)
+    assert sorted(bodies) == sorted(sent)
+
+
+@pytest.mark.invariant("retries")
+@pytest.mark.parametrize(("size", "copies"), [(1000, 3), (1001, 1)])
+async def test_body_that_is_kept_only_for_a_refusal_is_neither_retried_nor_mirrored(mesh, size, copies):
+    (a,) = await mesh.instances("a")
+    a.status = 500
+    route = router("api", RetryOn=["5xx"], RetryBodyBytes=1000, Mirrors=[{"Percent": 100}])
+    await mesh.write(entry("defaults", "api", Protocol="http"), route)
+    await mesh.caller()
+    assert (await mesh.get(method="POST", data=b"x" * size)).status == 500
+    await asyncio.sleep(1)
+    assert sum(it.startswith(b"POST") for it in a.heads) == copies
