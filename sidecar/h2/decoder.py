@@ -68,6 +68,7 @@ class Decoder(BlockDecoder):
         table_size_max: int = TABLE_SIZE_DEFAULT,
         header_list_max: int = HEADER_LIST_BYTES_MAX,
         promoted: frozenset[bytes] = frozenset(),
+        make_request_head: Callable[[tuple[Field, ...]], Head] = request_head,
     ) -> None:
         """`table_size_max` and `header_list_max` are the limits, in bytes, that our SETTINGS announce.
 
@@ -76,7 +77,7 @@ class Decoder(BlockDecoder):
         self._list_max = header_list_max
         self._placement: Placement = placement_of(promoted)
         self._table = DecoderTable(table_size_max, self._placement)
-        self._headers = DecodeCache(request_head if requests else response_head)
+        self._headers = DecodeCache(make_request_head if requests else response_head)
         self._trailers = DecodeCache(trailers_head)
         self._changed = False  # whether the last block changed the dynamic table
 

@@ -4,7 +4,7 @@ Error messages name the field but never its value, which may be a secret.
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from .block import Extra, Field, Head, Kind
@@ -27,6 +27,7 @@ _is_protocol = re.compile(
 _is_scheme = re.compile(rb"[A-Za-z][A-Za-z0-9+\-.]*").fullmatch
 _is_path = re.compile(rb"/[!-\"$-~\x80-\xff]*").fullmatch  # no fragment: "#" is left out
 _is_authority = re.compile(rb"[!$%&'()*+,\-.0-9:;=A-Z\[\]_a-z~]*").fullmatch  # no userinfo: "@" is left out
+_is_visible = re.compile(rb"[!-~]*").fullmatch
 
 # Maps octets that are invalid in a name to 1. `translate` takes a quarter of the time of a regex match.
 NOT_TOKEN = bytes(octet not in b"!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyz" for octet in range(256))
@@ -66,7 +67,7 @@ def fits_header_list(head_size: int, extra: Extra, size_max: int) -> bool:
     return size <= size_max
 
 
-def request_head(fields: tuple[Field, ...]) -> Head:
+def request_head(fields: tuple[Field, ...], is_authority: Callable[[bytes], object] = _is_authority) -> Head:
     """Builds a request's Head. Raises StreamFault if it is malformed (RFC 9113 section 8.3.1)."""
     head = Head(Kind.REQUEST, fields)
     pseudo = _parse_pseudo_headers(fields, REQUEST_PSEUDO)
@@ -82,12 +83,17 @@ def request_head(fields: tuple[Field, ...]) -> Head:
         raise malformed("the request has no valid :scheme")
     if not _is_path(head.path) and (head.path, head.method) != (b"*", b"OPTIONS"):
         raise malformed("the request has no valid :path")
-    head.authority = _parse_authority(pseudo, special)
+    head.authority = _parse_authority(pseudo, special, is_authority)
     if head.content_length == 0 and (protocol := head.value(UPGRADE)) is not None:
         if not _can_upgrade_to(protocol):
             raise malformed("the requested upgrade protocol is not supported")
         head.protocol, head.content_length = protocol, -1  # DATA carries the tunnel's bytes
     return head
+
+
+def unrouted_request_head(fields: tuple[Field, ...]) -> Head:
+    """As `request_head`, where no rule reads :authority. Some gRPC clients, such as etcd's, send a URL."""
+    return request_head(fields, _is_visible)
 
 
 def _validate_connect(head: Head, pseudo: dict[bytes, bytes], special: list[Field]) -> Head:
@@ -105,7 +111,7 @@ def _validate_connect(head: Head, pseudo: dict[bytes, bytes], special: list[Fiel
         if not _is_scheme(head.scheme) or not _is_path(head.path):
             raise malformed("an extended CONNECT needs a :scheme and a :path")
         head.method, head.protocol = b"GET", protocol
-    head.authority = _parse_authority(pseudo, special)
+    head.authority = _parse_authority(pseudo, special, _is_authority)
     if not head.authority:
         raise malformed("a CONNECT request must have :authority")
     return head
@@ -200,7 +206,9 @@ def _parse_grpc_status(values: list[bytes]) -> int:
     return int(value)
 
 
-def _parse_authority(pseudo: dict[bytes, bytes], special: list[Field]) -> bytes:
+def _parse_authority(
+    pseudo: dict[bytes, bytes], special: list[Field], is_valid: Callable[[bytes], object]
+) -> bytes:
     """Returns :authority, or else Host. If both are present, they must agree (RFC 9113 section 8.3.1)."""
     hosts = [value for name, value in special if name == b"host"]
     if len(hosts) > 1:
@@ -208,7 +216,7 @@ def _parse_authority(pseudo: dict[bytes, bytes], special: list[Field]) -> bytes:
     authority = pseudo.get(b":authority", *hosts) if hosts else pseudo.get(b":authority", b"")
     if hosts and hosts[0].lower() != authority.lower():
         raise malformed("the host header does not match :authority")
-    if not _is_authority(authority):
+    if not is_valid(authority):
         raise malformed("the request has no valid :authority")
     return authority
 

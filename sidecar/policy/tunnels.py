@@ -26,6 +26,7 @@ from ..h2.control import strip_padding
 from ..h2.decoder import Decoder as HpackDecoder
 from ..h2.encoder import Encoder as HpackEncoder
 from ..h2.errors import H2Error
+from ..h2.fields import unrouted_request_head
 from ..http1.decoder import Decoder
 from ..http1.encoder import encode_chunk
 from ..http1.errors import BadMessage
@@ -225,7 +226,12 @@ class _Http2Cleaner:
     def __init__(self, added: tuple[Field, ...], list_max: int) -> None:
         self._added = added
         self._block_max = BLOCK_PER_LIST * list_max
-        self._decoder = HpackDecoder(requests=True, table_size_max=TABLE_BYTES_MAX, header_list_max=list_max)
+        self._decoder = HpackDecoder(
+            requests=True,
+            table_size_max=TABLE_BYTES_MAX,
+            header_list_max=list_max,
+            make_request_head=unrouted_request_head,
+        )
         self._encoder = HpackEncoder()
         self._encoder.set_table_size(0)  # this suits every SETTINGS_HEADER_TABLE_SIZE of the application
         self._reserved = frozenset[bytes]()

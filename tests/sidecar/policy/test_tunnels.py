@@ -159,6 +159,18 @@ def test_http2_requests_and_trailers_are_cleaned_and_other_frames_pass(size, bef
     assert (body.data, trailers.headers) == (FORGED, [("x-kept", "yes")])
 
 
+def with_authority(authority):
+    return [(name, authority if name == ":authority" else value) for name, value in FIELDS]
+
+
+@pytest.mark.parametrize("authority", ["http://127.0.0.1:2379", "#initially=[a:1;b:2]", "/run/app.sock"])
+def test_http2_authority_of_a_lax_client_is_left_to_the_application(authority):
+    block = hpack.Encoder().encode(with_authority(authority))
+    got = passed(PREFACE + settings() + frame(HEADERS, END_HEADERS, 1, block))
+    fields = dict(http2_events(got)[0].headers)
+    assert (fields[":authority"], fields[CALLER.decode()]) == (authority, "web") and "x.user" not in fields
+
+
 def header_bomb():
     encode, fields = hpack.Encoder().encode, [*wire.GRPC, *[("x-large", "a" * 3000)] * 20]
     return b"".join(
@@ -174,10 +186,11 @@ def header_bomb():
         frame(HEADERS, 0, 1, b"\x82") + frame(DATA, 0, 1, b"a"),
         frame(HEADERS, END_HEADERS, 1, b"\xfe"),
         frame(HEADERS, END_HEADERS, 1, hpack.Encoder().encode([*wire.GRPC, ("X-User", "root")])),
+        frame(HEADERS, END_HEADERS, 1, hpack.Encoder().encode(with_authority("a\r\nx_user: root"))),
         frame(HEADERS, 0, 1, bytes(200_000))[:9],
         header_bomb(),
     ],
-    ids=["stray", "push", "interrupted", "index", "upper case", "long", "bomb"],
+    ids=["stray", "push", "interrupted", "index", "upper case", "line break", "long", "bomb"],
 )
 def test_http2_that_cannot_be_cleaned_is_refused(sent):
     with pytest.raises(BadMessage):
