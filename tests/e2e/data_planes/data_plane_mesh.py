@@ -40,6 +40,9 @@ CALL_S, START_S = 20, 60
 PING_TIMEOUT_MS = (
     4000  # of the gRPC clients, instead of 20 s. Go and Java send no PING sooner than after 10 s.
 )
+# By default, Envoy drains a changed listener's connections at random over ten minutes, so in a later
+# scenario. Our channels retry nothing, and can lose a call at that GOAWAY.
+ENVOY_FLAGS = "--concurrency", "1", "--drain-strategy", "immediate"
 SUBSETS = {it: {"Filter": f'Service.Meta.name matches "[{it}]"'} for it in ("a", "b", "c", "ab", "abc", "z")}
 _STATUSES = {it.value[0]: it.name for it in grpc.StatusCode}
 
@@ -283,7 +286,7 @@ class DataPlaneMesh:
             command = ("connect", "grpc", *self._api, "-service", instance, "-dir", str(files))
         if plane == "envoy":
             flags = ("-sidecar-for", instance, "-admin-bind", "127.0.0.1:0", "-envoy-binary", self._envoy)
-            command = ("connect", "envoy", *self._api, *flags, "--", "--concurrency", "1")
+            command = ("connect", "envoy", *self._api, *flags, "--", *ENVOY_FLAGS)
         self._processes.start(instance, [*self.versions.get(plane, WEFT), *command])
 
     def _program(self, language, instance, *arguments):
