@@ -9,7 +9,9 @@ import pytest
 import uvloop
 
 NAME = "several.test"
-SILENT, LIVE, CLOSED = "127.0.0.2", "127.0.0.1", "127.0.0.3"
+LIVE = "127.0.0.1"
+SILENT, CLOSED = "127.0.77.2", "127.0.77.3"
+"""No other test may bind these addresses: a port that the kernel picks at LIVE must be free here too."""
 
 
 def resolve(monkeypatch: pytest.MonkeyPatch, *addresses: str, name: str = NAME) -> None:
