@@ -122,6 +122,8 @@ class LeaderLoop:
         if server.registered is None or contact is None:
             return
         silent = contact >= FAILED_AFTER_S
+        if not silent and not server.member.match_index:
+            return  # a new leader has not heard this server yet, and counts its silence from the election
         if silent == (not server.registered.alive):
             return
         node = server.registered.node.name
