@@ -3,9 +3,12 @@
 A dead voter is removed only if the live ones still form a majority, and `min_quorum` voters remain. The
 default is three, so a cluster of three drops a dead server only once a replacement has joined. Consul's
 default of 0 shrinks such a cluster to two, and the next loss is then fatal.
+
+A healthy learner counts towards `min_quorum`. If it has the dead server's name, it can register and become
+a voter only after the removal.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from ..catalog.tables.autopilot import AutopilotConfig
@@ -51,7 +54,7 @@ def _server_health(server: Server, config: AutopilotConfig, last_index: int) -> 
     return Health(server, healthy and not server.member.has_sick_disk, contact)
 
 
-def removable_servers(servers: Iterable[Server], config: AutopilotConfig) -> tuple[str, ...]:
+def removable_servers(servers: Sequence[Server], config: AutopilotConfig) -> tuple[str, ...]:
     """Ids of members to remove now, the longest dead first."""
     if not config.cleanup_dead_servers:
         return ()
@@ -62,11 +65,14 @@ def removable_servers(servers: Iterable[Server], config: AutopilotConfig) -> tup
     )
     voters = sum(it.voter for it in members)
     living = sum(it.voter and it not in dead for it in members)
+    last_index = max((it.match_index or 0 for it in members), default=0)
+    joining = sum(not it.member.voter and _server_health(it, config, last_index).healthy for it in servers)
+    voters_min = max(config.min_quorum - joining, 1)
     gone = []
     for member in dead:
         if not member.voter:
             gone.append(member.id)
-        elif voters - 1 >= max(config.min_quorum, 1) and living >= _quorum(voters - 1):
+        elif voters - 1 >= voters_min and living >= _quorum(voters - 1):
             gone.append(member.id)
             voters -= 1
     return tuple(gone)

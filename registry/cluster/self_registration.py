@@ -8,7 +8,7 @@ from dataclasses import replace
 import structlog
 
 from weft import __version__
-from weft.kernel.errors import ConfigError, EnvironmentProblem, Unavailable
+from weft.kernel.errors import ConfigError, EnvironmentProblem, Unavailable, WeftError
 
 from .. import CONSUL_VERSION
 from ..catalog.cross_table.registrations import register
@@ -21,10 +21,12 @@ from ..catalog.tables.cluster_secrets import WATCH_SECRETS
 from ..catalog.tables.nodes import NODES, Node, watch_node
 from ..catalog.tables.services import SERVICES, Service
 from ..errors import CommandRefused, NotReady
+from ..replica.membership import MemberStatus
 from ..replica.port import Log
+from ..replica.replica import Replica
 from ..replica.writer import Writer
 from .renaming import rename_commands, server_node_names
-from .servers import AGENT_META, API_VERSION_META, GRPC_META, HTTPS_META, VERSION_META, Members, find_server
+from .servers import AGENT_META, API_VERSION_META, GRPC_META, HTTPS_META, VERSION_META
 
 log = structlog.get_logger(__name__)
 
@@ -46,13 +48,13 @@ class SelfRegistration:
         grpc_port: int,
         https_port: int = 0,
         agent_port: int = 0,
-        members: Members | None = None,
+        raft: Replica | None = None,
         changing_meta: Callable[[], Mapping[str, str]] = dict,
     ) -> None:
         self._log = replica
         self._writer = writer
         self._node = node
-        self._members = members
+        self._raft = raft
         self._port = port
         self._changing_meta = changing_meta
         self._meta = {
@@ -74,7 +76,7 @@ class SelfRegistration:
     async def register(self) -> None:
         """Registers this server, and removes its nodes of earlier names. Raises ConfigError if another server
         has the name, and the errors of `Log.propose` and `Log.read_index`."""
-        self._check_name(self._log.view())
+        await self._check_name(self._log.view())
         alive = Check(self._node.name, NODE_ALIVE_ID, NODE_ALIVE_NAME, PASSING, output=NODE_ALIVE_OUTPUT)
         await self._writer.propose(lambda stamp: register(stamp, self._node, [self._service], [alive]))
         await self._log.read_index()  # wait until this server has applied the write; a follower may lag
@@ -101,20 +103,24 @@ class SelfRegistration:
                     log.warning("failed to register this server in the catalog; retrying", error=reason)
             await asyncio.sleep(RETRY_S)
 
-    def _check_name(self, state: State) -> None:
+    async def _check_name(self, state: State) -> None:
+        """Raises ConfigError if another member has this node name and answers, and NotReady if it is silent.
+        Its liveness check cannot decide that, because the check shows a death only seconds later."""
         entry = state[SERVICES].get((self._node.name, SERVER_SERVICE))
         other = entry.meta.get(ID_META, "") if entry else ""
-        members = {member.id for member in self._members.members()} if self._members else set()
-        if other not in members or other == self._meta[ID_META]:
+        if self._raft is None or other == self._meta[ID_META]:
             return
-        if (holder := find_server(state, other)) and not holder.alive:
-            raise NotReady(
-                f"the dead server {other} still has the node name {self._node.name}: wait until autopilot "
-                f"removes it, or run: weft operator raft remove-peer --id {other}"
+        holder = next((it for it in self._raft.membership.members() if it.id == other), None)
+        if holder is None:
+            return
+        if await _answers(self._raft, holder):
+            raise ConfigError(
+                f"--node-name {self._node.name}: another server already has this name ({other}); "
+                "choose a unique name"
             )
-        raise ConfigError(
-            f"--node-name {self._node.name}: another server already has this name ({other}); "
-            "choose a unique name"
+        raise NotReady(
+            f"the dead server {other} still has the node name {self._node.name}: wait until autopilot "
+            f"removes it, or run: weft operator raft remove-peer --id {other}"
         )
 
     async def keep_registered(self) -> None:
@@ -136,3 +142,10 @@ class SelfRegistration:
             return False
         stored = (replace(node, indexes=NO_INDEXES), replace(service, indexes=NO_INDEXES))
         return stored == (self._node, self._service)
+
+
+async def _answers(raft: Replica, member: MemberStatus) -> bool:
+    try:
+        return (await raft.identify(member.address)).server_id == member.id
+    except WeftError:
+        return False

@@ -238,7 +238,7 @@ class Registry:
             grpc_port=grpc_port,
             https_port=https_port,
             agent_port=agent_port,
-            members=self._members,
+            raft=self.log if isinstance(self.log, Replica) else None,
             changing_meta=lambda: {**self.secrets.meta(), **self._peering_port.meta},
         )
 
@@ -247,8 +247,8 @@ class Registry:
     ) -> None:
         await self._formation.run(self._writer)
         await self.secrets.catch_up()
-        await self_registration.register_with_retry()
         self.secrets.check_keys()
+        await self_registration.register_with_retry()  # last, because a registered server gets its vote
         self._start_tasks(self_registration, runner)
         self._spawn_critical(self.secrets.run, "the cluster's secrets")
         await check_operator_key(self.log, signing)

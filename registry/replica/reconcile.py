@@ -39,13 +39,12 @@ async def reconcile_members(
 def _promote_learner(driver: Driver, leading: LeaderService, state: State) -> None:
     """Promotes one learner that has caught up (thesis 4.2.1).
 
-    If there is only one voter, the learner must first have registered in the catalog. A server with a
-    duplicate node name exits when it registers, and as one of two voters it would take the quorum with it.
+    The learner must first have registered in the catalog. Until then it may still exit, over its node name or
+    its keys, and as a voter it could take the quorum with it.
     """
-    config = driver.node.config
-    for learner in sorted(config.learners):
+    for learner in sorted(driver.node.config.learners):
         registered = {row.meta[ID_META] for row in server_rows(state)}
-        if len(config.voters) == 1 and registered and learner not in registered:
+        if registered and learner not in registered:
             continue
         try:
             leading.change_membership(Change(ChangeKind.PROMOTE, learner))

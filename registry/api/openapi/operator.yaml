@@ -136,7 +136,7 @@ bodies:
     CleanupDeadServers: bool
     LastContactThreshold: duration A server is unhealthy after this time without contact.
     MaxTrailingLogs: int A server is unhealthy if it lacks more entries.
-    MinQuorum: int The fewest voters that a cleanup leaves.
+    MinQuorum: int The fewest voters that a cleanup leaves, counting new servers that have caught up.
     ServerStabilizationTime: duration How long a new server must be healthy before it votes.
     RedundancyZoneTag UpgradeVersionTag: string Ignored.
     DisableUpgradeMigration: bool Ignored.

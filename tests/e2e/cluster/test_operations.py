@@ -39,6 +39,10 @@ def voters(server: Server) -> set[str]:
     return {row["Node"] for row in found if row["Voter"]}
 
 
+def voting_addresses(server: Server) -> set[str]:
+    return {row["Address"] for row in server.ok("GET", CONFIGURATION)["Servers"] if row["Voter"]}
+
+
 def test_write_via_follower_is_immediately_readable_on_every_server(cluster: LoopbackServers) -> None:
     leader, (follower, other) = cluster.leader(), cluster.followers()
     register(follower, "written-on-a-follower")
@@ -257,6 +261,39 @@ def test_a_server_with_an_empty_disk_joins_and_the_dead_one_is_removed(tmp_path:
         assert process.exit_code == 1
         assert "this server was removed from its cluster" in dead.said()
         dead.process = None
+
+
+@pytest.mark.long
+def test_replacement_at_a_new_address_waits_for_the_dead_servers_name(tmp_path: Path) -> None:
+    with running_servers(tmp_path, 3) as cluster:
+        leader, (dead, other) = cluster.leader(), cluster.followers()
+        new = cluster.add("--retry-join", leader.address, "--node-name", dead.name)
+        dead.kill()
+        new.launch()  # before the catalog shows the death
+        eventually(lambda: "still has the node name" in new.said(), "the new server waits")
+        assert voting_addresses(leader) == {leader.address, dead.address, other.address}
+        replaced = {leader.address, new.address, other.address}
+        eventually(lambda: voting_addresses(leader) == replaced, "the new server takes the dead one's place")
+        assert voters(leader) == {leader.name, dead.name, other.name}
+        leader.kill()
+        eventually(lambda: other.call("PUT", "/v1/kv/after", b"1")[0] == 200, "the two others take writes")
+
+
+def test_failed_join_costs_a_degraded_cluster_no_quorum(tmp_path: Path) -> None:
+    with running_servers(tmp_path, 3) as cluster:
+        leader, (dead, other) = cluster.leader(), cluster.followers()
+        dead.kill()
+        clash = cluster.add("--retry-join", leader.address, "--node-name", other.name)
+        clash.launch()
+        ends(clash, f"--node-name {other.name}: another server already has this name")
+        (tmp_path / "wrong.key").write_text(base64.b64encode(b"x" * 32).decode())
+        (tmp_path / "wrong.key").chmod(0o600)
+        keyless = cluster.add("--retry-join", leader.address, "--ca-key-file", str(tmp_path / "wrong.key"))
+        keyless.launch()
+        ends(keyless, "specify the operator key that this cluster was set up with")
+        assert leader.ok("PUT", "/v1/kv/beside-a-failed-join", b"1")
+        assert voting_addresses(leader) == {leader.address, dead.address, other.address}
+        assert keyless.name not in {row["Node"] for row in leader.ok("GET", "/v1/catalog/nodes")}
 
 
 def test_single_survivor_recovers_from_permanent_quorum_loss(

@@ -10,10 +10,11 @@ from registry.cluster.servers import Server
 from registry.replica.membership import MemberStatus
 
 RULES = AutopilotConfig()
+LAST_INDEX = 1000
 
 
-def server(name: str, silent_s: float = 0.0, *, voter: bool = True, leader: bool = False) -> Server:
-    return Server(MemberStatus(name, f"{name}:8300", voter, leader, 100, silent_s))
+def server(name, silent_s=0.0, *, voter=True, leader=False, match_index=LAST_INDEX):
+    return Server(MemberStatus(name, f"{name}:8300", voter, leader, match_index, silent_s))
 
 
 LEADER = server("leader", leader=True)
@@ -31,6 +32,9 @@ DEAD_S = DEAD_AFTER_S + 1
         ((server("a"), server("b"), server("c", DEAD_S), server("d", DEAD_S + 1)), ("d", "c")),
         ((server("a"), server("b", DEAD_S), server("c", DEAD_S), server("d", DEAD_S)), ()),  # no majority
         ((server("a"), server("b"), server("n", DEAD_S, voter=False)), ("n",)),
+        ((server("a"), server("b", DEAD_S), server("n", voter=False)), ("b",)),  # n may wait for b's name
+        ((server("a"), server("b", DEAD_S), server("n", 2.0, voter=False)), ()),  # n has exited
+        ((server("a"), server("b", DEAD_S), server("n", voter=False, match_index=1)), ()),  # n is behind
     ],
 )
 def test_dead_servers_are_removed_only_if_quorum_remains(
@@ -66,10 +70,10 @@ def test_the_leader_never_removes_itself() -> None:
 def test_health_report_computes_failure_tolerance(
     others: tuple[Server, ...], healthy: bool, tolerance: int
 ) -> None:
-    found = health_report((LEADER, *others), RULES, last_index=100)
+    found = health_report((LEADER, *others), RULES, last_index=LAST_INDEX)
     assert (found.healthy, found.failure_tolerance) == (healthy, tolerance)
 
 
 def test_lagging_server_is_unhealthy() -> None:
-    found = health_report((LEADER, server("a")), RULES, last_index=100 + RULES.max_trailing_logs + 1)
+    found = health_report((LEADER, server("a")), RULES, last_index=LAST_INDEX + RULES.max_trailing_logs + 1)
     assert not found.healthy

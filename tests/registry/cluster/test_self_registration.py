@@ -1,7 +1,9 @@
 """A server's own entry, and what becomes of it under another node name."""
 
+from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
+import pytest
 from structlog.testing import capture_logs
 
 from registry.catalog.command import Stamp
@@ -16,11 +18,12 @@ from registry.replica.replica import Replica
 from registry.replica.writer import Writer
 from tests.support.catalog import check, node, service
 from weft.kernel.clock import SystemClock
+from weft.kernel.errors import ConfigError
 
 
-def self_registration(replica: Replica, on: Node, server_id: str) -> SelfRegistration:
+def self_registration(replica: Replica, on: Node, server_id: str, raft=None) -> SelfRegistration:
     writer = Writer(replica, SystemClock(), lambda count: next(_ids).to_bytes(count, "big"))
-    return SelfRegistration(replica, writer, on, server_id=server_id, port=8300, grpc_port=8502)
+    return SelfRegistration(replica, writer, on, server_id=server_id, port=8300, grpc_port=8502, raft=raft)
 
 
 _ids = iter(range(1, 1000))
@@ -57,3 +60,24 @@ async def test_registration_retry_logs_each_reason_once():
     with capture_logs() as lines:
         await registration.register_with_retry()
     assert [it["error"] for it in lines] == ["no leader", "name taken"]
+
+
+@pytest.mark.parametrize(
+    ("answer", "error"),
+    [
+        (SimpleNamespace(server_id="holder"), ConfigError),
+        (SimpleNamespace(server_id="another at its address"), NotReady),
+        (NotReady("no route"), NotReady),
+    ],
+)
+async def test_taken_name_is_fatal_only_if_its_holder_answers(answer, error):
+    holder = SimpleNamespace(id="holder", address="192.0.2.1:8300")
+    membership = SimpleNamespace(members=lambda: [holder])
+    raft = SimpleNamespace(membership=membership, identify=AsyncMock(side_effect=[answer]))
+    replica = await Replica.in_memory()
+    try:
+        await self_registration(replica, node("c1"), "holder").register()  # its check passes
+        with pytest.raises(error):
+            await self_registration(replica, node("c1"), "me", raft).register()
+    finally:
+        await replica.close()
