@@ -192,7 +192,10 @@ def get_config(api: ApiClient, form: str) -> None:
     help="Whether autopilot removes dead servers.",
 )
 @click.option(
-    "--min-quorum", type=click.IntRange(0, 15), metavar="N", help="Autopilot keeps at least this many voters."
+    "--min-quorum",
+    type=click.IntRange(0, 15),
+    metavar="N",
+    help="Autopilot keeps at least this many voters, counting new servers that have caught up.",
 )
 @click.option(
     "--last-contact-threshold",
