@@ -1,4 +1,4 @@
-"""The figures of the scenes as tables, with Weft's ratios to Envoy and its aims."""
+"""The figures of the scenes as tables, with Weft's ratios to Envoy."""
 
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
@@ -21,8 +21,6 @@ class _Row(NamedTuple):
     scene: Scene
     title: str
     key: str
-    ratio_max: float = 0.0  # the aim for a time, relative to Envoy's least request
-    share_min: float = 0.0  # the aim for a share
 
     @property
     def is_time(self) -> bool:
@@ -30,24 +28,22 @@ class _Row(NamedTuple):
 
 
 _ROWS = (
-    _Row(SLOW_INSTANCE, "slow instance: mean, ms", "mean_ms", ratio_max=0.6),
+    _Row(SLOW_INSTANCE, "slow instance: mean, ms", "mean_ms"),
     _Row(SLOW_INSTANCE, "the same: p99, ms", "p99_ms"),
     _Row(SLOW_INSTANCE, "the same: failed calls", "failed_share"),
-    _Row(LONG_REQUESTS, "long requests: mean of the quick ones, ms", "mean_ms", ratio_max=0.5),
+    _Row(LONG_REQUESTS, "long requests: mean of the quick ones, ms", "mean_ms"),
     _Row(LONG_REQUESTS, "the same: p99, ms", "p99_ms"),
     _Row(LONG_REQUESTS, "the same: failed calls", "failed_share"),
-    _Row(
-        OVERLOAD, "{overload}× the capacity: served in time, of the capacity", "capacity_share", share_min=0.9
-    ),
+    _Row(OVERLOAD, "{overload}× the capacity: served in time, of the capacity", "capacity_share"),
     _Row(OVERLOAD, "the same: p99 of the served calls, ms", "p99_ms"),
     _Row(OVERLOAD, "the same: refused, of the failed calls", "refused_share"),
-    _Row(OVERLOAD, "afterwards: served calls", "afterwards_share", share_min=0.99),
+    _Row(OVERLOAD, "afterwards: served calls", "afterwards_share"),
 )
 
 
 def of_variant(variant: Variant, found: Json) -> str:
     """The table of the scenes in `found`, and a warning for each one in which the generator was late."""
-    columns = (variant.title, *SIDES.values(), "Weft to least request", "Weft to best", "aim")
+    columns = (variant.title, *SIDES.values(), "Weft to least request", "Weft to best")
     cells = [
         tuple(_cells(variant, row, found[row.scene.name]["sides"]))
         for row in _ROWS
@@ -111,18 +107,9 @@ def _cells(variant: Variant, row: _Row, sides: Json) -> Iterator[str]:
     yield row.title.format(overload=variant.overload)
     for value in values.values():
         yield "" if value is None else f"{value:,.0f}" if row.is_time else _percent(value)
-    ratios = {name: _ratio(values["weft"], values[name]) for name in _ENVOYS}
-    for ratio in ratios.values():
+    for name in _ENVOYS:
+        ratio = _ratio(values["weft"], values[name])
         yield f"{ratio:.2f}×" if row.is_time and ratio is not None else ""
-    yield _aim(row, values["weft"], ratios["envoy"])
-
-
-def _aim(row: _Row, value: float | None, ratio: float | None) -> str:
-    if row.ratio_max and ratio is not None:
-        return f"{row.ratio_max}×: {'met' if ratio <= row.ratio_max else 'missed'}"
-    if row.share_min and value is not None:
-        return f"{row.share_min * 100:.0f} %: {'met' if value >= row.share_min else 'missed'}"
-    return ""
 
 
 def _ratio(ours: float | None, theirs: float | None) -> float | None:

@@ -82,7 +82,7 @@ def test_a_burst_is_judged_by_the_capacity_and_the_time_after_it_by_its_calls() 
 def test_a_burst_in_which_no_call_is_served_has_no_p99() -> None:
     found = figures_of(OVERLOAD, [TIMED_OUT], [TIMED_OUT])
     assert found["sides"]["weft"]["p99_ms"] is None
-    assert "90 %: missed" in report.of_variant(HTTP, {"overload": found})
+    assert "served calls, ms |  |  |  |  |  |  |  |\n" in report.of_variant(HTTP, {"overload": found})
 
 
 def test_a_side_that_never_worked_fails_the_run() -> None:
@@ -97,11 +97,10 @@ def test_the_report_warns_of_a_late_generator(late_ms, warns) -> None:
     assert bool(report.lateness({"slow-instance": found})) is warns
 
 
-@pytest.mark.parametrize(("mean_ms", "said"), [(50, "0.50× | 0.62× | 0.6×: met"), (70, "0.6×: missed")])
-def test_the_report_compares_weft_with_both_envoys_and_its_aim(mean_ms, said) -> None:
-    found = figures_of(SLOW_INSTANCE, [served(mean_ms)])
+def test_the_report_compares_weft_with_both_envoys() -> None:
+    found = figures_of(SLOW_INSTANCE, [served(50)])
     found["sides"] |= {"envoy": {"mean_ms": 100}, "envoy-best": {"mean_ms": 80}}
-    assert said in report.of_variant(HTTP, {"slow-instance": found})
+    assert "| 100 | 80 | 50 |  | 0.50× | 0.62× |\n" in report.of_variant(HTTP, {"slow-instance": found})
 
 
 @pytest.mark.parametrize("flag", ["--variant=grpc", f"--scene={next(iter(SCENES))}", "--seed=1"])
