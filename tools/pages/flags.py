@@ -55,6 +55,18 @@ OTHER_VARIABLES = {
     "CC CFLAGS": "The compiler of the sidecar's hot path, and its flags.",
     "WEFT_BUILD_CACHE": "A directory that keeps compiled modules between builds.",
 }
+SHARED = {
+    "Common flags": ("intention list",),
+    "Flags of changes": ("config delete", "intention create"),
+    "Flags of servers and agents": ("dev", "server", "agent"),
+    "Flags of servers": ("dev", "server"),
+    "Logging": ("server", "run"),
+    "Flags of proxies": ("run", "sidecar", "gateway egress", "gateway ingress", "gateway mesh"),
+    "Flags of instances": ("run", "sidecar"),
+    "Flags of gateways": ("gateway egress", "gateway ingress", "gateway mesh"),
+    "Flags of migrations": ("migrate appmesh", "migrate consul", "migrate istio"),
+}
+"""Each table has the flags that all the named commands take, except those of an earlier table."""
 _COLUMNS = ("Flag", "Meaning", "Default", "Variables")
 _NOTES = re.compile(r"\s*\[(?=env: |default: )(?:env: ([A-Z_, ]+)(?:; )?)?(?:default: |or )?(.*)\]$")
 Row = tuple[str, ...]
@@ -112,20 +124,37 @@ def _table(columns: Row, rows: list[Row]) -> str:
     return "\n".join("| " + " | ".join(line[at].replace("|", r"\|") for at in used) + " |" for line in lines)
 
 
-def _section(context: click.Context, common: list[Row]) -> Iterator[str]:
+def _rows(context: click.Context) -> dict[Row, str]:
+    """A command's rows, each with its flag."""
+    return {_row(option, context): option.opts[0] for option in shown_options(context.command)}
+
+
+def _shared_tables(commands: dict[str, click.Context]) -> dict[str, list[Row]]:
+    tables: dict[str, list[Row]] = {}
+    printed: set[Row] = set()
+    for title, paths in SHARED.items():
+        first, *others = (_rows(commands[path]) for path in paths)
+        tables[title] = [row for row in first if row not in printed and all(row in it for it in others)]
+        printed.update(tables[title])
+    return tables
+
+
+def _section(context: click.Context, shared: dict[str, list[Row]]) -> Iterator[str]:
     command = context.command
     yield f"### {context.command_path}"
     yield _prose((command.help or "").split("\n\n")[0])
-    rows = {option.opts[0]: _row(option, context) for option in shown_options(command)}
+    rows = _rows(context)
     facts = []
     if arguments := [_argument(param) for param in command.params if isinstance(param, click.Argument)]:
         facts.append(f"Arguments: `{' '.join(arguments)}`.")
-    if shared := [flag for flag, row in rows.items() if row in common]:
-        facts.append(f"[Common flags](#common-flags): {_code(shared)}.")
+    for title, table in shared.items():
+        if flags := [rows.pop(row) for row in table if row in rows]:
+            link = f"[{title}](#{title.lower().replace(' ', '-')})"
+            facts.append(f"{link}: {'all' if len(flags) == len(table) else _code(flags)}.")
     if facts:
         yield " ".join(facts)
-    if own := [row for row in rows.values() if row not in common]:
-        yield _table(_COLUMNS, own)
+    if rows:
+        yield _table(_COLUMNS, list(rows))
 
 
 def _argument(argument: click.Parameter) -> str:
@@ -157,14 +186,15 @@ def _aliases(commands: dict[str, click.Context]) -> Iterator[Row]:
 
 def render() -> str:
     commands = leaves()
-    plain = commands["intention list"]  # it has only the common flags
-    common = [_row(option, plain) for option in shown_options(plain.command)]
-    parts = [INTRO, "## Common flags", _table(_COLUMNS, common)]
+    shared = _shared_tables(commands)
+    parts = [INTRO, "## Shared flags", "Each command below says which of these it takes."]
+    for title, table in shared.items():
+        parts += [f"### {title}", _table(_COLUMNS, table)]
     for task, names in TASKS.items():
         parts.append(f"## {task}")
         for path, context in commands.items():
             if path.split()[0] in names and not context.command.hidden:
-                parts += _section(context, common)
+                parts += _section(context, shared)
     variables: list[Row] = [(_code(names.split()), text) for names, text in OTHER_VARIABLES.items()]
     parts += ["## Other variables", _table(("Variable", "Meaning"), variables)]
     parts += ["## Aliases", _table(("Alias", "Stands for"), list(_aliases(commands)))]
