@@ -2,8 +2,8 @@
 
 from collections.abc import Iterator
 
-from weft.formats.regex import compile_pattern
 from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.proxy_rules.matches import matches_path
 
 from ..catalog.state import State
 from ..catalog.tables.config_entries import get_config
@@ -74,12 +74,6 @@ def _matches_own_target(to: RequestRedirect, match: pb.HttpMatch, rivals: list[p
     new = to.path and (to.path.full or to.path.prefix)
     path = new or match.path_exact or match.path_prefix
     rank = specificity(match)
-    return (not new or _matches_path(match, new)) and not any(
-        _matches_path(rival, path) and specificity(rival) >= rank for rival in rivals if rival != match
+    return (not new or matches_path(match, new)) and not any(
+        matches_path(rival, path) and specificity(rival) >= rank for rival in rivals if rival != match
     )
-
-
-def _matches_path(match: pb.HttpMatch, path: str) -> bool:
-    if match.path_regex:
-        return compile_pattern(match.path_regex).matches_fully(path)
-    return path == match.path_exact if match.path_exact else path.startswith(match.path_prefix)

@@ -4,8 +4,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from weft.formats.regex import compile_pattern
 from weft.protocol.ports import ANY_PORT
+from weft.proxy_rules.matches import covers
 
 from .entry import Entry
 from .matching import HttpRules, Match
@@ -74,37 +74,3 @@ def as_http(match: Match | Permission) -> HttpRules:
         return replace(http, path_regex=f"/[^/]+/{grpc.method}")
     path = f"/{grpc.service}/{grpc.method}"
     return replace(http, path_exact=path) if grpc.method else replace(http, path_prefix=path)
-
-
-def matches_path(rules: HttpRules, path: str) -> bool:
-    """Whether `path` satisfies the path condition of `rules`. Other conditions are ignored.
-
-    `path` must be normalised, and have no escapes.
-    """
-    if rules.path_regex:
-        return compile_pattern(rules.path_regex).matches_fully(path)
-    fold = str.lower if rules.case_insensitive else str
-    if rules.path_exact:
-        return fold(path) == fold(rules.path_exact)
-    return fold(path).startswith(fold(rules.path_prefix))
-
-
-def covers(first: HttpRules, later: HttpRules) -> bool:
-    takes_methods = not first.methods or (bool(later.methods) and set(later.methods) <= set(first.methods))
-    asks_less = set(first.headers) <= set(later.headers) and set(first.query) <= set(later.query)
-    return takes_methods and asks_less and _covers_path(first, later)
-
-
-def _covers_path(first: HttpRules, later: HttpRules) -> bool:
-    if first.path_regex:
-        is_one_path = later.path_exact and not later.case_insensitive
-        matches = is_one_path and compile_pattern(first.path_regex).matches_fully(later.path_exact)
-        return bool(matches) or first.path_regex in (later.path_regex, ".*", "/.*")
-    if not first.path_exact and first.path_prefix in ("", "/"):
-        return True
-    if later.case_insensitive and not first.case_insensitive:
-        return False
-    fold = str.lower if first.case_insensitive else str
-    if first.path_exact:
-        return fold(first.path_exact) == fold(later.path_exact)
-    return fold(later.path_exact or later.path_prefix).startswith(fold(first.path_prefix))

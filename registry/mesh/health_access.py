@@ -10,10 +10,11 @@ from collections.abc import Sequence
 from weft.kernel.grpc_status import HEALTH_SERVICE
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.proxy_rules.inbound import PERMISSIONS_MAX
+from weft.proxy_rules.matches import covers
 
 from ..config_entries.matching import HttpRules
 from ..config_entries.service_intentions import Permission
-from ..config_entries.shadows import as_http, covers
+from ..config_entries.shadows import as_http
 from .matching import jwt_to_pb
 
 METHODS = "Check", "Watch"

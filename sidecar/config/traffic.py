@@ -10,6 +10,7 @@ from weft.identity.spiffe import SpiffeId
 from weft.protocol.instance_names import service_of
 from weft.protocol.peers import qualified
 from weft.protocol.ports import split_port, with_port
+from weft.proxy_rules.matches import TextKind
 from weft.proxy_rules.targets import EJECTION_FAILURES, EJECTION_OFF, PENDING_DEFAULT
 
 
@@ -196,15 +197,6 @@ class Target:
     def port(self) -> str:
         """The name of the instances' port; "" for the default port."""
         return split_port(self.id)[1]
-
-
-class TextKind(Enum):
-    PRESENT = "present"
-    EXACT = "exact"
-    PREFIX = "prefix"
-    SUFFIX = "suffix"
-    CONTAINS = "contains"
-    REGEX = "regex"  # RE2; must match the whole text
 
 
 @dataclass(frozen=True, slots=True)

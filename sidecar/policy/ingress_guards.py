@@ -7,9 +7,10 @@ from typing import NamedTuple
 
 from weft.formats.regex import InvalidPattern
 from weft.guards.kinds import INVALID_ROUTE, Authorizer, Guards, Jwt, missing_guards
+from weft.proxy_rules.matches import TextKind
 
 from ..config.admission import ExtAuthz
-from ..config.traffic import HttpMatch, TextKind
+from ..config.traffic import HttpMatch
 from ..errors import CallerDenied, NotParsed, TokenRefused
 from ..h2.block import Block, Field, Head
 from .decisions import RequestValues

@@ -16,10 +16,11 @@ from weft.proxy_rules.headers import (
     header_spellings,
 )
 from weft.proxy_rules.hosts import HostTable
+from weft.proxy_rules.matches import TextKind
 
 from ..config.admission import Admission, ExtAuthz
 from ..config.ingress import DirectResponse, IngressListener, IngressPort, IngressRule, Inherited, Redirect
-from ..config.traffic import HeaderEdits, HttpMatch, Route, Split, TextKind, Upstream
+from ..config.traffic import HeaderEdits, HttpMatch, Route, Split, Upstream
 from ..errors import AmbiguousRequest, NoRoute, RequestRefused
 from ..h2.block import Field, Head
 from ..h2.fields import request_head

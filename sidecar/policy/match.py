@@ -8,14 +8,14 @@ from dataclasses import replace
 from typing import NamedTuple
 from urllib.parse import unquote
 
-from weft.formats.regex import compile_pattern
 from weft.pb.mesh.v1 import mesh_pb2
+from weft.proxy_rules.matches import Test, TextKind, text_test
 from weft.proxy_rules.paths import encode_path
 
-from ..config.traffic import HeaderMatch, HttpMatch, QueryMatch, TextKind
+from ..config.traffic import HeaderMatch, HttpMatch, QueryMatch
 from ..h2.block import Extra, Head
 from ..h2.placement import WHOLE_PATH, path_prefix_key
-from .multi_value import NOT, OnAmbiguity, Test, header_matches, header_values, parameter_matches
+from .multi_value import NOT, OnAmbiguity, header_matches, header_values, parameter_matches
 from .paths import slash_variants
 
 # --- from the wire -----------------------------------------------------------------------------------
@@ -138,7 +138,7 @@ def _compile_header_match(header: HeaderMatch, on_ambiguity: OnAmbiguity) -> Ter
     if invert:
         on_ambiguity = NOT[on_ambiguity]
     any_case = header.ignore_case or (name == b"host" and on_ambiguity is OnAmbiguity.HOLDS)
-    test = _compile_test(kind, header.text, any_case)
+    test = text_test(kind, header.text, any_case)
 
     def holds(head: Head, _: str) -> bool:
         values = header_values(head, name)
@@ -157,7 +157,7 @@ def _compile_header_match(header: HeaderMatch, on_ambiguity: OnAmbiguity) -> Ter
 
 
 def _compile_query_match(parameter: QueryMatch, on_ambiguity: OnAmbiguity) -> Term:
-    test = _compile_test(parameter.kind, parameter.text, ignore_case=False)
+    test = text_test(parameter.kind, parameter.text, ignore_case=False)
     label = f"query parameter {parameter.name} {_describe(parameter.kind, parameter.text)}"
     return Term(label, lambda head, _: parameter_matches(parameter.name, test, head, on_ambiguity))
 
@@ -203,11 +203,11 @@ def _path_test(match: HttpMatch, on_ambiguity: OnAmbiguity) -> tuple[str, Test] 
     text = match.path
     any_case = match.case_insensitive
     label = f"path {_describe(kind, text, any_case)}"
-    test = _compile_test(kind, text, any_case)
+    test = text_test(kind, text, any_case)
     if on_ambiguity is not OnAmbiguity.HOLDS:
         return label, test
     # Also test the unescaped path, because an application reads `/a%3Ab` as `/a:b`.
-    decoded = test if kind is TextKind.REGEX else _compile_test(kind, unquote(text), any_case)
+    decoded = test if kind is TextKind.REGEX else text_test(kind, unquote(text), any_case)
     return label, lambda path: test(path) or (("%" in path or "%" in text) and decoded(unquote(path)))
 
 
@@ -221,20 +221,3 @@ def _grpc_test(service: str, method: str) -> Test:
         return bool(slash) and (not service or first == service) and (not method or rest == method)
 
     return test
-
-
-def _compile_test(kind: TextKind, text: str, ignore_case: bool) -> Test:
-    if kind is TextKind.REGEX:
-        pattern = compile_pattern(f"(?i){text}" if ignore_case else text)
-        return pattern.matches_fully
-    if ignore_case:
-        plain = _compile_test(kind, text.lower(), ignore_case=False)
-        return lambda value: plain(value.lower())
-    tests: dict[TextKind, Test] = {
-        TextKind.PRESENT: lambda value: True,
-        TextKind.EXACT: lambda value: value == text,
-        TextKind.PREFIX: lambda value: value.startswith(text),
-        TextKind.SUFFIX: lambda value: value.endswith(text),
-        TextKind.CONTAINS: lambda value: text in value,
-    }
-    return tests[kind]

@@ -4,14 +4,13 @@ Some applications read the first line of a header, some the last, and some a lis
 5.3). Some also split a query at ";". A rule that allows or denies must be safe under each of these readings.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from enum import Enum
 from urllib.parse import parse_qsl
 
-from ..config.traffic import TextKind
-from ..h2.block import Head
+from weft.proxy_rules.matches import Test, TextKind
 
-Test = Callable[[str], bool]
+from ..h2.block import Head
 
 # The most comma-separated values to test in one header. A header with more matches every deny rule.
 MEMBERS_MAX = 1024

@@ -3,7 +3,9 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
-from ..config.traffic import Route, Split, TextKind
+from weft.proxy_rules.matches import TextKind
+
+from ..config.traffic import Route, Split
 from ..h2.block import Field, Head
 from ..h2.placement import path_prefix_key
 from .hashing import to_fraction

@@ -5,11 +5,12 @@ from typing import Any
 
 from sidecar.config.admission import Admission, Permission
 from sidecar.config.snapshot import Address, Inbound, Rule
-from sidecar.config.traffic import HttpMatch, TextKind
+from sidecar.config.traffic import HttpMatch
 from sidecar.proxy.engine import Engine
 from tests.support.proxy_engines import DOMAIN, EngineMesh, inbound_port
 from tests.support.scripted import Calls, Peer
 from tests.support.wire import Wire, dial
+from weft.proxy_rules.matches import TextKind
 
 
 class Service:

@@ -8,10 +8,11 @@ from copy import copy
 
 from weft.guards.kinds import missing_guards
 from weft.pb.mesh.v1.mesh_pb2 import HttpMatch
+from weft.proxy_rules.matches import covers, covers_path, matches_path, path_of
 
 from .finding import Finding, Level
 from .gateway_rules import Rule, RuleTable, Site
-from .matches import covers, covers_path, literal_start, path_of, takes_path
+from .matches import literal_start, takes_path
 
 
 def rewrite_bypasses(rule: Rule, table: RuleTable, site: Site, place: str) -> Iterator[Finding]:
@@ -62,14 +63,15 @@ def prefix_bypasses(rule: Rule, rules: Sequence[Rule], table: RuleTable, place: 
 def _path_through(rule: Rule, guarded: Rule, rules: Sequence[Rule]) -> str:
     """Returns the request path at which `rule` reaches the same backend path as `guarded`.
 
-    Returns "" if there is none, or if an earlier one of `rules` matches that path.
+    Returns "" if there is none, or if an earlier one of `rules` matches that path without a regex.
     """
     if guarded.rewritten.path_regex or not covers_path(rule.rewritten, guarded.rewritten):
         return ""
     rest = path_of(guarded.rewritten).removeprefix(rule.rewritten.path_prefix).lstrip("/")
-    path = HttpMatch(path_exact=f"{rule.match.path_prefix.rstrip('/')}/{rest}")
-    taker = next((other for other in rules if covers_path(other.match, path)), None)
-    return path.path_exact if rest and taker is rule else ""
+    path = f"{rule.match.path_prefix.rstrip('/')}/{rest}"
+    literal = (other for other in rules if not other.match.path_regex)
+    taker = next((other for other in literal if matches_path(other.match, path)), None)
+    return path if rest and taker is rule else ""
 
 
 def shadowed_guards(rules: Sequence[Rule], place: str) -> Iterator[Finding]:

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from weft.guards.kinds import Guards, missing_guards
 from weft.protocol.ports import without_port
+from weft.proxy_rules.matches import covers, covers_path, path_of
 
 from ...catalog.tables.config_entries import CONFIG_ENTRIES, get_config, routing_entries
 from ...config_entries import affects
@@ -17,7 +18,7 @@ from .addresses import diff_clients
 from .bypasses import prefix_bypasses, rewrite_bypasses, shadowed_guards
 from .finding import Finding, Guarding, Level, States, describe_lost_guard, diff_guards
 from .gateway_rules import Backend, Rule, RuleTable, Site
-from .matches import covers, covers_path, may_overlap, path_of
+from .matches import may_overlap
 
 
 def diff_gateways(states: States, guarding: Guarding) -> Iterator[Finding | None]:

@@ -1,16 +1,9 @@
-"""Compares the request matches of two HTTP rules.
-
-The tests are conservative: a True from `covers` is certain, and so is a False from `may_overlap`.
-"""
+"""Estimates whether two rules of a gateway share requests. A False from `may_overlap` is certain."""
 
 import re
 
-from weft.formats.regex import compile_pattern
 from weft.pb.mesh.v1.mesh_pb2 import HttpMatch
-
-
-def path_of(match: HttpMatch) -> str:
-    return match.path_exact or match.path_prefix or match.path_regex
+from weft.proxy_rules.matches import covers_path, matches_path, path_of
 
 
 def literal_start(pattern: HttpMatch) -> HttpMatch:
@@ -18,24 +11,8 @@ def literal_start(pattern: HttpMatch) -> HttpMatch:
     return HttpMatch(path_prefix=re.split(r"[^\w/-]", pattern.path_regex.removeprefix("^"))[0])
 
 
-def covers(wide: HttpMatch, narrow: HttpMatch) -> bool:
-    """Whether `wide` surely matches all that `narrow` does."""
-    asks_less = (
-        all(method in narrow.methods for method in wide.methods)
-        and all(header in narrow.headers for header in wide.headers)
-        and all(parameter in narrow.query for parameter in wide.query)
-    )
-    return asks_less and covers_path(wide, narrow)
-
-
-def covers_path(wide: HttpMatch, narrow: HttpMatch) -> bool:
-    if wide.path_exact or wide.path_regex:
-        return wide.path_exact == narrow.path_exact and wide.path_regex == narrow.path_regex
-    return (narrow.path_exact or narrow.path_prefix or "/").startswith(wide.path_prefix)
-
-
 def may_overlap(one: HttpMatch, other: HttpMatch) -> bool:
-    if one.methods and other.methods and one.methods != other.methods:
+    if one.methods and other.methods and set(one.methods).isdisjoint(other.methods):
         return False
     return bool(one.path_regex or other.path_regex) or covers_path(one, other) or covers_path(other, one)
 
@@ -49,7 +26,7 @@ def takes_path(match: HttpMatch, asked: HttpMatch) -> bool:
         return False
     if asked.path_regex:
         return covers_path(match, literal_start(asked)) or covers_path(match, asked)
-    if match.path_regex:
-        samples = [asked.path_exact] if asked.path_exact else [asked.path_prefix, f"{asked.path_prefix}a"]
-        return any(compile_pattern(match.path_regex).matches_fully(path) for path in samples)
-    return covers_path(match, HttpMatch(path_exact=path_of(asked)))
+    is_sampled = match.path_regex and not asked.path_exact
+    return matches_path(match, path_of(asked)) or bool(
+        is_sampled and matches_path(match, f"{path_of(asked)}a")
+    )

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 
 from weft.protocol.ports import ANY_PORT
+from weft.proxy_rules.matches import matches_path, path_of
 
 from ...catalog.state import State
 from ...config_entries.entry import Entry
@@ -14,7 +15,7 @@ from ...config_entries.routing import ServiceRoute
 from ...config_entries.schema import walk_objects
 from ...config_entries.service_defaults import RateLimitRoute
 from ...config_entries.service_intentions import Permission, ServiceIntentions, SourceIntention
-from ...config_entries.shadows import as_http, matches_path
+from ...config_entries.shadows import as_http
 from .record import chains_of
 
 
@@ -39,7 +40,7 @@ class Rule:
 
     @property
     def path(self) -> str:
-        return self.http.path_exact or self.http.path_prefix or self.http.path_regex
+        return path_of(self.http)
 
     def matches(self, method: str) -> bool:
         """Whether a call of the method can match, whoever makes it."""

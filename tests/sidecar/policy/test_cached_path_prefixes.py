@@ -5,7 +5,7 @@ import random
 import pytest
 
 from sidecar.config.admission import PathPolicy
-from sidecar.config.traffic import HttpMatch, QueryMatch, Route, Split, TextKind
+from sidecar.config.traffic import HttpMatch, QueryMatch, Route, Split
 from sidecar.h2.decoder import Decoder
 from sidecar.http1.decoder import Decoder as Http1Decoder
 from sidecar.policy.match import Matcher
@@ -14,6 +14,7 @@ from sidecar.policy.normalize import full_head, normalize_head, path_variants
 from sidecar.policy.paths import AmbiguousPath
 from sidecar.policy.routing import RouteRule
 from tests.support.hpack_peer import literal
+from weft.proxy_rules.matches import TextKind
 
 IN_RULES = ("a", "a", "b", "A", "/", "/", ":", "%3A")
 IN_PATHS = (

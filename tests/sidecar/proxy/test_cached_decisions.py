@@ -6,7 +6,7 @@ import pytest
 
 from sidecar.config.admission import Abort, Admission, Fault, Permission, TokenLocation, TokenSource
 from sidecar.config.snapshot import Route, Split
-from sidecar.config.traffic import HashInput, HashKind, HeaderMatch, HttpMatch, QueryMatch, TextKind
+from sidecar.config.traffic import HashInput, HashKind, HeaderMatch, HttpMatch, QueryMatch
 from sidecar.h2.block import NO_EXTRA, Block
 from sidecar.h2.decoder import Decoder
 from sidecar.h2.encoder import Encoder
@@ -26,6 +26,7 @@ from tests.support.service import allow, rule
 from tests.support.tokens import asks, provider, token
 from tests.support.two_subsets import V1, V2
 from weft.identity.spiffe import SpiffeId
+from weft.proxy_rules.matches import TextKind
 
 REQUESTS = 60
 PATHS = (

@@ -5,10 +5,11 @@ import dataclasses
 import pytest
 
 from sidecar.config.admission import RateLimit
-from sidecar.config.traffic import HeaderMatch, HttpMatch, TextKind
+from sidecar.config.traffic import HeaderMatch, HttpMatch
 from tests.support.scripted import get, grpc
 from tests.support.service import Service, prefix, rule
 from tests.support.tokens import asks, provider
+from weft.proxy_rules.matches import TextKind
 
 EVERYBODY = rule(source="*")
 SLOW = 1e-6  # per second: no token comes while a test runs

@@ -6,7 +6,7 @@ Envoy compares the values joined by a comma (`HeaderUtility::getAllOfHeaderAsStr
 import pytest
 
 from sidecar.config.admission import RateLimit
-from sidecar.config.traffic import HeaderMatch, HttpMatch, QueryMatch, TextKind
+from sidecar.config.traffic import HeaderMatch, HttpMatch, QueryMatch
 from sidecar.h2.block import Head
 from sidecar.policy.explain import explain_inbound
 from sidecar.policy.match import Matcher
@@ -14,6 +14,7 @@ from sidecar.policy.multi_value import OnAmbiguity
 from tests.support.request_heads import head
 from tests.support.scripted import get
 from tests.support.service import Service, allow, deny, prefix, rule
+from weft.proxy_rules.matches import TextKind
 
 Fields = tuple[tuple[str, str], ...]
 

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from sidecar.config.admission import JwtProvider, PathPolicy, UnderscoreAction
-from sidecar.config.traffic import HeaderMatch, HttpMatch, TextKind
+from sidecar.config.traffic import HeaderMatch, HttpMatch
 from sidecar.h2.encoder import Encoder
 from sidecar.h2.errors import ErrorCode
 from sidecar.proxy.downstream import Downstream
@@ -14,6 +14,7 @@ from tests.support.service import Service, allow, deny, prefix, rule
 from tests.support.tokens import asks, provider, token
 from tests.support.waiting import until
 from tests.support.wire import HEAD_OK, Heard, Wire
+from weft.proxy_rules.matches import TextKind
 
 
 def header(name: str, value: str) -> HttpMatch:
