@@ -128,7 +128,7 @@ def test_an_upgrade_and_a_rollback_under_load_fail_no_call():
         caller = start_shop(mesh)
         with no_failed_call(caller):
             assert mesh.front.path(PACKAGE).exists()
-            for section in (("upgrading.md", "Prepare"), ("older-releases.md", "Upgrading from 0.2.0")):
+            for section in (("upgrading.md", "Prepare"), ("../../CHANGELOG.md", "Early 0.3.0")):
                 for host in mesh.hosts:
                     host.run(block(*section), timeout_s=INSTALL_S)
             assert len(behind(mesh)) == 8

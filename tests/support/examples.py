@@ -9,7 +9,7 @@ from tests.support.sources import PROJECT
 from weft_cli.program import root
 
 PAGES = [
-    *(PROJECT / f"{name}.md" for name in ("README", "ARCHITECTURE", "CONTRIBUTING", "SECURITY")),
+    *(PROJECT / f"{name}.md" for name in ("README", "ARCHITECTURE", "CONTRIBUTING", "SECURITY", "CHANGELOG")),
     *sorted((PROJECT / "docs").rglob("*.md")),
     PROJECT / "cluster-compose" / "README.md",
     PROJECT / "tests" / "FEATURES.md",

@@ -32,7 +32,7 @@ RELEASES = (FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE, FIFTH_
 EACH_RELEASE = [
     pytest.param(it, id=it[:7], marks=[pytest.mark.long] if it in RELEASES[1:-1] else []) for it in RELEASES
 ]
-VERSION_0_2 = "abaa7955e2c42859da8e9d0c28d93356083b4ad0"  # older-releases.md has steps for it
+VERSION_0_2 = "abaa7955e2c42859da8e9d0c28d93356083b4ad0"  # CHANGELOG.md has steps for it
 ROOTS = ("weft*", "registry", "sidecar", "ca")
 _LINES = (PROJECT / "tests/weft_cli/options/released_commands.txt").read_text().splitlines()
 RELEASED_COMMANDS = dict(line.split(":") for line in _LINES if not line.startswith("#"))

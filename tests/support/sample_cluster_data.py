@@ -119,7 +119,7 @@ def stored(server: Process) -> dict[str, Any]:
 
 
 def corrected(before: dict[str, Any], release: str) -> dict[str, Any]:
-    """The answers of a release, changed where they were unlike Consul's (older-releases.md)."""
+    """The answers of a release, changed where they were unlike Consul's (CHANGELOG.md)."""
     said = copy.deepcopy(before)
     if release not in (FIRST_RELEASE, SECOND_RELEASE):
         return said

@@ -67,8 +67,6 @@ Permissions = [
 ]
 ```
 
-An early 0.1.0 [behaves differently](../operating/older-releases.md#header-conditions-with-invert).
-
 A header may appear in several lines, and a line may hold a list. Applications differ in which value they
 read, so the permissions of intentions are strict:
 

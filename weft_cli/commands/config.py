@@ -130,8 +130,8 @@ def _fetch_all_entries(api: ApiClient, query: dict[str, str]) -> list[dict[str, 
 def check_upgrade(api: ApiClient, form: str) -> None:
     """List entries whose effect changes with an upgrade.
 
-    It works with older servers, so run it before an upgrade. docs/operating/older-releases.md explains
-    each change. A condition with Invert on a header's value does not match requests without that header.
+    It works with older servers, so run it before an upgrade. CHANGELOG.md explains each change.
+    A condition with Invert on a header's value does not match requests without that header.
     Older versions match them. "not denied" means that a deny permission now leaves such requests to later
     permissions.
     """

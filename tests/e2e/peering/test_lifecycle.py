@@ -46,7 +46,7 @@ def followers_first(site: ClusterOnHosts) -> list[Host]:
 def upgrade_and_peer(east: ClusterOnHosts, west: ClusterOnHosts) -> None:
     accept = invite(west, east)
     *followers, last = followers_first(east)
-    patient = "--agent-lost-after 30s"  # as docs/operating/older-releases.md advises for old agents
+    patient = "--agent-lost-after 30s"  # as CHANGELOG.md advises for old agents
     for host in followers:
         restart(east, host.name, patient)
     for host, command in ((followers[0], accept), (followers[0], "weft peering invite west"), (last, accept)):
