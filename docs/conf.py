@@ -1,7 +1,8 @@
 """Sphinx's settings for `make docs`, which builds the manual into site/.
 
 The source directory is the project's root, so that links to SECURITY.md and its neighbours work.
-The pages hold no syntax of Sphinx. docs/README.md gives their order.
+The pages hold no syntax of Sphinx. docs/README.md gives the menu. The design pages are built too,
+but have only their own index.
 """
 
 import re
@@ -27,7 +28,7 @@ exclude_patterns = [".*", "dist", "site"]
 myst_heading_anchors = 6
 smartquotes = False  # they would turn the two hyphens of a flag into a dash
 highlight_language = "none"
-# Examples may elide text with "…". Pages outside docs/ need no place in the menu.
+# Examples may elide text with "…". Pages for developers need no place in the menu.
 suppress_warnings = ["misc.highlighting_failure", "toc.not_included"]
 
 html_theme = "furo"

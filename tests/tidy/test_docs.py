@@ -52,10 +52,13 @@ def test_links_to_sections_find_their_heading(page: Path) -> None:
         assert anchor in anchors, f"{named(page)}: {link}#{anchor}"
 
 
-def test_the_index_lists_every_page() -> None:
-    index = PROJECT / "docs" / "README.md"
-    listed = {index.parent / link for link in LINK.findall(index.read_text())}
-    assert set(index.parent.rglob("*.md")) - listed == {index}
+def test_the_manual_and_the_design_pages_each_have_a_complete_index() -> None:
+    docs = PROJECT / "docs"
+    design = set((docs / "design").glob("*.md"))
+    for folder, pages in ((docs, set(docs.rglob("*.md")) - design), (docs / "design", design)):
+        index = folder / "README.md"
+        listed = {folder / link for link in LINK.findall(index.read_text())}
+        assert pages - listed == {index}
 
 
 @pytest.mark.parametrize("page", PAGES, ids=named)
