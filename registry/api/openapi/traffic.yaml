@@ -70,6 +70,9 @@ operations:
     200: bytes(application/x-ndjson) JSON lines, and empty lines as keep-alives. Lines with the key `tap` describe the tap itself.
   GET /v1/internal/ui/metrics-proxy/{path}:
     summary: Query the configured Prometheus
+    about: >-
+      Give `--ui-prometheus-url` to every server. Prometheus does not get the caller's token. A server runs four queries at once,
+      each within 5 s and 8 MiB. While Prometheus fails, it tries one query every 10 s.
     rights: '`service:read` on all services, and `node:read` on all nodes'
     takes: path.api query
     200: object Prometheus's answer.
