@@ -10,7 +10,7 @@ from registry.local_services.service_definition import NodeRef, parse_service
 from tests.support.sources import PROJECT
 from weft.formats.json_fields import canonical_key
 
-PAGE = PROJECT / "docs" / "reference" / "service-definition.md"
+PAGES = [PROJECT / "docs" / "reference" / name for name in ("service-definition.md", "checks.md")]
 UPSTREAM = {"DestinationName": "orders", "LocalBindPort": 9100}
 DEFINITION = {
     "Service": "web",
@@ -34,5 +34,5 @@ def test_every_service_definition_field_is_documented(monkeypatch: pytest.Monkey
     parse_service(orjson.dumps(DEFINITION), NodeRef("vm1", "dc1"))
     assert {"EnableTagOverride", "LocalBindSocketMode", "H2PING"} <= read
 
-    first_cells = re.findall(r"^\| (`[^|]+)", PAGE.read_text(), re.M)
+    first_cells = re.findall(r"^\| (`[^|]+)", "".join(page.read_text() for page in PAGES), re.M)
     assert read - set(re.findall(r"\w+", " ".join(first_cells))) == set()

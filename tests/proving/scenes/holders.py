@@ -57,7 +57,7 @@ def side_by_side(function, contests):
 def start(mesh):
     from tests.support import guides
 
-    mesh.front.write("dns.token", mesh.token("dns", guides.file("patroni", "dns.hcl")))
+    mesh.front.write("dns.token", mesh.token("dns", guides.file("../reference/dns", "dns.hcl")))
     mesh.front.write("/etc/resolv.conf", "nameserver 127.0.0.53\n", 0o644)
     mesh.front.run("weft redirect names --token-file dns.token")
 

@@ -52,6 +52,8 @@ plugin "raw_exec" {
 }
 """,
 }
+# What the guide adds to the policy of a Nomad without workload identities.
+RULES = {"server": 'acl = "write"\n', "client": 'key_prefix "site/" { policy = "read" }\n'}
 AGENT = "env CHECKPOINT_DISABLE=1 nomad agent -config /etc/nomad"
 # Nomad looks for the kernel's bridge module, and a container does not see the list of modules.
 HAS_BRIDGE = "install -D /dev/stdin /lib/modules/$(uname -r)/modules.builtin <<< kernel/net/bridge/bridge.ko"
@@ -60,7 +62,14 @@ HAS_BRIDGE = "install -D /dev/stdin /lib/modules/$(uname -r)/modules.builtin <<<
 def guide(name):
     from tests.support import guides
 
-    return guides.file("nomad", name).replace("stock", "store")  # another scene has the service `stock`
+    return guides.file("nomad", name)
+
+
+def example(name):
+    from tests.support.sources import PROJECT
+
+    job = (PROJECT / "examples" / "nomad" / name).read_text()
+    return job.replace("stock", "store")  # another scene has the service `stock`
 
 
 def configure(host, role, token):
@@ -91,14 +100,14 @@ def start(mesh):
     worker.run(f"{HAS_BRIDGE} && ln -s /opt/nomad/bin/envoy /usr/local/bin/")
     worker.run("weft consul --install /usr/local/bin")
     for host, role in ((mesh.back, "server"), (worker, "client")):
-        configure(host, role, mesh.token(f"nomad-{role}", guide(f"nomad-{role}.hcl")))
+        configure(host, role, mesh.token(f"nomad-{role}", guide("nomad-agent.hcl") + RULES[role]))
         mesh.start(host, "nomad", AGENT)
     mesh.until(lambda: len(passing(mesh, "nomad")) == 3, "the checks of Nomad's server pass")
     mesh.until(lambda: passing(mesh, "nomad-client"), "Nomad's client finds its server")
     mesh.weft("kv put site/greeting hello")
-    till = guide("till.nomad")
+    till = example("till.nomad")
     guest = till.replace("till", "guest").replace(str(TILL_PORT), str(GUEST_PORT))
-    for job in (guide("site.nomad"), guide("stock.nomad"), till, guest):
+    for job in (example("site.nomad"), example("stock.nomad"), till, guest):
         submit(mesh.back, job)
     for port in (TILL_PORT, GUEST_PORT):
         mesh.until(lambda port=port: "access denied" in answer_at(mesh, port), "Envoy denies the call")
@@ -117,7 +126,7 @@ def check(mesh):
 @scene.step()
 def roll_nomad_job(mesh):
     old = {it["ID"] for it in passing(mesh, "site")}
-    submit(mesh.back, guide("site.nomad").replace('edition = "1"', f'edition = "{mesh.chance.random()}"'))
+    submit(mesh.back, example("site.nomad").replace('edition = "1"', f'edition = "{mesh.chance.random()}"'))
     mesh.until(lambda: tags_of_site(mesh) == ["canary", "live", "live"], "the canary has its tag")
     mesh.until(lambda: mesh.back.run("nomad job promote -detach site"), "Nomad finds the canary healthy")
     mesh.until(lambda: not old & {it["ID"] for it in passing(mesh, "site")}, "the old instances are gone")
@@ -127,7 +136,7 @@ def roll_nomad_job(mesh):
 def stop_nomad_job(mesh):
     mesh.back.run("nomad job stop -detach site")
     mesh.until(lambda: not json.loads(mesh.get("/v1/catalog/service/site")), "the instances are deregistered")
-    submit(mesh.back, guide("site.nomad"))
+    submit(mesh.back, example("site.nomad"))
 
 
 @scene.step()
