@@ -449,7 +449,8 @@ class ServiceDefaults(Entry):
     )
     mutual_tls: Annotated[str, _MUTUAL_TLS] = text(
         "MutualTLSMode",
-        "`permissive` also admits [plaintext calls](../guides/intentions.md#permissive-mode), which bypass intentions.",
+        "`permissive` also admits [plaintext calls](../guides/intentions.md#permissive-mode), "
+        "which bypass intentions.",
         choices=("strict", PERMISSIVE),
     )
     expose: None = unsupported("Expose", _EXPOSE)
