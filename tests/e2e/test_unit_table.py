@@ -1,6 +1,6 @@
 """What each event costs the clients of each layout, with and without `weft enable --unit`.
 
-`pytest --tier long tests/e2e/test_unit_table.py -s` prints the table of docs/operating/applications.md.
+`pytest --tier long tests/e2e/test_unit_table.py -s` prints the table of docs/design/supervisor.md.
 """
 
 import pytest
