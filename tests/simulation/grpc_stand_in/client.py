@@ -78,22 +78,22 @@ class Channel:
 
     async def close(self, grace=None):
         """Waits up to `grace` seconds for the open calls, and cancels the rest."""
-        if self._is_closing:
-            return
         self._is_closing = True
-        if grace:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(grace):
-                    await self._changed.until(lambda: not self._calls)
-        self._state = State.SHUTDOWN
+        try:
+            await self._changed.until_or_after(grace, lambda: not self._calls)
+        finally:
+            self._shut_down()
+        if self._dialler:
+            await asyncio.wait([self._dialler])  # which also gives the transports their turn to close
+
+    def _shut_down(self):
+        self._ready, self._state = None, State.SHUTDOWN
         for call in list(self._calls):
             call.cancel()
         if self._dialler:
             self._dialler.cancel()
         for connection in list(self._connections):
             connection.close("Channel closed")
-        if self._dialler:
-            await asyncio.wait([self._dialler])  # which also gives the transports their turn to close
 
     def forget(self, call):
         del self._calls[call]

@@ -5,7 +5,6 @@ import inspect
 import logging
 import math
 import socket
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -94,15 +93,14 @@ class Server:
         self._listeners, self._bound = [], []
         for connection in list(self.connections):
             connection.go_away()
-        if grace:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(grace):
-                    await self.changed.until(lambda: not self.connections)
-        for connection in list(self.connections):
-            for stream in list(connection.streams.values()):
-                stream.fail(Code.UNAVAILABLE, "Cancelling all calls")
-            connection.close("Server shutdown")
-        await asyncio.sleep(0)  # the transports close, and the handlers see their cancellation
+        try:
+            await self.changed.until_or_after(grace, lambda: not self.connections)
+        finally:
+            for connection in list(self.connections):
+                for stream in list(connection.streams.values()):
+                    stream.fail(Code.UNAVAILABLE, "Cancelling all calls")
+                connection.close("Server shutdown")
+        await asyncio.sleep(0)  # the transports close in the next turn
 
     async def find_handler(self, details, depth=0):
         if depth < len(self._interceptors):
@@ -195,8 +193,9 @@ class Context(Stream):
         self._task.add_done_callback(self._on_task_done)
 
     def _on_task_done(self, task):
+        """As in grpcio, a handler that lets a CancelledError of its own escape leaves its call open."""
         del self.connection.server.handler_tasks[task]
-        self._finish(Code.CANCELLED, "CANCELLED")  # unless the handler has set a status
+        self._has_finished = True
         self._task = self._abort_error = None  # both would form a cycle with this object
 
     def on_frame(self, kind, *fields):
@@ -208,7 +207,11 @@ class Context(Stream):
     def on_lost(self, _reason):
         self._inbox.clear()
         self.detach()
-        self._task.cancel()
+        self.connection.loop.call_soon(self._cancel_handler)  # a waiting `read` returns EOF first
+
+    def _cancel_handler(self):
+        if not self._has_finished:
+            self._task.cancel()
 
     def fail(self, code, details):
         self.send(STATUS, code.name, details, ())
@@ -300,8 +303,7 @@ class Context(Stream):
         self._trailers = tuple((key, value) for key, value in metadata)
 
     def code(self):
-        """Like grpcio, this returns the code's number."""
-        return self._code and self._code.value[0]
+        return self._code
 
     def details(self):
         return self._details

@@ -9,6 +9,7 @@ import marshal
 import math
 import struct
 from collections import deque
+from contextlib import suppress
 
 import grpc
 
@@ -50,6 +51,13 @@ class Signal(asyncio.Event):
     async def until(self, condition):
         while not condition():
             await self.wait()
+
+    async def until_or_after(self, seconds, condition):
+        """Waits at most `seconds`, and not at all for None."""
+        if seconds:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(seconds):
+                    await self.until(condition)
 
 
 class Connection(asyncio.Protocol):
