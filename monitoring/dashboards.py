@@ -63,33 +63,83 @@ def headline(calls: str, proxies: str) -> list[Panel]:
     denied = rate("weft_errors_total", f'{proxies}, reason="denied"')
     up = f'up{{{proxies}, job=~"weft-(sidecar|gateway)"}}'
     return [
-        figure("Requests", "reqps", requests(calls)),
         figure(
-            "Failing", "percentunit", failure_share(calls), ((None, "green"), (0.01, "orange"), (0.05, "red"))
+            "Requests",
+            "Calls that end per second, counted at the callers. A retried call counts once.",
+            "reqps",
+            requests(calls),
         ),
-        figure("Denied", "reqps", f"{denied} or 0 * sum({up})", NONE_IS_GOOD),
-        figure("p99", "s", latency(0.99, calls)),
-        figure("Proxies up", "none", f"sum({up})"),
-        figure("Proxies down", "none", f"sum(1 - {up})", NONE_IS_GOOD),
+        figure(
+            "Failing",
+            "The share of calls that failed, or whose caller gave up waiting. HTTP 4xx and denied "
+            "calls are no failures. `weft top` says where the failures begin.",
+            "percentunit",
+            failure_share(calls),
+            ((None, "green"), (0.01, "orange"), (0.05, "red")),
+        ),
+        figure(
+            "Denied",
+            "Calls per second that the rules of access deny. `weft explain SOURCE DESTINATION` names "
+            "the rule.",
+            "reqps",
+            f"{denied} or 0 * sum({up})",
+            NONE_IS_GOOD,
+        ),
+        figure(
+            "p99",
+            "99 of 100 calls take less time than this, as their callers see it. It is estimated from "
+            "buckets, of which the last ends at 10 s.",
+            "s",
+            latency(0.99, calls),
+        ),
+        figure(
+            "Proxies up", "Sidecars and gateways that answer the scrapes of Prometheus.", "none", f"sum({up})"
+        ),
+        figure(
+            "Proxies down",
+            "Sidecars and gateways that Prometheus knows, but cannot scrape. Their calls are missing "
+            "from the other panels.",
+            "none",
+            f"sum(1 - {up})",
+            NONE_IS_GOOD,
+        ),
     ]
 
 
-def traffic(title: str, where: str, by: str, prefix: str = BY_EDGE, empty: str = "No calls") -> list[Panel]:
-    legend = f"{{{{{by}}}}}"
+def traffic(
+    title: str, about: str, where: str, by: str, prefix: str = BY_EDGE, empty: str = "No calls"
+) -> list[Panel]:
+    """`about` says which calls the three charts count."""
+
+    def one(name: str, meaning: str, unit: str, expr: str) -> Panel:
+        return chart(f"{name} {title}", f"{meaning} {about}", unit, {f"{{{{{by}}}}}": expr}, empty)
+
     return [
-        chart(f"Requests {title}", "reqps", {legend: requests(where, by, prefix)}, empty),
-        chart(f"Failures {title}", "percentunit", {legend: failure_share(where, by, prefix)}, empty),
-        chart(f"p99 {title}", "s", {legend: latency(0.99, where, by, prefix)}, empty),
+        one("Requests", "Calls that end per second.", "reqps", requests(where, by, prefix)),
+        one(
+            "Failures",
+            "The share of calls that failed or were given up.",
+            "percentunit",
+            failure_share(where, by, prefix),
+        ),
+        one("p99", "99 of 100 calls take less time than this.", "s", latency(0.99, where, by, prefix)),
     ]
 
 
 def refusals(where: str) -> Panel:
     lines = {EDGE_LEGEND + ": {{reason}}": top(rate("weft_errors_total", where, f"{EDGE}, reason"))}
-    return chart("Denied, refused or not delivered", "reqps", lines, "None")
+    return chart(
+        "Denied, refused or not delivered",
+        "Calls that a proxy answered itself, for the ten most frequent pairs of edge and reason. "
+        "The caller finds the reason in the header x-weft-reason.",
+        "reqps",
+        lines,
+        "None",
+    )
 
 
-def by_instance(title: str, unit: str, expr: str) -> Panel:
-    return chart(title, unit, {"{{instance}}": expr})
+def by_instance(title: str, about: str, unit: str, expr: str) -> Panel:
+    return chart(title, about, unit, {"{{instance}}": expr})
 
 
 def overload(inbound: str) -> list[Panel]:
@@ -99,15 +149,36 @@ def overload(inbound: str) -> list[Panel]:
     handed_back = rate("weft_handed_back_requests_total", inbound, "instance")
     shed = rate("weft_errors_total", f'{inbound}, reason="overloaded"', "instance")
     return [
-        chart("Queued", "none", {legend: queued}, unset),
-        chart("Handed back", "reqps", {legend: handed_back}, unset),
-        chart("Shed", "reqps", {legend: shed}, unset),
+        chart(
+            "Queued",
+            "Calls that wait for a slot under MaxInboundRequests. If a queue stays, calls find no "
+            "free instance.",
+            "none",
+            {legend: queued},
+            unset,
+        ),
+        chart(
+            "Handed back",
+            "Attempts that a full instance gave back, so that another could take them. They are no "
+            "errors, and are normal in a busy service.",
+            "reqps",
+            {legend: handed_back},
+            unset,
+        ),
+        chart(
+            "Shed",
+            "Calls that a full instance refused as overloaded. They count as failures. Add instances "
+            "if this lasts.",
+            "reqps",
+            {legend: shed},
+            unset,
+        ),
     ]
 
 
-def time_left(title: str, metric: str, days_min: int) -> Panel:
+def time_left(title: str, about: str, metric: str, days_min: int) -> Panel:
     colours = ((None, "red"), (days_min * DAY_S, "green"))
-    return figure(title, "s", f"min({metric}{{{CLUSTER}}} > 0) - time()", colours)
+    return figure(title, about, "s", f"min({metric}{{{CLUSTER}}} > 0) - time()", colours)
 
 
 def mesh() -> Dashboard:
@@ -117,17 +188,53 @@ def mesh() -> Dashboard:
         "Mesh",
         headline(CALLS, CLUSTER),
         [
-            chart("Edges that fail most", "percentunit", {EDGE_LEGEND: top(failure_share(CALLS, EDGE))}),
+            chart(
+                "Edges that fail most",
+                "The ten pairs of caller and destination with the largest share of failed or given-up "
+                "calls. Failures spread to the callers, so begin with the edge that is furthest from your "
+                "users.",
+                "percentunit",
+                {EDGE_LEGEND: top(failure_share(CALLS, EDGE))},
+            ),
             refusals(CLUSTER),
         ],
         [
-            chart("Busiest edges", "reqps", {EDGE_LEGEND: top(requests(CALLS, EDGE))}),
-            chart("Slowest edges, p99", "s", {EDGE_LEGEND: top(latency(0.99, CALLS, EDGE))}),
+            chart(
+                "Busiest edges",
+                "The ten pairs of caller and destination with the most calls per second.",
+                "reqps",
+                {EDGE_LEGEND: top(requests(CALLS, EDGE))},
+            ),
+            chart(
+                "Slowest edges, p99",
+                "The ten pairs of caller and destination with the highest p99. A long stream counts with "
+                "its whole duration.",
+                "s",
+                {EDGE_LEGEND: top(latency(0.99, CALLS, EDGE))},
+            ),
         ],
         [
-            chart("Retries", "reqps", {name: top(rate("weft_retries_total", CLUSTER, "destination"))}),
-            chart("Fail-overs", "reqps", {name: top(rate("weft_failovers_total", CLUSTER, "destination"))}),
-            chart("Ejected instances", "none", {name: top(ejected)}),
+            chart(
+                "Retries",
+                "Retries per second, for the ten destinations with the most. Retries can hide a failing "
+                "instance from its callers.",
+                "reqps",
+                {name: top(rate("weft_retries_total", CLUSTER, "destination"))},
+            ),
+            chart(
+                "Fail-overs",
+                "Calls per second that went to a fail-over target instead of the destination's own "
+                "instances, for the ten destinations with the most.",
+                "reqps",
+                {name: top(rate("weft_failovers_total", CLUSTER, "destination"))},
+            ),
+            chart(
+                "Ejected instances",
+                "Instances that a caller avoids because they fail calls, although their health checks may "
+                "pass. The caller that ejects the most counts. `weft top SERVICE` names them.",
+                "none",
+                {name: top(ejected)},
+            ),
         ],
     )
 
@@ -150,25 +257,78 @@ def service() -> Dashboard:
         "Service",
         headline(calls, own),
         [
-            chart("Statuses", "reqps", statuses, "No calls"),
+            chart(
+                "Statuses",
+                "Calls to this service, by the class of their HTTP status and their gRPC status. A call "
+                "without a response has the status none or cancelled.",
+                "reqps",
+                statuses,
+                "No calls",
+            ),
             refusals(called),
             chart(
                 "Latency",
+                "The time from the first byte of a request to the last of its response, as this service's "
+                "callers see it.",
                 "s",
                 {f"p{percentile}": latency(percentile / 100, calls) for percentile in (50, 95, 99)},
                 "No calls",
             ),
         ],
-        traffic("by caller", calls, "source"),
-        traffic("by subset", calls, "target"),
-        traffic("by gRPC method", own, "method", BY_METHOD, "No gRPC calls, or method_metrics is off"),
-        traffic("by instance", f'{own}, direction="inbound"', "instance"),
+        traffic(
+            "by caller",
+            "Each line is a service that calls this one, measured at its own sidecars.",
+            calls,
+            "source",
+        ),
+        traffic(
+            "by subset",
+            "Each line is a target that the callers chose, such as a canary's version or a fail-over target.",
+            calls,
+            "target",
+        ),
+        traffic(
+            "by gRPC method",
+            "Each line is a gRPC method, measured at this service's sidecars.",
+            own,
+            "method",
+            BY_METHOD,
+            "No gRPC calls, or method_metrics is off",
+        ),
+        traffic(
+            "by instance",
+            "Each line is an instance, measured at its own sidecar, so retries cannot hide its failures.",
+            f'{own}, direction="inbound"',
+            "instance",
+        ),
         overload(f'{own}, direction="inbound"'),
-        traffic("of upstreams", f'{own}, direction="outbound"', "destination"),
+        traffic(
+            "of upstreams",
+            "Each line is a service that this one calls. Look here for the cause of this service's trouble.",
+            f'{own}, direction="outbound"',
+            "destination",
+        ),
         [
-            by_instance("Sidecar CPU", "percentunit", f"sum by (instance) ({cpu})"),
-            by_instance("Sidecar memory", "bytes", f"sum by (instance) ({memory})"),
-            by_instance("Connections", "none", f"sum by (instance) (weft_active_connections{{{own}}})"),
+            by_instance(
+                "Sidecar CPU",
+                "The CPU time of each sidecar and its workers. 100 % is one core, which is all that one "
+                "worker can use.",
+                "percentunit",
+                f"sum by (instance) ({cpu})",
+            ),
+            by_instance(
+                "Sidecar memory",
+                "The resident memory of each sidecar and its workers, without the application.",
+                "bytes",
+                f"sum by (instance) ({memory})",
+            ),
+            by_instance(
+                "Connections",
+                "The open connections of each sidecar, inbound and outbound. One connection between "
+                "sidecars carries many calls.",
+                "none",
+                f"sum by (instance) (weft_active_connections{{{own}}})",
+            ),
         ],
     ).with_variable(choice("service", f'up{{{CLUSTER}, job=~"weft-.+"}}'))
 
@@ -186,43 +346,140 @@ def control_plane() -> Dashboard:
     return board(
         "Control plane",
         [
-            figure("Leaders", "none", leaders, ((None, "red"), (1, "green"))),
-            figure("Servers down", "none", f"sum(1 - up{servers})", NONE_IS_GOOD),
             figure(
-                "Refused configurations", "none", f"sum(weft_mesh_proxies_refused{servers})", NONE_IS_GOOD
+                "Leaders",
+                "Servers that lead the cluster. There should be one. Without a leader, writes and the "
+                "renewal of certificates fail, while sidecars go on carrying calls.",
+                "none",
+                leaders,
+                ((None, "red"), (1, "green")),
             ),
-            time_left("First leaf ends in", "weft_certificate_expiry_timestamp_seconds", 1),
-            time_left("Server certificate ends in", "weft_server_certificate_expiry_timestamp_seconds", 14),
-            time_left("Root ends in", "weft_ca_root_expiry_timestamp_seconds", 30),
+            figure(
+                "Servers down",
+                "Servers that Prometheus cannot scrape. The cluster needs a majority of its servers.",
+                "none",
+                f"sum(1 - up{servers})",
+                NONE_IS_GOOD,
+            ),
+            figure(
+                "Refused configurations",
+                "Proxies that reject a part of their configuration. `weft proxies --state refused` lists "
+                "them.",
+                "none",
+                f"sum(weft_mesh_proxies_refused{servers})",
+                NONE_IS_GOOD,
+            ),
+            time_left(
+                "First leaf ends in",
+                "The time until the first certificate of a proxy expires. Proxies renew their own. If "
+                "this stays below a day, read that proxy's log.",
+                "weft_certificate_expiry_timestamp_seconds",
+                1,
+            ),
+            time_left(
+                "Server certificate ends in",
+                "The time until the first TLS certificate of a server expires. It turns red 14 days before.",
+                "weft_server_certificate_expiry_timestamp_seconds",
+                14,
+            ),
+            time_left(
+                "Root ends in",
+                "The time until the CA's active root expires. It turns red 30 days before. `weft ca "
+                "rotate` replaces a self-signed root.",
+                "weft_ca_root_expiry_timestamp_seconds",
+                30,
+            ),
         ],
         [
-            by_instance("Commits", "ops", f"deriv(consul_raft_commit_index{servers}[$__rate_interval])"),
-            by_instance("Last contact with the leader", "ms", f"consul_raft_leader_lastContact{servers}"),
-            by_instance("Raft term", "none", f"consul_raft_term{servers}"),
+            by_instance(
+                "Commits",
+                "Entries per second that each server commits to the replicated log. A server whose line "
+                "stays below the others' is falling behind.",
+                "ops",
+                f"deriv(consul_raft_commit_index{servers}[$__rate_interval])",
+            ),
+            by_instance(
+                "Last contact with the leader",
+                "The time since each server last heard from the leader. It grows on a server that is cut "
+                "off.",
+                "ms",
+                f"consul_raft_leader_lastContact{servers}",
+            ),
+            by_instance(
+                "Raft term",
+                "Each election raises the term. If it keeps rising, look for a slow disk, a busy CPU or a "
+                "bad network between the servers.",
+                "none",
+                f"consul_raft_term{servers}",
+            ),
         ],
         [
-            by_instance("Connected proxies", "none", f"weft_mesh_proxies{servers}"),
+            by_instance(
+                "Connected proxies",
+                "The sidecars and gateways that get their configuration from each server. A server "
+                "refuses more than --max-proxies.",
+                "none",
+                f"weft_mesh_proxies{servers}",
+            ),
             chart(
                 "Configuration changes",
+                "Changes of configuration that the proxies receive per second, by what they did with them.",
                 "ops",
                 {"{{result}}": rate("weft_config_deltas_total", CLUSTER, "result")},
             ),
-            chart("Certificates", "ops", certificates),
+            chart(
+                "Certificates",
+                "Certificates that the proxies obtain per second, and failed attempts. If failures last, "
+                "certificates expire and calls fail.",
+                "ops",
+                certificates,
+            ),
         ],
         [
-            by_instance("CPU", "percentunit", rate("process_cpu_seconds_total", where, "instance")),
-            by_instance("Memory", "bytes", f"process_resident_memory_bytes{servers}"),
-            chart("Catalog", "short", {table: f"max(consul_state_{table}{servers})" for table in tables}),
+            by_instance(
+                "CPU",
+                "The CPU time of each server. 100 % is one core. A server does most of its work on one "
+                "core, so it is saturated near that.",
+                "percentunit",
+                rate("process_cpu_seconds_total", where, "instance"),
+            ),
+            by_instance(
+                "Memory",
+                "The resident memory of each server. It grows with the catalog, the connected proxies and "
+                "their reports.",
+                "bytes",
+                f"process_resident_memory_bytes{servers}",
+            ),
+            chart(
+                "Catalog",
+                "The rows in the main tables of the catalog. Steady growth may mean that something "
+                "registers and never deregisters.",
+                "short",
+                {table: f"max(consul_state_{table}{servers})" for table in tables},
+            ),
         ],
         [
             chart(
                 "Age of imports",
+                "How old the services are that this cluster has imported from each peer. It is 0 while "
+                "the peering works. Otherwise, see `weft peering status`.",
                 "s",
                 {"{{peer}}": f"min by (peer) (weft_peering_import_age_seconds{servers})"},
                 "No peers",
             ),
-            chart("Exceeded limits", "ops", {"{{limit_type}}": limits}),
-            chart("Versions", "none", {"{{job}} {{version}}": versions}),
+            chart(
+                "Exceeded limits",
+                "How often per second clients exceed a limit of the servers, by the kind of limit.",
+                "ops",
+                {"{{limit_type}}": limits},
+            ),
+            chart(
+                "Versions",
+                "The number of processes that run each version of Weft. After an upgrade, one version "
+                "should be left.",
+                "none",
+                {"{{job}} {{version}}": versions},
+            ),
         ],
     )
 

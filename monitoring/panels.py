@@ -14,12 +14,13 @@ Colours = tuple[tuple[float | None, str], ...]
 """Each colour holds from its value upwards. The first value is None."""
 
 
-def figure(title: str, unit: str, expr: str, colours: Colours = ((None, "text"),)) -> stat.Panel:
-    """One number, as of the end of the time range."""
+def figure(title: str, about: str, unit: str, expr: str, colours: Colours = ((None, "text"),)) -> stat.Panel:
+    """One number, as of the end of the time range. `about` says what it means, and what to do about it."""
     steps = [model.Threshold(value=value, color=colour) for value, colour in colours]
     return (
         stat.Panel()
         .title(title)
+        .description(about)
         .unit(unit)
         .height(4)
         .datasource(SOURCE)
@@ -31,13 +32,16 @@ def figure(title: str, unit: str, expr: str, colours: Colours = ((None, "text"),
     )
 
 
-def chart(title: str, unit: str, lines: dict[str, str], empty: str = "No data") -> timeseries.Panel:
+def chart(
+    title: str, about: str, unit: str, lines: dict[str, str], empty: str = "No data"
+) -> timeseries.Panel:
     """`lines` maps each legend to its query. A chart without series shows the text `empty`."""
     legend = common.VizLegendOptions().show_legend(True).display_mode(styles.LegendDisplayMode.LIST)
     tooltip = common.VizTooltipOptions().mode(styles.TooltipDisplayMode.MULTI)
     panel = (
         timeseries.Panel()
         .title(title)
+        .description(about)
         .unit(unit)
         .height(8)
         .datasource(SOURCE)

@@ -1,5 +1,6 @@
 """The rules pass their tests, and the files that Grafana reads are current and fit together."""
 
+import json
 import re
 import subprocess
 
@@ -9,6 +10,7 @@ import yaml
 from monitoring import dashboards, outcomes
 from tests.support import external_programs
 from tests.support.sources import PROJECT
+from tests.tidy.test_docs import parse
 from weft.kernel.outcomes import UNANSWERED_SHARE_MAX
 
 RULES, TESTS = (PROJECT / "monitoring/prometheus" / it for it in ("rules.yml", "rules_test.yml"))
@@ -34,6 +36,16 @@ def test_alert_rules_and_graph_use_same_failure_definition():
 def test_committed_dashboards_match_generator_output():
     found = {it: it.read_text() for it in dashboards.FOLDER.iterdir()}
     assert found == dashboards.files(), "run python -m monitoring.dashboards"
+
+
+@pytest.mark.parametrize("file", sorted(dashboards.FOLDER.iterdir()), ids=lambda it: it.stem)
+def test_each_panel_has_its_own_description_whose_commands_exist(file):
+    descriptions = [panel["description"] for panel in json.loads(file.read_text())["panels"]]
+    assert len(set(descriptions)) == len(descriptions)
+    for description in descriptions:
+        assert re.fullmatch(r"\S+( \S+){5,}\.", description), "write at least one whole sentence"
+        for command in re.findall(r"`(weft .*?)`", description):
+            parse(command, complete=False)
 
 
 def test_compose_mounts_dashboards_at_grafana_provisioning_path():
