@@ -17,7 +17,7 @@ import structlog
 from weft.kernel.errors import ConfigError, DataDirProblem, Unavailable, UsageError, WeftError
 from weft.kernel.files import read_private
 from weft.kernel.saver import saver_of
-from weft.kernel.text import decode
+from weft.kernel.text import YAML_SUFFIXES, decode
 
 from ..catalog.state import WATCH_EVERYTHING
 from ..errors import DiskFull, ServerTooOld
@@ -199,7 +199,9 @@ def read_paths(where: DefinitionPaths, home: NodeRef, permit: Permit = allow_any
     is_one_right = False
     for path in _list_files(where):
         if not is_definition_file(path):
-            defined.ignored.append(f"{path}: skipped, as its name does not end in .hcl or .json")
+            is_yaml = path.suffix.lower() in YAML_SUFFIXES
+            advice = "; it looks like YAML, so write it in HCL or JSON" if is_yaml else ""
+            defined.ignored.append(f"{path}: skipped, as its name does not end in .hcl or .json{advice}")
             continue
         try:
             data = read_private(path, "definition", FILE_BYTES_MAX, _READABLE)

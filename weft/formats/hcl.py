@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple, NoReturn
 
 from ..kernel.errors import UsageError
-from ..kernel.text import BOM, describe_json_error, format_position, normalize_newlines
+from ..kernel.text import BOM, describe_json_error, describe_yaml, format_position, normalize_newlines
 
 TEXT_BYTES_MAX = 512 * 1024  # ten times the largest sensible document
 DEPTH_MAX = 32  # the parser recurses, and no real configuration nests deeper
@@ -72,7 +72,12 @@ def loads(
         raise InvalidText(f"{what} is over {bytes_max} bytes")
     text = (text if as_stored else normalize_newlines(text)).removeprefix(BOM)
     if not text.lstrip().startswith("{") and not _JSON_BEGIN.match(text):
-        return _Parser(text, what, None if as_stored else repeated).parse_document()
+        try:
+            return _Parser(text, what, None if as_stored else repeated).parse_document()
+        except InvalidText:
+            if not as_stored and (advice := describe_yaml(text, "HCL or JSON")):  # stored errors never change
+                raise InvalidText(f"{what} {advice}") from None
+            raise
     if _max_depth(text if as_stored else _JSON_STRING.sub("", text)) > DEPTH_MAX:
         raise InvalidText(f"{what} nests deeper than {DEPTH_MAX}")
 

@@ -20,6 +20,11 @@ _MARKS = (  # byte order marks; UTF-32 comes first, because its mark begins with
 )
 _NUMBER = re.compile(r"(0|[1-9][0-9]{0,14})(\.[0-9]{1,15})?")
 _TOKEN = re.compile(r"[!-~]+")  # safe in an HTTP header
+YAML_SUFFIXES = (".yaml", ".yml")
+_FIRST_LINE = re.compile(r"^ *[^#\s].*", re.MULTILINE)  # that is not empty or a comment
+_YAML_LINE = re.compile(r"(---|%YAML|(- +)?[\w.-]+:)(\s|$)")
+_HCL_LINE = re.compile(r"^(\w+ *=|\w.*[{\[]$)", re.MULTILINE)  # HCL may also begin with `key: "value"`
+_TRANSLATORS = {".istio.io/": "istio", "appmesh.k8s.aws/": "appmesh"}  # by a part of `apiVersion`
 
 
 def detect_encoding(data: bytes) -> str:
@@ -79,8 +84,19 @@ def parse_json(text: str, label: str) -> Any:
     try:
         return orjson.loads(text)
     except orjson.JSONDecodeError as error:
-        reason = describe_json_error(text, error.pos, error.msg)
-        raise ConfigError(f"{label} is not valid JSON: {reason}") from None
+        invalid = f"is not valid JSON: {describe_json_error(text, error.pos, error.msg)}"
+        raise ConfigError(f"{label} {describe_yaml(text, 'JSON') or invalid}") from None
+
+
+def describe_yaml(text: str, formats: str) -> str:
+    """Says what to do about a text that failed to parse as one of `formats`. Is empty unless it is YAML."""
+    first = _FIRST_LINE.search(text)
+    if not (first and _YAML_LINE.match(first[0].lstrip())):
+        return ""
+    for group, translator in _TRANSLATORS.items():
+        if group in text:
+            return f"looks like YAML; translate it with `weft migrate {translator}`"
+    return "" if _HCL_LINE.search(text) else f"looks like YAML; write it in {formats}"
 
 
 def describe_json_error(text: str, at: int, reason: str) -> str:

@@ -15,6 +15,7 @@ from weft.formats.hcl_lines import find_duplicate_line, find_line
 from weft.formats.json_fields import canonical_key
 from weft.kernel.errors import ConfigError, EnvironmentProblem, UsageError
 from weft.kernel.files import read_text
+from weft.kernel.text import YAML_SUFFIXES
 from weft.protocol.change_limits import BYTES_MAX, ENTRIES_MAX
 
 from ..views.output import say
@@ -22,6 +23,7 @@ from ..views.output import say
 FILE_BYTES_MAX = 1024 * 1024  # an entry of 256 KiB, indented or in UTF-16
 _SUFFIXES = (".hcl", ".json")
 _ALMOST = re.compile(r"[^.].*\.(ya?ml|hcl\.txt|json\.txt)", re.IGNORECASE)
+_IS_YAML = "looks like YAML; write it in HCL or JSON, or translate Istio's files with `weft migrate istio`"
 
 
 class EntryFile(NamedTuple):
@@ -79,10 +81,8 @@ def _entry_paths(folder: Path) -> Iterator[Path]:
             continue
         visited.add(real)
         for name in sorted(filter(_ALMOST.fullmatch, names)):
-            say(
-                f"warning: {Path(parent, name)} is skipped, because it ends in neither .hcl nor .json",
-                err=True,
-            )
+            why = _IS_YAML if name.lower().endswith(YAML_SUFFIXES) else "ends in neither .hcl nor .json"
+            say(f"warning: {Path(parent, name)} is skipped, because it {why}", err=True)
         folders[:] = sorted(name for name in folders if not name.startswith("."))
         yield from (
             Path(parent, name)

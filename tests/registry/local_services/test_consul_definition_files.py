@@ -48,6 +48,11 @@ def test_uppercase_extension_is_read_and_unknown_extension_is_skipped(tmp_path):
     assert "b.json.txt: skipped" in found.ignored[0]
 
 
+def test_skipped_yaml_file_says_what_to_do(tmp_path):
+    (warning,) = read(tmp_path, "service:\n  name: a\n", "a.yml").ignored
+    assert warning.endswith("it looks like YAML, so write it in HCL or JSON")
+
+
 @every_spelling
 def test_heredoc_is_read_with_crlf_line_endings(tmp_path, spell):
     found = read(tmp_path, spell('check {\n name = "a"\n ttl = "1m"\n notes = <<-END\n   für\n  END\n}\n'))

@@ -100,6 +100,24 @@ def test_invalid_config_error_includes_file_line_and_field(weft, dev, command, t
     assert dev.ok("GET", "/v1/mesh/entries") == []
 
 
+@pytest.mark.parametrize(
+    ("command", "code"),
+    [
+        ("apply mesh/a.yaml", 2),
+        ("plan mesh/a.yaml --offline", 2),
+        ("plan mesh --offline", 0),
+        ("config write mesh/a.yaml", 2),
+        ("services register mesh/a.yaml", 2),
+        ("kv import @mesh/a.yaml", 2),
+        ("server --config-file mesh/a.yaml", 2),
+    ],
+)
+def test_istio_file_gets_one_line_that_points_to_migrate(weft, command, code):
+    Path("mesh/a.yaml").write_text("apiVersion: networking.istio.io/v1\nkind: VirtualService\n")
+    (line,) = (it for it in weft(command, code=code).splitlines() if "looks like YAML" in it)
+    assert "a.yaml" in line and "`weft migrate istio`" in line
+
+
 def test_offline_plan_tolerates_reference_outside_folder(weft):
     Path("mesh/a.hcl").write_text(ROUTER.replace("NumRetries = 2", 'ServiceSubset = "v9"'))
     assert "mesh/a.hcl:5: " in weft("plan mesh --offline")
