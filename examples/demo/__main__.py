@@ -11,7 +11,7 @@ from pathlib import Path
 
 from weft.aio import Tasks
 
-from .demo_mesh import DemoMesh
+from .demo_mesh import HTTP_PORT, DemoMesh
 from .errors import StepFailed
 from .narrator import Narrator
 from .ports import HOST
@@ -19,6 +19,7 @@ from .processes import Processes
 from .story import Story
 
 INTERRUPTED = 130  # 128 + SIGINT, as shells count
+WEFT = Path(sys.executable).with_name("weft")  # another terminal may not have it on its PATH
 
 
 async def tell(story: Story, mesh: DemoMesh, narrator: Narrator) -> bool:
@@ -37,17 +38,13 @@ async def tell(story: Story, mesh: DemoMesh, narrator: Narrator) -> bool:
 async def stay(story: Story, mesh: DemoMesh, narrator: Narrator) -> None:
     """Leaves everything running until someone interrupts."""
     http = mesh.registry.http
-    upstream = mesh.web.app_port
-    narrator.title(f"\nIt goes on running. See it in a browser: http://{http}/ui/")
-    narrator.title("Or try, in another terminal:")
-    for line in (
-        f"curl http://{http}/v1/health/service/orders?passing",
-        f'curl -X PUT -d \'{{"Action":"deny"}}\' '
-        f"'http://{http}/v1/connect/intentions/exact?source=web&destination=orders'",
-        f"curl http://{HOST}:{mesh.web.admin_port}/config   # web's sidecar; also /metrics and /ready",
-        f"web itself speaks gRPC (shop.v1.Web, examples/proto) on {HOST}:{upstream}",
-    ):
-        narrator.say(line)
+    address = "" if http == f"{HOST}:{HTTP_PORT}" else f" --http-addr {http}"
+    narrator.title(f"\nThe shop goes on running. Find the fault in the web UI: http://{http}/ui/")
+    narrator.say("Three services fail, but only one instance is to blame. Which one, and since when?")
+    narrator.say("One caller is denied. Which one? Its edge has a button that allows it.")
+    narrator.title("In another terminal, you can ask too, and take that instance out of service:")
+    narrator.say(f"{WEFT} top{address}")
+    narrator.say(f"{WEFT} maint{address} --enable --service INSTANCE")
     narrator.title("Ctrl-C ends it.")
     await story.go_on()
 

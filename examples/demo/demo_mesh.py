@@ -18,18 +18,46 @@ from .ports import HOST, Ports
 from .processes import Child, Processes
 from .registry import Registry
 
+NODE = "demo"
 HTTP_PORT = 8500
 GRPC_PORT = 8502
-WEB_PORT = 9080
-WEB_UPSTREAM_PORT = 9191
-ORDERS_PORT = 9081  # the first instance's port; later instances count up
-PUBLIC_PORT = 21000  # of the first sidecar; later sidecars count up
+APP_PORT = 9080  # of the first instance; later instances count up
+UPSTREAM_PORT = 9190  # likewise
+PUBLIC_PORT = 21000  # likewise
 ADMIN_PORT = 19000  # likewise
 START_DEADLINE_S = 30.0
 POLL_S = 0.05
 
-EJECTION = {"max_failures": 5, "base_ejection_time": "2s", "max_ejection_percent": 70}
-"""The field names are Consul's. The ejection is short, so the demo does not wait long for an instance."""
+EJECTION: dict[str, dict[str, object]] = {
+    # It is short, so that the demo does not wait long for an instance.
+    "orders": {"max_failures": 5, "base_ejection_time": "2s", "max_ejection_percent": 70},
+    # It is off. The sidecars would avoid the broken instance at once, and leave no fault to find.
+    "payments": {"enforcing_consecutive_5xx": 0},
+}
+"""How callers eject the instances of a service. The field names are Consul's."""
+
+
+@dataclass(frozen=True)
+class Service:
+    """`program` follows `python -m`. It also gets `--listen`, and a flag for each upstream."""
+
+    name: str
+    protocol: str
+    program: str
+    upstreams: Sequence[str] = ()
+    instances: int = 1
+
+
+SHOP = (
+    Service("front", "tcp", "", ("web", "search")),  # the demo's own customers call through its sidecar
+    Service("web", "grpc", "examples.web", ("orders", "search")),
+    Service("orders", "grpc", "examples.orders --name {id}", ("payments", "db"), instances=3),
+    Service("search", "http", "examples.backend search"),
+    Service("payments", "http", "examples.backend payments", instances=2),
+    Service("db", "tcp", "examples.backend db"),
+)
+EDGES = {(service.name, upstream) for service in SHOP for upstream in service.upstreams}
+DENIED_EDGE = ("front", "search")  # the only one without an intention
 
 
 @dataclass
@@ -37,20 +65,17 @@ class Instance:
     """One instance of a service: the application, and the sidecar in front of it."""
 
     id: str
-    app_module: str
-    app_arguments: Sequence[str]
-    app_port: int
+    service: Service
+    app_port: int  # 0 without a program
     public_port: int
     admin_port: int
+    upstream_ports: dict[str, int]
     credential: Path
-    app: Child
+    app: Child | None = None
     sidecar: Child | None = None
 
-    @property
-    def running_sidecar(self) -> Child:
-        if self.sidecar is None:
-            raise StepFailed(f"the sidecar of {self.id} was never started")
-        return self.sidecar
+    def address_of(self, upstream: str) -> str:
+        return f"{HOST}:{self.upstream_ports[upstream]}"
 
 
 class DemoMesh:
@@ -61,8 +86,7 @@ class DemoMesh:
         self._folder = folder
         self._ports = Ports(narrator)
         self.registry: Registry
-        self.web: Instance
-        self.orders: list[Instance] = []
+        self.instances: list[Instance] = []
         self.grpc_address = ""
 
     async def start_registry(self) -> None:
@@ -71,51 +95,55 @@ class DemoMesh:
         grpc = self._ports.take(GRPC_PORT, "registry gRPC")
         child = self._processes.start_weft(
             "registry", "dev", "--http-port", str(http), "--grpc-port", str(grpc), "--dns-port", "-1",
-            "--default-intention", "deny", "--ready-file", str(ready),
+            "--default-intention", "deny", "--node-name", NODE, "--ready-file", str(ready),
         )  # fmt: skip
-        await self._wait(ready.exists, "weft dev to be ready", child)
+        await self.wait(ready.exists, "weft dev to be ready", child)
         told = json.loads(ready.read_text())
         self.registry = Registry(told["http"])
         self.grpc_address = told["grpc"]
 
-    async def start_services(self, count: int) -> None:
-        """Starts `count` instances of orders and one of web, each registered and with its sidecar."""
-        for number in range(1, count + 1):
-            port = self._ports.take(ORDERS_PORT + number - 1, f"orders-{number}")
-            name = f"orders-{number}"
-            self.orders.append(self._start_app(name, "examples.orders", port, number, "--name", name))
-        upstream = self._ports.take(WEB_UPSTREAM_PORT, "web's way to orders")
-        port = self._ports.take(WEB_PORT, "web")
-        to_orders = f"{HOST}:{upstream}"
-        self.web = self._start_app("web-1", "examples.web", port, 0, "--orders", to_orders)
-        for instance in self.orders:
-            await self._register(instance, "orders")
-            self.start_sidecar(instance)
-        await self._register(self.web, "web", upstream_port=upstream)
-        self.start_sidecar(self.web)
-        for instance in (*self.orders, self.web):
-            await self.wait_ready(instance)
-        await self.wait_passing({instance.id for instance in self.orders})
+    def instances_of(self, service: str) -> list[Instance]:
+        return [instance for instance in self.instances if instance.service.name == service]
 
-    def _start_app(self, name: str, module: str, port: int, number: int, *arguments: str) -> Instance:
-        arguments = ("--listen", f"{HOST}:{port}", *arguments)
+    async def start_services(self) -> None:
+        """Registers and starts all instances of the shop, and allows its edges."""
+        for source, destination in EDGES - {DENIED_EDGE}:
+            await asyncio.to_thread(self.registry.intend, source, destination, "allow")
+        for service in SHOP:
+            await asyncio.to_thread(self.registry.set_protocol, service.name, service.protocol)
+            for number in range(1, service.instances + 1):
+                self.instances.append(self._plan(f"{service.name}-{number}", service))
+        for instance in self.instances:
+            credential = await asyncio.to_thread(self.registry.register, definition_of(instance))
+            write_private(instance.credential, json.dumps(credential).encode())
+        for instance in self.instances:
+            self.start(instance)
+        for instance in self.instances:
+            await self.wait_ready(instance)
+        await self.wait(lambda: not self.registry.critical(), "all health checks to pass")
+
+    def _plan(self, name: str, service: Service) -> Instance:
+        number = len(self.instances)
+        first_upstream = UPSTREAM_PORT + sum(len(it.upstream_ports) for it in self.instances)
         return Instance(
             id=name,
-            app_module=module,
-            app_arguments=arguments,
-            app_port=port,
+            service=service,
+            app_port=self._ports.take(APP_PORT + number, name) if service.program else 0,
             public_port=self._ports.take(PUBLIC_PORT + number, f"{name}'s sidecar"),
             admin_port=self._ports.take(ADMIN_PORT + number, f"admin of {name}'s sidecar"),
+            upstream_ports={
+                upstream: self._ports.take(port, f"{name}'s way to {upstream}")
+                for port, upstream in enumerate(service.upstreams, first_upstream)
+            },
             credential=self._folder / f"{name}.credential.json",
-            app=self._processes.start_python(name, module, *arguments),
         )
 
-    async def _register(self, instance: Instance, service: str, upstream_port: int = 0) -> None:
-        definition = definition_of(instance, service, upstream_port)
-        credential = await asyncio.to_thread(self.registry.register, definition)
-        write_private(instance.credential, json.dumps(credential).encode())
-
-    def start_sidecar(self, instance: Instance) -> None:
+    def start(self, instance: Instance) -> None:
+        """Starts the application and its sidecar, or starts them again after `kill`."""
+        if program := instance.service.program.format(id=instance.id).split():
+            upstreams = [f"--{name}={instance.address_of(name)}" for name in instance.upstream_ports]
+            listen = f"--listen={HOST}:{instance.app_port}"
+            instance.app = self._processes.start_python(instance.id, *program, listen, *upstreams)
         instance.sidecar = self._processes.start_weft(
             f"{instance.id}-sidecar", "sidecar", "--credential", str(instance.credential),
             "--admin-address", f"{HOST}:{instance.admin_port}",
@@ -123,14 +151,9 @@ class DemoMesh:
 
     def kill(self, instance: Instance) -> None:
         """Kills the application and its sidecar, as a power loss would."""
-        for child in (instance.running_sidecar, instance.app):
+        for child in filter(None, (instance.sidecar, instance.app)):
             child.kill()
             self._processes.forget(child)
-
-    def revive(self, instance: Instance) -> None:
-        """Restarts the instance with the same ports and credential."""
-        instance.app = self._processes.start_python(instance.id, instance.app_module, *instance.app_arguments)
-        self.start_sidecar(instance)
 
     async def wait_ready(self, instance: Instance) -> None:
         url = f"http://{HOST}:{instance.admin_port}/ready"
@@ -145,13 +168,13 @@ class DemoMesh:
             except OSError:
                 return False
 
-        await self._wait(ready, f"the sidecar of {instance.id} to be ready", instance.running_sidecar)
+        await self.wait(ready, f"the sidecar of {instance.id} to be ready", instance.sidecar)
 
-    async def wait_passing(self, orders: set[str]) -> None:
+    async def wait_passing(self, service: str, instances: set[str]) -> None:
         """Waits until exactly these instances pass their health checks."""
-        await self._wait(
-            lambda: set(self.registry.passing("orders")) == orders,
-            f"the health checks to pass for {', '.join(sorted(orders))} only",
+        await self.wait(
+            lambda: set(self.registry.passing(service)) == instances,
+            f"the health checks to pass for {', '.join(sorted(instances))} only",
         )
 
     def check_alive(self) -> None:
@@ -159,7 +182,8 @@ class DemoMesh:
         for child in self._processes.died():
             raise StepFailed(f"{child.name} ended with {child.exit_code}; it said:\n{child.said()}")
 
-    async def _wait(self, holds: Callable[[], bool], what: str, child: Child | None = None) -> None:
+    async def wait(self, holds: Callable[[], bool], what: str, child: Child | None = None) -> None:
+        """Waits until `holds`, which may block, is true. A failure shows the log of `child`."""
         end = time.monotonic() + START_DEADLINE_S
         while not await asyncio.to_thread(holds):
             self.check_alive()
@@ -169,24 +193,20 @@ class DemoMesh:
             await asyncio.sleep(POLL_S)
 
 
-def definition_of(instance: Instance, service: str, upstream_port: int = 0) -> dict[str, Any]:
+def definition_of(instance: Instance) -> dict[str, Any]:
     """The registration of an instance, as any Consul client would write it."""
-    sidecar: dict[str, Any] = {"Port": instance.public_port}
-    if upstream_port:
-        sidecar["Proxy"] = {
-            "Upstreams": [
-                {
-                    "DestinationName": "orders",
-                    "LocalBindPort": upstream_port,
-                    "Config": {"protocol": "grpc", "passive_health_check": EJECTION},
-                }
-            ]
-        }
+    upstreams = [
+        {"DestinationName": name, "LocalBindPort": port}
+        | ({"Config": {"passive_health_check": EJECTION[name]}} if name in EJECTION else {})
+        for name, port in instance.upstream_ports.items()
+    ]
+    kind = "GRPC" if instance.service.protocol == "grpc" else "TCP"
+    check = {kind: f"{HOST}:{instance.app_port}", "Interval": "1s", "Timeout": "1s"}
     return {
         "ID": instance.id,
-        "Name": service,
+        "Name": instance.service.name,
         "Address": HOST,
         "Port": instance.app_port,
-        "Check": {"GRPC": f"{HOST}:{instance.app_port}", "Interval": "1s", "Timeout": "1s"},
-        "Connect": {"SidecarService": sidecar},
+        "Checks": [check] if instance.app_port else [],
+        "Connect": {"SidecarService": {"Port": instance.public_port, "Proxy": {"Upstreams": upstreams}}},
     }

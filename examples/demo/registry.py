@@ -35,6 +35,14 @@ class Registry:
         query = urllib.parse.urlencode({"source": source, "destination": destination})
         self._ask("PUT", f"connect/intentions/exact?{query}", {"Action": action})
 
+    def set_protocol(self, service: str, protocol: str) -> None:
+        self._ask("PUT", "config", {"Kind": "service-defaults", "Name": service, "Protocol": protocol})
+
+    def graph(self) -> dict[str, Any]:
+        """The services and edges that the web UI draws."""
+        answer: dict[str, Any] = self._ask("GET", "mesh/graph")
+        return answer
+
     def services(self) -> list[str]:
         return sorted(self._ask("GET", "catalog/services"))
 
@@ -42,6 +50,10 @@ class Registry:
         """The ids of the instances whose checks all pass."""
         entries = self._ask("GET", f"health/service/{service}?passing")
         return sorted(entry["Service"]["ID"] for entry in entries)
+
+    def critical(self) -> list[str]:
+        """The ids of the checks that fail."""
+        return sorted(check["CheckID"] for check in self._ask("GET", "health/state/critical"))
 
     def roots_pem(self) -> str:
         """The roots of the mesh."""

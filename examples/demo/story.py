@@ -1,6 +1,7 @@
 """The demo's steps. Each step checks its claim, and raises StepFailed if the claim is false."""
 
 import asyncio
+import signal
 import ssl
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -11,14 +12,13 @@ from examples.pb.shop.v1 import shop_pb2, shop_pb2_grpc
 from weft.aio import Tasks
 
 from . import wire
-from .demo_mesh import DemoMesh
+from .demo_mesh import DENIED_EDGE, EDGES, SHOP, DemoMesh, Instance
 from .errors import StepFailed
 from .narrator import Narrator
 from .ports import HOST
 from .registry import Registry
 from .traffic import OK, Outcome, Traffic, failures, only_from, tally
 
-INSTANCES = 3
 SAMPLE_CALLS = 120
 """Enough calls to reach every instance in the pool. The chance of missing one is far below one in a
 million."""
@@ -50,11 +50,12 @@ class Story:
     def steps(self) -> list[tuple[str, Callable[[], Awaitable[None]]]]:
         return [
             ("Services are registered", self.services_are_registered),
-            ("Calls flow from web to three instances of orders", self.calls_flow),
+            ("Calls flow through the shop, and reach all three instances of orders", self.calls_flow),
             ("The wire is mTLS", self.the_wire_is_mtls),
             ("An intention denies web -> orders, and allows it again", self.an_intention_denies),
             ("One instance is killed, another answers UNAVAILABLE", self.instances_fail),
             ("Both return", self.instances_return),
+            ("Something breaks, and is left for you to find", self.something_breaks),
         ]
 
     async def services_are_registered(self) -> None:
@@ -62,30 +63,25 @@ class Story:
             await self._mesh.start_registry()
         self._tell.say(f"registry: HTTP API http://{self._registry.http}, gRPC {self._mesh.grpc_address}")
         self._tell.say(f"web UI: http://{self._registry.http}/ui/")
-        with self._tell.waiting("starting 4 applications and 4 sidecars, each a process of its own"):
-            await self._mesh.start_services(INSTANCES)
-        services = await asyncio.to_thread(self._registry.services)
-        if not {"web", "orders"} <= set(services):
-            raise StepFailed(f"the catalog holds only {services}")
-        for instance in (*self._mesh.orders, self._mesh.web):
-            self._tell.say(
-                f"{instance.id}: application {HOST}:{instance.app_port}, mTLS {HOST}:{instance.public_port}"
-            )
-        passing = await asyncio.to_thread(self._registry.passing, "orders")
-        self._tell.proved(f"in the catalog: {', '.join(services)}; healthy: {', '.join(passing)}")
+        with self._tell.waiting("starting the shop's applications and sidecars, each a process of its own"):
+            await self._mesh.start_services()
+        for service in SHOP:
+            passing = await asyncio.to_thread(self._registry.passing, service.name)
+            calls = f"; it calls {' and '.join(service.upstreams)}" if service.upstreams else ""
+            self._tell.proved(f"{service.name} is healthy: {', '.join(passing)}{calls}")
 
     async def calls_flow(self) -> None:
-        await self._intend("allow")
-        self._channel = grpc.aio.insecure_channel(f"{HOST}:{self._mesh.web.app_port}")
+        (front,) = self._mesh.instances_of("front")
+        self._channel = grpc.aio.insecure_channel(front.address_of("web"))
         self._stub = shop_pb2_grpc.WebStub(self._channel)
-        self._traffic = Traffic(self._stub, self._tasks)
+        self._traffic = Traffic(self._stub, front.address_of("search"), self._tasks)
         self._traffic.start()
-        with self._tell.waiting("customers call web, web calls orders"):
+        with self._tell.waiting("customers buy, in gRPC, HTTP/1.1 and plain TCP"):
             calls = await self._answered_by_all()
         self._tell.proved(f"{len(calls)} calls, answered by: {tally(calls)}")
 
     async def the_wire_is_mtls(self) -> None:
-        target = self._mesh.orders[0]
+        target = self._orders[0]
         if wire.is_answer(await asyncio.to_thread(wire.answer_to_plaintext, target.public_port)):
             raise StepFailed(f"{target.id} answered plaintext HTTP/2 on its public port")
         self._tell.proved(f"plaintext to {target.id}'s public port: refused")
@@ -141,14 +137,14 @@ class Story:
         self._tell.proved(f"allow: the first call went through {first_ok_s * 1000:.0f} ms later")
 
     async def instances_fail(self) -> None:
-        _, killed, broken = self._mesh.orders
-        survivors = {self._mesh.orders[0].id}
+        _, killed, broken = self._orders
+        survivors = {self._orders[0].id}
         mark = self._traffic.mark()
         self._mesh.kill(killed)
         self._tell.say(f"{killed.id}: application and sidecar killed (SIGKILL)")
         calls = await self._leave(mark, survivors | {broken.id}, killed.id)
         self._tell.proved(f"{killed.id} left the pool; failed calls: {_failed(calls)}")
-        await self._mesh.wait_passing(survivors | {broken.id})
+        await self._mesh.wait_passing("orders", survivors | {broken.id})
         self._tell.proved(f"the registry's health check has noticed too: {killed.id} is critical")
 
         mark = self._traffic.mark()
@@ -159,25 +155,54 @@ class Story:
         self._tell.proved(f"the last {SAMPLE_CALLS} calls: {tally(calls[-SAMPLE_CALLS:])}, none failed")
 
     async def instances_return(self) -> None:
-        _, killed, broken = self._mesh.orders
+        _, killed, broken = self._orders
         mark = self._traffic.mark()
         await self._set_unavailable(broken.app_port, False)
-        self._mesh.revive(killed)
+        self._mesh.start(killed)
         with self._tell.waiting("waiting for the health check and for the ejection to end"):
             await self._mesh.wait_ready(killed)
-            await self._mesh.wait_passing({instance.id for instance in self._mesh.orders})
+            await self._mesh.wait_passing("orders", {instance.id for instance in self._orders})
             calls = await self._answered_by_all()
         self._tell.proved(f"{len(calls)} calls, answered by: {tally(calls)}")
         self._tell.say(f"failed calls on the way: {_failed(self._traffic.since(mark))}")
 
+    async def something_breaks(self) -> None:
+        """Does not tell what breaks. It checks that the graph, which the web UI draws, leads there."""
+        _, broken = self._mesh.instances_of("payments")
+        assert broken.app is not None
+        self._tell.say("this time, ejection is turned off, so the sidecars do not avoid the broken instance")
+        mark = self._traffic.mark()
+        broken.app.signal(signal.SIGUSR1)
+
+        def graph_shows_it() -> bool:
+            graph = self._registry.graph()
+            states = {(edge["Source"], edge["Destination"]): edge["State"] for edge in graph["Edges"]}
+            origins = (service for service in graph["Services"] if service["Origin"])
+            blamed = [[it["ID"] for it in service["SickInstances"]] for service in origins]
+            return states.keys() == EDGES and states[DENIED_EDGE] == "denied" and blamed == [[broken.id]]
+
+        with self._tell.waiting("the sidecars report their calls"):
+            await self._mesh.wait(graph_shows_it, "the graph to show all edges, and where failures begin")
+        calls = await self._traffic.until(
+            lambda calls: bool(failures(calls)), mark, "purchases fail", SETTLE_DEADLINE_S
+        )
+        if critical := await asyncio.to_thread(self._registry.critical):
+            raise StepFailed(f"health checks fail: {', '.join(critical)}")
+        self._tell.proved(f"every health check passes, yet purchases fail: {_failed(calls)}")
+        self._tell.proved(f"the graph has all {len(EDGES)} edges, and names the instance that is to blame")
+
     async def _answered_by_all(self) -> list[Outcome]:
         """A sample of calls once every instance answers."""
-        everyone = {instance.id for instance in self._mesh.orders}
+        everyone = {instance.id for instance in self._orders}
         all_answer = only_from(everyone, SAMPLE_CALLS)
         what = "calls answered by all instances"
         await self._traffic.until(all_answer, self._traffic.mark(), what, SETTLE_DEADLINE_S)
         # The first sample favours the instances that connected first. The second shows the balance.
         return await self._traffic.until(all_answer, self._traffic.mark(), what, SETTLE_DEADLINE_S)
+
+    @property
+    def _orders(self) -> list[Instance]:
+        return self._mesh.instances_of("orders")
 
     @property
     def _registry(self) -> Registry:

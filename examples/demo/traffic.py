@@ -1,13 +1,15 @@
-"""Customers of `web`: a steady stream of calls, and what came of each."""
+"""The service `front`: a steady stream of purchases at `web`, and what came of each."""
 
 import asyncio
 import time
 from collections import Counter
 from collections.abc import Callable
+from contextlib import aclosing
 from dataclasses import dataclass
 
 import grpc
 
+from examples.clients import HttpClient
 from examples.pb.shop.v1 import shop_pb2, shop_pb2_grpc
 from weft.aio import Tasks
 
@@ -15,6 +17,7 @@ from .errors import StepFailed
 
 CUSTOMERS = 4
 PAUSE_S = 0.02  # between two calls of a customer: about 150 calls a second in all
+SEARCH_PAUSE_S = 0.2
 CALL_TIMEOUT_S = 5.0
 POLL_S = 0.02
 OK = grpc.StatusCode.OK
@@ -30,8 +33,9 @@ class Outcome:
 
 
 class Traffic:
-    def __init__(self, web: "shop_pb2_grpc.WebAsyncStub", tasks: Tasks) -> None:
+    def __init__(self, web: "shop_pb2_grpc.WebAsyncStub", search_address: str, tasks: Tasks) -> None:
         self._web = web
+        self._search_address = search_address
         self._tasks = tasks
         self._outcomes: list[Outcome] = []
 
@@ -39,6 +43,7 @@ class Traffic:
         """Calls go on until the tasks' owner ends them."""
         for number in range(CUSTOMERS):
             self._tasks.spawn(self._customer(), f"customer {number}")
+        self._tasks.spawn(self._keep_searching(), "searches")
 
     async def go_on(self) -> None:
         """Never returns. Drops the outcomes, so that memory does not grow."""
@@ -72,6 +77,13 @@ class Traffic:
         while True:
             self._outcomes.append(await self._buy())
             await asyncio.sleep(PAUSE_S)
+
+    async def _keep_searching(self) -> None:
+        """No intention allows these calls. The graph shows them as denied."""
+        async with aclosing(HttpClient(self._search_address, CALL_TIMEOUT_S)) as search:
+            while True:
+                await search.succeeds("GET", "/items")
+                await asyncio.sleep(SEARCH_PAUSE_S)
 
     async def _buy(self) -> Outcome:
         try:

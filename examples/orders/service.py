@@ -7,6 +7,7 @@ from typing import Any
 
 import grpc
 
+from examples.clients import DatabaseClient, HttpClient
 from examples.pb.shop.v1 import shop_pb2, shop_pb2_grpc
 
 Context = grpc.aio.ServicerContext[Any, Any]
@@ -30,13 +31,19 @@ class Faults(shop_pb2_grpc.FaultsServicer):
 
 
 class Orders(shop_pb2_grpc.OrdersServicer):
-    def __init__(self, name: str, faults: Faults) -> None:
+    def __init__(self, name: str, faults: Faults, payments: HttpClient, db: DatabaseClient) -> None:
         self._name = name
         self._faults = faults
+        self._payments = payments
+        self._db = db
         self._numbers = itertools.count(1)
 
     async def Place(self, request: shop_pb2.PlaceRequest, context: Context) -> shop_pb2.Order:
         await self._faults.check(context)
+        if not await self._payments.succeeds("POST", "/charges"):
+            await context.abort(grpc.StatusCode.INTERNAL, "the payment failed")
+        if not await self._db.succeeds("insert into orders;"):
+            await context.abort(grpc.StatusCode.INTERNAL, "the order was not stored")
         return shop_pb2.Order(
             number=next(self._numbers),
             item=request.item,

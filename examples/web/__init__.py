@@ -1,1 +1,1 @@
-"""`web`: what a customer talks to. It reaches `orders` at the one address it is given."""
+"""`web`: what a customer talks to. It reaches `orders` and `search` at the addresses that it is given."""

@@ -5,6 +5,7 @@ from typing import Any
 
 import grpc
 
+from examples.clients import HttpClient
 from examples.pb.shop.v1 import shop_pb2, shop_pb2_grpc
 
 Context = grpc.aio.ServicerContext[Any, Any]
@@ -12,10 +13,12 @@ ORDERS_TIMEOUT_S = 5.0
 
 
 class Web(shop_pb2_grpc.WebServicer):
-    def __init__(self, orders: "shop_pb2_grpc.OrdersAsyncStub") -> None:
+    def __init__(self, orders: "shop_pb2_grpc.OrdersAsyncStub", search: HttpClient) -> None:
         self._orders = orders
+        self._search = search
 
     async def Buy(self, request: shop_pb2.PlaceRequest, context: Context) -> shop_pb2.Order:
+        await self._search.succeeds("GET", "/similar-items")  # the purchase goes on without suggestions
         try:
             return await self._orders.Place(request, timeout=ORDERS_TIMEOUT_S)
         except grpc.aio.AioRpcError as error:

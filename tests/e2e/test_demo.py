@@ -1,59 +1,16 @@
 """The demo proves itself; here: what it leaves behind, and that it survives taken ports."""
 
 import contextlib
-import os
 import re
 import signal
 import socket
-import sys
-import tempfile
-import uuid
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
-from examples.demo.demo_mesh import HTTP_PORT, ORDERS_PORT, PUBLIC_PORT
-from examples.demo.processes import ROOT
-from tests.support.processes import Child
+from examples.demo.demo_mesh import APP_PORT, HTTP_PORT, PUBLIC_PORT
+from tests.support.demo import DEADLINE_S, demo
 from tests.support.waiting import until
-
-DEADLINE_S = 120.0
-MARK = "WEFT_DEMO_TEST"
-
-
-class Demo:
-    """A running demo whose whole family can be told by an environment variable."""
-
-    def __init__(self, folder: Path, *arguments: str) -> None:
-        self._mark = f"{MARK}={uuid.uuid4()}".encode()
-        self._output = folder / "output"
-        name, value = self._mark.decode().split("=")
-        environment = os.environ | {name: value, "TMPDIR": str(folder)}
-        command = [sys.executable, "-m", "examples.demo", *arguments]
-        self.process = Child(command, self._output, cwd=ROOT, env=environment)
-
-    def said(self) -> str:
-        return self._output.read_text()
-
-    def family(self) -> list[int]:
-        """Processes that are or descend from the demo, itself included."""
-        found = []
-        for environ in Path("/proc").glob("[0-9]*/environ"):
-            with contextlib.suppress(OSError):
-                if self._mark in environ.read_bytes():
-                    found.append(int(environ.parent.name))
-        return found
-
-
-@contextlib.contextmanager
-def demo(*arguments: str) -> Iterator[Demo]:
-    with tempfile.TemporaryDirectory(prefix="weft-test-") as folder:
-        running = Demo(Path(folder), *arguments)
-        try:
-            yield running
-        finally:
-            running.process.kill()
 
 
 @contextlib.contextmanager
@@ -72,7 +29,7 @@ def taken(*ports: int) -> Iterator[list[int]]:
 
 
 async def test_demo_once_passes_with_default_ports_taken_and_cleans_up() -> None:
-    with taken(HTTP_PORT, ORDERS_PORT, PUBLIC_PORT) as held, demo("--once") as running:
+    with taken(HTTP_PORT, APP_PORT + 2, PUBLIC_PORT) as held, demo("--once") as running:
         assert held, "all default ports are somebody else's"
         await until(lambda: running.process.exit_code is not None, "the demo ends", DEADLINE_S)
         said = running.said()
@@ -82,9 +39,10 @@ async def test_demo_once_passes_with_default_ports_taken_and_cleans_up() -> None
         ports = re.findall(r"127\.0\.0\.1:(\d+)", said)
         assert max(map(int, ports)) < 32_768, "an outgoing connection can take a higher port"
         assert "Every step was verified" in said
+        assert "payments-2" not in said.split("left for you to find")[1]
         assert re.search(r"web UI: http://127.0.0.1:\d+/ui/", said)
         assert running.family() == []
-        assert sorted(path.name for path in running._output.parent.iterdir()) == ["output"]
+        assert sorted(path.name for path in running.output.parent.iterdir()) == ["output"]
 
 
 @pytest.mark.parametrize(
