@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from weft.answers import Json
+from weft.answers.peering import Peering, PeeringToken, PeeringWarnings
 from weft.kernel.codes import Code
 from weft.kernel.durations import format_duration
 from weft.kernel.files import read_text
@@ -55,7 +56,7 @@ def invite(api: ApiClient, form: str, name: str, addresses: tuple[str, ...], ttl
     The token is a secret, and works once. A new token voids an unused one and leaves a running peering alone.
     """
     body = {"PeerName": name, "ServerExternalAddresses": addresses, "ExpirationTTL": ttl}
-    response = _post(api, "/v1/peering/token", None, body)
+    response: PeeringToken = _post(api, "/v1/peering/token", None, body)
     _print_warnings(response)
     show_result(form, response, response["PeeringToken"])
     if form != "json":
@@ -123,13 +124,13 @@ def _post(api: ApiClient, path: str, query: dict[str, str] | None, body: Json) -
         raise
 
 
-def _print_warnings(answer: Json) -> bool:
+def _print_warnings(answer: PeeringWarnings) -> bool:
     for line in answer.get("Warnings", ()):
         say(f"warning: {line}", err=True)
     return "Warnings" in answer
 
 
-def _await_active(api: ApiClient, name: str) -> Json:
+def _await_active(api: ApiClient, name: str) -> Peering:
     ends = time.monotonic() + ACTIVE_WAIT_S
     pause_s = 0.05
     while (row := _fetch_peering(api, name))["State"] != "ACTIVE":
@@ -142,9 +143,9 @@ def _await_active(api: ApiClient, name: str) -> Json:
     return row
 
 
-def _fetch_peering(api: ApiClient, name: str) -> Json:
+def _fetch_peering(api: ApiClient, name: str) -> Peering:
     try:
-        row: Json = api.get(f"/v1/peering/{name}")
+        row: Peering = api.get(f"/v1/peering/{name}")
     except ApiError as error:
         if error.has_code(Code.NOT_FOUND):
             raise click.ClickException(f"there is no peering {name}; see: weft peering status") from None
@@ -169,7 +170,7 @@ def status(api: ApiClient, form: str, name: str) -> None:
         show_result(form, row, *(f"{label + ':':<23}{text}" for label, text in details))
         warn_if_acl_filtered(is_empty=False)
         return
-    rows = api.get("/v1/peerings")
+    rows: list[Peering] = api.get("/v1/peerings")
     columns = ("Peer", "State", "Age", "Last change", "Waiting", "Imported", "Exported")
     summaries = [_summary_row(row) for row in rows]
     show(form, rows, columns, summaries, "no peerings; see: weft peering invite --help")
@@ -190,7 +191,7 @@ def list_all(context: click.Context, api: ApiClient, form: str) -> None:
     context.invoke(status, api=api, form=form)
 
 
-def _summary_row(row: Json) -> tuple[object, ...]:
+def _summary_row(row: Peering) -> tuple[object, ...]:
     link = row["Link"]
     stream = row["StreamStatus"]
     return (
@@ -198,12 +199,12 @@ def _summary_row(row: Json) -> tuple[object, ...]:
         row["State"],
         _format_age(link["AgeSeconds"]),
         _format_age(link["LastChangeAgeSeconds"], " ago"),
-        link["ChangesWaiting"] + link["ChangesUnacknowledged"] if link["Connected"] else "-",
+        (link["ChangesWaiting"] or 0) + (link["ChangesUnacknowledged"] or 0) if link["Connected"] else "-",
         *(len(stream["ImportedServices"]), len(stream["ExportedServices"])),
     )
 
 
-def _detail_rows(row: Json) -> list[tuple[str, str]]:
+def _detail_rows(row: Peering) -> list[tuple[str, str]]:
     link = row["Link"]
     stream = row["StreamStatus"]
     remote = row["Remote"]
@@ -230,7 +231,7 @@ def _detail_rows(row: Json) -> list[tuple[str, str]]:
     ]
 
 
-def _problem_rows(row: Json) -> list[tuple[str, str]]:
+def _problem_rows(row: Peering) -> list[tuple[str, str]]:
     link = row["Link"]
     lines = [
         ("Last error", link["LastError"]),

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from shlex import quote
 
 from weft.answers import Json
+from weft.answers.peering import Peering
 from weft.kernel import trust
 from weft.kernel.addresses import join_host_port
 from weft.kernel.outgoing.connecting import connect
@@ -28,8 +29,7 @@ _ALERTS = {
 }
 
 
-def check_peering(row: Json, remedies: Remedies) -> Iterator[Finding]:
-    """Checks one peering. `row` is an item of /v1/peerings."""
+def check_peering(row: Peering, remedies: Remedies) -> Iterator[Finding]:
     name = row["Name"]
     state = row["State"]
     link = row["Link"]

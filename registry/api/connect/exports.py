@@ -1,5 +1,7 @@
 """`/v1/exported-services` and `/v1/imported-services`: the services shared with peers."""
 
+from weft.answers import peering as answers
+
 from ...catalog.feature_level import SERVER_SERVICE
 from ...catalog.tables.imported_services import IMPORTED_SERVICES, watch_imports
 from ...catalog.tables.peerings import PEERINGS, WATCH_PEERINGS
@@ -20,7 +22,7 @@ def list_exported(reading: ReadRequest) -> ReadResult:
         keys.update(names.keys)
         for name in reading.read_filter.filter(names.rows, can_read.service_name):
             peers.setdefault(name, set()).add(peer)
-    shown = [
+    shown: list[answers.ExportedName] = [
         {"Service": each, "Consumers": {"Peers": sorted(peer_names), "Partitions": []}}
         for each, peer_names in sorted(peers.items())
     ]
@@ -32,6 +34,9 @@ def list_imported(reading: ReadRequest) -> ReadResult:
     read = state.read(
         None, WATCH_PEERINGS, *(watch_imports(peering.name) for peering in state[PEERINGS].values())
     )
-    shown = [{"Service": row.name, "SourcePeer": row.peer} for row in state[IMPORTED_SERVICES].values()]
-    # The Go client decodes this object only if it names a partition.
-    return read_result(read, {"Partition": "default", "ImportedServices": shown})
+    rows = state[IMPORTED_SERVICES].values()
+    shown: answers.ImportedServices = {
+        "Partition": "default",  # the Go client decodes this object only if it names a partition
+        "ImportedServices": [{"Service": row.name, "SourcePeer": row.peer} for row in rows],
+    }
+    return read_result(read, shown)

@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 import structlog
 
-from weft.answers import Json
+from weft.answers import peering as answers
 from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.catalog.v1.peering_pb2 import DeletePeering
 from weft.protocol.peers import qualified
@@ -84,7 +84,7 @@ async def generate_token(call: Call) -> Reply:
         raise BadRequest("PeerName is required in the payload when generating a new peering token.")
     _check_renewal(call, request.name)
     token = await joining.invite(parts, request.name, request.meta, request.addresses, request.ttl_s)
-    body = {"PeeringToken": token.encode(), **_new_peering_warnings(call, request.name)}
+    body: answers.PeeringToken = {"PeeringToken": token.encode(), **_new_peering_warnings(call, request.name)}
     return call.json(body, {"Cache-Control": "no-store"})
 
 
@@ -113,7 +113,7 @@ def _check_renewal(call: Call, peer: str) -> None:
         call.caller.require("acl", "", Access.WRITE)
 
 
-def _new_peering_warnings(call: Call, peer: str) -> Json:
+def _new_peering_warnings(call: Call, peer: str) -> answers.PeeringWarnings:
     state = call.parts.log.view()
     for line in export_warnings(state, peer):
         log.warning("existing exports apply to the new peering", peer=peer, detail=line)
@@ -152,7 +152,7 @@ def list_all(reading: ReadRequest) -> ReadResult:
     return read_result(reading.state.read(None, *keys), body)
 
 
-def _render_peering(reading: ReadRequest, link: PeerLink, keys: list[WatchKey]) -> Json:
+def _render_peering(reading: ReadRequest, link: PeerLink, keys: list[WatchKey]) -> answers.Peering:
     """Returns a peering as JSON. Appends the watch keys of its imported and exported services to `keys`."""
     state = reading.state
     keep = reading.read_filter.filter
@@ -196,7 +196,7 @@ def _render_peering(reading: ReadRequest, link: PeerLink, keys: list[WatchKey]) 
     }
 
 
-def _render_link(reading: ReadRequest, link: PeerLink, contact: PeerState) -> Json:
+def _render_link(reading: ReadRequest, link: PeerLink, contact: PeerState) -> answers.Stream:
     state = reading.state
     clock = reading.parts.clock
     session = contact.open_session
@@ -221,7 +221,7 @@ def _render_link(reading: ReadRequest, link: PeerLink, contact: PeerState) -> Js
     }
 
 
-def _render_shared_roles(reading: ReadRequest, row: Peering) -> Json:
+def _render_shared_roles(reading: ReadRequest, row: Peering) -> answers.Sharing:
     """Returns a peering's field `SharedRoles`, or no field if it shares no ACL roles.
 
     The field has problems and the numbers of roles, but not their names, which need acl:read.
@@ -230,8 +230,8 @@ def _render_shared_roles(reading: ReadRequest, row: Peering) -> Json:
         return {}
     status = sharing.sharing_status(reading.parts, reading.state, row)
     imported = len(status["Import"]["Roles"]) if status["Import"] else 0
-    counts = {"Exported": len(status["Export"]["Roles"]), "Imported": imported}
-    return {"SharedRoles": counts | {"Problems": status["Problems"]}}
+    exported = len(status["Export"]["Roles"])
+    return {"SharedRoles": {"Exported": exported, "Imported": imported, "Problems": status["Problems"]}}
 
 
 def _link_warnings(state: State, link: PeerLink, session: Session | None) -> list[str]:

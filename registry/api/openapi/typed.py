@@ -18,30 +18,36 @@ from typing import (
     is_typeddict,
 )
 
-from weft.answers import Json, Schema
+from weft.answers import CLI_ONLY, NEWER, Json, Schema
 
 _WORDS = {str: "string", bool: "bool", int: "int", float: "number", NoneType: "null", Any: "any"}
 
 
 def declarations(chapter: str) -> Iterator[tuple[str, Json]]:
-    """Yields the name and the fields of each TypedDict in `weft.answers.<chapter>`, if that module exists."""
-    module = f"weft.answers.{chapter}"
-    if find_spec(module):
-        for name, kind in vars(import_module(module)).items():
-            if is_typeddict(kind) and kind.__module__ == module:
-                yield name, _declare(kind)
+    """Yields the name and fields of each named type in `weft.answers.<chapter>`, if that module exists."""
+    path = f"weft.answers.{chapter}"
+    members = vars(import_module(path)) if find_spec(path) else {}
+    inline = members.get("INLINE", ())
+    for name, kind in members.items():
+        if is_typeddict(kind) and kind.__module__ == path and kind not in inline:
+            yield name, _declare(kind, inline)
 
 
-def _declare(kind: Any) -> Json:
-    declared = {"about": cleandoc(kind.__doc__ or "").replace("\n", " ")}
+def _declare(kind: Any, inline: tuple[type, ...]) -> Json:
+    declared: Json = {"about": cleandoc(kind.__doc__ or "").replace("\n", " ")}
     for name, hint in get_type_hints(kind, include_extras=True).items():
         if get_origin(hint) in (NotRequired, Required):
             (hint,) = get_args(hint)
-        texts = [
-            annotation for annotation in getattr(hint, "__metadata__", ()) if isinstance(annotation, str)
-        ]
-        key = name if name in kind.__required_keys__ else f"{name}?"
-        declared[key] = " ".join([_word(hint), *texts[-1:]])
+        bare, *marks = get_args(hint) if get_origin(hint) is Annotated else (hint,)
+        if CLI_ONLY in marks:
+            continue
+        key = name if name in kind.__required_keys__ or NEWER in marks else f"{name}?"
+        if bare in inline:
+            declared[key] = _declare(bare, inline)
+        elif get_origin(bare) is list and (item := get_args(bare)[0]) in inline:
+            declared[key] = [_declare(item, inline)]
+        else:
+            declared[key] = " ".join([_word(hint), *[mark for mark in marks if isinstance(mark, str)][-1:]])
     return declared
 
 
