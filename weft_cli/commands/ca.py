@@ -1,10 +1,10 @@
 """`weft ca`: lists the CA's roots, changes its settings, rotates its root and installs a chain."""
 
 import time
-from typing import Any
 
 import click
 
+from weft.answers.operator import CaChange, CaConfiguration, CaRequest, Roots
 from weft.kernel.escape import printable
 
 from ..client.api import ApiClient, api_options
@@ -31,7 +31,7 @@ def command() -> None:
 @takes_format
 def roots(api: ApiClient, form: str) -> None:
     """List the roots that the mesh trusts. The active root signs new certificates."""
-    response: dict[str, Any] = api.get(ROOTS)
+    response: Roots = api.get(ROOTS)
     columns = ["Active", "ID", "Name", "NotAfter"]
     rows = [
         ["yes" if row["Active"] else "", row["ID"][:11], row["Name"], row["NotAfter"]]
@@ -84,8 +84,13 @@ def set_config(
     _show_config(api, form)
 
 
+def _active_root(api: ApiClient) -> str:
+    response: Roots = api.get(ROOTS)
+    return response["ActiveRootID"]
+
+
 def _show_config(api: ApiClient, form: str) -> None:
-    response: dict[str, Any] = api.get(CONFIGURATION)
+    response: CaConfiguration = api.get(CONFIGURATION)
     rows = [*response["Config"].items(), *response["State"].items()]
     show(form, response, ("Setting", "Value"), rows)
 
@@ -100,7 +105,7 @@ def csr(api: ApiClient, form: str, new_key: bool) -> None:
     The key stays on the servers. Every request is for the same key, until `weft ca install-chain` installs a
     certificate for it.
     """
-    response = api.call("POST", CSR, {"new-key": "true"} if new_key else None)
+    response: CaRequest = api.call("POST", CSR, {"new-key": "true"} if new_key else None)
     show_result(form, response, *response["CSR"].splitlines())
 
 
@@ -114,7 +119,7 @@ def install_chain(api: ApiClient, form: str, files: tuple[str, ...]) -> None:
     Give the signed certificate and all above it: as PEM, DER or PKCS#7, in any order. The root may be missing
     if an intermediate CA has signed. The certified key starts signing at once, without interrupting traffic.
     """
-    response = api.write("PUT", CHAIN, body={"Certificates": "".join(map(_read_as_pem, files))})
+    response: CaChange = api.write("PUT", CHAIN, body={"Certificates": "".join(map(_read_as_pem, files))})
     chain = response["ExternalChain"]
     show_result(
         form,
@@ -154,18 +159,20 @@ def rotate(api: ApiClient, form: str, self_signed: bool) -> None:
     old root's last certificate expires. The CA then removes the old root. It waits up to 24 hours longer for
     peers that lack the new root; `weft ca get-config` names them.
     """
-    before = api.get(ROOTS)["ActiveRootID"]
-    if not (self_signed and api.call("DELETE", CHAIN)["Changed"]):
+    before = _active_root(api)
+    dropped: CaChange | None = api.call("DELETE", CHAIN) if self_signed else None
+    if not (dropped and dropped["Changed"]):
         api.call("PUT", CONFIGURATION, {"rotate": "true"}, {})
     deadline = time.monotonic() + SWITCH_TIMEOUT_S
-    while (active := api.get(ROOTS)["ActiveRootID"]) == before:
+    while (active := _active_root(api)) == before:
         if time.monotonic() > deadline:
             raise click.ClickException(
                 f"the rotation was requested but did not finish within {SWITCH_TIMEOUT_S:g} s; see: weft "
                 "ca get-config, and the server's log"
             )
         time.sleep(POLL_S)
-    state = api.get(CONFIGURATION)["State"]
+    settings: CaConfiguration = api.get(CONFIGURATION)
+    state = settings["State"]
     text = f"Active root: {active}"
     if retires := state.get("OldRootRetiresAt"):
         text += f"\nThe old root ({before}) is trusted until {retires}"

@@ -1,8 +1,8 @@
 """`weft join-token`: manages the tokens that let agents and servers join a cluster."""
 
-from typing import Any
-
 import click
+
+from weft.answers.operator import JoinToken
 
 from ..client.api import ApiClient, api_options
 from ..options.aliases import command_alias
@@ -68,7 +68,9 @@ def create(
         "ExpirationTTL": ttl,
         "Description": description,
     }
-    token = api.call("PUT", "/v1/join-token", None, {key: value for key, value in body.items() if value})
+    token: JoinToken = api.call(
+        "PUT", "/v1/join-token", None, {key: value for key, value in body.items() if value}
+    )
     if form == "json":
         show_result(form, token, "")
         return
@@ -83,7 +85,7 @@ def create(
 @takes_format
 def list_(api: ApiClient, form: str) -> None:
     """List the join tokens that have not expired, including used ones."""
-    rows = api.get("/v1/join-tokens")
+    rows: list[JoinToken] = api.get("/v1/join-tokens")
     shown = [
         (
             row["ID"],
@@ -107,14 +109,14 @@ def delete(api: ApiClient, form: str, token_id: str) -> None:
 
     Agents that joined with it stay members. To remove one, use: weft operator remove-agent
     """
-    ids = {row["ID"] for row in api.get("/v1/join-tokens", consistent="")}
+    rows: list[JoinToken] = api.get("/v1/join-tokens", consistent="")
     api.call("DELETE", f"/v1/join-token/{token_id}")
-    if token_id not in ids:
+    if all(row["ID"] != token_id for row in rows):
         raise click.ClickException(f"there was no join token {token_id}; see: weft join-token list")
     show_result(form, {"ID": token_id}, f"Deleted: join token {token_id}")
 
 
-def _describe_scope(row: dict[str, Any]) -> str:
+def _describe_scope(row: JoinToken) -> str:
     if row.get("Server"):
         return "a server"
     if row["Node"]:

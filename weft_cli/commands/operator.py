@@ -5,6 +5,7 @@ from typing import Any
 
 import click
 
+from weft.answers.operator import Autopilot, AutopilotState, JoinedAgent, RaftConfiguration
 from weft.kernel.codes import Code
 
 from ..client.api import ApiClient, ApiError, api_options
@@ -40,7 +41,7 @@ def raft() -> None:
 @takes_format
 def list_peers(api: ApiClient, form: str, stale: bool) -> None:
     """List the servers with their role and last log index."""
-    response: dict[str, Any] = api.call("GET", CONFIGURATION, {"stale": ""} if stale else {})
+    response: RaftConfiguration = api.call("GET", CONFIGURATION, {"stale": ""} if stale else {})
     rows = [
         (
             row["Node"],
@@ -145,7 +146,7 @@ def recover(data_dir: Path, yes: bool) -> None:
 @takes_format
 def agents(api: ApiClient, form: str) -> None:
     """List the joined agents, with each certificate's expiry and the time when contact was lost."""
-    response = api.get("/v1/operator/agents")
+    response: list[JoinedAgent] = api.get("/v1/operator/agents")
     rows = [
         (
             row["Node"],
@@ -161,7 +162,7 @@ def agents(api: ApiClient, form: str) -> None:
     show(form, response, columns, rows, "no agent has joined")
 
 
-def _ephemeral_cell(row: dict[str, object]) -> str:
+def _ephemeral_cell(row: JoinedAgent) -> str:
     if row.get("Left"):
         return "left"
     return "yes" if row.get("Ephemeral") else "no"
@@ -178,9 +179,9 @@ def remove_agent(api: ApiClient, form: str, node: str) -> None:
     The servers revoke its certificates and its token, and deregister the node at once. Use this when a
     machine is compromised or permanently gone. To come back, the machine must join again.
     """
-    nodes = {row["Node"] for row in api.get("/v1/operator/agents", consistent="")}
+    joined: list[JoinedAgent] = api.get("/v1/operator/agents", consistent="")
     api.call("DELETE", f"/v1/operator/agent/{node}")
-    if node not in nodes:
+    if all(row["Node"] != node for row in joined):
         raise click.ClickException(f"no agent had joined as {node}; see: weft operator agents")
     show_result(form, {"Node": node}, f"Removed: {node}")
     confirm_enforced(api, Loss(revocations=True))
@@ -196,7 +197,7 @@ def autopilot() -> None:
 @takes_format
 def get_config(api: ApiClient, form: str) -> None:
     """Show the autopilot settings."""
-    response: dict[str, Any] = api.get(AUTOPILOT)
+    response: Autopilot = api.get(AUTOPILOT)
     rows = [(name, value) for name, value in response.items() if not name.endswith("Index")]
     show(form, response, ("Setting", "Value"), rows)
 
@@ -241,13 +242,13 @@ def set_config(api: ApiClient, form: str, **params: Any) -> None:
     }
     if not changes:
         raise click.UsageError("specify at least one setting; see: weft operator autopilot get-config")
-    response: dict[str, Any] = api.get(AUTOPILOT)
+    response: Autopilot = api.get(AUTOPILOT)
     query = {"cas": str(response["ModifyIndex"])}
-    if not api.call("PUT", AUTOPILOT, query, response | changes):
+    if not api.call("PUT", AUTOPILOT, query, {**response, **changes}):
         raise click.ClickException(
             "another client changed the settings at the same time: check them and try again"
         )
-    show_result(form, response | changes, "Configuration updated")
+    show_result(form, {**response, **changes}, "Configuration updated")
 
 
 @autopilot.command("state")
@@ -255,7 +256,7 @@ def set_config(api: ApiClient, form: str, **params: Any) -> None:
 @takes_format
 def state(api: ApiClient, form: str) -> None:
     """Show each server's health and the failure tolerance."""
-    response: dict[str, Any] = api.get("/v1/operator/autopilot/state")
+    response: AutopilotState = api.get("/v1/operator/autopilot/state")
     rows = [
         (
             row["Name"],

@@ -6,10 +6,10 @@ import uuid
 from contextlib import suppress
 from http import HTTPStatus
 from pathlib import Path
-from typing import Any
 
 import click
 
+from weft.answers.operator import Secrets
 from weft.kernel.codes import Code
 from weft.kernel.errors import Unavailable, WeftError
 from weft.kernel.files import atomic_write, read_token
@@ -88,7 +88,7 @@ def rotate_management_token(api: ApiClient, form: str, out: Path) -> None:
     show_result(form, status, f"{message} {NEXT}")
 
 
-def _resume_rotation(api: ApiClient, pending: Path) -> Any:
+def _resume_rotation(api: ApiClient, pending: Path) -> Secrets | None:
     """Finishes an interrupted rotation to the management token saved in `pending`, and returns the response.
 
     Returns None if that token has been revoked.
@@ -101,7 +101,7 @@ def _resume_rotation(api: ApiClient, pending: Path) -> Any:
     return None
 
 
-def _rotate_to(api: ApiClient, token: str) -> Any:
+def _rotate_to(api: ApiClient, token: str) -> Secrets:
     """Asks the servers to make `token` the management token, and returns their response.
 
     After a 403, retries with the new token, because an earlier request may have succeeded although its
@@ -120,14 +120,15 @@ def _rotate_to(api: ApiClient, token: str) -> Any:
             raise Unavailable(str(error)) from None
 
 
-def _post(api: ApiClient, path: str, body: object) -> Any:
+def _post(api: ApiClient, path: str, body: object) -> Secrets:
     try:
-        return api.call("POST", path, None, body)
+        status: Secrets = api.call("POST", path, None, body)
     except ApiError as error:
         if error.status != HTTPStatus.NOT_FOUND:
             raise
         remedy = "upgrade all servers, or rotate by hand as docs/operating/cluster.md says"
         raise ApiError(error.status, f"the server runs an older version: {remedy}") from None
+    return status
 
 
 def _write_token(path: Path, token: str, like: Path) -> None:

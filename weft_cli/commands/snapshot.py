@@ -1,11 +1,12 @@
 """`weft snapshot`: saves, inspects and restores the cluster's state."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
-from typing import IO, Any
+from typing import IO
 
 import click
 
+from weft.answers.operator import Restored
 from weft.kernel.codes import Code
 from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.files import atomic_write
@@ -79,16 +80,16 @@ def restore(api: ApiClient, form: str, file: Path, replace_cluster: bool) -> Non
         archive = content.read()
     api = api.fresh_copy(TRANSFER_TIMEOUT_S)
     # Older servers send no report.
-    report = api.call("PUT", PATH, query, raw=archive) or {}
-    show_result(form, {"File": str(file), **report}, f"Restored: {file}")
+    report: Restored | None = api.call("PUT", PATH, query, raw=archive)
+    show_result(form, {"File": str(file), **(report or {})}, f"Restored: {file}")
     api.print_warnings()
     say(*_revived_secrets_warning(report), err=True)
 
 
-def _revived_secrets_warning(report: Mapping[str, Any]) -> Iterator[str]:
+def _revived_secrets_warning(report: Restored | None) -> Iterator[str]:
     begin = "warning: denials since the snapshot are undone. "
     begin += "Secrets that were revoked after the snapshot work again"
-    if not report.get("Known"):
+    if not (report and report["Known"]):
         yield (
             f"{begin}: tokens, management tokens, join tokens, credentials and agents. This cluster cannot "
             "name them; revoke them again. It cannot revoke certificates that are newer than the snapshot; "

@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 
 from weft.answers import Json
+from weft.answers.operator import KnownServer
 from weft.kernel.addresses import host_of, is_loopback, join_host_port, port_of
 from weft.kernel.clock import utc_now
 from weft.kernel.errors import Unavailable, WeftError
@@ -51,7 +52,7 @@ class _Diagnosis:
         self._leader: str | None = None
         self._connect_error = ""
         self._membership: Json = {}
-        self._condition: Json = {}
+        self._condition = cluster.no_condition()
         self._registry = Server(api.registry.partition("://")[2], "the registry")
         self._shares_token = shares_token
         self._is_operator = False
@@ -230,7 +231,8 @@ class _Diagnosis:
                 moment = datetime.fromtimestamp(ssl.cert_time_to_seconds(ends), UTC)
                 self._registry = replace(self._registry, certificate_ends=moment)
             if self._leader is not None:
-                self._condition = questions.get("/v1/agent/condition", "the servers' disks and logs") or {}
+                condition = questions.get("/v1/agent/condition", "the servers' disks and logs")
+                self._condition = condition or cluster.no_condition()
                 questions.agent = questions.get("/v1/agent/self", "the agent") or {}
             if self._leader and self._shares_token:
                 self._is_operator = self._has_management_token()
@@ -284,7 +286,7 @@ class _Diagnosis:
             reported |= {row["Address"]: row for row in rows.get("Servers", ())}
         return [self._with_node_name(server, reported.get(server.address), machine) for server in servers]
 
-    def _with_node_name(self, server: Server, row: Json | None, machine: Machine) -> Server:
+    def _with_node_name(self, server: Server, row: KnownServer | None, machine: Machine) -> Server:
         if row:
             is_heard = row["Alive"] and server.reach is not Reachability.ANSWERS
             server = replace(server, name=row["Node"], is_alive=is_heard)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from weft.answers import Json
 from weft.answers.intentions import Intention
+from weft.answers.operator import LastBackup, Root
 from weft.kernel.addresses import is_loopback
 from weft.kernel.codes import Code
 from weft.kernel.limits import CLOCK_SKEW_S
@@ -260,7 +261,9 @@ def check_unserved(rows: Sequence[Json], troubled: Collection[str], remedies: Re
             )
 
 
-def check_ca_root(roots: Iterable[Json], state: Json, now: datetime, remedies: Remedies) -> Finding:
+def check_ca_root(
+    roots: Iterable[Root], state: Mapping[str, str], now: datetime, remedies: Remedies
+) -> Finding:
     """Checks the expiry of the CA's root, or of its external chain. `roots` come from /v1/connect/ca/roots.
     `state` comes from /v1/connect/ca/configuration, and is empty if the token may not read it."""
     active = next((row for row in roots if row["Active"]), None)
@@ -276,14 +279,14 @@ def check_ca_root(roots: Iterable[Json], state: Json, now: datetime, remedies: R
             "weft ca rotate --self-signed",
             remedies.run_as_operator("ca csr"),
         )
-    begins, ends = (datetime.fromisoformat(active[name]) for name in ("NotBefore", "NotAfter"))
+    begins, ends = map(datetime.fromisoformat, (active["NotBefore"], active["NotAfter"]))
     expiry = f"the CA's root is valid until {active['NotAfter']}"
     if ends - now > min(ROOT_LEFT, (ends - begins) / 10):
         return Finding("ok", expiry)
     return problem(f"{expiry}, and should have been replaced by now", remedies.run_as_operator("ca rotate"))
 
 
-def _check_external_chain(ends: str, state: Json, now: datetime, remedies: Remedies) -> Finding:
+def _check_external_chain(ends: str, state: Mapping[str, str], now: datetime, remedies: Remedies) -> Finding:
     text = f"the CA's external chain is valid until {ends}"
     if datetime.fromisoformat(ends) - now > CHAIN_LEFT:
         return Finding("ok", text)
@@ -305,7 +308,7 @@ def check_server_certificate(ends: datetime, now: datetime, name: str, host: str
     return problem(f"{text}; create a new one, and replace the server's two files with it", step)
 
 
-def check_backup(last: Json, now: datetime, remedies: Remedies, secrets_index: int = 0) -> Finding:
+def check_backup(last: LastBackup, now: datetime, remedies: Remedies, secrets_index: int = 0) -> Finding:
     """Checks that the last backup is recent and holds the current secrets. `last` comes from
     /v1/operator/backup. `secrets_index` is the Raft index of the secrets' last change."""
     step = remedies.run_as_operator(f"backup {BACKUPS}")

@@ -4,8 +4,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from enum import Enum, auto
-from typing import Any
+from typing import cast
 
+from weft.answers.operator import Condition
 from weft.host.disk import Space
 from weft.kernel.addresses import host_of
 from weft.kernel.limits import CLOCK_SKEW_S
@@ -39,6 +40,11 @@ class Reachability(Enum):
     UNRESOLVED = auto()  # the look-up of its name hangs
 
 
+def no_condition() -> Condition:
+    """Stands in for the answer of a server that gave none. It is false, and `get` finds nothing in it."""
+    return cast(Condition, {})
+
+
 @dataclass(frozen=True, slots=True)
 class Server:
     """The result of probing one HTTPS address. `name` is the node's name if known, else the host."""
@@ -55,7 +61,7 @@ class Server:
     trust_domain: str = ""
     ahead_s: int = 0  # the server's clock minus this machine's
     # The response of /v1/agent/condition. It is empty if doctor's token may not read it.
-    condition: Mapping[str, Any] = field(default_factory=dict)
+    condition: Condition = field(default_factory=no_condition)
     # By host: its own lineage, and that of each rival that it has met. An older version names none.
     lineages: Mapping[str, Lineage] = field(default_factory=dict)
     error: str = ""  # it names the leader, but fails to say more
@@ -74,11 +80,11 @@ class Server:
 
     @property
     def data_dir(self) -> str:
-        return str((self.condition.get("Disk") or {}).get("Path", ""))
+        return disk["Path"] if (disk := self.condition.get("Disk")) else ""
 
     @property
     def cluster(self) -> str:
-        return str(self.condition.get("ClusterID") or self.trust_domain or "without a name")
+        return self.condition.get("ClusterID") or self.trust_domain or "without a name"
 
     def is_same_cluster(self, other: "Server") -> bool:
         """Whether both servers belong to one cluster. A server that has yet to join matches any cluster."""
@@ -197,7 +203,7 @@ def check_disks(servers: Sequence[Server]) -> Iterator[Finding]:
             yield check_disk(server.name, usage["Path"], Space(usage["Free"], usage["Total"]))
 
 
-def check_load(name: str, condition: Mapping[str, Any]) -> Iterator[Finding]:
+def check_load(name: str, condition: Condition) -> Iterator[Finding]:
     """Yields a finding on a server's load: its number of proxies, push delay and event loop lag.
 
     A server at its limit of proxies is a problem. A delay is only a note, because it passes by itself after a

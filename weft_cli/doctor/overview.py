@@ -3,6 +3,7 @@
 from dataclasses import dataclass, replace
 
 from weft.answers import Json
+from weft.answers.operator import AutopilotState, Condition, ServerState
 from weft.kernel.addresses import join_host_port
 from weft.kernel.errors import Unavailable
 
@@ -70,8 +71,8 @@ def _read_servers(client: QueryClient, overview: Overview) -> Overview:
     leader = client.get("/v1/status/leader", "the leader")
     if leader is None:
         return overview
-    condition = client.get("/v1/agent/condition", "the engine") or {}
-    overview = replace(overview, leader=leader, engine=condition.get("Engine", ""))
+    condition: Condition | None = client.get("/v1/agent/condition", "the engine")
+    overview = replace(overview, leader=leader, engine=condition["Engine"] if condition else "")
     # Only the leader knows the servers' health, and with etcd there is no autopilot.
     if leader and overview.engine != "etcd":
         if state := client.get("/v1/operator/autopilot/state", AUTOPILOT):
@@ -83,7 +84,7 @@ def _read_servers(client: QueryClient, overview: Overview) -> Overview:
     return _with_members(overview, members, peers)
 
 
-def _with_autopilot_state(overview: Overview, state: Json) -> Overview:
+def _with_autopilot_state(overview: Overview, state: AutopilotState) -> Overview:
     rows = state["Servers"].values()
     servers = tuple(
         ServerRow(
@@ -101,7 +102,7 @@ def _with_autopilot_state(overview: Overview, state: Json) -> Overview:
     return replace(overview, engine="raft", failure_tolerance=tolerance, servers=servers, findings=findings)
 
 
-def _unhealthy_finding(row: Json) -> Finding:
+def _unhealthy_finding(row: ServerState) -> Finding:
     name = row["Name"]
     text = (
         f"the server {name} is unhealthy: it is silent, lags or has a bad disk; "

@@ -6,6 +6,7 @@ from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
+from weft.answers.operator import CaConfiguration, Roots
 from weft.kernel.errors import WeftError
 from weft.protocol.check_outputs import EXPOSED_FILTER
 
@@ -77,10 +78,12 @@ def run_mesh_checks(
 ) -> Iterator[Finding]:
     """Runs the mesh checks against a registry that has a leader. `explained` holds the nodes and services
     with a known problem. The caller adds to it while iterating."""
-    if response := client.get("/v1/connect/ca/roots", "the CA"):
+    response: Roots | None = client.get("/v1/connect/ca/roots", "the CA")
+    if response:
         state: dict[str, str] = {}
         with suppress(WeftError):  # it needs operator:read, and the roots tell the most without it
-            state = client.last_client.get("/v1/connect/ca/configuration").get("State") or {}
+            settings: CaConfiguration = client.last_client.get("/v1/connect/ca/configuration")
+            state = settings.get("State") or {}
         yield mesh.check_ca_root(response["Roots"], state, now, remedies)
     nodes: list[Node] | None = client.get("/v1/catalog/nodes", "nodes")
     if not nodes:

@@ -117,7 +117,7 @@ def _read_state(server: Server, context: ssl.SSLContext, token: str) -> Server:
             server = replace(server, trust_domain=str(domain))
             server = replace(server, lineages=_read_lineages(server.host, get("/v1/join/cluster", {})[0]))
             if context.verify_mode is ssl.CERT_REQUIRED:
-                condition = get("/v1/agent/condition", {"X-Consul-Token": token})[0] or {}
+                condition = get("/v1/agent/condition", {"X-Consul-Token": token})[0] or server.condition
                 server = replace(server, condition=condition)
         except (OSError, http.client.HTTPException) as error:
             server = replace(server, error=str(error) or "no answer")

@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+from weft.answers import operator as answers
 from weft.host.disk import Space, disk_space
 from weft.kernel.blocking import on_disk_or
 from weft.kernel.timestamps import rfc3339_ms
@@ -32,33 +33,30 @@ async def get_server_status(call: Call) -> Reply:
     named = state.cluster.id if state.cluster else ""
     management = server.authenticator.management if server.authenticator else None
     token = state[TOKENS].get((management.accessor_id,)) if management else None
-    servers = [
+    servers: list[answers.KnownServer] = [
         {"Node": registered.node.name, "Address": registered.address(HTTPS_META), "Alive": registered.alive}
         for registered in registered_servers(state)
         if registered.address(HTTPS_META) and (members is None or registered.server_id in members)
     ]
-    return call.json(
-        {
-            "ClusterID": log.cluster_id if isinstance(log, Replica) else named,
-            "Datacenter": call.parts.datacenter,
-            "Engine": "etcd" if members is None else "raft",
-            "HasOwnKeys": has_keys,
-            "Term": status.term,
-            "LastIndex": status.last_index,
-            "LogTime": rfc3339_ms(state.time_ms),
-            "SecretsIndex": state[SECRETS].modify_index,
-            "ManagementTokenIndex": token.indexes.create if token else 0,
-            "Disk": {"Path": str(server.data_dir), "Free": space.free, "Total": space.total}
-            if space
-            else None,
-            "Load": {
-                "Proxies": len(server.pusher.streams),
-                "ProxiesMax": call.parts.limits.settings.proxies,
-                "ConvergenceSeconds": round(server.pusher.delay_s(), 3),
-                "LoopLagSeconds": round(server.lag.peak.value(), 3),
-            },
-            "Troubles": [*render_own(call.parts), *render_connected(call)],
-            "Servers": servers,
-            "ServerCAPEM": server.tls.root_pem,
-        }
-    )
+    shown: answers.Condition = {
+        "ClusterID": log.cluster_id if isinstance(log, Replica) else named,
+        "Datacenter": call.parts.datacenter,
+        "Engine": "etcd" if members is None else "raft",
+        "HasOwnKeys": has_keys,
+        "Term": status.term,
+        "LastIndex": status.last_index,
+        "LogTime": rfc3339_ms(state.time_ms),
+        "SecretsIndex": state[SECRETS].modify_index,
+        "ManagementTokenIndex": token.indexes.create if token else 0,
+        "Disk": {"Path": str(server.data_dir), "Free": space.free, "Total": space.total} if space else None,
+        "Load": {
+            "Proxies": len(server.pusher.streams),
+            "ProxiesMax": call.parts.limits.settings.proxies,
+            "ConvergenceSeconds": round(server.pusher.delay_s(), 3),
+            "LoopLagSeconds": round(server.lag.peak.value(), 3),
+        },
+        "Troubles": [*render_own(call.parts), *render_connected(call)],
+        "Servers": servers,
+        "ServerCAPEM": server.tls.root_pem,
+    }
+    return call.json(shown)

@@ -5,7 +5,7 @@ A `Trouble` is one such fault: for example a disk, log or DNS resolver that hang
 
 from collections.abc import Iterable, Iterator
 
-from weft.answers import Json
+from weft.answers import operator as answers
 from weft.kernel.troubles import TROUBLES, Fault, Part, Trouble
 
 from ...catalog.tables.services import get_instance, split_instance_key
@@ -27,11 +27,11 @@ def own_troubles(parts: Dependencies) -> list[Trouble]:
     return list(found.values())
 
 
-def render_own(parts: Dependencies) -> list[Json]:
+def render_own(parts: Dependencies) -> list[answers.Trouble]:
     return render_troubles(own_troubles(parts), parts.agent.node.name, "server")
 
 
-def render_connected(call: Call) -> Iterator[Json]:
+def render_connected(call: Call) -> Iterator[answers.Trouble]:
     """Yields the faults of the connected agents and proxies that the token may read."""
     server = call.parts.server
     may = call.caller.may
@@ -48,9 +48,10 @@ def render_connected(call: Call) -> Iterator[Json]:
             yield from render_troubles(troubles, split_instance_key(key)[1], process, key)
 
 
-def render_troubles(troubles: Iterable[Trouble], node: str, process: str, instance: str = "") -> list[Json]:
-    where = {"Node": node, "Process": process, "Instance": instance}
+def render_troubles(
+    troubles: Iterable[Trouble], node: str, process: str, instance: str = ""
+) -> list[answers.Trouble]:
     return [
-        where | {"Part": trouble.part, "Fault": trouble.fault, "Subject": trouble.subject}
-        for trouble in troubles
+        {"Node": node, "Process": process, "Instance": instance, "Part": part, "Fault": fault, "Subject": on}
+        for part, fault, on in troubles
     ]

@@ -7,7 +7,7 @@ import re
 
 from ca.authority import root_name
 from ca.rotation import FALL_BACK, Phase, due_ms
-from weft.answers import Json
+from weft.answers import operator as answers
 from weft.kernel.durations import format_duration
 from weft.kernel.timestamps import rfc3339, rfc3339_ms
 from weft.protocol.warning_header import warning_header
@@ -50,7 +50,7 @@ def get_config(reading: ReadRequest) -> ReadResult:
     return read_result(read, view)
 
 
-def _render_config(state: State, row: Authority) -> Json:
+def _render_config(state: State, row: Authority) -> answers.CaConfiguration:
     settings = row.settings
     return {
         "Provider": PROVIDER,

@@ -2,7 +2,7 @@
 
 from ca.bundle import chain_to_pem, colon_hex, der_to_pem, read_der, serial_bytes
 from ca.external_chain import without_root
-from weft.answers import Json
+from weft.answers import operator as answers
 from weft.kernel.timestamps import rfc3339_ms
 
 from ...acl.access import Access
@@ -24,7 +24,7 @@ def get_roots(reading: ReadRequest) -> ReadResult:
     if reading.query.boolean("pem"):
         pem = chain_to_pem(row.certificate_der for row in own)
         return ReadResult(pem, read.index, read.keys, content_type=PEM_TYPE)
-    body = {
+    body: answers.Roots = {
         "ActiveRootID": next((row.id for row in own if row.active), ""),
         "TrustDomain": cluster.trust_domain if cluster else "",
         "Roots": [_render_root(row) for row in own],
@@ -32,7 +32,7 @@ def get_roots(reading: ReadRequest) -> ReadResult:
     return read_result(read, body)
 
 
-def _render_root(row: CaRoot) -> Json:
+def _render_root(row: CaRoot) -> answers.Root:
     return {
         "ID": row.id,
         "Name": row.name,
@@ -52,13 +52,13 @@ def _render_root(row: CaRoot) -> Json:
     }
 
 
-def render_external_chain(row: CaRoot) -> Json:
+def render_external_chain(row: CaRoot) -> answers.Chained:
     """Returns the field `ExternalChain`, or no field if the root has no chain."""
     if not row.external_chain_der:
         return {}
     ours = read_der(row.external_chain_der[0])
     top = read_der(row.external_chain_der[-1])
-    chain = {
+    chain: answers.ExternalChain = {
         "Subject": ours.subject.rfc4514_string(),
         "Issuer": ours.issuer.rfc4514_string(),
         "Root": top.issuer.rfc4514_string(),
@@ -89,9 +89,9 @@ async def get_leaf(call: Call) -> Reply:
         caller.require("service", service, Access.WRITE)  # check before the CA issues another key
 
 
-def _render_leaf(cached: CachedLeaf) -> Json:
+def _render_leaf(cached: CachedLeaf) -> answers.Leaf:
     issued = cached.leaf.issued
-    view: Json = {
+    view: answers.Leaf = {
         "SerialNumber": colon_hex(serial_bytes(issued.serial)),
         "CertPEM": chain_to_pem(cached.leaf.chain_der).decode(),
         "PrivateKeyPEM": cached.key_pem.decode(),

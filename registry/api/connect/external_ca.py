@@ -8,6 +8,7 @@ from ca.bundle import read_der
 from ca.certificate_files import read_certificates
 from ca.errors import ChainRefused
 from ca.external_chain import chain_warnings
+from weft.answers import operator as answers
 from weft.kernel.timestamps import rfc3339
 from weft.protocol.warning_header import warning_header
 
@@ -22,13 +23,12 @@ from .certificates import render_external_chain
 async def create_request(call: Call) -> Reply:
     request = await call.parts.server.external_ca.request(new_key=call.query.boolean("new-key"))
     cluster = call.parts.log.view().cluster
-    return call.json(
-        {
-            "CSR": request.public_bytes(Encoding.PEM).decode(),
-            "Subject": request.subject.rfc4514_string(),
-            "TrustDomain": cluster.trust_domain if cluster else "",
-        }
-    )
+    shown: answers.CaRequest = {
+        "CSR": request.public_bytes(Encoding.PEM).decode(),
+        "Subject": request.subject.rfc4514_string(),
+        "TrustDomain": cluster.trust_domain if cluster else "",
+    }
+    return call.json(shown)
 
 
 async def install_chain(call: Call) -> Reply:
@@ -73,5 +73,5 @@ def _render_change(call: Call, before: State, *, changed: bool) -> Reply:
             f"this chain ends before the one that it replaces, which lasts until {_end_of(old)}; "
             "if you meant to renew, install the newer files"
         )
-    body = {"Changed": changed, "ActiveRootID": root.id, **render_external_chain(root)}
+    body: answers.CaChange = {"Changed": changed, "ActiveRootID": root.id, **render_external_chain(root)}
     return call.json(body, warning_header(warnings))

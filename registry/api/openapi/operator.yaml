@@ -132,15 +132,7 @@ operations:
   DELETE /v1/ui-session: {summary: Sign out of the web UI, internal: true}
 
 bodies:
-  Autopilot:
-    CleanupDeadServers: bool
-    LastContactThreshold: duration A server is unhealthy after this time without contact.
-    MaxTrailingLogs: int A server is unhealthy if it lacks more entries.
-    MinQuorum: int The fewest voters that a cleanup leaves, counting new servers that have caught up.
-    ServerStabilizationTime: duration How long a new server must be healthy before it votes.
-    RedundancyZoneTag UpgradeVersionTag: string Ignored.
-    DisableUpgradeMigration: bool Ignored.
-    CreateIndex ModifyIndex: int
+  Autopilot CaConfiguration: {}
   JoinTokenRequest:
     Node: string The node that may join.
     NodePrefix: string In place of `Node`, the prefix of its name.
@@ -148,133 +140,11 @@ bodies:
     Server: bool It admits one server, and excludes the three fields above.
     ExpirationTTL: duration 1h by default.
     Description: string
-  CaConfiguration:
-    Provider: string Only `consul`, the built-in CA.
-    Config:
-      LeafCertTTL RootCertTTL: duration
-      CSRMaxPerSecond: int 0 means no limit.
-      PrivateKeyType: string Only `ec`.
-      PrivateKeyBits: int Only 256.
-    State: map<string> Read-only. The phase in `Rotation`, and what it waits for. With an external CA also `ExternalChain` (`active` or `lapsed`), `ExternalChainEndsAt`, `SelfSignedFallbackAt` and `PendingRequest`.
-    ForceWithoutCrossSigning: bool Only false.
-    CreateIndex ModifyIndex: int
   CaChain:
     Certificates!: string PEM, in any order. The signed certificate, and all above it. The root may be missing if an intermediate CA has signed.
   VerifiedBackup: {ClusterID!: string, Index!: int}
 
 answers:
-  Condition:
-    ClusterID Datacenter ServerCAPEM: string
-    Engine: enum(raft,etcd)
-    HasOwnKeys: bool Its data directory holds `servers.join`.
-    Term LastIndex SecretsIndex ManagementTokenIndex: int
-    LogTime: time
-    Disk: Disk|null
-    Load: {Proxies ProxiesMax: int, ConvergenceSeconds LoopLagSeconds: number}
-    Troubles: Trouble[] Those of this server, and of the agents and proxies that are connected to it.
-    Servers: [{Node Address: string, Alive: bool}]
-  Trouble:
-    Node: string
-    Process: enum(server,agent,sidecar,gateway)
-    Instance: string Of a sidecar or a gateway.
-    Part: string One of `disk`, `log`, `resolver`, `replica`, `jwks`, `task` and `process`. Later versions may add more.
-    Fault: string One of `slow`, `behind`, `failing`, `full` and `hung`. Later versions may add more.
-    Subject: string A directory, the name that was looked up, a JWT provider, or a task and its error.
-  Disk: {Path: string, Free Total: int In bytes.}
-  RaftConfiguration:
-    Servers: [{ID Node Address ProtocolVersion: string, Leader Voter: bool, LastIndex: int}]
-    Index: int Always 0. The header has the index.
-  Transferred: {Success: bool}
-  ServerHealth:
-    ID Name Address Version: string
-    Leader Voter Healthy: bool
-    LastContact: duration
-    LastTerm LastIndex: int
-    StableSince: time
-  AutopilotHealth:
-    Healthy: bool
-    FailureTolerance: int The number of servers that may fail.
-    Servers:
-      - extends: ServerHealth
-        SerfStatus: enum(alive,failed)
-  ServerState:
-    extends: ServerHealth
-    NodeStatus: enum(alive,failed)
-    Status: enum(leader,voter,non-voter)
-    NodeType: string
-    ReadReplica: bool
-    Meta: map<string>
-  AutopilotState:
-    Healthy: bool
-    FailureTolerance OptimisticFailureTolerance: int
-    Leader: string
-    Voters: string[]
-    Servers: map<ServerState> By id.
-  Counts:
-    Nodes Services ServiceInstances: int
-    BillableServiceInstances: int Without proxies, gateways and servers.
-    ConnectServiceInstances: map<int> By kind.
-  Usage: {Usage: map<Counts> By datacenter., Index: int, KnownLeader: bool}
-  JoinToken:
-    Token?: string The line for the machine that joins.
-    ID Node NodePrefix Description: string
-    RedeemedBy: string The node that has used it.
-    Reusable Server Valid: bool
-    CreateTime ExpirationTime: time
-    CreateIndex ModifyIndex: int
-  JoinedAgent:
-    Node JoinToken AccessorID: string
-    Joined CertificateEnds: time
-    SilentSince: string Empty while it holds its lease.
-    Ephemeral: bool
-    Left: bool This ephemeral node was removed. Its certificate still lets it return.
-    CertificateSerials: string[]
-    CreateIndex ModifyIndex: int
-  Roots:
-    ActiveRootID TrustDomain: string
-    Roots:
-      - ID Name SigningKeyID ExternalTrustDomain PrivateKeyType: string
-        RootCert: string PEM.
-        IntermediateCerts: string[] Its cross-signatures.
-        Active: bool It signs new certificates.
-        SerialNumber: uint64
-        NotBefore NotAfter: time
-        PrivateKeyBits CreateIndex ModifyIndex: int
-        ExternalChain?: ExternalChain
-  ExternalChain:
-    about: An external CA's chain for the key of a root. The mesh does not trust these certificates.
-    Subject Issuer Root: string Names as in RFC 4514.
-    NotAfter: time The earliest expiry in the chain.
-    Certs: string[] PEM, from the mesh's CA upwards.
-  CaRequest:
-    CSR: string PEM.
-    Subject TrustDomain: string
-  CaChange:
-    Changed: bool
-    ActiveRootID: string
-    ExternalChain?: ExternalChain
-  Leaf:
-    ExternalCertPEM?: string The leaf with the external chain, without its root. For verifiers outside the mesh.
-    Service SerialNumber CertPEM PrivateKeyPEM: string
-    ServiceURI: string The SPIFFE id.
-    ValidAfter ValidBefore: time
-    CreateIndex ModifyIndex: int
-  Restored:
-    Known: bool Whether the server could compare with the state before.
-    Count: int
-    Revived:
-      - about: The revoked secrets that work again, 10,000 at most.
-        Kind Name Description: string
-  LastBackup:
-    Time: time|null Null if there was none.
-    Kind: string `backup` or `scheduled`.
-    Index: int
-    Node: string
-  Secrets:
-    Generation: int It rises with each rotation.
-    OperatorKey: string The key's fingerprint.
-    ManagementAccessorID: string
-    SealedByOlderKeys: int The number of secrets that still wait for the new key.
   ClusterKeys:
     about: The format of `servers.join`.
     Version Generation AdmitsFrom: int

@@ -1,6 +1,8 @@
 """`/v1/operator/autopilot/*`: the rules for removing dead servers, and each server's health."""
 
-from weft.answers import Json
+from typing import cast
+
+from weft.answers import operator as answers
 from weft.kernel.durations import format_duration
 from weft.kernel.timestamps import rfc3339_ms
 
@@ -27,20 +29,19 @@ _READ_ONLY = (
 
 async def get_config(call: Call) -> Reply:
     row = call.parts.log.view()[AUTOPILOT]
-    return call.json(
-        {
-            "CleanupDeadServers": row.cleanup_dead_servers,
-            "LastContactThreshold": format_duration(row.last_contact_threshold_ms / 1000),
-            "MaxTrailingLogs": row.max_trailing_logs,
-            "MinQuorum": row.min_quorum,
-            "ServerStabilizationTime": format_duration(row.server_stabilization_ms / 1000),
-            "RedundancyZoneTag": "",
-            "DisableUpgradeMigration": False,
-            "UpgradeVersionTag": "",
-            "CreateIndex": row.indexes.create,
-            "ModifyIndex": row.indexes.modify,
-        }
-    )
+    shown: answers.Autopilot = {
+        "CleanupDeadServers": row.cleanup_dead_servers,
+        "LastContactThreshold": format_duration(row.last_contact_threshold_ms / 1000),
+        "MaxTrailingLogs": row.max_trailing_logs,
+        "MinQuorum": row.min_quorum,
+        "ServerStabilizationTime": format_duration(row.server_stabilization_ms / 1000),
+        "RedundancyZoneTag": "",
+        "DisableUpgradeMigration": False,
+        "UpgradeVersionTag": "",
+        "CreateIndex": row.indexes.create,
+        "ModifyIndex": row.indexes.modify,
+    }
+    return call.json(shown)
 
 
 async def update_config(call: Call) -> Reply:
@@ -90,29 +91,27 @@ def _parse_count(fields: Fields, name: str, default: int) -> int:
 async def health(call: Call) -> Reply:
     """Returns the servers' health as the leader sees it. The status is 429 if a server is unhealthy."""
     report = _health_report(call)
-    reply = call.json(
-        {
-            "Healthy": report.healthy,
-            "FailureTolerance": report.failure_tolerance,
-            "Servers": [_render_health(call, row) for row in report.servers],
-        }
-    )
+    shown: answers.AutopilotHealth = {
+        "Healthy": report.healthy,
+        "FailureTolerance": report.failure_tolerance,
+        "Servers": [_render_health(call, row) for row in report.servers],
+    }
+    reply = call.json(shown)
     return reply if report.healthy else Reply(UNHEALTHY_STATUS, reply.body, reply.content_type)
 
 
 async def state(call: Call) -> Reply:
     report = _health_report(call)
     members = [row.server.member for row in report.servers]
-    return call.json(
-        {
-            "Healthy": report.healthy,
-            "FailureTolerance": report.failure_tolerance,
-            "OptimisticFailureTolerance": report.failure_tolerance,
-            "Servers": {row.server.member.id: _render_state(call, row) for row in report.servers},
-            "Leader": next((member.id for member in members if member.leader), ""),
-            "Voters": [member.id for member in members if member.voter],
-        }
-    )
+    shown: answers.AutopilotState = {
+        "Healthy": report.healthy,
+        "FailureTolerance": report.failure_tolerance,
+        "OptimisticFailureTolerance": report.failure_tolerance,
+        "Servers": {row.server.member.id: _render_state(call, row) for row in report.servers},
+        "Leader": next((member.id for member in members if member.leader), ""),
+        "Voters": [member.id for member in members if member.voter],
+    }
+    return call.json(shown)
 
 
 def _health_report(call: Call) -> autopilot.Report:
@@ -121,7 +120,7 @@ def _health_report(call: Call) -> autopilot.Report:
     return autopilot.health_report(raft_servers(call), view[AUTOPILOT], status.last_index)
 
 
-def _render_health(call: Call, row: Health) -> Json:
+def _render_health(call: Call, row: Health) -> answers.SerfHealth:
     server = row.server
     status = call.parts.log.status()
     return {
@@ -147,9 +146,15 @@ def _stable_since_ms(call: Call, row: Health) -> int:
     return min(moved.time_ms, now_ms) if moved else now_ms
 
 
-def _render_state(call: Call, row: Health) -> Json:
+def _render_state(call: Call, row: Health) -> answers.ServerState:
     member = row.server.member
-    role = "leader" if member.leader else "voter" if member.voter else "non-voter"
-    shown = _render_health(call, row)
-    shown["NodeStatus"] = shown.pop("SerfStatus")
-    return shown | {"Status": role, "NodeType": "voter", "ReadReplica": False, "Meta": dict(row.server.meta)}
+    shown = dict(_render_health(call, row))
+    del shown["SerfStatus"]
+    return {
+        **cast(answers.ServerHealth, shown),
+        "NodeStatus": "alive" if row.server.alive else "failed",
+        "Status": "leader" if member.leader else "voter" if member.voter else "non-voter",
+        "NodeType": "voter",
+        "ReadReplica": False,
+        "Meta": dict(row.server.meta),
+    }

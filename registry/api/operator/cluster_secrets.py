@@ -2,6 +2,8 @@
 
 import structlog
 
+from weft.answers import operator as answers
+
 from ...acl.access import Access
 from ...local_services.fields import Fields
 from ..http.disk_full_reads import backup_route
@@ -25,14 +27,13 @@ async def get_status(call: Call) -> Reply:
     keeper = call.parts.server.secrets
     rotating = keeper.held.rotating_secrets()
     token = keeper.held.management()
-    return call.json(
-        {
-            "Generation": rotating.generation if rotating else 0,
-            "OperatorKey": keeper.held.keyring.keys[0].fingerprint,
-            "ManagementAccessorID": token.accessor_id if token else "",
-            "SealedByOlderKeys": keeper.count_to_reseal(call.parts.log.view()),
-        }
-    )
+    shown: answers.Secrets = {
+        "Generation": rotating.generation if rotating else 0,
+        "OperatorKey": keeper.held.keyring.keys[0].fingerprint,
+        "ManagementAccessorID": token.accessor_id if token else "",
+        "SealedByOlderKeys": keeper.count_to_reseal(call.parts.log.view()),
+    }
+    return call.json(shown)
 
 
 async def export_keys(call: Call) -> Reply:

@@ -5,7 +5,7 @@ from typing import NamedTuple
 import structlog
 from google.protobuf import json_format
 
-from weft.answers import Json
+from weft.answers import operator as answers
 from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.agent.v1.agent_pb2 import JoinRequest
 
@@ -37,7 +37,7 @@ async def create(call: Call) -> Reply:
         cluster_secrets.require_management(call)
         ttl_ms = round(wanted.ttl_s * 1000)
         row, line = await call.parts.server.secrets.create_server_token(ttl_ms, wanted.description)
-        return call.json({"Token": str(line), **render_token(row)})
+        return call.json(answers.JoinToken({"Token": str(line), **render_token(row)}))
     row, text = await call.parts.server.enroller.create_token(
         wanted.prefix or wanted.node,
         round(wanted.ttl_s * 1000),
@@ -45,7 +45,7 @@ async def create(call: Call) -> Reply:
         description=wanted.description,
         reusable=wanted.reusable,
     )
-    return call.json({"Token": str(text), **render_token(row)})
+    return call.json(answers.JoinToken({"Token": str(text), **render_token(row)}))
 
 
 class _TokenRequest(NamedTuple):
@@ -86,7 +86,7 @@ async def delete(call: Call) -> Reply:
     return call.json(True)
 
 
-def render_token(row: JoinToken) -> Json:
+def render_token(row: JoinToken) -> answers.JoinToken:
     return {
         "ID": row.id,
         "Node": "" if row.prefix else row.node,
@@ -108,7 +108,7 @@ def list_members(reading: ReadRequest) -> ReadResult:
     return ReadResult([_render_member(reading.state, row) for row in read.rows], read.index, read.keys)
 
 
-def _render_member(state: State, row: Member) -> Json:
+def _render_member(state: State, row: Member) -> answers.JoinedAgent:
     leaves = leaves_of(state, agent_leaf_key(row.node))
     return {
         "Node": row.node,

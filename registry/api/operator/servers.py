@@ -4,6 +4,7 @@ from dataclasses import replace
 
 from weft import __version__
 from weft.answers import Json
+from weft.answers import operator as answers
 from weft.kernel.addresses import host_of, port_of
 
 from ...catalog.cross_table.registrations import deregister_node
@@ -49,7 +50,7 @@ def all_servers(call: Call) -> tuple[Server, ...]:
 
 
 async def raft_config(call: Call) -> Reply:
-    rows = [
+    rows: list[answers.RaftServer] = [
         {
             "ID": server.member.id,
             "Node": server.name,
@@ -61,7 +62,7 @@ async def raft_config(call: Call) -> Reply:
         }
         for server in raft_servers(call)
     ]
-    return call.json({"Servers": rows, "Index": 0})  # 0 as in Consul; the header has the real index
+    return call.json(answers.RaftConfiguration(Servers=rows, Index=0))  # 0 as in Consul
 
 
 async def remove_peer(call: Call) -> Reply:
@@ -112,7 +113,7 @@ async def transfer_leader(call: Call) -> Reply:
         # Succeed if `wanted` already leads: a retry may reach it, and it refuses a transfer to itself.
         if not wanted or call.parts.log.status().leader_id != wanted:
             raise
-    return call.json({"Success": True})
+    return call.json(answers.Transferred(Success=True))
 
 
 async def list_members(call: Call) -> Reply:

@@ -5,6 +5,7 @@ import tempfile
 from collections.abc import AsyncIterator
 from typing import IO
 
+from weft.answers import operator as answers
 from weft.kernel.timestamps import rfc3339_ms
 from weft.protocol.warning_header import warning_header
 
@@ -53,11 +54,11 @@ async def restore(call: Call) -> Reply:
     headers = warning_header(list(restore_warnings(before, call.parts.log.view())))
     if not report:
         return Reply(headers=headers)
-    named = [
+    named: list[answers.RevivedSecret] = [
         {"Kind": secret.kind, "Name": secret.name, "Description": secret.description}
         for secret in revived or ()
     ]
-    answer = {"Known": revived is not None, "Count": len(named), "Revived": named[:REVIVED_MAX]}
+    answer = answers.Restored(Known=revived is not None, Count=len(named), Revived=named[:REVIVED_MAX])
     return call.json(answer, headers)
 
 
@@ -65,7 +66,7 @@ async def last_backup(call: Call) -> Reply:
     row = call.parts.log.view()[LAST_BACKUP]
     kind = "scheduled" if row.scheduled else "backup"
     time = rfc3339_ms(row.time_ms) if row.time_ms else None
-    return call.json({"Time": time, "Index": row.index, "Kind": kind if time else "", "Node": row.node})
+    return call.json(answers.LastBackup(Time=time, Index=row.index, Kind=kind if time else "", Node=row.node))
 
 
 async def mark_backup_taken(call: Call) -> Reply:

@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from weft.answers import Json
+from weft.answers import operator as answers
 
 from ...catalog.feature_level import SERVER_SERVICE
 from ...catalog.state import State
@@ -25,11 +25,12 @@ NO_KEYRING = (
 async def usage(call: Call) -> Reply:
     await await_consistency(call.parts.log, call.query.consistency(call.headers))  # for ?consistent
     state = call.parts.log.view()
-    meta = {"Index": state.index, "KnownLeader": bool(call.parts.log.status().leader)}
-    return call.json({"Usage": {call.parts.datacenter: count(state)}, **meta})
+    counts = {call.parts.datacenter: count(state)}
+    has_leader = bool(call.parts.log.status().leader)
+    return call.json(answers.Usage(Usage=counts, Index=state.index, KnownLeader=has_leader))
 
 
-def count(state: State) -> Json:
+def count(state: State) -> answers.Counts:
     """Counts nodes, services and instances. Billable instances exclude proxies, gateways and servers."""
     kinds = Counter("connect-native" if row.connect_native else row.kind for row in state[SERVICES].values())
     billable = sum(1 for row in state[SERVICES].values() if not row.kind and row.id != SERVER_SERVICE)
