@@ -1,8 +1,8 @@
 """Validates config entries without a registry, as if they were the only ones."""
 
 from collections.abc import Sequence
-from typing import Any
 
+from weft.answers import config as answers
 from weft.protocol.change_limits import PROBLEMS_MAX
 
 from ..catalog.state import Cluster, State
@@ -15,7 +15,7 @@ OFFLINE = State(cluster=Cluster("", "dc1", "offline.consul"))
 _UNKNOWN = "An offline plan does not check other entries, instances, permissions, calls or private keys."
 
 
-def validate_offline(bodies: Sequence[bytes]) -> dict[str, Any]:
+def validate_offline(bodies: Sequence[bytes]) -> answers.Plan:
     """Returns `Errors`, `Warnings` and `Notes` as `/v1/mesh/plan` does. A reference to a missing entry is
     only a warning, because the registry may have that entry."""
     writes, problems = run_steps(read_entries(State(), bodies))

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 import orjson
 
+from weft.answers import config as answers
 from weft.pb.catalog.v1.change_pb2 import ApplyEntries, EntryWrite
 from weft.protocol.change_limits import BYTES_MAX, ENTRIES_MAX
 
@@ -85,7 +86,7 @@ class Problem(NamedTuple):
     text: str
 
     @property
-    def document(self) -> dict[str, object]:
+    def document(self) -> answers.PlanError:
         return {"Entry": self.at, "Field": self.field, "Text": self.text}
 
 

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
+from weft.answers import config as answers
 from weft.kernel.durations import format_duration
 from weft.pb.mesh.v1.mesh_pb2 import Resource
 
@@ -43,7 +44,7 @@ class PlanWarning(NamedTuple):
     text: str
 
     @property
-    def document(self) -> dict[str, str]:
+    def document(self) -> answers.Finding:
         text = f"{self.field}: {self.text}" if self.field else self.text
         return {"Kind": self.key[0], "Name": self.key[1], "Field": self.field, "Text": text}
 

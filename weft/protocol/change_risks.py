@@ -1,7 +1,11 @@
 """Sans-IO. The risks of a change, as `weft apply --strict` and the registry name them."""
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable
 from enum import StrEnum
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from ..answers.config import Finding
 
 
 class Risk(StrEnum):
@@ -17,7 +21,7 @@ class Risk(StrEnum):
     UNMATCHED = "unmatched"
 
 
-def strict_apply_error(warnings: Iterable[Mapping[str, str]], accepted: Collection[str]) -> str:
+def strict_apply_error(warnings: Iterable["Finding"], accepted: Collection[str]) -> str:
     risks = dict.fromkeys(
         warning["Risk"] for warning in warnings if "Risk" in warning and warning["Risk"] not in accepted
     )

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 from weft.answers import Json
+from weft.answers.config import AcmeEntry, Renewal, SiteCertificate
 from weft.kernel.errors import Unavailable
 
 from .api import ApiClient
@@ -25,11 +26,14 @@ def force_renewal(api: ApiClient, name: str, timeout_s: float) -> list[Json]:
     present an old key after the wait.
     """
     deadline = time.monotonic() + timeout_s
-    renewing = api.call("PUT", f"/v1/mesh/certificate/renew/{quote(name, safe='')}")["Renewing"]
-    entries = [entry | _await_issuance(api, entry["Name"], deadline) for entry in renewing]
+    renewal: Renewal = api.call("PUT", f"/v1/mesh/certificate/renew/{quote(name, safe='')}")
+    gateways = {row["Name"]: row["Gateways"] for row in renewal["Renewing"]}
+    entries = [_await_issuance(api, renewed, deadline) for renewed in gateways]
     deadline = time.monotonic() + REPLICAS_S
     while (
-        behind := [replica for entry in entries for replica in _stale_replicas(api, entry)]
+        behind := [
+            replica for entry in entries for replica in _stale_replicas(api, entry, gateways[entry["Name"]])
+        ]
     ) and time.monotonic() < deadline:
         time.sleep(POLL_S)
     if gaps := [*dict.fromkeys(behind), *_missing_hosts(entries), *_hosts_not_renewed(api, entries)]:
@@ -37,9 +41,9 @@ def force_renewal(api: ApiClient, name: str, timeout_s: float) -> list[Json]:
     return [{"Name": entry["Name"], "NotAfter": entry["Status"]["NotAfter"]} for entry in entries]
 
 
-def _await_issuance(api: ApiClient, name: str, deadline: float) -> Json:
+def _await_issuance(api: ApiClient, name: str, deadline: float) -> AcmeEntry:
     while True:
-        entry: Json = api.get(f"/v1/config/{KIND}/{name}", consistent="")
+        entry: AcmeEntry = api.get(f"/v1/config/{KIND}/{name}", consistent="")
         status = entry["Status"]
         if "ForcedRenewal" not in status and "IssuedIndex" in status:
             return entry
@@ -53,8 +57,8 @@ def _await_issuance(api: ApiClient, name: str, deadline: float) -> Json:
         time.sleep(POLL_S)
 
 
-def _stale_replicas(api: ApiClient, entry: Json) -> Iterator[str]:
-    for gateway in entry["Gateways"]:
+def _stale_replicas(api: ApiClient, entry: AcmeEntry, gateways: list[str]) -> Iterator[str]:
+    for gateway in gateways:
         # The catalog also has the replicas that are cut off from the servers.
         rows: list[CatalogService] = api.get(f"/v1/catalog/service/{gateway}")
         indexes = {f"{row['Datacenter']}/{row['Node']}/{row['ServiceID']}": 0 for row in rows}
@@ -67,14 +71,15 @@ def _stale_replicas(api: ApiClient, entry: Json) -> Iterator[str]:
             yield f"{replica} has not received it, and may still present the old key"
 
 
-def _missing_hosts(entries: Sequence[Json]) -> Iterator[str]:
+def _missing_hosts(entries: Sequence[AcmeEntry]) -> Iterator[str]:
     for status in (entry["Status"] for entry in entries if entry["Status"].get("FailingHosts")):
         yield f"the certificate lacks {', '.join(status['FailingHosts'])}: {status['Error']}"
 
 
-def _hosts_not_renewed(api: ApiClient, entries: Sequence[Json]) -> Iterator[str]:
+def _hosts_not_renewed(api: ApiClient, entries: Sequence[AcmeEntry]) -> Iterator[str]:
     hosts = {hostname.lower().removesuffix(".") for entry in entries for hostname in entry["Hostnames"]}
     settled = {"", *(f"{KIND} {entry['Name']}" for entry in entries)}
-    for row in api.get("/v1/mesh/certificates"):
+    served: list[SiteCertificate] = api.get("/v1/mesh/certificates")
+    for row in served:
         if row["Host"] in hosts and row["Certificate"] not in settled:
             yield f"{row['Host']}:{row['Port']} gets {row['Certificate']} instead; replace or remove that too"

@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from weft.answers.config import Applied, Change, ChangeWatch
 from weft.kernel.durations import format_duration
 from weft.kernel.errors import Unavailable
 from weft.protocol.change_limits import WATCH_S_MAX, WATCH_S_MIN
@@ -88,13 +89,13 @@ def _apply(progress: Progress, folder: Folder, form: str, options: dict[str, Any
         request |= {"Strict": True, "Accept": options["accept"]}
         accepted = [*options["accept"], *[Risk.BLIND] * (not options["watch"])]
         if why := strict_apply_error(plan["Warnings"], accepted):
-            progress.document = plan | {"Number": 0, "Watch": None}
+            progress.document = {**plan, "Number": 0, "Watch": None}
             raise click.ClickException(why)
     done = _write_change(progress, folder, request, options["note"])
     number = done["Number"]
     watched = options["resumes"] and done.get("Unsettled")
     progress.number = watched or number
-    progress.document = plan | {"Number": number, "Watch": None}
+    progress.document = {**plan, "Number": number, "Watch": None}
     is_watched = watched or (number and options["watch"])
     progress.state = "watching" if is_watched else "applied" if number else "unchanged"
     if watched:
@@ -111,17 +112,17 @@ def _apply(progress: Progress, folder: Folder, form: str, options: dict[str, Any
     if number and options["watch"]:
         report(f"The leader watches it for {options['watch']}, even if you stop this command.")
     if is_watched:
-        change = _await_verdict(api, progress.number)
-        progress.document["Watch"] = change["Watch"]
-        progress.state, progress.exit_code = RESULTS.get(change["Watch"]["Outcome"], NEEDS_ATTENTION)
-        report(format_verdict(change))
+        watch = _await_verdict(api, progress.number)
+        progress.document["Watch"] = watch
+        progress.state, progress.exit_code = RESULTS.get(watch["Outcome"], NEEDS_ATTENTION)
+        report(format_verdict(progress.number, watch))
 
 
-def _write_change(progress: Progress, folder: Folder, request: dict[str, Any], note: str) -> dict[str, Any]:
+def _write_change(progress: Progress, folder: Folder, request: dict[str, Any], note: str) -> Applied:
     api = progress.api
     progress.state = "unknown"
     try:
-        return folder.send(api, "PUT", "apply", request, note)
+        done: Applied = folder.send(api, "PUT", "apply", request, note)
     except (ApiError, Unavailable) as error:
         if isinstance(error, ApiError) and error.status < 500:
             progress.state = "failed"
@@ -129,14 +130,15 @@ def _write_change(progress: Progress, folder: Folder, request: dict[str, Any], n
         raise Unavailable(
             f"{error}; the change may have been applied, see: weft config history{api.cluster_flag}"
         ) from None
+    return done
 
 
-def _await_verdict(api: ApiClient, number: int) -> dict[str, Any]:
+def _await_verdict(api: ApiClient, number: int) -> ChangeWatch:
     answered_s = time.monotonic()
     while True:
         time.sleep(POLL_INTERVAL_S)
         try:
-            change: dict[str, Any] = api.get(f"/v1/mesh/change/{number}", brief="")
+            change: Change = api.get(f"/v1/mesh/change/{number}", brief="")
         except (ApiError, Unavailable) as error:
             is_final = isinstance(error, ApiError) and error.status < 429
             if is_final or time.monotonic() - answered_s > OUTAGE_S:
@@ -145,5 +147,6 @@ def _await_verdict(api: ApiClient, number: int) -> dict[str, Any]:
                 ) from None
             continue
         answered_s = time.monotonic()
+        assert change["Watch"]  # the apply has asked for one
         if change["Watch"]["Outcome"] != "watching":
-            return change
+            return change["Watch"]

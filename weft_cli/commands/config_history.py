@@ -4,6 +4,7 @@ from pathlib import Path
 
 import click
 
+from weft.answers.config import Change, Undone
 from weft.kernel.errors import WeftError
 from weft.protocol.change_limits import KEY_KEPT_DAYS
 
@@ -58,7 +59,7 @@ def undo(api: ApiClient, form: str, number: int, note: str) -> None:
 
     The command refuses if that would overwrite a later change.
     """
-    done = api.write("PUT", f"/v1/mesh/undo/{number}", note_query(note))
+    done: Undone = api.write("PUT", f"/v1/mesh/undo/{number}", note_query(note))
     if done["Number"]:
         show_result(form, done, f"Change {number} is undone by change {done['Number']}.")
         confirm_enforced(api, _loss_by_change(api, done["Number"]))
@@ -72,10 +73,10 @@ def undo(api: ApiClient, form: str, number: int, note: str) -> None:
 
 def _loss_by_change(api: ApiClient, number: int) -> Loss:
     try:
-        entries = api.get(f"/v1/mesh/change/{number}")["Entries"]
+        change: Change = api.get(f"/v1/mesh/change/{number}")
     except WeftError:
         return Loss(["*"])
-    return loss_by_entries((entry["Kind"], entry["Name"]) for entry in entries)
+    return loss_by_entries((entry["Kind"], entry["Name"]) for entry in change["Entries"])
 
 
 @click.command()

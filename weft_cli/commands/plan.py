@@ -42,7 +42,8 @@ def command(
     clients = connect()
 
     def step(progress: Progress) -> None:
-        progress.document = plan = folder.plan(progress.api)
+        plan = folder.plan(progress.api)
+        progress.document = dict(plan)
         hint = f"With --since {plan['Since']}, `weft apply` refuses if somebody changes these entries first."
         if form != "json":
             say(*plan_lines(plan), *([hint] if plan["Entries"] and len(clients) == 1 else []))

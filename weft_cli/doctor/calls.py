@@ -5,6 +5,7 @@ from datetime import datetime, timedelta
 from shlex import quote
 
 from weft.answers import Json
+from weft.answers.config import Change
 
 from ..views.automatic_steps import is_stuck, stuck_changes
 from ..views.changes import verdict_reason
@@ -56,7 +57,7 @@ def check_failing_services(
 
 
 def check_stuck_steps(
-    canaries: Iterable[Json], changes: Iterable[Json], now: datetime, remedies: Remedies
+    canaries: Iterable[Json], changes: Iterable[Change], now: datetime, remedies: Remedies
 ) -> Iterator[Finding]:
     """Reports each rollback or undo that the leader could not carry out."""
     for canary in filter(is_stuck, canaries):
@@ -64,6 +65,6 @@ def check_stuck_steps(
         step = remedies.run_weft(f"canary status {quote(canary['Name'])}")
         yield problem(f"the canary of {canary['Name']} is stuck: {reason}", step)
     for change in stuck_changes(changes):
-        if now - datetime.fromisoformat(change["Time"]) < STUCK_CHANGE_AGE:
+        if change["Watch"] and now - datetime.fromisoformat(change["Time"]) < STUCK_CHANGE_AGE:
             text = f"change {change['Number']} is harmful, and stays: {verdict_reason(change['Watch'])}"
             yield problem(text, remedies.run_weft("config history"))

@@ -1,8 +1,9 @@
 """Findings on the certificates of ingress gateways, and on their orders by ACME."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from datetime import datetime
-from typing import Any
+
+from weft.answers.config import AcmeEntry, SiteCertificate
 
 from .finding import Finding, format_names, note, problem
 from .remedies import Remedies
@@ -11,9 +12,7 @@ PATH = "/v1/config/acme-certificate"
 HOSTS_PATH = "/v1/mesh/certificates"
 
 
-def check_acme_orders(
-    entries: Sequence[Mapping[str, Any]], now: datetime, remedies: Remedies
-) -> Iterator[Finding]:
+def check_acme_orders(entries: Sequence[AcmeEntry], now: datetime, remedies: Remedies) -> Iterator[Finding]:
     running = next((entry["Name"] for entry in entries if entry["Status"]["Ordering"]), "")
     for entry in entries:
         name = f"acme-certificate {entry['Name']}"
@@ -49,7 +48,7 @@ def check_acme_orders(
             yield note(f"{name} is not issued yet; an order needs {needs}", step)
 
 
-def check_hosts(rows: Sequence[Mapping[str, Any]], remedies: Remedies) -> Iterator[Finding]:
+def check_hosts(rows: Sequence[SiteCertificate], remedies: Remedies) -> Iterator[Finding]:
     troubled: dict[tuple[str, str], list[str]] = {}
     for row in rows:
         if trouble := _describe_problem(row):
@@ -63,7 +62,7 @@ def check_hosts(rows: Sequence[Mapping[str, Any]], remedies: Remedies) -> Iterat
         yield Finding("ok", f"each gateway host has a valid certificate; the first expires at {ends}")
 
 
-def _describe_problem(row: Mapping[str, Any]) -> str:
+def _describe_problem(row: SiteCertificate) -> str:
     name = row["Certificate"]
     ends = row["NotAfter"]
     if row["Error"]:

@@ -6,6 +6,7 @@ from shlex import quote
 from typing import TYPE_CHECKING
 
 from weft.answers import Json
+from weft.answers.config import Finding as IgnoredSetting
 from weft.answers.intentions import Intention
 from weft.answers.operator import LastBackup, Root
 from weft.kernel.addresses import is_loopback
@@ -357,7 +358,7 @@ def check_exposed(checks: Iterable["HealthCheck"]) -> Iterator[Finding]:
             yield note(f"{check['ServiceID']} on {check['Node']} {exposure.describe(facts['addresses'])}")
 
 
-def check_ignored_settings(rows: Iterable[Json]) -> Iterator[Finding]:
+def check_ignored_settings(rows: Iterable[IgnoredSetting]) -> Iterator[Finding]:
     """Yields a note for each config entry setting that has no effect. `rows` come from /v1/mesh/ignored."""
     return (note(f"{row['Kind']}/{row['Name']}: {row['Text']}") for row in rows)
 

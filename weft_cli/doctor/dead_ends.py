@@ -5,7 +5,7 @@ from contextlib import suppress
 from shlex import quote
 from typing import TYPE_CHECKING
 
-from weft.answers import Json
+from weft.answers.config import DeadEnd
 from weft.kernel.errors import WeftError
 from weft.protocol.dead_ends import NO_INTENTION, describe_dead_end
 
@@ -32,7 +32,7 @@ def warn_of_dead_ends(api: ApiClient, entries: Iterable[tuple[str, str]]) -> Non
     warnings = dict[str, None]()
     with suppress(WeftError):
         for kind, name in entries:
-            rows = client.get(PATH, kind=kind, name=name) if kind in ROUTING_KINDS else ()
+            rows: list[DeadEnd] = client.get(PATH, kind=kind, name=name) if kind in ROUTING_KINDS else []
             registered = client.get("/v1/catalog/services") if rows else ()
             for row in rows:
                 hints = [
@@ -45,7 +45,7 @@ def warn_of_dead_ends(api: ApiClient, entries: Iterable[tuple[str, str]]) -> Non
         say(f"warning: {warning}", err=True)
 
 
-def check_routes(rows: list[Json], registered: Iterable[str], remedies: Remedies) -> Iterator[Finding]:
+def check_routes(rows: list[DeadEnd], registered: Iterable[str], remedies: Remedies) -> Iterator[Finding]:
     if not rows:
         yield Finding("ok", "each route leads to instances that its callers may call")
     results = (
@@ -69,7 +69,7 @@ def check_upstream_typos(services: Iterable["Service"], registered: Iterable[str
                 yield Finding("note", f"{caller} has the upstream {name}, which is not registered{near}")
 
 
-def _remedy(row: Json, remedies: Remedies) -> tuple[Step, ...]:
+def _remedy(row: DeadEnd, remedies: Remedies) -> tuple[Step, ...]:
     if is_denied(row):
         return tuple(
             remedies.run_as_operator(_allow_command(caller, row)) for caller in row["Callers"][:SHOWN_MAX]
@@ -79,15 +79,15 @@ def _remedy(row: Json, remedies: Remedies) -> tuple[Step, ...]:
     )
 
 
-def is_denied(row: Json) -> bool:
-    return bool(row["Problem"] == NO_INTENTION)
+def is_denied(row: DeadEnd) -> bool:
+    return row["Problem"] == NO_INTENTION
 
 
-def _allow_command(caller: str, row: Json) -> str:
+def _allow_command(caller: str, row: DeadEnd) -> str:
     return f"intention create {quote(caller)} {quote(row['Target'])}"
 
 
-def _describe_with_hint(row: Json, registered: Iterable[str]) -> str:
+def _describe_with_hint(row: DeadEnd, registered: Iterable[str]) -> str:
     callers = format_names(row["Callers"])
     text = describe_dead_end(
         row["Service"], row["Target"], row["Subset"], row["Problem"], callers, row.get("Port", "")

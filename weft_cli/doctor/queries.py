@@ -6,6 +6,8 @@ from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
+from weft.answers.config import DeadEnd
+from weft.answers.config import Finding as IgnoredSetting
 from weft.answers.operator import CaConfiguration, Roots
 from weft.kernel.errors import WeftError
 from weft.protocol.check_outputs import EXPOSED_FILTER
@@ -99,7 +101,7 @@ def run_mesh_checks(
             yield from mesh.check_membership(node["Name"], members, remedies)
         addresses = [row["Address"] for row in nodes]
         yield from client.if_whole(mesh.check_loopback_sidecars(services.values(), node["Addr"], addresses))
-    ends = client.get(dead_ends.PATH, "routes")
+    ends: list[DeadEnd] | None = client.get(dead_ends.PATH, "routes")
     unrouted = {
         dead_end["Target"]
         for dead_end in ends or ()
@@ -174,7 +176,7 @@ def _check_services(
     defaults = client.get("/v1/config/default-intention", "intentions", UNKNOWN_KIND) or []
     yield from mesh.check_audit_mode(defaults)
     yield from mesh.check_unread_ports(proxies["Proxies"])
-    ignored = client.get("/v1/mesh/ignored", "config entries", logins="true") or ()
+    ignored: list[IgnoredSetting] = client.get("/v1/mesh/ignored", "config entries", logins="true") or []
     for is_login, command in (True, "acl auth-method list"), (False, "config list"):
         own = mesh.check_ignored_settings(
             row for row in ignored if (row["Kind"] == "auth-method") == is_login

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import orjson
 
-from weft.answers import Json
+from weft.answers.config import Finding
 from weft.kernel.errors import UsageError
 
 from ..client.api import ApiClient
@@ -28,9 +28,9 @@ class LocalFolder:
     """A folder's config entries, rewritten for one cluster. `bodies` are in the order of the files."""
 
     bodies: list[bytes]
-    warnings: list[Json] = field(default_factory=list)
+    warnings: list[Finding] = field(default_factory=list)
 
-    def warnings_besides(self, known: Sequence[Json]) -> list[Json]:
+    def warnings_besides(self, known: Sequence[Finding]) -> list[Finding]:
         """Returns this folder's warnings, except those on a field that the server's `known` ones cover.
 
         A current server warns too, but only of an entry that changes.
@@ -41,7 +41,7 @@ class LocalFolder:
         ]
 
 
-def _subject(warning: Json) -> tuple[object, ...]:
+def _subject(warning: Finding) -> tuple[object, ...]:
     return warning.get("Kind"), warning.get("Name"), warning.get("Field")
 
 
@@ -122,7 +122,7 @@ def _translate(entry: "Entry", datacenter: str, stored: "Entry | None") -> tuple
     return b"" if local == entry else encode_entry(local), paths
 
 
-def _warning(entry: "Entry", path: str, datacenter: str) -> Json:
+def _warning(entry: "Entry", path: str, datacenter: str) -> Finding:
     text = f"{path}: the peer {datacenter} is this cluster, and matches nothing here"
     text += "; name local services without a peer"
     return {"Kind": entry.kind, "Name": entry.name, "Field": path, "Text": text}

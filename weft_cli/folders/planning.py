@@ -1,12 +1,14 @@
 """Plans a folder, at the registry or without one, and names the file and line of each finding."""
 
 import gzip
+from collections.abc import Sequence
 from pathlib import Path
-from typing import NoReturn
+from typing import Any, NoReturn
 
 import orjson
 
 from weft.answers import Json
+from weft.answers.config import Finding, Plan, PlanError, RuleCalls
 from weft.formats.hcl_lines import find_line
 from weft.kernel.codes import Code
 from weft.kernel.errors import UsageError
@@ -25,7 +27,7 @@ PACKED_BYTES_MAX = 512 * 1024  # the API's limit for a body
 class InvalidFolder(UsageError):
     """Expected. A folder of config entries is invalid. `errors` lists why, with files and lines."""
 
-    def __init__(self, path: Path, errors: list[Json]) -> None:
+    def __init__(self, path: Path, errors: Sequence[Finding | PlanError]) -> None:
         super().__init__(f"{path} is invalid, and nothing was written")
         self.errors = errors
 
@@ -50,8 +52,8 @@ class Folder:
         if not self.files:
             say(f"warning: {path} has no .hcl or .json file", err=True)
 
-    def plan(self, api: ApiClient, since: int | None = None) -> Json:
-        plan = self.send(api, "POST", "plan", {"Since": since})
+    def plan(self, api: ApiClient, since: int | None = None) -> Plan:
+        plan: Plan = self.send(api, "POST", "plan", {"Since": since})
         if not plan["Errors"]:
             plan["Warnings"] += self._localized(api).warnings_besides(plan["Warnings"])
         return self._add_locations(plan, prints_json=False)
@@ -65,19 +67,19 @@ class Folder:
             self._by_cluster[api] = localize(api, self.files)
         return self._by_cluster[api]
 
-    def check(self) -> Json:
+    def check(self) -> Plan:
         from registry.changes.offline import validate_offline
 
         return self._add_locations(validate_offline([file.body for file in self.files]))
 
-    def send(self, api: ApiClient, method: str, what: str, options: Json, note: str = "") -> Json:
+    def send(self, api: ApiClient, method: str, what: str, options: Json, note: str = "") -> Any:
         entries = b",".join(self._localized(api).bodies)
         body = gzip.compress(b'{"Entries":[%s],%s' % (entries, orjson.dumps(self._options | options)[1:]), 6)
         if len(body) > PACKED_BYTES_MAX:
             raise UsageError(f"{self._path} is over {PACKED_BYTES_MAX:,} bytes when compressed; split it")
         query = {"unmatched": ""} | ({"note": note} if note else {})
         try:
-            answer: Json = api.call(method, f"/v1/mesh/{what}", query, raw=body)
+            return api.call(method, f"/v1/mesh/{what}", query, raw=body)
         except ApiError as refusal:
             if refusal.status == 404:
                 raise ApiError(404, "the servers' Weft version lacks plans; upgrade them") from None
@@ -87,23 +89,19 @@ class Folder:
             if refusal.has_code(Code.PERMISSION_DENIED) and (path := next(others, None)):
                 raise ApiError(403, f"{refusal.text}; keep only your own entries, and see {path}") from None
             raise
-        return answer
 
-    def _add_locations(self, plan: Json, *, prints_json: bool = True) -> Json:
+    def _add_locations(self, plan: Plan, *, prints_json: bool = True) -> Plan:
         if errors := plan["Errors"]:
-            placed = [
-                _located(error, None if error["Entry"] is None else self.files[error["Entry"]])
-                for error in errors
-            ]
-            self._raise_invalid(placed, prints_json=prints_json)
-        by_key = {file.key: file for file in self.files}
-        return plan | {
-            part: [_located(row, by_key.get((row.get("Kind"), row.get("Name")))) for row in plan[part]]
-            for part in ("Warnings", "Matches")
-            if part in plan
-        }
+            for error in errors:
+                _locate(error, None if error["Entry"] is None else self.files[error["Entry"]])
+            self._raise_invalid(errors, prints_json=prints_json)
+        by_key: dict[object, EntryFile] = {file.key: file for file in self.files}
+        rows: list[Finding | RuleCalls] = [*plan["Warnings"], *plan.get("Matches", ())]
+        for row in rows:
+            _locate(row, by_key.get((row.get("Kind"), row.get("Name"))))
+        return plan
 
-    def _raise_invalid(self, errors: list[Json], *, prints_json: bool = True) -> NoReturn:
+    def _raise_invalid(self, errors: Sequence[Finding | PlanError], *, prints_json: bool = True) -> NoReturn:
         if self._form != "json":
             say(*map(format_finding, errors[:PROBLEMS_MAX]), err=True)
         elif prints_json:
@@ -111,7 +109,7 @@ class Folder:
         raise InvalidFolder(self._path, errors)
 
 
-def _located(row: Json, file: EntryFile | None) -> Json:
-    return (
-        row | {"File": printable(str(file.path)), "Line": find_line(file.text, row["Field"])} if file else row
-    )
+def _locate(row: Finding | PlanError | RuleCalls, file: EntryFile | None) -> None:
+    if file:
+        row["File"] = printable(str(file.path))
+        row["Line"] = find_line(file.text, row["Field"])

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator
 
 from weft.answers import Json
+from weft.answers.config import Change
 from weft.protocol.automatic_steps import LEADER, STUCK
 
 
@@ -12,7 +13,7 @@ def is_stuck(canary: Json) -> bool:
     return status.get("Phase") == "paused" and events[-1:] == [STUCK]
 
 
-def stuck_changes(changes: Iterable[Json]) -> Iterator[Json]:
+def stuck_changes(changes: Iterable[Change]) -> Iterator[Change]:
     """Yields the stuck changes whose entries nobody has touched since. `changes` has the newest first."""
     touched = set[tuple[str, str]]()
     for change in changes:

@@ -5,7 +5,16 @@ from collections.abc import Iterable, Iterator
 
 import orjson
 
-from weft.answers import Json
+from weft.answers.config import (
+    Change,
+    ChangeWatch,
+    EntryChange,
+    FieldChange,
+    Finding,
+    Plan,
+    PlanError,
+    RuleCalls,
+)
 
 from .stored_texts import reword
 
@@ -22,7 +31,7 @@ _VERDICTS = {
 }
 
 
-def plan_lines(plan: Json) -> Iterator[str]:
+def plan_lines(plan: Plan) -> Iterator[str]:
     if not plan["Entries"]:
         yield f"No change: the registry has {format_entry_count(plan['Unchanged'])} as the files do."
         yield from section("Warnings", map(format_finding, plan["Warnings"]))
@@ -34,7 +43,7 @@ def plan_lines(plan: Json) -> Iterator[str]:
     yield from section("Calls of the last hour", traffic)
     yield from section("gRPC calls of the last month", map(format_finding, plan.get("Matches", ())))
     yield from section("Notes", plan["Notes"])
-    counts = Counter(entry["Action"] for entry in plan["Entries"])
+    counts = Counter[str](entry["Action"] for entry in plan["Entries"])
     actions = ", ".join(f"{counts[action]:,} to {action}" for action in _SIGNS)
     yield f"Plan: {actions}, {plan['Unchanged']:,} unchanged."
 
@@ -48,22 +57,22 @@ def section(title: str, lines: Iterable[str]) -> list[str]:
     return [f"{title}:", *body, ""] if body else []
 
 
-def format_finding(row: Json) -> str:
+def format_finding(row: Finding | PlanError | RuleCalls) -> str:
     place = (
         f"{row['File']}:{row['Line']}: " if "File" in row else f"{name_of(row)}: " if "Kind" in row else ""
     )
-    return f"{place}{reword(row['Text'])}" + (f" [{row['Risk']}]" if "Risk" in row else "")
+    return f"{place}{reword(row['Text'])}" + (f" [{risk}]" if (risk := row.get("Risk")) else "")
 
 
-def name_of(entry: Json) -> str:
+def name_of(entry: EntryChange | Finding | RuleCalls) -> str:
     return f"{entry['Kind']}/{entry['Name']}"
 
 
-def diff_lines(entries: Iterable[Json]) -> Iterator[str]:
+def diff_lines(entries: Iterable[EntryChange]) -> Iterator[str]:
     for entry in entries:
         remark = "" if "Fields" in entry else " (fields left out)"
         yield f"{_SIGNS[entry['Action']]} {name_of(entry)}" + remark
-        owner = [entry["Owner"] | {"Path": "(owner)"}] if "Owner" in entry else []
+        owner = [FieldChange(Path="(owner)", **entry["Owner"])] if "Owner" in entry else []
         for change in (*entry.get("Fields", ()), *owner):
             values = [
                 orjson.dumps(change[side]).decode()
@@ -75,18 +84,18 @@ def diff_lines(entries: Iterable[Json]) -> Iterator[str]:
     yield ""
 
 
-def verdict_reason(watch: Json) -> str:
+def verdict_reason(watch: ChangeWatch) -> str:
     """Only an older server's verdict is a stored sentence."""
-    return str(watch["Reason"]) if "Findings" in watch else reword(watch["Reason"])
+    return watch["Reason"] if "Findings" in watch else reword(watch["Reason"])
 
 
-def format_verdict(change: Json) -> str:
-    outcome = change["Watch"]["Outcome"]
-    reason = verdict_reason(change["Watch"])
-    return f"Change {change['Number']} {_VERDICTS.get(outcome, outcome)}{': ' if reason else ''}{reason}."
+def format_verdict(number: int, watch: ChangeWatch) -> str:
+    outcome = watch["Outcome"]
+    reason = verdict_reason(watch)
+    return f"Change {number} {_VERDICTS.get(outcome, outcome)}{': ' if reason else ''}{reason}."
 
 
-def history_row(change: Json) -> tuple[object, ...]:
+def history_row(change: Change) -> tuple[object, ...]:
     first = change["Entries"][0]
     more = change["Count"] - 1
     entries = f"{_SIGNS[first['Action']]} {name_of(first)}" + (f" and {more:,} more" if more else "")
@@ -95,17 +104,17 @@ def history_row(change: Json) -> tuple[object, ...]:
     return change["Number"], f"{change['Time'][:19]}Z", who, how, entries, change["Note"]
 
 
-def change_lines(change: Json) -> Iterator[str]:
+def change_lines(change: Change) -> Iterator[str]:
     who = ", ".join(filter(None, (change["Actor"], change["AccessorID"] and f"token {change['AccessorID']}")))
     by = f" by {who}" if who else ""
     yield f"Change {change['Number']} ({_cause(change)}) at {change['Time'][:19]}Z" + by
     if change["Note"]:
         yield f"Note: {change['Note']}"
     if change["Watch"]:
-        yield format_verdict(change)
+        yield format_verdict(change["Number"], change["Watch"])
     yield ""
     yield from list(diff_lines(change["Entries"]))[:-1]
 
 
-def _cause(change: Json) -> str:
-    return f"undo of {change['Undoes']}" if change["Undoes"] else str(change["Cause"])
+def _cause(change: Change) -> str:
+    return f"undo of {change['Undoes']}" if change["Undoes"] else change["Cause"]

@@ -4,6 +4,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
+from weft.answers import config as answers
 from weft.kernel.durations import InvalidDuration, format_duration, parse_duration_s
 from weft.protocol.change_limits import PROBLEMS_MAX, WATCH_S_MAX, WATCH_S_MIN
 from weft.protocol.change_risks import Risk, strict_apply_error
@@ -42,18 +43,17 @@ async def plan(call: Call) -> Reply:
         errors = [problem.document for problem in result[:PROBLEMS_MAX]]
         if line := proposal.line_number(result[0]):
             errors[0]["Line"] = line
-        return call.json({"Errors": errors})
+        return call.json(answers.Plan(Errors=errors))
     expected = await forecast(call, result, proposal)
     expected["Notes"] += (f"{warning}." for warning in unpruned_warnings(result)[:PROBLEMS_MAX])
-    return call.json(
-        {
-            "Errors": [],
-            "Since": result.since,
-            "Entries": await compute_in_slices(render_diffs(result.revisions)),
-            "Unchanged": len(result.writes) - len(result.revisions),
-            **expected,
-        }
-    )
+    shown: answers.Plan = {
+        "Errors": [],
+        "Since": result.since,
+        "Entries": await compute_in_slices(render_diffs(result.revisions)),
+        "Unchanged": len(result.writes) - len(result.revisions),
+        **expected,
+    }
+    return call.json(shown)
 
 
 async def apply(call: Call) -> Reply:
@@ -79,7 +79,7 @@ async def apply(call: Call) -> Reply:
                 f"wait for it, undo it, or add --accept {Risk.FAILED_WATCH}"
             )
         if number:
-            return call.json({"Number": 0, "Unsettled": number})
+            return call.json(answers.Applied(Number=0, Unsettled=number))
     body = result.command()
     if proposal.is_folder and all_servers_support(result.before, FeatureLevel.FOLDERS):
         body.folder_of = proposal.owner
@@ -87,12 +87,12 @@ async def apply(call: Call) -> Reply:
         result.revisions
         or (body.HasField("folder_of") and await compute_in_slices(adopts_entries(result, proposal.owner)))
     ):
-        return call.json({"Number": 0}, warning_header(unpruned_warnings(result)))
+        return call.json(answers.Applied(Number=0), warning_header(unpruned_warnings(result)))
     if watch:
         body.watch.CopyFrom(watch_to_pb(watch))
     level = max(result.level, FeatureLevel.FOLDERS if proposal.strict else 0)
     done = await call.parts.writer.propose(partial(apply_entries, body=body, level=level))
-    shown = {"Number": int(done.value or 0)}
+    shown = answers.Applied(Number=int(done.value or 0))
     return call.json(shown, await warnings.plan_warnings(call, result, unpruned_warnings(result)))
 
 

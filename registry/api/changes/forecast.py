@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator
 from functools import partial
 
-from weft.answers import Json
+from weft.answers import config
 from weft.answers import intentions as answers
 from weft.kernel.timestamps import rfc3339_ms
 from weft.protocol.change_limits import PROBLEMS_MAX
@@ -84,7 +84,7 @@ async def measure_impact(call: Call, plan: Plan) -> tuple[RecentTraffic, Impact]
     return recent, impact
 
 
-async def forecast(call: Call, plan: Plan, proposal: Proposal) -> Json:
+async def forecast(call: Call, plan: Plan, proposal: Proposal) -> config.Forecast:
     if not plan.revisions:
         return {"Warnings": [], "Traffic": [], "Notes": []}
     recent, reach = await measure_impact(call, plan)
@@ -115,7 +115,7 @@ async def forecast(call: Call, plan: Plan, proposal: Proposal) -> Json:
         notes.append(f"The plan checks only {PROXIES_MAX} services with Envoy or proxyless gRPC.")
     uncut = {service for service, _ in others}
     traffic = [_describe_effect(effect, cuts=effect.destination not in uncut) for effect in effects]
-    shown: Json = {
+    shown: config.Forecast = {
         "Warnings": warnings[:PROBLEMS_MAX],
         "Traffic": traffic,
         "Matches": matches,
@@ -141,7 +141,9 @@ def _visible_effects(may: Authorizer, effects: Iterable[Effect]) -> Steps[list[E
     return list(rows.values())
 
 
-def _collect_warnings(call: Call, plan: Plan, reach: Impact, recent: RecentTraffic) -> Steps[list[Json]]:
+def _collect_warnings(
+    call: Call, plan: Plan, reach: Impact, recent: RecentTraffic
+) -> Steps[list[config.Finding]]:
     keep = call.read_filter.filter
     allow = call.parts.default_allow
     ends = yield from warnings.new_dead_ends(plan, reach.scope, allow)
@@ -192,7 +194,7 @@ def _collect_warnings(call: Call, plan: Plan, reach: Impact, recent: RecentTraff
             yield
     may_read = partial(can_read.mesh_service, call.caller.may)
     found += yield from warnings.live_warnings(plan, recent.minute, may_read)
-    return [*({"Text": message} for message in texts), *(warning.document for warning in found)]
+    return [*(config.Finding(Text=message) for message in texts), *(warning.document for warning in found)]
 
 
 def _cut_plaintext_callers(call: Call, plan: Plan, flows: Iterable[Flow]) -> Steps[list[Finding]]:

@@ -6,7 +6,7 @@ A reader sees only the entries that it may read, and only the changes that have 
 from collections.abc import Callable
 from functools import partial
 
-from weft.answers import Json
+from weft.answers import config as answers
 
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
@@ -44,9 +44,9 @@ async def list_all(call: Call) -> Reply:
 
 def recent_changes(
     call: Call, limit: int, wanted: Callable[[Revision], bool], since_ms: int = 0
-) -> Steps[list[Json]]:
+) -> Steps[list[answers.Change]]:
     state = call.parts.log.view()
-    rows = list[Json]()
+    rows = list[answers.Change]()
     for change in reversed(list(state[CHANGES].values())):
         if len(rows) >= limit or change.time_ms < since_ms:
             break
@@ -99,7 +99,7 @@ async def undo(call: Call) -> Reply:
         done = await call.parts.writer.propose(partial(apply_entries, body=body, level=plan.level))
         number = int(done.value or 0)
     kept = [views.render_entry(revision) for revision in revisions if is_irreversible(state, revision)]
-    return call.json({"Number": number, "Kept": kept}, await warnings.plan_warnings(call, plan))
+    return call.json(answers.Undone(Number=number, Kept=kept), await warnings.plan_warnings(call, plan))
 
 
 def _may_undo(rights: Authorizer, state: State, change: Change) -> Steps[bool]:

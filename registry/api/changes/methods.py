@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from functools import partial
 
-from weft.answers import Json
+from weft.answers import config as answers
 from weft.kernel.timestamps import rfc3339_ms
 from weft.protocol.change_risks import Risk
 
@@ -33,24 +33,23 @@ def visible_evidence(call: Call, before: State, after: State) -> Evidence:
     return Evidence(before, after, partial(can_read.mesh_service, call.caller.may))
 
 
-def rule_warnings(call: Call, states: tuple[State, State], entries: Iterable[Entry]) -> Steps[list[Json]]:
+def rule_warnings(
+    call: Call, states: tuple[State, State], entries: Iterable[Entry]
+) -> Steps[list[answers.Finding]]:
     """Returns warnings about rules in `entries` that have no effect on the recorded gRPC calls.
 
     A new deny rule that matches no method also gets a `Risk`, but only with `?unmatched`, because older
     clients have no way to accept that risk.
     """
     evidence = visible_evidence(call, *states)
-    rows = list[Json]()
-    risk = {"Risk": Risk.UNMATCHED} if call.query.flag("unmatched") else {}
+    rows = list[answers.Finding]()
+    has_risk = call.query.flag("unmatched")
     for entry in entries:
         key = entry.kind, entry.name
         for warning in (yield from method_warnings(evidence, stored_entry(evidence.before, key), entry)):
-            rows.append(
-                {
-                    **PlanWarning(key, warning.place, warning.text).document,
-                    **(risk if warning.fails_open else {}),
-                }
-            )
+            rows.append(PlanWarning(key, warning.place, warning.text).document)
+            if has_risk and warning.fails_open:
+                rows[-1]["Risk"] = Risk.UNMATCHED
         yield
     return rows
 
@@ -67,10 +66,10 @@ def denial_warnings(call: Call, states: tuple[State, State], services: set[str])
     return list(dict.fromkeys(texts))
 
 
-def render_matches(call: Call, plan: Plan) -> Steps[tuple[list[Json], list[str]]]:
+def render_matches(call: Call, plan: Plan) -> Steps[tuple[list[answers.RuleCalls], list[str]]]:
     """Returns the plan's `Matches`, the recorded gRPC calls that each new rule matches, and notes on gaps."""
     evidence = visible_evidence(call, plan.before, plan.after)
-    rows = list[Json]()
+    rows = list[answers.RuleCalls]()
     total = 0
     unchecked = set[str]()
     for entry in plan.edited_entries:
@@ -96,7 +95,7 @@ def render_matches(call: Call, plan: Plan) -> Steps[tuple[list[Json], list[str]]
     return rows, notes
 
 
-def _render_match(may: Authorizer, key: EntryKey, matches: RuleMatches) -> Json:
+def _render_match(may: Authorizer, key: EntryKey, matches: RuleMatches) -> answers.RuleCalls:
     callers = defaultdict[str, set[str]](set)
     for seen_call in matches.calls:
         if source := caller_name(may, seen_call.source, seen_call.destination):
@@ -105,7 +104,10 @@ def _render_match(may: Authorizer, key: EntryKey, matches: RuleMatches) -> Json:
     verb = "may match" if matches.rule.is_conditional and callers else "matches"
     calls = sorted((method, source) for method, sources in callers.items() for source in sources)
     return {
-        **PlanWarning(key, matches.rule.place, f"{verb} {named or 'none'}").document,
+        "Kind": key[0],
+        "Name": key[1],
+        "Field": matches.rule.place,
+        "Text": PlanWarning(key, matches.rule.place, f"{verb} {named or 'none'}").document["Text"],
         "Calls": [{"Source": source, "Method": method} for method, source in calls[:CALLS_SHOWN]],
     }
 

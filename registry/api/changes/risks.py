@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from weft.answers import Json
+from weft.answers import config as answers
 from weft.kernel.timestamps import rfc3339_ms
 from weft.protocol.change_risks import Risk
 
@@ -29,12 +29,12 @@ async def unmeasured_services(call: Call, scope: Scope) -> list[str]:
 
 async def find_risks(
     call: Call, plan: Plan, proposal: Proposal, access: Iterable[Finding], blind: list[str]
-) -> list[Json]:
+) -> list[answers.Finding]:
     """Returns the plan's risks, such as overwriting another owner's entry or a change since the last apply.
 
     The list ends with the warnings about rules on gRPC methods, of which only some have a `Risk`.
     """
-    risks: list[Json] = []
+    risks: list[answers.Finding] = []
     if plan.revisions and not proposal.entries:
         text = f"the folder is empty, so this deletes all entries of {proposal.owner}"
         risks.append({"Text": text, "Risk": Risk.EMPTY})

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from weft.answers import Json
+from weft.answers.config import Change
 from weft.kernel.timestamps import rfc3339_ms
 
 from ...catalog.state import State
@@ -45,7 +46,7 @@ def timeline_marks(call: Call, service: str) -> Steps[list[Json]]:
     ]
 
 
-def _change_mark(change: Json) -> Json:
+def _change_mark(change: Change) -> Json:
     first = change["Entries"][0]
     more = f" and {change['Count'] - 1:,} more" if change["Count"] > 1 else ""
     text = f"Change {change['Number']}: {first['Kind']}/{first['Name']}{more}"

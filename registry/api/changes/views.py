@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 
-from weft.answers import Json
+from weft.answers import config as answers
 from weft.kernel.durations import format_duration
 from weft.kernel.outcomes import OUTSIDE
 from weft.kernel.timestamps import rfc3339_ms
@@ -25,7 +25,7 @@ BLIND_NAMED = 20
 HIDDEN_CALLERS = "(hidden callers)"
 
 
-def render_diffs(revisions: Iterable[Revision]) -> Steps[list[Json]]:
+def render_diffs(revisions: Iterable[Revision]) -> Steps[list[answers.EntryChange]]:
     rows = []
     room = FIELDS_MAX
     for revision in revisions:
@@ -41,12 +41,17 @@ def render_diffs(revisions: Iterable[Revision]) -> Steps[list[Json]]:
     return rows
 
 
-def render_entry(revision: Revision) -> Json:
-    action = "update" if revision.before and revision.after else "create" if revision.after else "delete"
-    return {"Kind": revision.kind, "Name": revision.name, "Action": action}
+def render_entry(revision: Revision) -> answers.EntryChange:
+    return {
+        "Kind": revision.kind,
+        "Name": revision.name,
+        "Action": "delete" if not revision.after else "update" if revision.before else "create",
+    }
 
 
-def render_summary(state: State, may: Authorizer, change: Change, readable: Sequence[Revision]) -> Json:
+def render_summary(
+    state: State, may: Authorizer, change: Change, readable: Sequence[Revision]
+) -> answers.Change:
     watch = state[CHANGE_WATCHES].get((change.number,))
     return {
         "Number": change.number,
@@ -58,31 +63,31 @@ def render_summary(state: State, may: Authorizer, change: Change, readable: Sequ
         "Undoes": change.undoes,
         "Count": len(readable),
         "Entries": list(map(render_entry, readable[:ENTRIES_NAMED])),
-        "Watch": watch and _render_watch(may, watch),
+        "Watch": _render_watch(may, watch) if watch else None,
     }
 
 
-def _render_watch(may: Authorizer, watch: ChangeWatch) -> Json:
+def _render_watch(may: Authorizer, watch: ChangeWatch) -> answers.ChangeWatch:
     outcome, reason, source, destination = watch.verdict
     findings = watch.findings
     if findings:
         reason = describe_all(findings, is_undone=outcome == Outcome.UNDONE)
-    edge = {}
+    rows = list(map(_render_finding, findings))
     if source and (caller := caller_name(may, source, destination)):
         reason = f"{caller} → {destination}: {reason}"
-        edge = {"Source": caller, "Destination": destination}
+        rows = [row | {"Source": caller, "Destination": destination} for row in rows]
     elif source:
         reason = "calls that the token may not read have failed"
-        findings = ()
-    return {
+        rows = []
+    shown: answers.ChangeWatch = {
         "Duration": format_duration(watch.duration_ms / 1000),
         "Outcome": outcome,
         "Reason": "; ".join(filter(None, (unmeasured_warning(may, watch.blind), reason))),
-        **({"Findings": [_render_finding(finding) | edge for finding in findings]} if findings else {}),
     }
+    return shown | {"Findings": rows} if rows else shown
 
 
-def _render_finding(finding: Finding) -> Json:
+def _render_finding(finding: Finding) -> answers.WatchFinding:
     return {
         "Kind": finding.kind,
         "Doubt": finding.doubt,

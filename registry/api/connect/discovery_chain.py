@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from functools import partial
 
+from weft.answers import config as answers
+
 from ...catalog.tables.config_entries import get_config, watch_config_entry
 from ...config_entries.service_defaults import PROTOCOLS
 from ...discovery_chain.compile import compile_chain
@@ -40,7 +42,7 @@ def get(reading: ReadRequest) -> ReadResult:
     trust_domain = state.cluster.trust_domain if state.cluster else ""
     timeout_ms = round(overrides.connect_timeout_s * 1000)
     shown = chain_to_json(chain, trust_domain, connect_timeout_ms=timeout_ms)
-    return read_result(state.read(None, WATCH_GROUPS, *keys), {"Chain": shown})
+    return read_result(state.read(None, WATCH_GROUPS, *keys), answers.DiscoveryChain(Chain=shown))
 
 
 def _parse_overrides(fields: Fields) -> Overrides:

@@ -5,7 +5,8 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from weft.answers import Json
+from weft.answers import Json, omit_empty
+from weft.answers import config as answers
 from weft.kernel.timestamps import rfc3339_ms
 from weft.protocol.peers import qualified, split_qualified
 
@@ -107,29 +108,30 @@ def extra_fields(state: State, entry: Entry, now: float) -> Json:
     return {"Status": {"Conditions": rows}} if rows else {}
 
 
-def _render_acme_order(row: AcmeOrder) -> Json:
+def _render_acme_order(row: AcmeOrder) -> answers.AcmeStatus:
     due_ms = row.tried_ms if row.is_leaked else row.renew_ms
     retry_ms = row.aside_ms + row.aside_pause_ms
     next_ms = min(due_ms or retry_ms, retry_ms) if row.aside else due_ms
-    times = {
-        "NotAfter": row.not_after_ms,
-        "NextOrder": row.tried_ms + row.pause_ms if row.attempts else next_ms,
-        "SuggestedWindowStart": row.window_start_ms,
-        "SuggestedWindowEnd": row.window_end_ms,
-    }
-    has_failed = row.error and not row.is_running
-    optional = {
+    shown: answers.AcmeStatus = {
+        "NotAfter": _format_time(row.not_after_ms),
+        "NextOrder": _format_time(row.tried_ms + row.pause_ms if row.attempts else next_ms),
+        "SuggestedWindowStart": _format_time(row.window_start_ms),
+        "SuggestedWindowEnd": _format_time(row.window_end_ms),
         "FailingHosts": list(row.aside),
-        "ForcedRenewal": row.is_leaked and ("failed" if has_failed else "pending"),
+        "ForcedRenewal": "failed" if row.error and not row.is_running else "pending",
         "IssuedIndex": row.issued_index,
-    }
-    return {
-        **{name: rfc3339_ms(ms) for name, ms in times.items() if ms},
-        **{name: value for name, value in optional.items() if value},
         "Ordering": row.is_running,
         "Attempts": row.attempts or row.aside_attempts,
         "Error": row.problem,
     }
+    if not row.is_leaked:
+        del shown["ForcedRenewal"]
+    times = "NotAfter", "NextOrder", "SuggestedWindowStart", "SuggestedWindowEnd"
+    return omit_empty(shown, *times, "FailingHosts", "IssuedIndex")
+
+
+def _format_time(unix_ms: int) -> str:
+    return rfc3339_ms(unix_ms) if unix_ms else ""
 
 
 def add_status_watches(state: State, kind: str, read: Read[T], entries: Iterable[Entry]) -> Read[T]:

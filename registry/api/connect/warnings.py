@@ -4,6 +4,7 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from functools import partial
 
+from weft.answers import config as answers
 from weft.protocol.features import BUFFERING, CLAIMS, PLAINTEXT, REQUEST_LIMIT
 from weft.protocol.warning_header import warning_header
 
@@ -189,7 +190,7 @@ async def list_ignored(call: Call) -> Reply:
     return call.json([*await compute_in_slices(_find_login_warnings(state, failures)), *readable])
 
 
-def _find_login_warnings(state: State, failures: dict[str, str]) -> Steps[list[dict[str, str]]]:
+def _find_login_warnings(state: State, failures: dict[str, str]) -> Steps[list[answers.Finding]]:
     rows = [
         warnings.PlanWarning(("auth-method", name), "", failure).document
         for name, failure in failures.items()
@@ -201,8 +202,8 @@ def _find_login_warnings(state: State, failures: dict[str, str]) -> Steps[list[d
     return rows
 
 
-def _find_ignored(call: Call, state: State, entries: Collection[Entry]) -> Steps[list[dict[str, str]]]:
-    rows: list[dict[str, str]] = []
+def _find_ignored(call: Call, state: State, entries: Collection[Entry]) -> Steps[list[answers.Finding]]:
+    rows: list[answers.Finding] = []
     for entry in entries:
         remarks = list(ignored_settings(state, entry, partial(can_read.mesh_service, call.caller.may)))
         if isinstance(entry, ServiceIntentions):

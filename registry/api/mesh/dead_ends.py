@@ -1,6 +1,7 @@
 """`/v1/mesh/dead-ends`: route targets that no call can reach."""
 
-from weft.answers import Json
+from weft.answers import config as answers
+from weft.answers import omit_empty
 from weft.protocol.dead_ends import NO_INTENTION
 
 from ...acl.access import Access
@@ -28,23 +29,22 @@ async def list_all(call: Call) -> Reply:
     return call.json(await compute_in_slices(_find_dead_ends(call, kind, name)))
 
 
-def _find_dead_ends(call: Call, kind: str, name: str) -> Steps[list[Json]]:
+def _find_dead_ends(call: Call, kind: str, name: str) -> Steps[list[answers.DeadEnd]]:
     routes = RouteCheck(call.parts.log.view(), call.parts.default_allow)
     keep = call.read_filter.filter
-    rows: list[Json] = []
+    rows: list[answers.DeadEnd] = []
     for service in keep(routes.services(kind, name), can_read.mesh_service):
-        rows += (
-            {
+        for dead_end in keep(routes.find_dead_ends(service), is_readable):
+            row: answers.DeadEnd = {
                 "Service": dead_end.service,
                 "Target": dead_end.target,
                 "Subset": dead_end.subset,
                 "Problem": dead_end.problem,
                 "Callers": keep(dead_end.callers, can_read.mesh_service),
                 "FailsCalls": dead_end.fails_calls,
-                **({"Port": dead_end.port} if dead_end.port else {}),
+                "Port": dead_end.port,
             }
-            for dead_end in keep(routes.find_dead_ends(service), is_readable)
-        )
+            rows.append(omit_empty(row, "Port"))
         yield
     return rows
 

@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from weft.answers import Json
+from weft.answers import config as answers
 from weft.identity.site_certificates import covers_host, parse_leaf
 from weft.kernel.timestamps import rfc3339
 
@@ -32,7 +32,7 @@ async def list_all(call: Call) -> Reply:
     return call.json(rows)
 
 
-def _render_certificate(gateway: Gateway, served: ServedCertificate, now: float) -> Json:
+def _render_certificate(gateway: Gateway, served: ServedCertificate, now: float) -> answers.SiteCertificate:
     return {
         "Gateway": gateway.name,
         "GatewayKind": gateway.kind,
@@ -79,9 +79,9 @@ async def renew(call: Call) -> Reply:
     await call.parts.writer.propose(partial(renew_leaked, names=names, chains=chains))
     spares = call.parts.log.view()[SPARES].values()
     users[acme_label(entry.name)].update(spare.gateway for spare in spares if spare.leaked_for == entry.name)
-    rows = [
+    rows: list[answers.RenewedEntry] = [
         {"Name": name, "Gateways": sorted(users[acme_label(name)])}
         for name in names
         if acme_label(name) in users
     ]
-    return call.json({"Renewing": rows})
+    return call.json(answers.Renewal(Renewing=rows))

@@ -13,8 +13,10 @@ def test_stored_acl_rule_error_is_displayed_with_current_wording() -> None:
 
 
 def test_stored_rollback_reason_is_reworded_with_numbers_preserved() -> None:
-    change = {"Number": 7, "Watch": {"Outcome": "undone", "Reason": f"{DOUBT}9 of 10 calls failed"}}
-    assert format_verdict(change).endswith("only callers or only instances report it: 9 of 10 calls failed.")
+    watch = {"Outcome": "undone", "Reason": f"{DOUBT}9 of 10 calls failed"}
+    assert format_verdict(7, watch).endswith(
+        "only callers or only instances report it: 9 of 10 calls failed."
+    )
 
 
 def test_reword_leaves_similar_but_unrelated_text_unchanged() -> None:
