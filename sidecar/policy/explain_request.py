@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
+from weft.answers.traffic import ProxyMetadata, Standing
 from weft.identity.spiffe import SpiffeId
 from weft.kernel.errors import UsageError
 from weft.pb.mesh.v1 import mesh_pb2
@@ -76,7 +77,7 @@ class Request:
 class ProxyView:
     """The response of `/v1/mesh/proxy/:service`, with its resources compiled as a sidecar compiles them."""
 
-    def __init__(self, body: Json, resources: Iterable[mesh_pb2.Resource]) -> None:
+    def __init__(self, body: ProxyMetadata, resources: Iterable[mesh_pb2.Resource]) -> None:
         self.body = body
         self.snapshot = compile_snapshot({resource.name: resource for resource in resources}, body["Index"])
 
@@ -321,7 +322,7 @@ def _needs_peering(view: ProxyView) -> bool:
     return linked or bool(view.body.get("Crossings"))
 
 
-def _add_excluded_instances(document: Json, standings: dict[str, list[dict[str, str]]]) -> None:
+def _add_excluded_instances(document: Json, standings: dict[str, list[Standing]]) -> None:
     """Adds facts that only the registry has: instances outside the subset, and failing checks."""
     for name, target in document["Targets"].items():
         by_key = {instance["Instance"]: instance for instance in target["Instances"]}

@@ -7,6 +7,7 @@ from urllib.parse import quote
 
 from weft.answers import Json
 from weft.answers.config import AcmeEntry, Renewal, SiteCertificate
+from weft.answers.traffic import Proxies
 from weft.kernel.errors import Unavailable
 
 from .api import ApiClient
@@ -65,8 +66,8 @@ def _stale_replicas(api: ApiClient, entry: AcmeEntry, gateways: list[str]) -> It
         if hidden := api.acl_filter_hint(is_empty=not rows):
             yield f"failed to check the replicas of {gateway}: {hidden}"
             continue
-        connected = api.get("/v1/mesh/proxies", service=gateway)["Proxies"]
-        indexes |= {proxy["Instance"]: proxy["Index"] for proxy in connected}
+        connected: Proxies = api.get("/v1/mesh/proxies", service=gateway)
+        indexes |= {proxy["Instance"]: proxy["Index"] for proxy in connected["Proxies"]}
         for replica in (key for key, has in indexes.items() if has < entry["Status"]["IssuedIndex"]):
             yield f"{replica} has not received it, and may still present the old key"
 

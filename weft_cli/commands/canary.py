@@ -3,12 +3,13 @@
 import json
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import click
 
 from weft.answers import Json
+from weft.answers.traffic import CanaryEntry, CanaryEvent, Graph, ListedCanary
 from weft.kernel.durations import format_duration, parse_duration_s
 from weft.kernel.errors import Unavailable, WeftError
 
@@ -203,7 +204,7 @@ def start(
         text = f"Updated the {new['Status']['Phase']} canary of {service}. {_describe_changes(old, new)}"
     if not (watch and form == "json"):
         show_result(form, entry, text)
-    if sticky != (old or {}).get("Sticky", []):
+    if sticky != (old.get("Sticky", []) if old else []):
         _warn_of_unused_sticky(api, service, sticky)
     _warn_if_permissive(api, service)
     note_blind_conditions(api, service, conditions, "the canary goes on without it")
@@ -213,20 +214,22 @@ def start(
         _watch(api, service, form)
 
 
-def _active_canary(api: ApiClient, service: str) -> Json | None:
+def _active_canary(api: ApiClient, service: str) -> CanaryEntry | None:
     """Returns the service's running or paused canary. Only a message depends on it, so no error is raised."""
     try:
-        row: Json = api.fresh_copy(LOOKUP_TIMEOUT_S).get(f"/v1/config/{KIND}/{service}")
+        row: CanaryEntry = api.fresh_copy(LOOKUP_TIMEOUT_S).get(f"/v1/config/{KIND}/{service}")
     except WeftError:
         return None
     return row if row["Status"]["Phase"] in ACTIVE else None
 
 
-def _describe_changes(old: Json, new: Json) -> str:
-    def format_value(row: Json, key: str) -> str:
+def _describe_changes(old: Mapping[str, object], new: Mapping[str, object]) -> str:
+    def format_value(row: Mapping[str, object], key: str) -> str:
         return json.dumps(row[key]) if key in row else "the default"
 
-    keys = (key for key in old | new if key not in ("Status", "ModifyIndex") and old.get(key) != new.get(key))
+    keys = (
+        key for key in {**old, **new} if key not in ("Status", "ModifyIndex") and old.get(key) != new.get(key)
+    )
     changes = " ".join(
         f"{key} changed from {format_value(old, key)} to {format_value(new, key)}." for key in keys
     )
@@ -266,7 +269,7 @@ def _warn_if_permissive(api: ApiClient, service: str) -> None:
 def _request_rate(api: ApiClient, service: str) -> float | None:
     api = api.fresh_copy(LOOKUP_TIMEOUT_S)
     try:
-        graph = api.get("/v1/mesh/graph", service=service, window="10s")
+        graph: Graph = api.get("/v1/mesh/graph", service=service, window="10s")
     except WeftError:
         return None
     if api.acl_filter_hint(is_empty=not graph["Edges"]):  # the rate leaves out callers that ACLs hide
@@ -345,38 +348,37 @@ def list_all(context: click.Context, api: ApiClient, form: str) -> None:
     context.invoke(status, api=api, form=form)
 
 
-def _fetch_canaries(api: ApiClient, service: str) -> list[Json]:
+def _fetch_canaries(api: ApiClient, service: str) -> list[ListedCanary]:
     query = {"service": service} if service else {}
-    rows: list[Json] = api.call("GET", "/v1/mesh/canaries", query)
+    rows: list[ListedCanary] = api.call("GET", "/v1/mesh/canaries", query)
     if service and not rows:
         visible = " is visible" if warn_if_acl_filtered(is_empty=True) else ""
         raise click.ClickException(f"no canary of {service}{visible}; see: weft canary status")
     return rows
 
 
-def _status_row(row: Json) -> tuple[str, ...]:
+def _status_row(row: ListedCanary) -> tuple[str, ...]:
     state = row.get("Status", {})
-    live = row.get("Live", {})
-    reason = (_history(row) or [{}])[-1].get("Reason")
+    live = row.get("Live")
+    reason = next((event.get("Reason") for event in _history(row)[-1:]), None)
     return (
         row["Name"],
         row["ServiceSubset"],
         state.get("Phase", ""),
         "-" if state.get("Phase") == "ended" else f"{row['Weight']:g} %",  # a user has set the weights
         f"{state.get('Step', 0)}/{len(row['Steps'])}",
-        str(live.get("Requests", "-")),
-        f"{live['ErrorRate'] * 100:.2f} %" if live.get("Requests") else "-",
-        f"{live['P99Ms']:.1f} ms" if live.get("Requests") else "-",
-        reword(live.get("Next") or (f"nothing; finished ({reason})" if reason else "")),
+        str(live["Requests"]) if live else "-",
+        f"{live['ErrorRate'] * 100:.2f} %" if live and live["Requests"] else "-",
+        f"{live['P99Ms']:.1f} ms" if live and live["Requests"] else "-",
+        reword((live and live["Next"]) or (f"nothing; finished ({reason})" if reason else "")),
     )
 
 
-def _history(row: Json) -> list[Json]:
-    events: list[Json] = row.get("Status", {}).get("History", [])
-    return events
+def _history(row: CanaryEntry) -> list[CanaryEvent]:
+    return row.get("Status", {}).get("History", [])
 
 
-def _event_row(event: Json) -> tuple[str, ...]:
+def _event_row(event: CanaryEvent) -> tuple[str, ...]:
     return event["Time"], event["Event"], f"{event.get('Weight', 0):g} %", reword(event.get("Reason", ""))
 
 
@@ -397,7 +399,7 @@ def _watch(api: ApiClient, service: str, form: str) -> None:
         raise click.ClickException(f"canary of {service} {phase}: {_history(row)[-1].get('Reason', '')}")
 
 
-def _poll(api: ApiClient, service: str) -> Iterator[Json]:
+def _poll(api: ApiClient, service: str) -> Iterator[ListedCanary]:
     """Yields the canary each second until it ends. Tolerates an election or a restart of the registry."""
     row = _fetch_canaries(api, service)[0]
     answered_at = time.monotonic()
@@ -415,10 +417,9 @@ def _poll(api: ApiClient, service: str) -> Iterator[Json]:
             yield row
 
 
-def _log_progress(rows: Iterator[Json], *, err: bool) -> Json:
+def _log_progress(rows: Iterator[ListedCanary], *, err: bool) -> ListedCanary:
     """Prints events and periodic progress as plain lines, for a CI log. Returns the canary's last state."""
-    row: Json = {}
-    printed: list[Json] = []
+    printed: list[CanaryEvent] = []
     printed_at = time.monotonic()
     for row in rows:
         lines = ["  ".join(_event_row(event)) for event in _history(row) if event not in printed]
@@ -446,7 +447,7 @@ def rollback(api: ApiClient, form: str, service: str, reason: str, only: str, fo
 
     The command succeeds if the canary is rolled back or aborted already.
     """
-    rows = api.call("GET", "/v1/mesh/canaries", {"service": service})
+    rows: list[ListedCanary] = api.call("GET", "/v1/mesh/canaries", {"service": service})
     if only:
         if not rows and (hidden := api.acl_filter_hint(is_empty=True)):
             raise click.ClickException(f"no canary of {service} is visible: {hidden}")
@@ -454,7 +455,9 @@ def rollback(api: ApiClient, form: str, service: str, reason: str, only: str, fo
             show_result(form, {}, f"Nothing to roll back: {service} has no canary of {only}")
             return
     body = {"Reason": reason, "Force": force}
-    entry = _call_api(service, lambda: api.call("PUT", f"/v1/mesh/canary/rollback/{service}", {}, body))
+    entry: CanaryEntry = _call_api(
+        service, lambda: api.call("PUT", f"/v1/mesh/canary/rollback/{service}", {}, body)
+    )
     done = f"Rolled back the canary of {service}"
     if rows and (phase := rows[0].get("Status", {}).get("Phase")) in ("rolled-back", "aborted"):
         done = f"The canary of {service} was already {phase.replace('-', ' ')}"
@@ -470,7 +473,9 @@ def _add_subcommand(verb: str, done: str, help_text: str) -> None:
     @takes_format
     def run(api: ApiClient, form: str, service: str, reason: str) -> None:
         body = {"Reason": reason} if reason else None
-        entry = _call_api(service, lambda: api.call("PUT", f"/v1/mesh/canary/{verb}/{service}", {}, body))
+        entry: CanaryEntry = _call_api(
+            service, lambda: api.call("PUT", f"/v1/mesh/canary/{verb}/{service}", {}, body)
+        )
         weight = entry["Status"]["History"][-1].get("Weight", 0)
         share = f"{entry['ServiceSubset']} gets {weight:g} % of the calls"
         show_result(form, entry, f"{done.capitalize()} the canary of {service}. {share}.")

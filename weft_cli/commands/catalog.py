@@ -4,6 +4,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from weft.answers.traffic import InstanceTraffic, ServiceTraffic
 from weft.kernel.addresses import join_host_port
 from weft.kernel.clock import utc_now
 from weft.kernel.durations import format_duration
@@ -13,7 +14,7 @@ from weft.protocol.peers import split_qualified
 from ..client import name_completion
 from ..client.api import ApiClient, ApiError, api_options
 from ..views.failing_checks import failure_lines, last_passed, with_latest_output
-from ..views.figures import Figures, failure_rate, format_percent
+from ..views.figures import failure_rate, format_percent
 from ..views.output import say, show, takes_format
 
 if TYPE_CHECKING:
@@ -117,7 +118,7 @@ def _call_problems(api: ApiClient, service: str) -> dict[tuple[str, ...], str]:
     Returns {} if the request fails, so that instances can be listed without a leader.
     """
     try:
-        measured = api.fresh_copy(STATS_TIMEOUT_S).get(f"/v1/mesh/service/{service}")["Instances"]
+        measured: ServiceTraffic = api.fresh_copy(STATS_TIMEOUT_S).get(f"/v1/mesh/service/{service}")
     except WeftError as error:
         # 403 (the token lacks the right) and 404 (an older server) need no warning.
         if not (isinstance(error, ApiError) and error.status in (403, 404)):
@@ -125,12 +126,12 @@ def _call_problems(api: ApiClient, service: str) -> dict[tuple[str, ...], str]:
         return {}
     return {
         (instance["ID"], instance["Node"]): text
-        for instance in measured
+        for instance in measured["Instances"]
         if (text := _describe_problem(instance))
     }
 
 
-def _describe_problem(instance: Figures) -> str:
+def _describe_problem(instance: InstanceTraffic) -> str:
     words = []
     if instance["State"] in ("failing", "degraded"):
         part = failure_rate(instance)

@@ -9,6 +9,7 @@ from typing import Any
 import click
 import orjson
 
+from weft.answers.traffic import Experiment, Graph, Stopped
 from weft.kernel.errors import WeftError
 from weft.kernel.grpc_status import STATUSES
 from weft.protocol.stop_conditions import QUIET_SPAN_S, REQUESTS_MIN
@@ -116,7 +117,7 @@ def start(
         "StopIf": list(conditions),
         "Fault": _build_fault(**params),
     }
-    experiment: dict[str, Any] = api.write("PUT", EXPERIMENT, body=body)
+    experiment: Experiment = api.write("PUT", EXPERIMENT, body=body)
     warn_unknown_services(api, service, *params["sources"], *services_in_conditions(conditions))
     note_blind_conditions(api, service, conditions, f"the experiment ends if that lasts {QUIET_SPAN_S} s")
     text = f"Started the experiment {experiment['Name']} on {service}. It ends at {experiment['EndsAt']}."
@@ -134,7 +135,7 @@ def note_blind_conditions(api: ApiClient, service: str, conditions: tuple[str, .
         return
     client = api.fresh_copy(LOOKUP_TIMEOUT_S)
     try:
-        graph = client.get("/v1/mesh/graph", window=f"{QUIET_SPAN_S}s", edges="false")
+        graph: Graph = client.get("/v1/mesh/graph", window=f"{QUIET_SPAN_S}s", edges="false")
     except WeftError:
         return
     calls = {row["Name"]: row["Requests"] - row.get("Refused", 0) for row in graph["Services"]}
@@ -235,7 +236,7 @@ def _parse_grpc_match(text: str) -> dict[str, str]:
 @takes_format
 def list_all(api: ApiClient, form: str, ended: bool) -> None:
     """List running experiments."""
-    experiments: list[dict[str, Any]] = api.get(EXPERIMENTS)
+    experiments: list[Experiment] = api.get(EXPERIMENTS)
     shown = [experiment for experiment in experiments if ended or experiment["Status"] == "running"]
     rows = [
         (
@@ -270,7 +271,8 @@ def status(context: click.Context, api: ApiClient, form: str, name: str | None) 
     if name is None:
         context.invoke(list_all, api=api, form=form, ended=True)
         return
-    experiment = next((row for row in api.get(EXPERIMENTS) if row["Name"] == name), None)
+    experiments: list[Experiment] = api.get(EXPERIMENTS)
+    experiment = next((row for row in experiments if row["Name"] == name), None)
     if experiment is None:
         warn_if_acl_filtered(is_empty=True)
         raise click.ClickException(f"no experiment {name}; see: weft chaos list --all")
@@ -349,7 +351,7 @@ def stop(context: click.Context, api: ApiClient, form: str, name: str | None, ev
     """Stop the experiment NAME now, or all with --all."""
     if bool(name) == everything:
         raise click.UsageError("specify either an experiment name or --all")
-    answer = api.call("DELETE", EXPERIMENTS if everything else f"{EXPERIMENT}/{name}")
+    answer: Stopped = api.call("DELETE", EXPERIMENTS if everything else f"{EXPERIMENT}/{name}")
     lines = [f"Stopped the experiment {stopped_name}." for stopped_name in answer["Stopped"]] or [
         "No experiment was running."
     ]

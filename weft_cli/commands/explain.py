@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from weft.answers.traffic import Graph, Proxies, ProxyConfiguration, ServiceTraffic, Unreachable
 from weft.protocol.features import PEERING
 
 from ..client import name_completion
@@ -123,7 +124,7 @@ def _fetch_proxy_view(api: ApiClient, service: str, instance: str, without: str)
 
     query = {name: value for name, value in (("instance", instance), ("without", without)) if value}
     try:
-        response = api.get(f"/v1/mesh/proxy/{service}", **query)
+        response: ProxyConfiguration = api.get(f"/v1/mesh/proxy/{service}", **query)
     except ApiError as refusal:
         raise Unexplained(refusal.text or str(refusal)) from None
 
@@ -142,7 +143,8 @@ def _unsupported_settings(api: ApiClient, services: set[str]) -> dict[str, list[
     """Maps each setting that an xDS client cannot carry out to the affected instances."""
     instances: dict[str, list[str]] = {}
     for service in sorted(services):
-        for row in api.get("/v1/mesh/proxies", service=service)["Proxies"]:
+        listed: Proxies = api.get("/v1/mesh/proxies", service=service)
+        for row in listed["Proxies"]:
             for gap in row.get("Gaps", ()):
                 instances.setdefault(gap, []).append(row["Instance"])
     return instances
@@ -150,23 +152,24 @@ def _unsupported_settings(api: ApiClient, services: set[str]) -> dict[str, list[
 
 def _caller_states(api: ApiClient, source: str, service: str) -> "CallerStates":
     try:
-        rows = api.get(f"/v1/mesh/service/{service}", source=source)["Instances"]
+        traffic: ServiceTraffic = api.get(f"/v1/mesh/service/{service}", source=source)
     except ApiError:  # only a leader has the figures, and the token may not read the service
         return {}
-    return {(row["Node"], row["ID"]): row.get("CallerStates") for row in rows}  # older servers omit it
+    return {(row["Node"], row["ID"]): row.get("CallerStates") for row in traffic["Instances"]}
 
 
-def _unreachable_instances(api: ApiClient, source: str, called: set[str]) -> list[Any]:
+def _unreachable_instances(api: ApiClient, source: str, called: set[str]) -> list[Unreachable]:
     try:
-        rows = api.get("/v1/mesh/graph", service=source, edges="false").get("Unreachable", ())
+        graph: Graph = api.get("/v1/mesh/graph", service=source, edges="false")
     except ApiError:  # only a leader has the figures
         return []
+    rows = graph.get("Unreachable", ())
     return [row for row in rows if source in row["Sources"] and row["Destination"] in called]
 
 
 def _lacks_peering_support(api: ApiClient, view: "ProxyView") -> bool:
     proxy = view.snapshot.source["proxy"].proxy
     keys = proxy.instance_key, "/".join([*proxy.instance_key.split("/")[:2], proxy.service_id])
-    rows = api.get("/v1/mesh/proxies", service=proxy.service)["Proxies"]
-    connected = [row for row in rows if row["Instance"] in keys and row["State"] != "absent"]
+    listed: Proxies = api.get("/v1/mesh/proxies", service=proxy.service)
+    connected = [row for row in listed["Proxies"] if row["Instance"] in keys and row["State"] != "absent"]
     return bool(connected) and not any(PEERING in row.get("Features", ()) for row in connected)

@@ -6,6 +6,7 @@ from typing import Any
 
 import click
 
+from weft.answers.traffic import Picture
 from weft.kernel.clock import utc_now
 from weft.kernel.durations import InvalidDuration
 
@@ -13,6 +14,7 @@ from ..client import name_completion
 from ..client.api import ApiClient, api_options
 from ..client.suggestions import warn_unknown_services
 from ..options.times import to_rfc3339
+from ..views.figures import ShownGraph
 from ..views.output import format_option, say, show_json, show_text, warn_if_acl_filtered
 
 POLL_S = 2.0  # the refresh interval of --watch
@@ -73,8 +75,8 @@ def command(api: ApiClient, service: str, window: str, at: str, watch: bool, for
     path, key = ("/v1/mesh/picture", "focus") if form == "svg" else ("/v1/mesh/graph", "service")
     query = {name: value for name, value in (("window", window), (key, service), ("at", at)) if value}
 
-    def fetch() -> dict[str, Any]:
-        graph: dict[str, Any] = api.call("GET", path, query)
+    def fetch() -> Any:
+        graph = api.call("GET", path, query)
         if at and "Until" not in graph:
             raise click.ClickException("the leader keeps no history; upgrade it, or omit --at")
         return graph
@@ -83,37 +85,46 @@ def command(api: ApiClient, service: str, window: str, at: str, watch: bool, for
         raise click.UsageError("--watch works only with the text format; omit --format")
     if watch and at:
         raise click.UsageError("--watch cannot be combined with --at")
-    graph = fetch()
+    if form == "svg":
+        _show_picture(api, service, fetch())
+        return
+    graph: ShownGraph = fetch()
     if not graph["Edges"]:
         warn_unknown_services(api, service)
     if watch:
         _watch(graph, fetch)
     else:
-        _show(graph | ({"At": at} if at and form == "text" else {}), form)
+        _show(graph | {"At": at} if at and form == "text" else graph, form)
 
 
-def _show(graph: dict[str, Any], form: str) -> None:
+def _show_picture(api: ApiClient, service: str, picture: Picture) -> None:
+    from ..views.graph_svg import to_svg
+
+    if not picture["Edges"]:
+        warn_unknown_services(api, service)
+    show_text(to_svg(picture))
+    for note in picture["Notes"]:
+        say(note, err=True)
+    warn_if_acl_filtered(is_empty=not picture["Boxes"])
+
+
+def _show(graph: ShownGraph, form: str) -> None:
     if form == "json":
         show_json(graph)
     elif form == "dot":
         from ..views.graph import to_dot
 
         show_text(to_dot(graph))
-    elif form == "svg":
-        from ..views.graph_svg import to_svg
-
-        show_text(to_svg(graph))
-    elif graph["Services"]:
-        _draw(graph)
-    if form in ("dot", "svg"):
         for note in graph.get("Notes", ()):
             say(note, err=True)
-    is_empty = not graph["Boxes" if form == "svg" else "Services"]
+    elif graph["Services"]:
+        _draw(graph)
+    is_empty = not graph["Services"]
     if not warn_if_acl_filtered(is_empty=is_empty) and is_empty and form == "text":
         say("no services in the mesh", err=True)
 
 
-def _draw(graph: dict[str, Any]) -> None:
+def _draw(graph: ShownGraph) -> None:
     from rich.console import Console
 
     from ..views.figures_table import Page
@@ -123,7 +134,7 @@ def _draw(graph: dict[str, Any]) -> None:
     console.print(render_graph(graph, Page.from_console(console)), soft_wrap=True)
 
 
-def _watch(graph: dict[str, Any], fetch: Callable[[], dict[str, Any]]) -> None:
+def _watch(graph: ShownGraph, fetch: Callable[[], ShownGraph]) -> None:
     from rich.live import Live
 
     from ..views.figures_table import Page

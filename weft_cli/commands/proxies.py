@@ -1,8 +1,8 @@
 """`weft proxies`: lists sidecars and the state of their configuration."""
 
-from typing import Any
-
 import click
+
+from weft.answers.traffic import Proxies, ProxyStatus
 
 from ..client import name_completion
 from ..client.api import ApiClient, api_options
@@ -36,7 +36,7 @@ def command(api: ApiClient, form: str, service: str, state: str | None) -> None:
     weft proxies --state refused
     """
     query = {name: value for name, value in (("service", service), ("state", state)) if value}
-    response: dict[str, Any] = api.call("GET", "/v1/mesh/proxies", query)
+    response: Proxies = api.call("GET", "/v1/mesh/proxies", query)
     rows = [
         (
             row["Instance"],
@@ -60,17 +60,15 @@ def command(api: ApiClient, form: str, service: str, state: str | None) -> None:
         say(f"server {server} does not answer: its sidecars are not shown", err=True)
 
 
-def _is_xds(row: dict[str, Any]) -> bool:
+def _is_xds(row: ProxyStatus) -> bool:
     return row.get("DataPlane", "") not in ("", "weft")
 
 
-def _version(row: dict[str, Any]) -> str:
-    return (
-        f"{row['DataPlane']}/{row['DataPlaneVersion']}".rstrip("/") if _is_xds(row) else str(row["Version"])
-    )
+def _version(row: ProxyStatus) -> str:
+    return f"{row['DataPlane']}/{row['DataPlaneVersion']}".rstrip("/") if _is_xds(row) else row["Version"]
 
 
-def _show_problems(row: dict[str, Any]) -> None:
+def _show_problems(row: ProxyStatus) -> None:
     from registry.xds.contract import REFUSAL_REMEDY
 
     if _is_xds(row) and row["Refused"]:

@@ -3,7 +3,6 @@
 import sys
 import time
 from collections.abc import Callable
-from typing import Any
 
 import click
 
@@ -12,6 +11,7 @@ from weft.kernel.errors import WeftError
 from ..client import name_completion
 from ..client.api import ApiClient, ApiError, api_options
 from ..client.suggestions import warn_unknown_services
+from ..views.figures import ShownGraph
 from ..views.output import show_json, takes_format, warn_if_acl_filtered
 from .graph import POLL_S, time_range_options
 
@@ -48,8 +48,8 @@ def command(
     span = {key: value for key, value in (("window", window), ("at", at)) if value}
     query = span | ({"service": service} if service else {}) | ({"edges": "false"} if by_service else {})
 
-    def fetch() -> dict[str, Any]:
-        response: dict[str, Any] = api.call("GET", "/v1/mesh/graph", query)
+    def fetch() -> ShownGraph:
+        response: ShownGraph = api.call("GET", "/v1/mesh/graph", query)
         if "Notes" not in response:
             raise click.ClickException(
                 "the leader's Weft version lacks this command; upgrade it, or use weft graph"
@@ -62,26 +62,24 @@ def command(
     if form == "json":
         show_json(graph)
     elif once or at or not sys.stdout.isatty():
-        print_once(graph | ({"At": at} if at else {}), sort, by_service)
+        print_once(graph | {"At": at} if at else graph, sort, by_service)
         warn_if_acl_filtered(is_empty=not graph["Services"])
     else:
         _watch(graph, fetch, sort, by_service)
 
 
-def _add_service_details(
-    api: ApiClient, graph: dict[str, Any], name: str, span: dict[str, str]
-) -> dict[str, Any]:
+def _add_service_details(api: ApiClient, graph: ShownGraph, name: str, span: dict[str, str]) -> ShownGraph:
     """Adds the service's instances, routes and methods to the graph, or a note if the registry refuses."""
     if not any(row["Name"] == name for row in graph["Services"]):  # ACLs may hide the service
         return graph
     try:
-        return graph | {"Service": api.call("GET", f"/v1/mesh/service/{name}", span)}
+        return {**graph, "Service": api.call("GET", f"/v1/mesh/service/{name}", span)}
     except ApiError as refusal:
         why = "the server runs an older Weft version" if refusal.status == 404 else refusal.text
         return graph | {"Notes": [*graph["Notes"], f"Instances, routes and methods are missing: {why}."]}
 
 
-def _watch(graph: dict[str, Any], fetch: Callable[[], dict[str, Any]], sort: str, by_service: bool) -> None:
+def _watch(graph: ShownGraph, fetch: Callable[[], ShownGraph], sort: str, by_service: bool) -> None:
     """Refreshes until Ctrl-C. It survives errors, because people often watch during an election."""
     from rich.live import Live
 

@@ -4,8 +4,8 @@ from collections.abc import Collection, Iterable, Iterator
 from datetime import datetime, timedelta
 from shlex import quote
 
-from weft.answers import Json
 from weft.answers.config import Change
+from weft.answers.traffic import CanaryEntry, Graph
 
 from ..views.automatic_steps import is_stuck, stuck_changes
 from ..views.changes import verdict_reason
@@ -20,7 +20,7 @@ BAD_CALLS_MIN = 5
 LATEST_WINDOW = "5s"
 
 
-def has_outage(graph: Json) -> bool:
+def has_outage(graph: Graph) -> bool:
     """Whether calls to some service hang, or fail in numbers."""
     return any(
         row["State"] in ("failing", "down")
@@ -31,7 +31,7 @@ def has_outage(graph: Json) -> bool:
 
 
 def check_failing_services(
-    graph: Json, latest: Json, explained: Collection[str], remedies: Remedies
+    graph: Graph, latest: Graph | None, explained: Collection[str], remedies: Remedies
 ) -> Iterator[Finding]:
     """Reports the services at which failures begin. `explained` are those that another finding covers.
 
@@ -41,7 +41,7 @@ def check_failing_services(
     services = graph.get("Services", ())
     sick = [row for row in services if row.get("FailingSince")]
     origins = [row for row in services if row.get("Origin")]
-    is_failing = any(row.get("FailingSince") for row in latest.get("Services", ()))
+    is_failing = latest and any(row.get("FailingSince") for row in latest.get("Services", ()))
     for row in sorted(origins or sick, key=lambda row: -failure_rate(row)):
         if row["Name"] not in explained:
             where = f"failures begin at {row['Name']}" if origins else f"calls to {row['Name']} fail"
@@ -57,7 +57,7 @@ def check_failing_services(
 
 
 def check_stuck_steps(
-    canaries: Iterable[Json], changes: Iterable[Change], now: datetime, remedies: Remedies
+    canaries: Iterable[CanaryEntry], changes: Iterable[Change], now: datetime, remedies: Remedies
 ) -> Iterator[Finding]:
     """Reports each rollback or undo that the leader could not carry out."""
     for canary in filter(is_stuck, canaries):

@@ -9,6 +9,7 @@ from weft.answers import Json
 from weft.answers.config import Finding as IgnoredSetting
 from weft.answers.intentions import Intention
 from weft.answers.operator import LastBackup, Root
+from weft.answers.traffic import Proxies, ProxyStatus, Unreachable, Unserved
 from weft.kernel.addresses import is_loopback
 from weft.kernel.codes import Code
 from weft.kernel.limits import CLOCK_SKEW_S
@@ -52,7 +53,10 @@ def check_membership(node: str, rows: Iterable[Json], remedies: Remedies) -> Ite
 
 
 def check_lost_nodes(
-    checks: Sequence["HealthCheck"], members: Sequence[Json], remedies: Remedies, proxies: Iterable[Json] = ()
+    checks: Sequence["HealthCheck"],
+    members: Sequence[Json],
+    remedies: Remedies,
+    proxies: Iterable[ProxyStatus] = (),
 ) -> Iterator[Finding]:
     """Reports nodes that lost contact with the leader. `checks` are the critical checks."""
     heard = {_node_of(proxy) for proxy in proxies if proxy["State"] not in ("absent", "stale")}
@@ -121,7 +125,7 @@ def _is_explained(node: str, names: Iterable[str], explained: Collection[str]) -
     return node in explained or any(f"{node}/{name.removesuffix(SIDECAR)}" in explained for name in names)
 
 
-def _is_proxy_explained(row: Json, explained: Collection[str]) -> bool:
+def _is_proxy_explained(row: ProxyStatus, explained: Collection[str]) -> bool:
     return _is_explained(_node_of(row), (row["Service"], row["Instance"].split("/", 2)[2]), explained)
 
 
@@ -144,9 +148,9 @@ def _critical_check_finding(check: "HealthCheck", remedies: Remedies) -> Finding
     return problem(f"{line}; start or fix the application", step)
 
 
-def check_proxies(response: Json, explained: Collection[str], remedies: Remedies) -> Iterator[Finding]:
+def check_proxies(response: Proxies, explained: Collection[str], remedies: Remedies) -> Iterator[Finding]:
     """Reports proxies that lack or refuse their configuration, according to /v1/mesh/proxies."""
-    rows: Sequence[Json] = response["Proxies"]
+    rows = response["Proxies"]
     wrong = [row for row in rows if row["State"] not in ("synced", "waiting")]
     if wrong:
         own = (proxy for proxy in wrong if proxy["State"] != "stale" or proxy["Server"] not in explained)
@@ -164,11 +168,11 @@ def check_proxies(response: Json, explained: Collection[str], remedies: Remedies
         yield problem(f"the server {name} did not report its sidecars", run_doctor_on(name), explains=[name])
 
 
-def _node_of(row: Json) -> str:
-    return str(row["Instance"].split("/")[1])
+def _node_of(row: ProxyStatus) -> str:
+    return row["Instance"].split("/")[1]
 
 
-def _proxy_finding(row: Json, remedies: Remedies) -> Finding:
+def _proxy_finding(row: ProxyStatus, remedies: Remedies) -> Finding:
     node = _node_of(row)
     service = row["Service"]
     if row["State"] == "refused":
@@ -223,7 +227,7 @@ def check_loopback_sidecars(
         yield Finding("ok", "sidecars of this machine listen where others reach them")
 
 
-def check_unreachable(rows: Iterable[Json], explained: Collection[str]) -> Iterator[Finding]:
+def check_unreachable(rows: Iterable[Unreachable], explained: Collection[str]) -> Iterator[Finding]:
     """Reports instances that callers cannot connect to. `rows` are `Unreachable` of /v1/mesh/graph."""
     for row in rows:
         if row["Node"] not in explained:
@@ -235,7 +239,7 @@ def check_unreachable(rows: Iterable[Json], explained: Collection[str]) -> Itera
 
 
 def troubled_services(
-    checks: Sequence["HealthCheck"], proxies: Iterable[Json], explained: Collection[str]
+    checks: Sequence["HealthCheck"], proxies: Iterable[ProxyStatus], explained: Collection[str]
 ) -> set[str]:
     """Returns the services for which another finding already explains why an instance gets no calls."""
     return {
@@ -249,7 +253,9 @@ def troubled_services(
     }
 
 
-def check_unserved(rows: Sequence[Json], troubled: Collection[str], remedies: Remedies) -> Iterator[Finding]:
+def check_unserved(
+    rows: Sequence[Unserved], troubled: Collection[str], remedies: Remedies
+) -> Iterator[Finding]:
     """Reports services whose calls fail for lack of an instance. `rows` are `Unserved` of /v1/mesh/graph."""
     if not rows:
         yield Finding("ok", "no recent call has failed at a service that lacks a usable instance")
@@ -334,7 +340,7 @@ def check_audit_mode(defaults: Iterable[Json]) -> Iterator[Finding]:
         )
 
 
-def check_unread_ports(rows: Iterable[Json]) -> Iterator[Finding]:
+def check_unread_ports(rows: Iterable[ProxyStatus]) -> Iterator[Finding]:
     """Yields a note on ports that get unparsed TCP streams, where x-forwarded-client-cert can be forged.
 
     `rows` are the `Proxies` of /v1/mesh/proxies. It is only a note, as only an HTTP server reads headers.

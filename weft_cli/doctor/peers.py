@@ -7,6 +7,7 @@ from shlex import quote
 
 from weft.answers import Json
 from weft.answers.peering import Peering
+from weft.answers.traffic import ProxyConfiguration
 from weft.kernel import trust
 from weft.kernel.addresses import join_host_port
 from weft.kernel.outgoing.connecting import connect
@@ -59,7 +60,7 @@ def check_peering(row: Peering, remedies: Remedies) -> Iterator[Finding]:
     yield from limit_findings(warnings, status)
 
 
-def check_peer_reachability(views: list[Json]) -> Iterator[Finding]:
+def check_peer_reachability(views: list[ProxyConfiguration]) -> Iterator[Finding]:
     """Yields findings on whether the local sidecars can reach their upstreams in peered clusters.
 
     It tries a TLS handshake with each mesh gateway on the path, or else with one healthy instance. `views`
@@ -90,7 +91,7 @@ def check_peer_reachability(views: list[Json]) -> Iterator[Finding]:
         yield Finding("note", f"{len(probes) - PROBES_MAX} more paths to peers were not tried")
 
 
-def _endpoints_of(view: Json, target: str) -> list[list[Json]]:
+def _endpoints_of(view: ProxyConfiguration, target: str) -> list[list[Json]]:
     return [
         resource["endpoints"].get("endpoints", [])
         for resource in view["Resources"]

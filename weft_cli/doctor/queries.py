@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from weft.answers.config import DeadEnd
 from weft.answers.config import Finding as IgnoredSetting
 from weft.answers.operator import CaConfiguration, Roots
+from weft.answers.traffic import Graph, Proxies
 from weft.kernel.errors import WeftError
 from weft.protocol.check_outputs import EXPOSED_FILTER
 
@@ -135,7 +136,7 @@ def _check_services(
     unrouted: set[str],
 ) -> Iterator[Finding]:
     checks: list[HealthCheck] | None = client.get("/v1/health/state/critical", "checks")
-    proxies = client.get("/v1/mesh/proxies", "sidecars", unread="true")
+    proxies: Proxies | None = client.get("/v1/mesh/proxies", "sidecars", unread="true")
     rows = proxies["Proxies"] if proxies else []
     unexplained = [row for row in checks or () if row["Node"] not in explained]
     silent = mesh.check_lost_nodes(unexplained, members, remedies, rows)
@@ -156,15 +157,17 @@ def _check_services(
     yield from limit_findings(mesh.check_exposed(exposed or ()), remedies.run_weft("catalog services"))
     if proxies is None:
         return
-    if rows and (graph := client.get("/v1/mesh/graph", "calls", edges="false")):
+    graph: Graph | None = client.get("/v1/mesh/graph", "calls", edges="false") if rows else None
+    if graph:
         unreachable = mesh.check_unreachable(graph.get("Unreachable", ()), explained)
         yield from limit_findings(unreachable, remedies.run_weft("graph"))
         troubled = unrouted | mesh.troubled_services(others, rows, explained)
-        covered = {row["Destination"] for key in ("Unreachable", "Unserved") for row in graph.get(key, ())}
+        covered = {row["Destination"] for row in graph.get("Unreachable", ())}
+        covered |= {row["Destination"] for row in graph.get("Unserved", ())}
         latest = None
         if calls.has_outage(graph):
             latest = client.get("/v1/mesh/graph", "calls", edges="false", window=calls.LATEST_WINDOW)
-        failing = calls.check_failing_services(graph, latest or {}, troubled | covered, remedies)
+        failing = calls.check_failing_services(graph, latest, troubled | covered, remedies)
         yield from limit_findings(failing, remedies.run_weft("top"))
         if "Unserved" in graph:
             unserved = mesh.check_unserved(graph["Unserved"], troubled, remedies)

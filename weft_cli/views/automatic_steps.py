@@ -2,12 +2,12 @@
 
 from collections.abc import Iterable, Iterator
 
-from weft.answers import Json
 from weft.answers.config import Change
+from weft.answers.traffic import CanaryEntry
 from weft.protocol.automatic_steps import LEADER, STUCK
 
 
-def is_stuck(canary: Json) -> bool:
+def is_stuck(canary: CanaryEntry) -> bool:
     status = canary.get("Status", {})
     events = [event["Event"] for event in status.get("History", ())]
     return status.get("Phase") == "paused" and events[-1:] == [STUCK]

@@ -7,7 +7,7 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from weft.answers import Json
+from weft.answers.traffic import CanaryEvent, CanaryFigures, ListedCanary
 
 from .stored_texts import reword
 
@@ -16,7 +16,7 @@ HISTORY_LINES = 12
 _STYLES = {"running": "cyan", "paused": "yellow", "promoted": "green"}  # other phases are red
 
 
-def show_live(rows: Iterator[Json]) -> Json:
+def show_live(rows: Iterator[ListedCanary]) -> ListedCanary:
     row = next(rows)
     with Live(render(row), console=Console(), auto_refresh=False) as live:
         for row in rows:
@@ -24,7 +24,7 @@ def show_live(rows: Iterator[Json]) -> Json:
     return row
 
 
-def render(row: Json) -> Group:
+def render(row: ListedCanary) -> Group:
     state = row.get("Status", {})
     phase = state.get("Phase", "")
     style = _STYLES.get(state.get("Phase", ""), "red")
@@ -37,7 +37,7 @@ def render(row: Json) -> Group:
     return Group(head, bar, _render_live_stats(row), _history_table(state.get("History", [])))
 
 
-def _progress_bar(row: Json, style: str) -> Text:
+def _progress_bar(row: ListedCanary, style: str) -> Text:
     full = round(row["Weight"] / 100 * BAR_CELLS)
     marks = {max(1, round(step / 100 * BAR_CELLS)) - 1 for step in row["Steps"]}
     bar = Text()
@@ -49,7 +49,7 @@ def _progress_bar(row: Json, style: str) -> Text:
     return bar.append(f"  {row['Weight']:g} %")
 
 
-def _render_live_stats(row: Json) -> Text:
+def _render_live_stats(row: ListedCanary) -> Text:
     live = row.get("Live")
     if not live:
         return Text("")
@@ -58,11 +58,11 @@ def _render_live_stats(row: Json) -> Text:
     return Text(f"{seen}; {reword(live['Next'])}{old}")
 
 
-def _format_stats(stats: Json) -> str:
+def _format_stats(stats: CanaryFigures) -> str:
     return f"{stats['Requests']} calls, {stats['ErrorRate'] * 100:.2f} % failed, p99 {stats['P99Ms']:.1f} ms"
 
 
-def _history_table(events: list[Json]) -> Table:
+def _history_table(events: list[CanaryEvent]) -> Table:
     table = Table(box=None, padding=(0, 2, 0, 0), show_header=False)
     for event in events[-HISTORY_LINES:]:
         at = event["Time"].partition("T")[2][:8]

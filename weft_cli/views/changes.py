@@ -73,12 +73,9 @@ def diff_lines(entries: Iterable[EntryChange]) -> Iterator[str]:
         remark = "" if "Fields" in entry else " (fields left out)"
         yield f"{_SIGNS[entry['Action']]} {name_of(entry)}" + remark
         owner = [FieldChange(Path="(owner)", **entry["Owner"])] if "Owner" in entry else []
-        for change in (*entry.get("Fields", ()), *owner):
-            values = [
-                orjson.dumps(change[side]).decode()
-                for side in ("Before", "After")
-                if change[side] is not None
-            ]
+        for change in entry.get("Fields", []) + owner:
+            sides = change["Before"], change["After"]
+            values = [orjson.dumps(side).decode() for side in sides if side is not None]
             sign = "+" if change["Before"] is None else "-" if change["After"] is None else "~"
             yield f"    {sign} {change['Path']}: {' → '.join(values)}"
     yield ""

@@ -2,8 +2,17 @@
 
 from collections.abc import Iterator
 from datetime import datetime
-from typing import Any
 
+from weft.answers.traffic import (
+    Edge,
+    Figures,
+    Graph,
+    GraphService,
+    InstanceTraffic,
+    MethodTraffic,
+    RouteTraffic,
+    ServiceTraffic,
+)
 from weft.kernel.durations import format_duration, parse_duration_s
 
 STATE_COLOURS = {  # worst first
@@ -17,15 +26,19 @@ STATE_COLOURS = {  # worst first
 }
 _RANKS = {state: at for at, state in enumerate(STATE_COLOURS)}
 HOSTS_MAX = 10  # the most refused egress hosts to list
-Figures = dict[str, Any]  # the metrics of one service, edge, target, instance, route or method
-Graph = dict[str, Any]  # the response of /v1/mesh/graph
+Judged = GraphService | Edge | InstanceTraffic | RouteTraffic | MethodTraffic  # figures with a `State`
+
+
+class ShownGraph(Graph, total=False):
+    At: str  # the value of --at
+    Service: ServiceTraffic  # of the one service that `weft top` shows
 
 
 def is_unhealthy(figures: Figures) -> bool:
     return figures.get("State", "ok") not in ("ok", "idle")
 
 
-def state_rank(figures: Figures) -> int:
+def state_rank(figures: Judged) -> int:
     """Returns a sort key that puts the worst health state first.
 
     An unknown state, from a newer server, counts as the worst.
@@ -34,7 +47,7 @@ def state_rank(figures: Figures) -> int:
 
 
 def failure_rate(figures: Figures) -> float:
-    return float(figures["ErrorRate"] + figures.get("GivenUpRate", 0.0))
+    return figures["ErrorRate"] + figures.get("GivenUpRate", 0.0)
 
 
 def table_cells(figures: Figures) -> dict[str, str]:
@@ -63,18 +76,17 @@ def format_activity(figures: Figures) -> str:
             f"{format_bytes(figures['RequestBytes'])} sent",
             f"{format_bytes(figures['ResponseBytes'])} received",
         )
-    for key, word in (("Queued", "queued"), ("HandedBack", "handed back"), ("Shed", "shed")):
-        if figures.get(key):
-            parts.append(f"{figures[key]:,} {word}")
-    for key, one, many in (
-        ("Retries", "retry", "retries"),
-        ("Ejections", "ejection", "ejections"),
-        ("FailedMirrors", "failed mirror", "failed mirrors"),
+    for count, one, many in (
+        (figures.get("Queued"), "queued", "queued"),
+        (figures.get("HandedBack"), "handed back", "handed back"),
+        (figures.get("Shed"), "shed", "shed"),
+        (figures.get("Retries"), "retry", "retries"),
+        (figures.get("Ejections"), "ejection", "ejections"),
+        (figures.get("FailedMirrors"), "failed mirror", "failed mirrors"),
+        (figures.get("Ejected"), "instance ejected now", "instances ejected now"),  # only a service has it
     ):
-        if figures.get(key):
-            parts.append(pluralize(figures[key], one, many))
-    if figures.get("Ejected"):
-        parts.append(f"{pluralize(figures['Ejected'], 'instance', 'instances')} ejected now")
+        if isinstance(count, int) and count:
+            parts.append(pluralize(count, one, many))
     return ", ".join(parts)
 
 
@@ -87,16 +99,16 @@ def failure_origins(graph: Graph) -> Iterator[str]:
         )
 
 
-def format_operation(service: Figures) -> str:
+def format_operation(service: GraphService) -> str:
     return f"in {service['FailingOperation']}" if service.get("FailingOperation") else ""
 
 
 def format_failing_since(figures: Figures, graph: Graph) -> str:
     """Returns when failures began, as "since 18:25:10Z (4m10s)", or "". The time is valid input for `--at`.
     If the graph's window exceeds a minute, the failures may have ended, so the text gives no duration."""
-    if not figures.get("FailingSince"):
+    if not (since := figures.get("FailingSince")):
         return ""
-    began = datetime.fromisoformat(figures["FailingSince"])
+    began = datetime.fromisoformat(str(since))
     if parse_duration_s(graph["Window"]) > 60:
         return f"from {began:%H:%M:%S}Z, may have recovered"
     lasts_s = max(0, round((datetime.fromisoformat(graph["Until"]) - began).total_seconds()))

@@ -2,17 +2,16 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Any
 
 from rich.text import Text
 
+from weft.answers.traffic import EdgeTarget, Figures, Graph, GraphEdge, GraphService
 from weft.kernel.escape import printable
 from weft.protocol.peers import qualified, split_qualified
 
 from .figures import (
     STATE_COLOURS,
-    Figures,
-    Graph,
+    ShownGraph,
     failure_origins,
     failure_rate,
     format_activity,
@@ -32,7 +31,6 @@ WARN = 0.01  # the failure rate at which a figure turns yellow
 BAD = 0.05  # the one at which it turns red
 _BAR = ""  # the bar's column has an empty heading
 _COLUMNS = ("requests", "errors", "given up", "p50", "p99", _BAR)
-Edge = dict[str, Any]
 
 
 @dataclass(slots=True)
@@ -40,7 +38,7 @@ class Line:
     """One line of the call tree: a service, an edge, or one target of an edge."""
 
     text: str
-    rates: dict[str, Any] | None = None
+    rates: Figures | None = None
     share: float = 0.0  # the request rate relative to the busiest edge, 0 to 1
     style: str = ""
     indent: str = ""  # the prefix with the tree's vertical bars, for remarks below this line
@@ -50,8 +48,8 @@ class Line:
 class _Walk:
     """Walks the call graph depth first, from services without callers. It expands each service once."""
 
-    services: dict[str, dict[str, Any]]
-    outgoing: dict[str, list[Edge]]
+    services: dict[str, GraphService]
+    outgoing: dict[str, list[GraphEdge]]
     busiest: float
     seen: set[str] = field(default_factory=set)
 
@@ -70,7 +68,7 @@ class _Walk:
                 edge, prefix + ("└─▶ " if last else "├─▶ "), prefix + ("    " if last else "│   ")
             )
 
-    def _edge_lines(self, edge: Edge, prefix: str, inner: str) -> Iterator[Line]:
+    def _edge_lines(self, edge: GraphEdge, prefix: str, inner: str) -> Iterator[Line]:
         name = edge["Destination"]
         again = "  ↑" if name in self.seen and self.outgoing.get(name) else ""
         up = _format_instance_count(self.services.get(name))
@@ -79,7 +77,7 @@ class _Walk:
         yield from self._target_lines(edge, inner)
         yield from self.child_lines(name, inner)
 
-    def _target_lines(self, edge: Edge, prefix: str) -> Iterator[Line]:
+    def _target_lines(self, edge: GraphEdge, prefix: str) -> Iterator[Line]:
         targets = edge["Targets"]
         if len(targets) < 2 and not any(target["Subset"] or _is_failover(edge, target) for target in targets):
             return
@@ -90,12 +88,12 @@ class _Walk:
             yield Line(f"{prefix}∙ {name}{part}", target, style="dim", indent=f"{prefix}  ")
 
 
-def _is_failover(edge: Edge, target: dict[str, Any]) -> bool:
+def _is_failover(edge: GraphEdge, target: EdgeTarget) -> bool:
     """Whether the calls went to a peer that their caller did not name."""
     return target.get("Peer", "") not in ("", split_qualified(edge["Destination"])[1])
 
 
-def _format_instance_count(service: dict[str, Any] | None) -> str:
+def _format_instance_count(service: GraphService | None) -> str:
     if not service or not service["Instances"]:
         return ""
     up = service["Passing"]
@@ -104,7 +102,7 @@ def _format_instance_count(service: dict[str, Any] | None) -> str:
 
 
 def tree_lines(graph: Graph) -> list[Line]:
-    outgoing: dict[str, list[Edge]] = {}
+    outgoing: dict[str, list[GraphEdge]] = {}
     for edge in graph["Edges"]:
         outgoing.setdefault(edge["Source"], []).append(edge)
     for edges in outgoing.values():
@@ -125,7 +123,7 @@ def tree_lines(graph: Graph) -> list[Line]:
     return tree
 
 
-def render_graph(graph: Graph, page: Page) -> Text:
+def render_graph(graph: ShownGraph, page: Page) -> Text:
     window = format_window(graph)
     title = f"{window} at {graph['At']}" if "At" in graph else f"calls of the last {window}"
     tree = render_table(page, [title], _COLUMNS, [_row(line) for line in tree_lines(graph)], spare=_BAR)
@@ -157,7 +155,7 @@ def _row(line: Line) -> Row:
 
 
 def _refusal_state(figures: Figures) -> str:
-    state: str = figures.get("State", "")
+    state = str(figures.get("State"))
     return state if state in ("denied", "refused") else ""
 
 
@@ -168,7 +166,7 @@ def severity_colour(part: float) -> str:
 def _colour(figures: Figures) -> str:
     """Picks a colour from an unhealthy state, or else from the failure rate, which misses hanging calls."""
     if is_unhealthy(figures):
-        return STATE_COLOURS.get(figures["State"], "red")
+        return STATE_COLOURS.get(str(figures.get("State")), "red")
     return severity_colour(failure_rate(figures))
 
 

@@ -1,8 +1,8 @@
 """Draws the response of `/v1/mesh/picture` as SVG. Each state shows as a label, a line style and a colour."""
 
-from typing import Any
 from xml.etree.ElementTree import Element, SubElement, indent, tostring
 
+from weft.answers.traffic import Arrow, Box, Picture
 from weft.kernel.escape import printable
 
 from .figures import failure_rate, format_percent, format_rate
@@ -21,7 +21,7 @@ _STYLES = {  # colour and dashes
 }
 
 
-def to_svg(picture: dict[str, Any]) -> str:
+def to_svg(picture: Picture) -> str:
     width, height = picture["Width"], picture["Height"]
     root = Element("svg", xmlns="http://www.w3.org/2000/svg", viewBox=f"0 0 {width} {height}")
     _add(root, "title", f"Calls from {picture['Since']} to {picture['Until']}")
@@ -43,9 +43,9 @@ def to_svg(picture: dict[str, Any]) -> str:
     return tostring(root).decode()
 
 
-def _non_overlapping(edges: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def _non_overlapping(edges: list[Arrow]) -> list[Arrow]:
     """Returns the edges whose labels overlap no earlier label. In a small mesh, all labels fit."""
-    labelled: list[dict[str, Any]] = []
+    labelled: list[Arrow] = []
     for edge in edges:
         x, y = edge["LabelX"], edge["LabelY"]
         if all(
@@ -56,7 +56,7 @@ def _non_overlapping(edges: list[dict[str, Any]]) -> list[dict[str, Any]]:
     return labelled
 
 
-def _draw_edge(canvas: Element, edge: dict[str, Any], *, is_faint: bool) -> None:
+def _draw_edge(canvas: Element, edge: Arrow, *, is_faint: bool) -> None:
     colour, dashes = _STYLES.get(edge["State"], _PLAIN)
     line = _add(
         canvas,
@@ -72,7 +72,7 @@ def _draw_edge(canvas: Element, edge: dict[str, Any], *, is_faint: bool) -> None
     _add(line, "title", edge["Why"])
 
 
-def _draw_label(canvas: Element, edge: dict[str, Any]) -> None:
+def _draw_label(canvas: Element, edge: Arrow) -> None:
     (colour, _) = _STYLES.get(edge["State"], _PLAIN)
     lines = (edge["State"], _edge_metric(edge))
     width = min(LABEL_WIDTH, round(max(map(len, lines)) * CHAR_WIDTH) + 8)
@@ -85,7 +85,7 @@ def _draw_label(canvas: Element, edge: dict[str, Any]) -> None:
         _add(group, "text", text, y=y)
 
 
-def _edge_metric(edge: dict[str, Any]) -> str:
+def _edge_metric(edge: Arrow) -> str:
     lost = failure_rate(edge)
     if lost and edge["State"] in ("failing", "degraded"):
         return format_percent(lost)
@@ -94,7 +94,7 @@ def _edge_metric(edge: dict[str, Any]) -> str:
     return format_rate(edge["RequestsPerSecond"])
 
 
-def _draw_box(canvas: Element, box: dict[str, Any]) -> None:
+def _draw_box(canvas: Element, box: Box) -> None:
     (colour, dashes) = _STYLES.get(box["State"], _PLAIN)
     name = box["Name"]
     width = box["Width"]
@@ -119,11 +119,11 @@ def _draw_box(canvas: Element, box: dict[str, Any]) -> None:
     _add(group, "text", summary, x=width // 2, y=35, fill=colour, font_size=size)
 
 
-def _summary(box: dict[str, Any]) -> str:
+def _summary(box: Box) -> str:
     if box.get("Origin"):
         return "failures begin here"
     if not box["Instances"] or box["Kind"] == "folded":
-        return str(box["State"])
+        return box["State"]
     healthy = box["Passing"] - len(box.get("SickInstances", ()))
     return f"{box['State']}, {healthy}/{box['Instances']} healthy"
 

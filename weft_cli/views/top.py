@@ -3,15 +3,24 @@
 import sys
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Generic, NamedTuple, TypeVar
 
 from rich.console import Console
 from rich.text import Text
 
+from weft.answers.traffic import (
+    Graph,
+    GraphEdge,
+    GraphService,
+    InstanceTraffic,
+    MethodTraffic,
+    RouteTraffic,
+)
+
 from .figures import (
     STATE_COLOURS,
-    Figures,
-    Graph,
+    Judged,
+    ShownGraph,
     failure_origins,
     failure_rate,
     format_activity,
@@ -25,7 +34,7 @@ from .figures import (
 from .figures_table import Page, Row, join_lines, render_table
 
 Block = list[Text]  # lines that stay together
-_ORDERS: dict[str, Callable[[Figures], Any]] = {
+_ORDERS: dict[str, Callable[[Judged], Any]] = {
     "state": lambda row: (state_rank(row), -failure_rate(row) * is_unhealthy(row), -row["Requests"]),
     "requests": lambda row: -row["Requests"],
     "errors": lambda row: -row["ErrorRate"],
@@ -34,27 +43,26 @@ _ORDERS: dict[str, Callable[[Figures], Any]] = {
     "p99": lambda row: -row["P99Ms"],
 }
 _FIGURES = ("requests", "errors", "given up", "refused", "p50", "p99")
+_Entry = TypeVar("_Entry", bound=Judged)
 
 
-class _Kind(NamedTuple):
+class _Kind(NamedTuple, Generic[_Entry]):
     headings: tuple[str, ...]
-    names: Callable[[Figures], tuple[str, ...]]
+    names: Callable[[_Entry], tuple[str, ...]]
 
 
-def _subset(route: Figures) -> str:
+def _subset(route: RouteTraffic) -> str:
     """Shortens the route's target, [subset.]service.namespace.partition.datacenter, to [subset.]service."""
-    return str(route["Target"].rsplit(".", 3)[0])
+    return route["Target"].rsplit(".", 3)[0]
 
 
-_EDGES = _Kind(("source", "destination"), lambda edge: (edge["Source"], edge["Destination"]))
-_SERVICES = _Kind(("name",), lambda service: (service["Name"],))
-_PARTS = {  # the tables for a single service
-    "Instances": _Kind(("instance", "node"), lambda instance: (instance["ID"], instance["Node"])),
-    "Routes": _Kind(
-        ("route",), lambda route: (f"{route['Source']}: {route['Route'] or '-'} ▶ {_subset(route) or '-'}",)
-    ),
-    "Methods": _Kind(("method",), lambda method: (method["Method"],)),
-}
+_EDGES = _Kind[GraphEdge](("source", "destination"), lambda edge: (edge["Source"], edge["Destination"]))
+_SERVICES = _Kind[GraphService](("name",), lambda service: (service["Name"],))
+_INSTANCES = _Kind[InstanceTraffic](("instance", "node"), lambda row: (row["ID"], row["Node"]))
+_ROUTES = _Kind[RouteTraffic](
+    ("route",), lambda route: (f"{route['Source']}: {route['Route'] or '-'} ▶ {_subset(route) or '-'}",)
+)
+_METHODS = _Kind[MethodTraffic](("method",), lambda method: (method["Method"],))
 
 
 class _Section(NamedTuple):
@@ -72,31 +80,41 @@ class _Section(NamedTuple):
         return lines
 
 
-def print_once(graph: Graph, sort: str, by_service: bool) -> None:
+def print_once(graph: ShownGraph, sort: str, by_service: bool) -> None:
     console = Console()
     page = Page.from_console(console)
     console.print(render_screen(graph, sort, by_service, sys.maxsize, page), soft_wrap=True)
 
 
 def render_screen(
-    graph: Graph, sort: str, by_service: bool, height: int, page: Page, trouble: str = ""
+    graph: ShownGraph, sort: str, by_service: bool, height: int, page: Page, trouble: str = ""
 ) -> Text:
-    """Renders as many rows as fit `height`. `graph["Service"]` is the response of /v1/mesh/service."""
-    rows = graph["Services" if by_service else "Edges"]
-    service = graph.get("Service", {})
+    """Renders as many rows as fit `height`."""
+    rows: Sequence[Judged] = graph["Services"] if by_service else graph["Edges"]
+    service = graph.get("Service")
     states = Counter(row["State"] for row in sorted(rows, key=state_rank))
     counts = ", ".join(f"{count} {state}" for state, count in states.items()) or "no calls"
     when = f"at {graph['At']}" if "At" in graph else f"until {graph['Until']}"
     lines = page.wrap_text(f"{format_window(graph)} {when}: {counts}", "bold")
-    for note in filter(None, dict.fromkeys((trouble, *graph["Notes"], *service.get("Notes", ())))):
+    for note in filter(
+        None, dict.fromkeys((trouble, *graph["Notes"], *(service["Notes"] if service else ())))
+    ):
         lines += page.wrap_text(note, "yellow")
-    tables = [(_SERVICES if by_service else _EDGES, rows)]
-    tables += [(kind, service[key]) for key, kind in _PARTS.items() if key in service]
     sections = [_text_section(page, [*failure_origins(graph)], "bold red")]
-    for kind, entries in tables:
+
+    def add_table(kind: _Kind[_Entry], entries: Sequence[_Entry]) -> None:
         if entries:
             order = kind.names if sort == "name" else _ORDERS[sort]
             sections.append(_table(page, kind, sorted(entries, key=order), graph, height))
+
+    if by_service:
+        add_table(_SERVICES, graph["Services"])
+    else:
+        add_table(_EDGES, graph["Edges"])
+    if service:
+        add_table(_INSTANCES, service["Instances"])
+        add_table(_ROUTES, service["Routes"])
+        add_table(_METHODS, service["Methods"])
     sections.append(_text_section(page, refused_hosts(graph), STATE_COLOURS["denied"]))
     return join_lines(
         [*lines, *_fit_sections([section for section in sections if section.total], height - len(lines))]
@@ -119,7 +137,7 @@ def _text_section(page: Page, texts: Sequence[str], style: str) -> _Section:
     return _Section([], [page.wrap_text(text, style) for text in texts], len(texts))
 
 
-def _table(page: Page, kind: _Kind, entries: Sequence[Figures], graph: Graph, height: int) -> _Section:
+def _table(page: Page, kind: _Kind[_Entry], entries: Sequence[_Entry], graph: Graph, height: int) -> _Section:
     has_refusals = any(entry["Refused"] for entry in entries)
     columns = [figure for figure in _FIGURES if has_refusals or figure != "refused"]
     rows = [_row(kind, entry, graph) for entry in entries[: max(2, height)]]
@@ -127,12 +145,12 @@ def _table(page: Page, kind: _Kind, entries: Sequence[Figures], graph: Graph, he
     return _Section(header, blocks, len(entries))
 
 
-def _row(kind: _Kind, figures: Figures, graph: Graph) -> Row:
+def _row(kind: _Kind[_Entry], figures: _Entry, graph: Graph) -> Row:
     facts = []
     if began := format_failing_since(figures, graph):
         facts.append(f"failing {began}")
-    if is_unhealthy(figures) and figures.get("Why"):
-        facts.append(figures["Why"])
+    if is_unhealthy(figures) and (why := figures.get("Why")):
+        facts.append(str(why))
     if figures.get("Status") == "":
         facts.append("no longer registered")
     style = STATE_COLOURS.get(figures["State"], "") if is_unhealthy(figures) else ""

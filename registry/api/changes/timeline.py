@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from weft.answers import Json
+from weft.answers import traffic as answers
 from weft.answers.config import Change
 from weft.kernel.timestamps import rfc3339_ms
 
@@ -23,7 +23,7 @@ from .history import recent_changes
 MARKS_MAX = 200  # of changes, and of other events
 
 
-def timeline_marks(call: Call, service: str) -> Steps[list[Json]]:
+def timeline_marks(call: Call, service: str) -> Steps[list[answers.Mark]]:
     def is_relevant(revision: Revision) -> bool:
         is_of_service = revision.kind.startswith("service-") or revision.kind in INTENTION_KINDS
         return revision.kind != ServiceCanary.KIND and (
@@ -40,13 +40,13 @@ def timeline_marks(call: Call, service: str) -> Steps[list[Json]]:
     return [
         *(_change_mark(change) for change in reversed(changes) if change["Cause"] != Cause.CANARY),
         *(
-            {"Time": rfc3339_ms(at_ms), "Kind": kind, "Service": name, "Text": text}
+            answers.Mark(Time=rfc3339_ms(at_ms), Kind=kind, Service=name, Text=text)
             for at_ms, kind, name, text in events[-MARKS_MAX:]
         ),
     ]
 
 
-def _change_mark(change: Change) -> Json:
+def _change_mark(change: Change) -> answers.Mark:
     first = change["Entries"][0]
     more = f" and {change['Count'] - 1:,} more" if change["Count"] > 1 else ""
     text = f"Change {change['Number']}: {first['Kind']}/{first['Name']}{more}"

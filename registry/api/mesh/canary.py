@@ -9,6 +9,7 @@ from dataclasses import replace
 from functools import partial
 
 from weft.answers import Json
+from weft.answers import traffic as answers
 
 from ...acl.access import Access
 from ...canary import transition as moves
@@ -57,9 +58,11 @@ def _render_canary(state: State, row: ConfigEntry, canaries: Canaries) -> Json:
     canary = row.entry
     assert isinstance(canary, ServiceCanary)
     canary = _end_if_rerouted(state, canary)
-    shown = {**to_document(canary), "CreateIndex": row.indexes.create, "ModifyIndex": row.indexes.modify}
-    shown["Weight"] = canary.state.history[-1].weight if canary.state.history else 0
-    return shown | {"Live": _render_live_stats(state, canary, canaries)} if canary.is_active else shown
+    progress = answers.Canary(Weight=canary.state.history[-1].weight if canary.state.history else 0)
+    if canary.is_active:
+        progress["Live"] = _render_live_stats(state, canary, canaries)
+    indexes = {"CreateIndex": row.indexes.create, "ModifyIndex": row.indexes.modify}
+    return {**to_document(canary), **indexes, **progress}
 
 
 def _end_if_rerouted(state: State, canary: ServiceCanary) -> ServiceCanary:
@@ -100,25 +103,24 @@ def _traffic_share(chain: Chain, name: str, target: str) -> float:
     return 100.0 * (node.leg.id == target)
 
 
-def _render_live_stats(state: State, canary: ServiceCanary, canaries: Canaries) -> Json:
+def _render_live_stats(state: State, canary: ServiceCanary, canaries: Canaries) -> answers.LiveCanary:
     """Returns the measurements of the canary's current rollout step. Omits the `Old` figures if the old
     version is a different service."""
     seen = canaries.observe(state, canary)
     step = seen.step
-    return {
+    shown: answers.LiveCanary = {
         **_render_stats(step.new),
         "Waiting": step.waiting,
-        **(
-            {"Old": _render_stats(step.old)}
-            if canary_versions(state, canary)[1].service == canary.name
-            else {}
-        ),
+        "Old": _render_stats(step.old),
         "WatchedSeconds": round(step.watched_s, 1),
         "Next": canaries.decision(state, canary, seen).reason,
     }
+    if canary_versions(state, canary)[1].service != canary.name:
+        del shown["Old"]
+    return shown
 
 
-def _render_stats(calls: Calls) -> Json:
+def _render_stats(calls: Calls) -> answers.CanaryFigures:
     return {
         "Requests": calls.confirmed,
         "Errors": calls.failures.sure,

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from functools import partial
 
-from weft.answers import Json
+from weft.answers import traffic as answers
 from weft.formats.json_fields import canonical_key
 from weft.formats.regex import pattern_budget
 from weft.kernel.timestamps import rfc3339
@@ -106,9 +106,9 @@ async def list_all(call: Call) -> Reply:
     aggregator = call.parts.server.aggregator
     redacted = [_redact(row, call.read_filter) for row in rows]
     shown = []
-    for row, effect in zip(redacted, await render_effects(call, redacted), strict=True):
+    for row, (count, effect) in zip(redacted, await render_effects(call, redacted), strict=True):
         observed = evaluate_stop_conditions(aggregator, row) if _is_running(row, now_ms) else []
-        shown.append(_render_experiment(row, observed, now_ms) | effect)
+        shown.append(_render_experiment(row, observed, now_ms) | {"Injected": count, "Effect": effect})
     return call.json(shown)
 
 
@@ -140,7 +140,7 @@ async def stop(call: Call) -> Reply:
         _require_any_write(call)
         raise NotFound(f"no experiment {name[:128]!r} is running; see: weft chaos list")
     call.caller.require("service", row.service, Access.WRITE)
-    return call.json({"Stopped": await _stop_experiments(call, [row]), "Denied": []})
+    return call.json(answers.Stopped(Stopped=await _stop_experiments(call, [row]), Denied=[]))
 
 
 async def stop_all(call: Call) -> Reply:
@@ -151,7 +151,7 @@ async def stop_all(call: Call) -> Reply:
     rows = call.read_filter.filter(running, _may_read)
     ours = [row for row in rows if may.allows("service", row.service, Access.WRITE)]
     denied = [row.name for row in rows if row not in ours]
-    return call.json({"Stopped": await _stop_experiments(call, ours), "Denied": denied})
+    return call.json(answers.Stopped(Stopped=await _stop_experiments(call, ours), Denied=denied))
 
 
 def _require_any_write(call: Call) -> None:
@@ -169,7 +169,7 @@ async def _stop_experiments(call: Call, rows: list[Experiment]) -> list[str]:
     return result.value.split(",") if result.value else []
 
 
-def _render_experiment(row: Experiment, observed: list[Finding], now_ms: int = 0) -> Json:
+def _render_experiment(row: Experiment, observed: list[Finding], now_ms: int = 0) -> answers.Experiment:
     return {
         "Name": row.name,
         "Service": row.service,
@@ -185,7 +185,7 @@ def _render_experiment(row: Experiment, observed: list[Finding], now_ms: int = 0
     }
 
 
-def _render_finding(finding: Finding) -> Json:
+def _render_finding(finding: Finding) -> answers.Observation:
     """Returns a stop condition's measurement as JSON. `Value` is null if there is too little data."""
     value = finding.value if finding.tally else None
     return {

@@ -1,6 +1,5 @@
 """Reports whether a chaos experiment has injected any faults and, if it has not, the likely reason."""
 
-from weft.answers import Json
 from weft.protocol.features import METHOD_REPORTS
 
 from ...catalog.tables.experiments import Experiment, decode_fault
@@ -19,7 +18,7 @@ async def start_warnings(call: Call, row: Experiment) -> list[str]:
     return [text] if text else []
 
 
-async def render_effects(call: Call, rows: list[Experiment]) -> list[Json]:
+async def render_effects(call: Call, rows: list[Experiment]) -> list[tuple[int | None, str]]:
     """Returns each experiment's `Injected` (a count of faults, or None if unknown) and `Effect` (a text)."""
     state = call.parts.log.view()
     injections = call.parts.server.injections
@@ -31,11 +30,11 @@ async def render_effects(call: Call, rows: list[Experiment]) -> list[Json]:
         if METHOD_REPORTS not in connection.proxy.features
     }
     evidence = visible_evidence(call, state, state)
-    effects = list[Json]()
+    effects = list[tuple[int | None, str]]()
     for row in rows:
         if count := injections.count(row):
             text = f"Sidecars have reported {count:,} injection{'s' * (count != 1)}."
-            effects.append({"Injected": count, "Effect": text})
+            effects.append((count, text))
             continue
         gap = ""
         if row.service in uncounted or find_egress_link(state, row.service):
@@ -44,7 +43,7 @@ async def render_effects(call: Call, rows: list[Experiment]) -> list[Json]:
             gap = "the leader lacks some reports"
         text = f"No injection is known ({gap})" if gap else "It has injected nothing"
         why = await _unmatched_path(evidence, row)
-        effects.append({"Injected": None if gap else 0, "Effect": f"{text}: {why}." if why else f"{text}."})
+        effects.append((None if gap else 0, f"{text}: {why}." if why else f"{text}."))
     return effects
 
 

@@ -1,6 +1,6 @@
 """`/v1/mesh/graph`: recent calls between services, with the rates and errors that sidecars measured."""
 
-from weft.answers import Json
+from weft.answers import traffic as answers
 from weft.protocol.peers import split_qualified
 
 from ...acl.authorizer import Authorizer
@@ -21,7 +21,7 @@ async def get_graph(call: Call) -> Reply:
     return await cached_reply(call, _build_response)
 
 
-def _build_response(view: TrafficView) -> Steps[Json]:
+def _build_response(view: TrafficView) -> Steps[answers.Graph]:
     query = view.call.query
     readable = view.flows()
     only = query.text("service")
@@ -49,7 +49,7 @@ def _build_response(view: TrafficView) -> Steps[Json]:
     }
 
 
-def _refused_hosts(view: TrafficView, only: str) -> list[Json]:
+def _refused_hosts(view: TrafficView, only: str) -> list[answers.RefusedHost]:
     """Lists the refused calls by calling service and host, with the most frequent first."""
     hosts = (refusal for refusal in view.traffic.refused_hosts.items() if only in ("", refusal[0][0]))
     readable = view.call.read_filter.filter(hosts, lambda _, refusal: view.may_read(refusal[0][0]))
@@ -61,7 +61,7 @@ def _service_names(view: TrafficView) -> set[str]:
     return view.mesh_services() | {row.name for row in rows if not row.connects_to}
 
 
-def _render_service(view: TrafficView, name: str, state: ServiceState) -> Json:
+def _render_service(view: TrafficView, name: str, state: ServiceState) -> answers.GraphService:
     return {
         "Name": name,
         "Instances": state.instances,
@@ -78,19 +78,22 @@ def _may_read_target(may: Authorizer, target: str) -> bool:
     return can_read.mesh_service(may, service_and_subset(target)[0])
 
 
-def _render_edge(view: TrafficView, flow: Flow, health: Health) -> Json:
+def _render_edge(view: TrafficView, flow: Flow, health: Health) -> answers.GraphEdge:
     link = view.traffic.links.get((flow.source, flow.destination))
     tallies = link.targets if link else {}
     rates = view.rates(flow.figures)
     targets = [
-        _render_target(target) | (rates if len(tallies) == 1 else view.rates(to_figures(tallies[target])))
+        _render_target(target, rates if len(tallies) == 1 else view.rates(to_figures(tallies[target])))
         for target in view.call.read_filter.filter(sorted(tallies), _may_read_target)
     ]
     verdict = view.render_health(flow, health)
     return {"Source": flow.source, "Destination": flow.destination, **rates, **verdict, "Targets": targets}
 
 
-def _render_target(target: str) -> Json:
+def _render_target(target: str, rates: answers.Figures) -> answers.EdgeTarget:
     service, subset = service_and_subset(target)
     name, peer = split_qualified(service)
-    return {"Target": target, "Subset": subset} | ({"Service": name, "Peer": peer} if peer else {})
+    shown: answers.EdgeTarget = {"Target": target, "Subset": subset, "Service": name, "Peer": peer, **rates}
+    if not peer:
+        del shown["Service"], shown["Peer"]
+    return shown

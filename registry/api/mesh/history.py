@@ -2,7 +2,7 @@
 
 from functools import cache, partial
 
-from weft.answers import Json
+from weft.answers import traffic as answers
 
 from ...acl.access import Access
 from ...measurements.flows import Figures, LeftOut, Traffic
@@ -49,10 +49,10 @@ async def get_history(call: Call) -> Reply:
     points = [_render_point(call, *block_and_total) for block_and_total in zip(blocks, totals, strict=True)]
     events = await compute_in_slices(timeline_marks(call, service))
     coverage = render_coverage(call, span, *notes)
-    return call.json({**coverage, "StepSeconds": step_s, "Points": points, "Marks": events})
+    return call.json(answers.TrafficHistory(**coverage, StepSeconds=step_s, Points=points, Marks=events))
 
 
-def _render_point(call: Call, block: Block, figures: Figures) -> Json:
+def _render_point(call: Call, block: Block, figures: Figures) -> answers.Point:
     return {
         "Time": to_rfc3339(call, block.since_s),
         "Requests": figures.requests,

@@ -4,7 +4,7 @@ import zlib
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
-from weft.answers import Json
+from weft.answers import traffic as answers
 
 from ...acl.access import Access
 from ...measurements.flows import Flow, Pair, Steps
@@ -27,7 +27,7 @@ async def get_picture(call: Call) -> Reply:
     return await cached_reply(call, _build_response)
 
 
-def _build_response(view: TrafficView) -> Steps[Json]:
+def _build_response(view: TrafficView) -> Steps[answers.Picture]:
     flows = {(flow.source, flow.destination): flow for flow in view.flows()}
     busy = {name for pair in flows for name in pair}
     readable = busy | set(view.filter_readable(view.mesh_services()))
@@ -100,7 +100,7 @@ def _render_box(
     corner: Point,
     services: Mapping[str, ServiceState],
     wanted: set[str] | None,
-) -> Json:
+) -> answers.Box:
     members = [services[name] for name in box.members]
     is_folded = key.startswith(FOLDED)
     requests = sum(flow.figures.requests for member in members for flow in member.inbound)
@@ -132,7 +132,9 @@ def _health_reason(view: TrafficView, members: Sequence[ServiceState]) -> str:
     return members[0].reason(view)
 
 
-def _render_edge(view: TrafficView, ends: Pair, curve: Curve, flows: Sequence[Flow], health: Health) -> Json:
+def _render_edge(
+    view: TrafficView, ends: Pair, curve: Curve, flows: Sequence[Flow], health: Health
+) -> answers.Arrow:
     worst = flows[0]
     verdict = view.render_health(worst, health)
     if ends != (worst.source, worst.destination):

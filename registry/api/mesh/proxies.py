@@ -1,6 +1,6 @@
 """`/v1/mesh/proxies`: the connected sidecars, and whether each has accepted its configuration."""
 
-from weft.answers import Json
+from weft.answers import traffic as answers
 from weft.kernel.pacing import collect_in_slices
 from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.mesh.v1.mesh_pb2 import DataPlane
@@ -46,20 +46,19 @@ async def list_all(call: Call) -> Reply:
             call.parts.log.view(), {connection.proxy.instance_key for connection in connected}
         )
     readable = call.read_filter.filter(rows, _is_readable)
-    shown = [row for row in readable if service in ("", row["Service"]) and state in ("", row["State"])]
-    shown.sort(key=lambda row: (row["Instance"], row["Server"]))
+    proxies = [row for row in readable if service in ("", row["Service"]) and state in ("", row["State"])]
+    proxies.sort(key=lambda row: (row["Instance"], row["Server"]))
     may = call.caller.may
     kinds = {
-        gateway.instance_key: {"Kind": gateway.kind}
-        for gateway in call.parts.log.view()[SERVICES_BY_KIND].values()
+        gateway.instance_key: gateway.kind for gateway in call.parts.log.view()[SERVICES_BY_KIND].values()
     }
-    proxies = [
-        row | {"Server": _redact_server(may, row["Server"])} | kinds.get(row["Instance"], {}) for row in shown
-    ]
     expiries = await collect_in_slices(
         _certificate_expiry(call.parts.log.view(), proxy["Instance"]) for proxy in proxies
     )
     for row, expiry in zip(proxies, expiries, strict=True):
+        row["Server"] = _redact_server(may, row["Server"])
+        if row["Instance"] in kinds:
+            row["Kind"] = kinds[row["Instance"]]
         row["CertificateExpires"] = expiry
         # `Gaps` describes the settings that the proxy cannot apply, which may reveal intentions.
         if not may.allows_intention(row["Service"], Access.READ):
@@ -71,10 +70,10 @@ async def list_all(call: Call) -> Reply:
         ports = await collect_in_slices(_unread_ports(compiler, view, proxy) for proxy in judged)
         for row, names in zip(judged, ports, strict=True):
             row["UnreadPorts"] = names
-    return call.json({"Proxies": proxies, "Silent": [_redact_server(may, name) for name in silent]})
+    return call.json(answers.Proxies(Proxies=proxies, Silent=[_redact_server(may, name) for name in silent]))
 
 
-def _unread_ports(compiler: ProxyCompiler, state: State, row: Json) -> list[str]:
+def _unread_ports(compiler: ProxyCompiler, state: State, row: answers.ProxyStatus) -> list[str]:
     """Returns the ports to which this proxy passes TCP streams without parsing them as HTTP.
 
     A sidecar that is not connected is assumed to have the feature CLEAN_TUNNELS. A proxyless gRPC server has
@@ -91,7 +90,7 @@ def _certificate_expiry(state: State, key: str) -> str:
     return rfc3339_ms(newest.not_after_ms) if newest else ""
 
 
-def _is_readable(may: Authorizer, row: Json) -> bool:
+def _is_readable(may: Authorizer, row: answers.ProxyStatus) -> bool:
     return can_read.service_name(may, row["Service"]) and can_read.instance_key(may, row["Instance"])
 
 
@@ -108,7 +107,7 @@ def _is_serving_gateway(state: State, row: Service) -> bool:
     return any(check.service_id for check in checks) and worst_status(checks) != CRITICAL
 
 
-def _disconnected_proxies(state: State, connected: set[str]) -> list[Json]:
+def _disconnected_proxies(state: State, connected: set[str]) -> list[answers.ProxyStatus]:
     rows = []
     for row in state[SERVICES].values():
         if row.kind == CONNECT_PROXY and row.proxy:
@@ -130,7 +129,7 @@ def _disconnected_proxies(state: State, connected: set[str]) -> list[Json]:
     return rows
 
 
-def _render_proxy(connected: ConnectedProxy) -> Json:
+def _render_proxy(connected: ConnectedProxy) -> answers.ProxyStatus:
     proxy = connected.proxy
     plane = proxy.data_plane or DataPlane(name="weft")
     return {

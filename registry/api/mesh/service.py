@@ -1,9 +1,10 @@
 """`/v1/mesh/service/:service`: the calls to one service, by instance, route and gRPC method."""
 
 from collections.abc import Iterator
-from typing import NamedTuple
+from operator import itemgetter
+from typing import TypeVar
 
-from weft.answers import Json
+from weft.answers import traffic as answers
 from weft.protocol.instance_states import Rank, State
 
 from ...catalog.tables.checks import CRITICAL, PASSING
@@ -36,10 +37,8 @@ ROWS_MAX = {"Instances": 1000, "Routes": 100, "Methods": 100}
 NO_ROUTES_NOTE = "The history holds no routes and no methods. A window of up to 60s that ends now has them."
 
 
-class _Row(NamedTuple):
-    health: Health
-    figures: Figures
-    fields: Json
+_Row = TypeVar("_Row", answers.InstanceTraffic, answers.RouteTraffic, answers.MethodTraffic)
+_Rank = tuple[Health, float, int]
 
 
 async def get_service_traffic(call: Call) -> Reply:
@@ -51,23 +50,17 @@ async def get_service_traffic(call: Call) -> Reply:
     return await cached_reply(call, _build_response)
 
 
-def _build_response(view: TrafficView) -> Steps[Json]:
+def _build_response(view: TrafficView) -> Steps[answers.ServiceTraffic]:
     name = view.call.name
     reports = view.traffic.reports
     coverage = view.coverage()
     states, _ = yield from evaluate_health(view, (name,), view.flows(name))
     state = states[name]
-    lists = {"Instances": list(_instance_rows(view, name, state)), "Routes": [], "Methods": []}
-    if reports is not None:
-        lists["Routes"] = yield from _route_rows(view, name, reports)
-        lists["Methods"] = yield from _method_rows(name, reports)
-    elif view.is_known:
+    instances = list(_instance_rows(view, name, state))
+    routes = [] if reports is None else (yield from _route_rows(view, name, reports))
+    methods = [] if reports is None else (yield from _method_rows(view, name, reports))
+    if reports is None and view.is_known:
         coverage["Notes"].append(NO_ROUTES_NOTE)
-    for key, rows in lists.items():
-        if len(rows) > ROWS_MAX[key]:
-            coverage["Notes"].append(
-                f"This lists the worst {ROWS_MAX[key]:,} of {len(rows):,} {key.lower()}."
-            )
     return {
         **coverage,
         "Name": name,
@@ -75,19 +68,26 @@ def _build_response(view: TrafficView) -> Steps[Json]:
         "Why": state.reason(view),
         **render_failures(view, (state,)),
         **view.rates(view.traffic.total(state.inbound)),
-        **{key: _render_worst_first(view, rows, ROWS_MAX[key]) for key, rows in lists.items()},
+        "Instances": _worst_first("Instances", instances, coverage["Notes"]),
+        "Routes": _worst_first("Routes", routes, coverage["Notes"]),
+        "Methods": _worst_first("Methods", methods, coverage["Notes"]),
     }
 
 
-def _render_worst_first(view: TrafficView, rows: list[_Row], rows_max: int) -> list[Json]:
-    def rank(row: _Row) -> tuple[Health, float, int]:
-        return row.health, -row.figures.bad / (row.figures.requests or 1), -row.figures.requests
-
-    worst = sorted(rows, key=rank)[:rows_max]
-    return [{**row.fields, "State": row.health.label, **view.rates(row.figures)} for row in worst]
+def _rank(health: Health, figures: Figures) -> _Rank:
+    return health, -figures.bad / (figures.requests or 1), -figures.requests
 
 
-def _instance_rows(view: TrafficView, name: str, state: ServiceState) -> Iterator[_Row]:
+def _worst_first(key: str, rows: list[tuple[_Rank, _Row]], notes: list[str]) -> list[_Row]:
+    """Adds to `notes` if it leaves rows out."""
+    if len(rows) > ROWS_MAX[key]:
+        notes.append(f"This lists the worst {ROWS_MAX[key]:,} of {len(rows):,} {key.lower()}.")
+    return [row for _, row in sorted(rows, key=itemgetter(0))[: ROWS_MAX[key]]]
+
+
+def _instance_rows(
+    view: TrafficView, name: str, state: ServiceState
+) -> Iterator[tuple[_Rank, answers.InstanceTraffic]]:
     """Yields the registered instances, and deregistered instances that had calls."""
     measured = (instance for instance in view.traffic.instances if instance.destination == name)
     flows = {
@@ -102,7 +102,7 @@ def _instance_rows(view: TrafficView, name: str, state: ServiceState) -> Iterato
         health, reason = _instance_health(
             flow.figures, status if view.is_live else "", count_by_state(states) or {}
         )
-        fields = {
+        row: answers.InstanceTraffic = {
             "Node": place[0],
             "ID": place[1],
             "Status": status,
@@ -112,8 +112,10 @@ def _instance_rows(view: TrafficView, name: str, state: ServiceState) -> Iterato
             else None,
             "EjectedBy": callers,
             "CallerStates": count_by_state(states, view.call.query.text("source")),
+            "State": health.label,
+            **view.rates(flow.figures),
         }
-        yield _Row(health, flow.figures, fields)
+        yield _rank(health, flow.figures), row
 
 
 def _instance_health(figures: Figures, status: str, states: dict[str, int]) -> tuple[Health, str]:
@@ -139,7 +141,9 @@ def _instance_health(figures: Figures, status: str, states: dict[str, int]) -> t
     return health, "; ".join(reasons)
 
 
-def _route_rows(view: TrafficView, name: str, reports: Reports) -> Steps[list[_Row]]:
+def _route_rows(
+    view: TrafficView, name: str, reports: Reports
+) -> Steps[list[tuple[_Rank, answers.RouteTraffic]]]:
     tallies = yield from sum_by_route(reports, name)
     rows = []
     for edge in view.call.read_filter.filter(
@@ -148,17 +152,28 @@ def _route_rows(view: TrafficView, name: str, reports: Reports) -> Steps[list[_R
         if (figures := to_figures(tallies[edge])) != NO_FIGURES:
             flow = Flow(edge.source, name, figures, ((routed_service(edge), figures.requests, 0),))
             health = view.judge.health(flow)
-            fields = {"Source": edge.source, "Route": edge.route, "Target": edge.target}
-            rows.append(_Row(health, figures, fields | {"Why": view.render_health(flow, health)["Why"]}))
+            row: answers.RouteTraffic = {
+                "Source": edge.source,
+                "Route": edge.route,
+                "Target": edge.target,
+                "Why": view.render_health(flow, health)["Why"],
+                "State": health.label,
+                **view.rates(figures),
+            }
+            rows.append((_rank(health, figures), row))
         yield
     return rows
 
 
-def _method_rows(name: str, reports: Reports) -> Steps[list[_Row]]:
+def _method_rows(
+    view: TrafficView, name: str, reports: Reports
+) -> Steps[list[tuple[_Rank, answers.MethodTraffic]]]:
     tallies = yield from sum_by_method(reports, name)
     rows = []
     for part in sorted(tallies):
         if (figures := to_figures(tallies[part])) != NO_FIGURES:
-            rows.append(_Row(health_of(figures), figures, {"Method": part.name}))
+            health = health_of(figures)
+            row = answers.MethodTraffic(Method=part.name, State=health.label, **view.rates(figures))
+            rows.append((_rank(health, figures), row))
         yield
     return rows

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass, field
 
-from weft.answers import Json
+from weft.answers import traffic as answers
 from weft.protocol.instance_states import REPORTED, Rank, State
 from weft.protocol.peers import split_qualified
 
@@ -53,7 +53,7 @@ class ServiceState:
         return f"{passing}; {self.unchecked} without an agent still answer" if self.unchecked else passing
 
 
-def render_failures(view: TrafficView, services: Sequence[ServiceState]) -> Json:
+def render_failures(view: TrafficView, services: Sequence[ServiceState]) -> answers.Failures:
     sick = [
         flow
         for service in services

@@ -6,7 +6,7 @@ from functools import cache, cached_property, partial
 from operator import is_
 from typing import NamedTuple
 
-from weft.answers import Json
+from weft.answers import traffic as answers
 from weft.answers.intentions import Coverage
 from weft.kernel.durations import InvalidDuration, parse_duration_s
 from weft.kernel.timestamps import rfc3339_ms
@@ -94,7 +94,7 @@ class TrafficView:
     def format_time(self, at_s: float | None) -> str | None:
         return None if at_s is None else to_rfc3339(self.call, at_s)
 
-    def rates(self, figures: Figures) -> Json:
+    def rates(self, figures: Figures) -> answers.Figures:
         requests = figures.requests
         return {
             "Requests": requests,
@@ -120,7 +120,7 @@ class TrafficView:
             "Shed": figures.reasons.get(OVERLOADED, 0),
         }
 
-    def render_health(self, flow: Flow, health: Health) -> Json:
+    def render_health(self, flow: Flow, health: Health) -> answers.Verdict:
         rule = self.judge.find_cause(flow, health)
         is_allowed = rule is not None and rule.action == "allow"
         if rule is not None and not self._may_read_rule(rule):
@@ -148,7 +148,7 @@ class TrafficView:
             not rule.action or may.allows_intention(rule.service, Access.READ)
         )
 
-    def coverage(self) -> Json:
+    def coverage(self) -> answers.Window:
         steps = self._aggregator.store.history.steps
         call = self.call
         is_summed = self.traffic.reports is None and self.traffic.span_s > STEP_S
@@ -214,7 +214,7 @@ def render_coverage(call: Call, traffic: Traffic, *own_notes: str) -> Coverage:
     }
 
 
-def _render_rule(rule: Cause) -> Json:
+def _render_rule(rule: Cause) -> answers.DecidingRule:
     row = rule.intention
     source, destination = (row.source, row.destination) if row else ("", "" if rule.action else rule.service)
     return {
@@ -249,7 +249,7 @@ class _CachedAnswer(NamedTuple):
     state: State
 
 
-async def cached_reply(call: Call, document: Callable[[TrafficView], Steps[Json]]) -> Reply:
+async def cached_reply(call: Call, document: Callable[[TrafficView], Steps[answers.Window]]) -> Reply:
     """Builds the response, or reuses a cached one. The cache key includes the caller's rights, so that no
     caller gets a response that was filtered for other rights."""
     if not call.caller.may.allows_any("service", Access.READ):

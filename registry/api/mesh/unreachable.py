@@ -1,6 +1,6 @@
 """Instances that pass their checks, but to which a caller's sidecar cannot connect."""
 
-from weft.answers import Json
+from weft.answers import traffic as answers
 
 from ...catalog.health import read_connect_nodes
 from ...catalog.tables.checks import CRITICAL
@@ -13,13 +13,13 @@ from .traffic_view import TrafficView
 ROWS_MAX = 100
 
 
-def list_unreachable(view: TrafficView, only: str) -> Steps[list[Json]]:
+def list_unreachable(view: TrafficView, only: str) -> Steps[list[answers.Unreachable]]:
     """Lists the instances that are not critical, but to which a caller's sidecar cannot connect.
 
     Omits what the token may not read. With `only`, that service is the caller or the destination.
     """
     reports = view.traffic.reports
-    rows = list[Json]()
+    rows = list[answers.Unreachable]()
     callers: dict[str, dict[tuple[str, str], list[str]]] = {}
     open_parts = reports.open_parts if reports else ()
     for _, caller, key, _ in sorted(part for part in open_parts if part.kind == UNREACHABLE):
@@ -34,7 +34,16 @@ def list_unreachable(view: TrafficView, only: str) -> Steps[list[Json]]:
             instance = proxy.proxy.destination_service_id if proxy.proxy else proxy.id
             sources = by_instance.get((node.name, instance))
             if sources and entry.status != CRITICAL and can_read.node_name(view.call.caller.may, node.name):
-                place = {"Node": node.name, "ID": instance, "Address": proxy.address or node.address}
-                rows.append({"Sources": sources, "Destination": name, **place, "Port": proxy.port})
+                address = proxy.address or node.address
+                rows.append(
+                    answers.Unreachable(
+                        Sources=sources,
+                        Destination=name,
+                        Node=node.name,
+                        ID=instance,
+                        Address=address,
+                        Port=proxy.port,
+                    )
+                )
         yield
     return rows[:ROWS_MAX]

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from functools import cache, partial
 
-from weft.answers import Json
+from weft.answers import traffic as answers
 from weft.protocol.peers import split_qualified
 
 from ...catalog.health import read_connect_nodes
@@ -19,7 +19,7 @@ from .traffic_view import TrafficView
 ROWS_MAX = 100
 
 
-def list_unserved(view: TrafficView, flows: Iterable[Flow]) -> Steps[list[Json]]:
+def list_unserved(view: TrafficView, flows: Iterable[Flow]) -> Steps[list[answers.Unserved]]:
     """Returns the services whose calls fail for lack of a usable instance, those with most errors first.
 
     It starts from the failed calls, because the catalog forgets a service when its last instance leaves.

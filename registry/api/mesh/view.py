@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from google.protobuf.json_format import MessageToDict
 
-from weft.answers import Json
+from weft.answers import traffic as answers
 from weft.pb.mesh.v1.mesh_pb2 import GatewayAddress
 from weft.protocol.features import CLAIMS
 
@@ -46,7 +46,8 @@ def get_proxy_config(reading: ReadRequest) -> ReadResult:
     ]
     keys = compiled.keys | {WATCH_PEER_HEALTH} if compiled.peer_targets else compiled.keys
     read = state.read(None, *sorted(keys))
-    return read_result(read, render_metadata(reading, service, compiled) | {"Resources": resources})
+    metadata = render_metadata(reading, service, compiled)
+    return read_result(read, answers.ProxyConfiguration(**metadata, Resources=resources))
 
 
 def readable_view(reading: ReadRequest, service: str, instance: str, without: str) -> View:
@@ -65,7 +66,7 @@ def readable_view(reading: ReadRequest, service: str, instance: str, without: st
     return filter_view(compiled, reading.read_filter)
 
 
-def render_metadata(reading: ReadRequest, service: str, compiled: View) -> Json:
+def render_metadata(reading: ReadRequest, service: str, compiled: View) -> answers.ProxyMetadata:
     return {
         "Service": service,
         "Instance": compiled.instance_key,
@@ -93,7 +94,7 @@ def _authorize(caller: Caller, service: str) -> None:
     caller.require_intention(service, Access.READ)
 
 
-def _render_peer_route(reading: ReadRequest, status: PeerTargetStatus) -> Json:
+def _render_peer_route(reading: ReadRequest, status: PeerTargetStatus) -> answers.Crossing:
     return {
         "Target": status.target,
         "Service": status.service,
@@ -107,7 +108,7 @@ def _render_peer_route(reading: ReadRequest, status: PeerTargetStatus) -> Json:
     }
 
 
-def _render_export(export: ExportStatus) -> Json:
+def _render_export(export: ExportStatus) -> answers.PeerExport:
     return {
         "Peer": export.peer,
         "Exported": export.is_exported,
@@ -116,11 +117,11 @@ def _render_export(export: ExportStatus) -> Json:
     }
 
 
-def _render_gateways(rows: Sequence[GatewayAddress]) -> list[Json]:
+def _render_gateways(rows: Sequence[GatewayAddress]) -> list[answers.GatewayAddress]:
     return [{"Address": row.address, "Port": row.port, "Healthy": row.healthy} for row in rows]
 
 
-def _render_health(endpoint: EndpointHealth) -> Json:
+def _render_health(endpoint: EndpointHealth) -> answers.Standing:
     return {
         "Instance": endpoint.instance_key,
         "ServiceID": endpoint.service_id,

@@ -1,0 +1,452 @@
+"""What the sidecars measure and do, canaries, and fault injection."""
+
+from collections.abc import Mapping
+from typing import Annotated, Literal, NotRequired, TypedDict
+
+from . import NEWER, Duration, Json, Schema, Time
+from .intentions import Coverage, Pair
+
+HealthState = Annotated[str, Schema("HealthState")]
+
+
+class Figures(TypedDict):
+    Requests: Annotated[int, "The calls that ended in the window."]
+    RequestsPerSecond: Annotated[float, "Of those calls."]
+    P50Ms: Annotated[float, "Of those calls."]
+    P99Ms: Annotated[float, "Of those calls."]
+    Errors: Annotated[int, "Those calls by outcome, without overlap."]
+    GivenUp: NotRequired[Annotated[int, NEWER, "Those calls by outcome, without overlap."]]
+    Refused: NotRequired[Annotated[int, NEWER, "Those calls by outcome, without overlap."]]
+    ErrorRate: Annotated[float, "The same as shares of 1."]
+    GivenUpRate: NotRequired[Annotated[float, NEWER, "The same as shares of 1."]]
+    RefusedRate: NotRequired[Annotated[float, NEWER, "The same as shares of 1."]]
+    Reasons: NotRequired[Annotated[Mapping[str, int], NEWER, "The calls that a sidecar answered itself."]]
+    Retries: NotRequired[Annotated[int, NEWER, "Events in the window."]]
+    FailedMirrors: NotRequired[Annotated[int, NEWER, "Events in the window."]]
+    Ejections: NotRequired[Annotated[int, NEWER, "Events in the window."]]
+    Open: NotRequired[Annotated[int, NEWER, "The open calls at the end of the window."]]
+    Waiting: NotRequired[Annotated[int, NEWER, "The open calls at the end of the window."]]
+    Queued: NotRequired[
+        Annotated[
+            int,
+            NEWER,
+            "The calls that wait for a slot under `MaxInboundRequests` at the end of the window. Routes and "
+            "methods have 0.",
+        ]
+    ]
+    HandedBack: NotRequired[
+        Annotated[
+            int,
+            NEWER,
+            "The attempts that a full instance gave back. They are no requests, errors or retries.",
+        ]
+    ]
+    Shed: NotRequired[Annotated[int, NEWER, "The `Errors` with the reason `overloaded`."]]
+    RequestBytes: NotRequired[
+        Annotated[int, NEWER, "The payload of TCP connections, WebSockets and calls of a second or more."]
+    ]
+    ResponseBytes: NotRequired[
+        Annotated[int, NEWER, "The payload of TCP connections, WebSockets and calls of a second or more."]
+    ]
+
+
+class Window(Coverage):
+    Window: Duration
+    HistorySince: NotRequired[Annotated[Time | None, NEWER, "The range for `at`."]]
+    HistoryUntil: NotRequired[Annotated[Time | None, NEWER, "The range for `at`."]]
+    ReportSeconds: NotRequired[Annotated[float, NEWER, "How often the sidecars report."]]
+
+
+class SickInstance(TypedDict):
+    """Instances that pass their checks, but fail more calls than the others or are ejected."""
+
+    Node: str
+    ID: str
+    State: HealthState
+
+
+class Failures(TypedDict):
+    Origin: NotRequired[
+        Annotated[bool, NEWER, "Failures begin at this service. It includes calls that the token cannot see."]
+    ]
+    FailingOperation: NotRequired[
+        Annotated[
+            str,
+            NEWER,
+            "The operation that has most of the failures, such as `method shop.Shop/Pay`, or empty.",
+        ]
+    ]
+    FailingSince: NotRequired[Annotated[Time | None, NEWER]]
+    Ejected: NotRequired[Annotated[int, NEWER, "The number of ejected instances."]]
+    SickInstances: NotRequired[Annotated[list[SickInstance], NEWER]]
+
+
+class ServiceHealth(Failures):
+    Name: str
+    State: HealthState
+    Why: Annotated[str, "The cause of the state."]
+
+
+class DecidingRule(TypedDict):
+    Kind: str
+    Name: str
+    Source: str
+    Destination: str
+    Action: str
+
+
+class Verdict(TypedDict):
+    State: HealthState
+    Why: Annotated[str, "The cause of the state."]
+    Rule: Annotated[DecidingRule | None, "The intention or policy that causes it."]
+
+
+class Edge(Pair, Figures, Verdict):
+    pass
+
+
+class GraphService(ServiceHealth, Figures):
+    Instances: int
+    Passing: int
+
+
+class EdgeTarget(Figures):
+    Target: str
+    Subset: str
+    Service: NotRequired[str]
+    Peer: NotRequired[str]
+
+
+class GraphEdge(Edge):
+    Targets: list[EdgeTarget]
+
+
+class RefusedHost(TypedDict):
+    Source: str
+    Host: str
+    Requests: int
+
+
+class Unreachable(TypedDict):
+    """In a graph of up to the last minute, at most 100 instances that pass their checks, but whose `Sources`
+    failed at their last attempt to connect, within 5 minutes."""
+
+    Sources: list[str]
+    Destination: str
+    Node: str
+    ID: str
+    Address: str
+    Port: int
+
+
+class Unserved(TypedDict):
+    """In a graph of the present, at most 100 services that have no instance, only critical ones, or only ones
+    whose application is down, and to which `Errors` calls of `Sources` have failed for that reason."""
+
+    Sources: list[str]
+    Destination: str
+    Errors: int
+
+
+class Graph(Window):
+    Services: list[GraphService]
+    Edges: list[GraphEdge]
+    RefusedHosts: NotRequired[Annotated[list[RefusedHost], NEWER]]
+    Unreachable: NotRequired[Annotated[list[Unreachable], NEWER]]
+    Unserved: NotRequired[Annotated[list[Unserved], NEWER]]
+
+
+class Totals(TypedDict):
+    Services: int
+    Edges: int
+    Folded: int
+    Idle: int
+    EdgesNotDrawn: int
+    States: dict[str, int]
+
+
+class Box(ServiceHealth):
+    """At most 80."""
+
+    ID: str
+    Kind: Literal["service", "folded"]
+    X: float
+    Y: float
+    Width: float
+    Height: float
+    RequestsPerSecond: float
+    Column: int
+    Instances: int
+    Passing: int
+    Count: int
+    Match: Annotated[bool, "It matches `focus` or `search`."]
+    Members: Annotated[list[str], "Up to 20 services of a folded box."]
+
+
+class Arrow(Edge):
+    """At most 240."""
+
+    Path: Annotated[str, "An SVG path."]
+    LabelX: float
+    LabelY: float
+    Count: int
+
+
+class Picture(Window):
+    Width: float
+    Height: float
+    Direction: str
+    Small: bool
+    Layout: Annotated[str, "It changes when a box moves."]
+    Empty: Annotated[str, "Why there is no box."]
+    Totals: Totals
+    Boxes: list[Box]
+    Edges: list[Arrow]
+
+
+class InstanceTraffic(Figures):
+    Node: str
+    ID: str
+    Status: str
+    Why: str
+    State: HealthState
+    FailingSince: Time | None
+    EjectedBy: Annotated[int, "The number of callers that eject it."]
+    CallerStates: NotRequired[
+        Annotated[
+            dict[str, int] | None,
+            NEWER,
+            "The number of callers' sidecars that now see it as `ejected`, `not_responding`, `check_failed`, "
+            "`unreachable`, `busy` or `unchecked` (its agent is lost, but it answers). Null only with "
+            "`source`, if an older server has forwarded an ejection without its caller.",
+        ]
+    ]
+
+
+class RouteTraffic(Figures):
+    Source: str
+    Route: str
+    Target: str
+    Why: str
+    State: HealthState
+
+
+class MethodTraffic(Figures):
+    Method: str
+    State: HealthState
+
+
+class ServiceTraffic(Window, ServiceHealth, Figures):
+    """Each list has the worst first."""
+
+    Instances: list[InstanceTraffic]
+    Routes: list[RouteTraffic]
+    Methods: list[MethodTraffic]
+
+
+class Point(TypedDict):
+    """The observed steps. Each covers `StepSeconds` from its `Time`."""
+
+    Time: Time
+    Requests: int
+    Errors: int
+    GivenUp: int
+    Refused: int
+    Ejections: int
+    Open: int
+    Waiting: int
+    P50Ms: float
+    P99Ms: float
+
+
+class Mark(TypedDict):
+    """The hour's events."""
+
+    Time: Time
+    Kind: Annotated[str, Schema("enum(change,canary,experiment)")]
+    Text: str
+    Service: NotRequired[str]
+    Number: NotRequired[Annotated[int, "Of a change."]]
+
+
+class TrafficHistory(Coverage):
+    StepSeconds: float
+    Points: list[Point]
+    Marks: list[Mark]
+
+
+class ProxyStatus(TypedDict):
+    Instance: str
+    Service: str
+    Server: str
+    Version: str
+    DataPlane: NotRequired[Annotated[str, NEWER]]
+    DataPlaneVersion: NotRequired[Annotated[str, NEWER]]
+    State: str
+    Since: str
+    CertificateExpires: NotRequired[Annotated[str, NEWER]]
+    Kind: NotRequired[Annotated[str, "Of a gateway."]]
+    Features: NotRequired[Annotated[list[str], NEWER]]
+    Gaps: NotRequired[Annotated[list[str], NEWER, "The settings that its data plane cannot apply."]]
+    Index: Annotated[int, "The configuration that it has accepted, and the last that was sent."]
+    SentIndex: Annotated[int, "The configuration that it has accepted, and the last that was sent."]
+    Refused: Annotated[str, "Why it refuses its configuration."]
+    TokenEnded: NotRequired[Annotated[bool, "The token that registered it is gone."]]
+    UnreadPorts: NotRequired[
+        Annotated[
+            list[str],
+            "The ports at which a caller can write `x-forwarded-client-cert`, as `db` or `db:admin`.",
+        ]
+    ]
+
+
+class Proxies(TypedDict):
+    Proxies: list[ProxyStatus]
+    Silent: Annotated[list[str], "The servers that did not answer."]
+
+
+class GatewayAddress(TypedDict):
+    Address: str
+    Port: int
+    Healthy: bool
+
+
+class Crossing(TypedDict):
+    """The way to a target at a peer."""
+
+    Target: str
+    Service: str
+    Peer: str
+    Trouble: str
+    Mode: str
+    AgeSeconds: float
+    TryDirect: bool
+    Gateways: list[GatewayAddress]
+    OnwardGateways: NotRequired[Annotated[list[GatewayAddress], NEWER]]
+
+
+class PeerExport(TypedDict):
+    Peer: str
+    Trouble: str
+    Exported: bool
+    Gateways: list[GatewayAddress]
+
+
+class Standing(TypedDict):
+    Instance: str
+    ServiceID: str
+    Node: str
+    Address: str
+    Status: str
+    Out: Annotated[str, "Why the instance gets no calls."]
+
+
+class ProxyMetadata(TypedDict):
+    Service: str
+    Instance: str
+    Instances: Annotated[list[str], "The service's other instances."]
+    Index: int
+    DefaultAllow: bool
+    FilteredByACLs: bool
+    Origins: Annotated[Json, Schema("map<any>"), "The config entry that each part comes from."]
+    Standings: Annotated[dict[str, list[Standing]], "By target."]
+    Crossings: NotRequired[Annotated[dict[str, list[Crossing]], NEWER, "By upstream."]]
+    Exports: NotRequired[Annotated[dict[str, PeerExport], NEWER, "By peer."]]
+
+
+class ProxyConfiguration(ProxyMetadata):
+    Resources: Annotated[
+        list[Json], "Messages of the type `weft.mesh.v1.Resource`, with the field names of the proto file."
+    ]
+
+
+class CanaryFigures(TypedDict):
+    Requests: int
+    Errors: int
+    ErrorRate: float
+    P99Ms: float
+
+
+class LiveCanary(CanaryFigures):
+    """The new version's figures in the current step."""
+
+    Waiting: NotRequired[Annotated[int, NEWER]]
+    Old: NotRequired[CanaryFigures]
+    WatchedSeconds: float
+    Next: Annotated[str, "What the canary does next, and why."]
+
+
+class Canary(TypedDict):
+    Weight: Annotated[float, "The percentage of calls that the new version gets."]
+    Live: NotRequired[LiveCanary]
+
+
+class CanaryEvent(TypedDict):
+    Time: Time
+    Event: str
+    Weight: NotRequired[float]
+    Reason: NotRequired[str]
+
+
+class CanaryStatus(TypedDict, total=False):
+    Phase: str
+    Step: int
+    History: list[CanaryEvent]
+
+
+class CanaryEntry(TypedDict):
+    """What the command line reads of a service-canary. An entry omits its empty fields."""
+
+    Name: str
+    ServiceSubset: str
+    Steps: list[float]
+    Sticky: NotRequired[list[Json]]
+    Status: NotRequired[CanaryStatus]
+
+
+class ListedCanary(CanaryEntry, Canary):
+    pass
+
+
+class Observation(TypedDict):
+    Condition: str
+    Service: str
+    Told: str
+    Requests: int
+    WindowS: float
+    Value: Annotated[float | None, "Null if there are too few calls."]
+
+
+class Experiment(TypedDict):
+    Name: str
+    Service: str
+    Status: Literal["running", "ended"]
+    Reason: Annotated[str, "Why it ended."]
+    StartedAt: Time
+    EndsAt: Time
+    EndedAt: Annotated[str, "Empty while it runs."]
+    Owner: Annotated[str, "The `AccessorID` of the token that started it."]
+    StopIf: list[str]
+    Observed: list[Observation]
+    Fault: Annotated[Json, Schema("FaultRule")]
+    Injected: NotRequired[
+        Annotated[
+            int | None,
+            "The requests that got the fault, as sidecars have reported them. Null if that is unknown.",
+        ]
+    ]
+    Effect: NotRequired[
+        Annotated[str, "The same as a sentence, which also names a path that matches no gRPC method."]
+    ]
+
+
+class Stopped(TypedDict):
+    Stopped: list[str]
+    Denied: Annotated[list[str], "Those that the token may read, but not stop."]
+
+
+INLINE = (
+    SickInstance, GraphService, EdgeTarget, GraphEdge, RefusedHost, Unreachable, Unserved, Totals, Box,
+    Arrow, InstanceTraffic, RouteTraffic, MethodTraffic, Point, Mark, ProxyStatus, LiveCanary, Observation,
+    Failures, Verdict, ProxyMetadata, CanaryEvent, CanaryStatus, CanaryEntry, ListedCanary,
+)  # fmt: skip
