@@ -20,6 +20,7 @@ PAUSE_S = 0.25
 TIMEOUT_S = 12.0  # of one request, for which the servers may wait 6 s
 NAMED_MAX = 20
 SERVICES_MAX = 50  # a change of more services is checked at all proxies
+_HELP = f"Exit 1 unless all who must enforce the change confirm it within {REQUIRED_WAIT_S:g} s."
 _REQUIRED_KEY = "weft.require_enforced"
 _ENDS_KEY = "weft.enforced_by"
 _WARNED_KEY = "weft.unenforced"
@@ -48,8 +49,7 @@ def enforced_option(command: F) -> F:
         if require_enforced and meta.get(_WARNED_KEY):
             raise click.ClickException("the change stays, but is not confirmed everywhere; see above")
 
-    text = f"Exit 1 unless all who must enforce the change confirm it within {REQUIRED_WAIT_S:g} s."
-    return cast(F, click.option("--require-enforced", is_flag=True, help=text)(run))
+    return cast(F, click.option("--require-enforced", is_flag=True, help=_HELP)(run))
 
 
 class Loss(NamedTuple):
