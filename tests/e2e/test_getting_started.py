@@ -11,15 +11,18 @@ from tests.support.doc_runner import STEP, Reader, Step, steps
 from tests.support.sources import PROJECT
 
 TUTORIALS = sorted({it.stem for it in (PROJECT / "docs" / "tutorials").glob("*.md")} - {"README"})
+ZSH = pytest.param("zsh", marks=pytest.mark.peer("zsh"))
+LONG_ZSH = pytest.param("zsh", marks=[pytest.mark.peer("zsh"), pytest.mark.long])
 
 
 @pytest.fixture
-def reader(tmp_path: Path) -> Iterator[Reader]:
-    with contextlib.closing(Reader(tmp_path)) as reader:
+def reader(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Reader]:
+    with contextlib.closing(Reader(tmp_path, getattr(request, "param", "bash"))) as reader:
         yield reader
 
 
 @pytest.mark.peer("curl")
+@pytest.mark.parametrize("reader", ["bash", ZSH], indirect=True)
 def test_readme_denies_a_call_and_then_allows_it(reader: Reader) -> None:
     text = (PROJECT / "README.md").read_text()
     (block,) = STEP.finditer(text)
@@ -33,6 +36,7 @@ def test_readme_denies_a_call_and_then_allows_it(reader: Reader) -> None:
 
 
 @pytest.mark.peer("curl")
+@pytest.mark.parametrize("reader", ["bash", LONG_ZSH], indirect=True)
 def test_getting_started_commands_work(reader: Reader) -> None:
     *first, stop = steps("getting-started.md")
     (link,) = re.findall(r"<(http://.*?)>", (PROJECT / "docs" / "getting-started.md").read_text())
@@ -42,6 +46,7 @@ def test_getting_started_commands_work(reader: Reader) -> None:
 
 @pytest.mark.peer("curl")
 @pytest.mark.parametrize("name", TUTORIALS)
+@pytest.mark.parametrize("reader", ["bash", LONG_ZSH], indirect=True)
 def test_tutorial_output_matches_page(reader: Reader, name: str) -> None:
     reader.follow(*steps("tutorials/README.md"), *steps(f"tutorials/{name}.md"))
     reader.check_that_nothing_runs()

@@ -68,7 +68,7 @@ def agrees(shown: str, said: str) -> bool:
 class Reader:
     """A shell in an empty directory below `folder`."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, shell: str = "bash") -> None:
         programs = Path(os.environ.get("WEFT_PROGRAM_DIR") or sysconfig.get_path("scripts")).absolute()
         assert (programs / "weft").exists(), f"{programs} has no weft"
         self._folder = folder
@@ -80,7 +80,7 @@ class Reader:
         self._outputs: list[Path] = []
         self._where = ""
         self._shell = Child(
-            ["bash", "-e"],
+            ["sh", "-c", f"exec {shell} -e /dev/fd/3 3<&0 </dev/null"],  # no command may read the page
             cwd=self._home,
             env={
                 "PATH": f"{programs}:{os.environ['PATH']}",
@@ -95,7 +95,7 @@ class Reader:
             bufsize=0,
             start_new_session=True,
         )
-        self._type("trap 'kill $(jobs -p) 2>/dev/null' EXIT")  # also if pytest is killed
+        self._type("trap 'kill %{1..20} 2>/dev/null' EXIT")  # also if pytest is killed
 
     def follow(self, *steps: Step) -> None:
         for step in steps:
@@ -139,7 +139,8 @@ class Reader:
         output.touch()
         self._outputs.append(output)
         done = output.with_suffix(".done")
-        self._type(f"SECONDS=0; {{\n{typed}\n}} </dev/null &>>'{output}'; : >'{done}'")
+        # Braces around the block would be a job in zsh, and shift the numbers of the page's jobs.
+        self._type(f"SECONDS=0; exec &>>'{output}'\n{typed}\n: >'{done}'")
         self._until(done.exists, "the block has ended")
         return output.read_text()
 

@@ -18,6 +18,7 @@ DEBIAN_PACKAGES = {
     "nginx": "nginx-light",
     "gunicorn": "gunicorn",
     "curl": "curl",
+    "zsh": "zsh",
     "pebble": "pebble",
     "h2load": "nghttp2-client",
     "node": "nodejs",

@@ -25,6 +25,9 @@ IN_TREE = re.compile(
     r"(?:weft|weft_cli|registry|sidecar|ca|proto|examples|bench|tests|docs|\.ci)/[A-Za-z0-9_./-]*|[A-Z]+\.md|Makefile"
 )
 PYTHON_MODULE = re.compile(r"python -m ([a-z_.]+)")
+SHELL_BLOCK = re.compile(r"^```(?:ba)?sh\n(.*?)^```", re.M | re.S)
+# here-documents, quoted text, and an exit status
+NOT_SHELL_SYNTAX = re.compile(r"""<<'?(\w+)'?.*?^\1$|'[^']*'|"(?:\\.|[^"\\])*"|\$\?""", re.M | re.S)
 # Two kinds of replies are no LocalReply: an ingress's own answers, and the refusals of the HTTP/1.1 codec.
 INGRESS_ANSWER = re.compile(r'\b(?:Answer|fixed)\(\s*(?:"(\w+)"|([A-Z_]+)),\s*(?:Response\((\d+))?')
 STATUS_AND_REASON = re.compile(r'\b([45]\d\d)[:,] "([a-z_]+)"')
@@ -98,8 +101,22 @@ def test_docs_never_install_weft_from_pypi(page: Path) -> None:
     assert not re.search(r"pip install( -\S+)* weft(\s|$)", blocks(page)), "the name there is not ours"
 
 
+@pytest.mark.parametrize("page", PAGES, ids=named)
+def test_shell_lines_mean_the_same_in_zsh(page: Path) -> None:
+    text = re.sub(r"^```(?!(?:ba)?sh\n|console\n)\w+\n.*?^```", "", page.read_text(), flags=re.M | re.S)
+    typed = SHELL_BLOCK.findall(text)
+    typed += re.findall(r"^(?:    |\$ )([a-z.].*)", SHELL_BLOCK.sub("", text), re.M)
+    assert "jobs -p" not in text, "zsh prints whole commands there, so kill takes a port for a process id"
+    for block in typed:
+        unquoted = NOT_SHELL_SYNTAX.sub("x", block)
+        assert not re.search(r"\S +# .*", unquoted), "at its prompt, zsh passes a comment on as arguments"
+        assert not re.search(r"\S(\?|\[\w).*", unquoted), (
+            "zsh refuses a pattern that matches no file: quote it"
+        )
+
+
 def test_the_readme_names_the_test_command_that_ci_runs() -> None:
-    assert "make test" in blocks(PROJECT / "README.md")
+    assert "make test" in code(PROJECT / "README.md")
     assert re.search(r"^as_reader make test ", (PROJECT / ".ci" / "minimal").read_text(), re.M)
 
 
