@@ -1,0 +1,138 @@
+"""The application of each service: it answers HTTP/1.1, and keeps calling its upstreams."""
+
+import socket
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from ..system.kernel import KERNEL
+from .hosts import Unit
+
+if TYPE_CHECKING:
+    from .cluster import Cluster
+
+PAUSE_S = 0.5  # between two calls to one upstream, on average
+TIMEOUT_S = 5.0
+
+
+@dataclass(eq=False)
+class Instance:
+    """Its application behaves as these fields say, which the operations change."""
+
+    cluster: "Cluster" = field(repr=False)
+    service: str
+    id: str
+    port: int
+    upstreams: dict[str, int]  # the local port of each
+    sidecar: Unit = field(init=False, repr=False)  # with its supervisor
+    application: Unit = field(init=False, repr=False)
+    version: str = "v1"
+    status: int = 200  # of each answer but the health check's
+    delay_s: float = 0.0
+    pause_s: float = PAUSE_S
+    is_in_maintenance: bool = False  # or it may be, after a command that failed
+
+    def __str__(self) -> str:
+        return self.id
+
+    @property
+    def host(self):
+        return self.sidecar.host
+
+
+@dataclass(eq=False)
+class Call:
+    caller: Instance
+    service: str
+    began: float
+    ended: float = 0.0
+    reached: Instance | None = None
+    status: int = 0
+    problem: str = ""  # the reason of a sidecar, or the error of the socket
+
+    def __str__(self) -> str:
+        result = " ".join(str(it) for it in (self.status, self.problem) if it)
+        reached = f" at {self.reached}" if self.reached else ""
+        return f"{self.caller} -> {self.service} at {self.began:.1f} s: {result}{reached}"
+
+
+class Application:
+    """The program. `on_call` gets each call once it has ended."""
+
+    def __init__(self, on_call: Callable[[Call], None]) -> None:
+        self.instances: dict[str, Instance] = {}
+        self._on_call = on_call
+        self._open: dict[bytes, Call] = {}
+        self._count = 0
+
+    def main(self, arguments: list[str]) -> None:
+        instance = self.instances[arguments[0]]
+        for service in instance.upstreams:
+            threading.Thread(target=self._keep_calling, args=(instance, service)).start()
+        with socket.create_server(("127.0.0.1", instance.port)) as listener:
+            while True:
+                threading.Thread(target=self._serve, args=(instance, listener.accept()[0])).start()
+
+    def _serve(self, instance: Instance, connection: socket.socket) -> None:
+        with connection, suppress(OSError):
+            while head := _read_head(connection):
+                status = 200
+                if call := self._open.get(_field(head, b"x-call")):
+                    call.reached = instance
+                    status = instance.status
+                    time.sleep(instance.delay_s + 0.002)
+                connection.sendall(b"HTTP/1.1 %d X\r\ncontent-length: 0\r\n\r\n" % status)
+
+    def _keep_calling(self, instance: Instance, service: str) -> None:
+        connection = None
+        while True:
+            time.sleep(KERNEL.draw.uniform(0, 2 * instance.pause_s))
+            self._count += 1
+            self._open[number := b"%d" % self._count] = call = Call(instance, service, KERNEL.now)
+            try:
+                if connection is None or _is_closed(connection):
+                    connection = socket.create_connection(
+                        ("127.0.0.1", instance.upstreams[service]), TIMEOUT_S
+                    )
+                connection.sendall(
+                    b"GET /work HTTP/1.1\r\nhost: %s\r\nx-call: %s\r\n\r\n" % (service.encode(), number)
+                )
+                if not (head := _read_head(connection)):
+                    raise ConnectionResetError("closed without an answer")
+                call.status, call.problem = int(head[9:12]), _field(head, b"x-weft-reason").decode()
+            except OSError as error:
+                call.problem = str(error)
+            if call.status != 200 and connection:
+                connection.close()  # it may hold the rest of a body
+                connection = None
+            call.ended = KERNEL.now
+            self._on_call(self._open.pop(number))
+
+
+def _read_head(connection: socket.socket) -> bytes:
+    """Returns b"" if the connection ends before the head does."""
+    head = b""
+    while b"\r\n\r\n" not in head:
+        if not (more := connection.recv(65536)):
+            return b""
+        head += more
+    return head
+
+
+def _field(head: bytes, name: bytes) -> bytes:
+    return head.lower().partition(b"\r\n%s: " % name)[2].partition(b"\r\n")[0]
+
+
+def _is_closed(connection: socket.socket) -> bool:
+    """As a pool checks an idle connection before it uses it."""
+    try:
+        connection.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+    except BlockingIOError:
+        return False
+    except OSError:
+        pass
+    connection.close()
+    return True

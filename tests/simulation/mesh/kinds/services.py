@@ -1,0 +1,93 @@
+"""Deploying, scaling, draining and maintaining instances: docs/guides/services.md."""
+
+import random
+
+from ...system.kernel import sleep
+from ..application import Instance
+from ..cluster import UPSTREAMS, NotPossible
+from ..steps import operation
+from ..world import World
+
+INSTANCES_MAX = 6
+
+
+def any_instance(world: World, draw: random.Random) -> Instance:
+    instances = [it for it in world.cluster.instances if it.host.boot]
+    if not instances:
+        raise NotPossible
+    return draw.choice(instances)
+
+
+def _before_leaving(world: World, instance: Instance) -> None:
+    """Only in a calm mesh do the callers learn in time that an instance leaves."""
+    (world.promises.disturb if world.is_calm else world.promises.strike)(instance)
+
+
+@operation()
+def scale(world: World, draw: random.Random) -> None:
+    cluster = world.cluster
+    service = draw.choice(sorted(UPSTREAMS))
+    instances = [it for it in cluster.instances_of(service) if it.host.boot]
+    if len(instances) > 1 and (draw.random() < 0.5 or len(cluster.instances) >= INSTANCES_MAX):
+        _before_leaving(world, instance := draw.choice(instances))
+        cluster.retire(instance)
+    elif len(cluster.instances) < INSTANCES_MAX:
+        cluster.deploy(cluster.shell(draw), service)
+    else:
+        raise NotPossible
+
+
+@operation()
+def deploy(world: World, draw: random.Random) -> None:
+    """Replaces an instance by a new one, which may take its ports."""
+    old = any_instance(world, draw)
+    _before_leaving(world, old)
+    old.cluster.retire(old)
+    host = old.host if old.host.boot and draw.random() < 0.5 else old.cluster.shell(draw)
+    old.cluster.deploy(host, old.service, old.version)
+
+
+@operation()
+def restart_sidecar(world: World, draw: random.Random) -> None:
+    instance = any_instance(world, draw)
+    _before_leaving(world, instance)
+    instance.sidecar.restart()
+
+
+@operation()
+def restart_node(world: World, draw: random.Random) -> None:
+    """Restarts an agent or a server, as an upgrade does. That costs no call."""
+    unit = draw.choice(world.cluster.nodes)
+    world.is_calm = False
+    unit.restart()
+
+
+def _take_out(world: World, instance: Instance, command: str) -> bool:
+    """Runs a command that begins maintenance, which ends before the mesh must heal."""
+
+    def end_maintenance() -> None:
+        if instance in instance.cluster.instances:
+            command = f"weft maint --disable --service {instance}"
+            world.require(lambda: not instance.host.run(command).exit_code, f"`{command}` succeeds", 120, 5)
+        instance.is_in_maintenance = False
+
+    _before_leaving(world, instance)
+    instance.is_in_maintenance = True
+    world.chores.append(end_maintenance)
+    return not instance.host.run(command).exit_code
+
+
+@operation()
+def maintain(world: World, draw: random.Random) -> None:
+    instance = any_instance(world, draw)
+    _take_out(world, instance, f"weft maint --enable --service {instance}")
+
+
+@operation()
+def drain(world: World, draw: random.Random) -> None:
+    """Restarts an application as `weft drain --help` says."""
+    instance = any_instance(world, draw)
+    if _take_out(world, instance, f"weft drain {instance} --drain-timeout 10s --keep"):
+        instance.application.stop()
+        sleep(draw.uniform(0, 3))
+        instance.application.start()

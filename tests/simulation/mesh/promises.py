@@ -1,0 +1,92 @@
+"""What Weft has promised about calls. It knows only what the operator did, and what he was told.
+
+Two invariants:
+
+- `access`: a call that begins after its access was reported as removed reaches no application.
+- `calls`: an allowed call from a sound instance succeeds while its service has a sound instance.
+
+An instance or an allow is *sound* from the moment at which the mesh was last found healed until a step
+disturbs it. A fault of a server, an agent or a disk disturbs neither, and so excuses no call.
+"""
+
+import math
+from typing import TYPE_CHECKING
+
+from ..system.kernel import KERNEL
+from .application import Call, Instance
+
+if TYPE_CHECKING:
+    from .cluster import Cluster
+    from .world import World
+
+Edge = tuple["Cluster", str, str]  # the caller's cluster, its service, and the upstream
+
+
+class Promises:
+    def __init__(self, world: "World") -> None:
+        self._world = world
+        self.is_allowed: dict[Edge, bool | None] = {}  # as acknowledged; None after a write without an answer
+        self.last_calls: dict[tuple[Instance, str], Call] = {}
+        self.judged = 0  # calls that had to succeed, or to be refused
+        self._sound: dict[object, float] = {}  # since when
+        self._removed: dict[object, float] = {}  # an edge or a caller, and when its removal was reported
+        self._excused: dict[str, float] = {}  # by service, until when
+
+    def on_healed(self) -> None:
+        self._excused.clear()
+        for cluster in self._world.clusters:
+            for instance in cluster.instances:
+                self._sound.setdefault(instance, KERNEL.now)
+        for edge, is_allowed in self.is_allowed.items():
+            if is_allowed:
+                self._sound.setdefault(edge, KERNEL.now)
+            elif is_allowed is not None:
+                self._removed.setdefault(edge, KERNEL.now)
+
+    def disturb(self, *subjects: Instance | Edge) -> None:
+        """Nothing more is expected of these instances or edges until the mesh has healed."""
+        for subject in subjects:
+            self._sound.pop(subject, None)
+
+    def strike(self, *instances: Instance) -> None:
+        """These fail without a warning, so calls to their services may fail until the mesh has healed."""
+        self.disturb(*instances)
+        self.excuse(*(it.service for it in instances))
+
+    def excuse(self, *services: str, for_s: float = math.inf) -> None:
+        for service in services:
+            self._excused[service] = max(self._excused.get(service, 0.0), KERNEL.now + for_s)
+
+    def before_access_changes(self, edge: Edge, *, may_allow: bool) -> None:
+        self.is_allowed[edge] = None
+        if may_allow:
+            self._removed.pop(edge, None)
+        else:
+            self.disturb(edge)
+
+    def on_access_removed(self, subject: Edge | Instance) -> None:
+        """A command has said that all who must enforce this removal do so."""
+        self._removed.setdefault(subject, KERNEL.now)
+
+    def on_call(self, call: Call) -> None:
+        caller = call.caller
+        edge = (caller.cluster, caller.service, call.service)
+        self.last_calls[caller, call.service] = call
+        if call.status != 200:
+            self._world.journal.detail(str(call))
+        if any(self._removed.get(subject, math.inf) < call.began for subject in (edge, caller)):
+            self.judged += 1
+            self._world.check(
+                not call.reached, "access", f"a call passed after its access was removed: {call}"
+            )
+        elif self._is_promised(call, edge):
+            self.judged += 1
+            self._world.check(call.status == 200, "calls", f"an allowed call failed: {call}")
+
+    def _is_promised(self, call: Call, edge: Edge) -> bool:
+        def is_sound(subject: object) -> bool:
+            return self._sound.get(subject, math.inf) < call.began
+
+        serving = [it for it in call.caller.cluster.instances_of(call.service) if not it.is_in_maintenance]
+        is_excused = self._excused.get(call.service, 0.0) > call.began
+        return is_sound(call.caller) and is_sound(edge) and any(map(is_sound, serving)) and not is_excused

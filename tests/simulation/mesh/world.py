@@ -1,0 +1,166 @@
+"""All that a step can see and change: machines, clusters, faults under way, and the judges."""
+
+import itertools
+import random
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+from ..system import processes, product
+from ..system.kernel import KERNEL, Process, sleep, wait
+from .application import Application, Call
+from .cluster import EDGES, Cluster
+from .hosts import Host, Unit
+from .journal import Journal
+from .promises import Promises
+from .writes import Counter
+
+PROTOCOL = '{"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}'
+
+
+class World:
+    def __init__(self, disks: Path, journal: Journal) -> None:
+        self.journal = journal
+        self.say = journal.say
+        self.clusters: list[Cluster] = []
+        self.counters: dict[Cluster, Counter] = {}
+        self.promises = Promises(self)
+        self.application = Application(self._on_call)
+        self.violation: tuple[str, str] | None = None  # the invariant, and what was seen
+        self.wrong_calls: list[Call] = []  # whose result the intentions do not ask for, excused or not
+        self.is_calm = True  # no fault has struck since the mesh last healed
+        self.notes: dict[str, Any] = {}  # what one step leaves for later ones, such as a backup
+        # Steps add to these: what the operator does before the mesh must heal, and what must hold by then.
+        self.chores: list[Callable[[], None]] = []
+        self.healing_checks: list[Callable[[Cluster], Iterator[str]]] = []
+        self.steps = 0
+        self.director: Process  # it takes the steps
+        self._mends: list[Callable[[], None]] = []
+        self._disks = disks
+        self._numbers: dict[str, Iterator[int]] = defaultdict(lambda: itertools.count(1))
+        processes.PROGRAMS["application"] = self.application.main
+        product.log_readers += (journal.log, self._on_log)
+
+    @property
+    def cluster(self) -> Cluster:
+        """The first one. Only peering adds another."""
+        return self.clusters[0]
+
+    def build(self, draw: random.Random) -> None:
+        """The smallest layouts are as likely as the usual ones."""
+        self.clusters.append(cluster := Cluster(self, "dc1"))
+        cluster.found(servers=draw.choice((1, 3, 3, 3, 3, 5)), agents=draw.choice((1, 2, 2, 3)))
+        cluster.servers[0].host.write_and_tell("http.json", PROTOCOL)
+        cluster.insist("weft config write http.json")
+        for caller, called in EDGES:
+            cluster.insist(f"weft intention create {caller} {called} --replace")
+            self.promises.is_allowed[cluster, caller, called] = True
+        hosts = [unit.host for unit in cluster.agents * 3 + cluster.servers[:1]]
+        for service in ("stock", "orders", "orders", "web"):
+            cluster.deploy(draw.choice(hosts), service)
+        self.start_counting(cluster, draw)
+
+    def start_counting(self, cluster: Cluster, draw: random.Random) -> None:
+        self.counters[cluster] = counter = Counter(cluster)
+        for name, work in (("writer", counter.keep_writing), ("watcher", counter.keep_watching)):
+            processes.PROGRAMS[program := f"{name}-{cluster.name}"] = lambda _, work=work: work()
+            for unit in (draw.choice(cluster.agents), draw.choice(cluster.nodes)):
+                self.start_unit(unit.host, name, program)
+
+    def new_name(self, prefix: str) -> str:
+        return f"{prefix}{next(self._numbers[prefix])}"
+
+    def new_ip(self) -> str:
+        return self.new_name("10.0.0.")
+
+    def new_host(self, prefix: str, *, name: str = "", ip: str = "") -> Host:
+        return Host(name or self.new_name(prefix), ip or self.new_ip(), self._disks, self.journal)
+
+    def start_unit(self, host: Host, name: str, command: str) -> Unit:
+        host.units.append(unit := Unit(host, name, command, on_failure=self._on_unit_fails))
+        unit.start()
+        return unit
+
+    def spawn(self, host: Host, name: str, work: Callable[[], object]) -> Process:
+        return Process(host.boot, lambda _: work() and 0, [name], {})
+
+    # --- faults ---
+
+    def strike(self, for_s: float, mend: Callable[[], None]) -> None:
+        """Notes a fault that has begun. `mend` ends it, after `for_s` or when the mesh must heal."""
+
+        def end() -> None:
+            sleep(for_s)
+            if mend in self._mends:
+                self._mends.remove(mend)
+                mend()
+
+        self.is_calm = False
+        self._mends.append(mend)
+        self.spawn(self.director.machine, "fault", end)
+
+    @property
+    def has_faults(self) -> bool:
+        return bool(self._mends)
+
+    def mend_faults(self) -> None:
+        while self._mends:
+            self._mends.pop(0)()
+        while self.chores:
+            self.chores.pop(0)()
+
+    def on_healed(self) -> None:
+        self.is_calm = True
+        self.promises.on_healed()
+        for counter in self.counters.values():
+            counter.on_healed()
+        product.collect_garbage()
+
+    # --- judging ---
+
+    def check(self, holds: object, invariant: str, text: str) -> None:
+        """Ends the run unless `holds`."""
+        if not holds and self.violation is None:
+            self.violation = invariant, text
+            self.say(f"# BROKEN, {invariant}: {text}")
+            self.director.end(1)
+            if KERNEL.thread:
+                wait()
+
+    def require(
+        self, condition: Callable[[], object], what: str, within_s: float = 60.0, every_s: float = 0.5
+    ) -> None:
+        self.check(
+            self.wait_until(condition, within_s, every_s), "healing", f"not within {within_s:g} s: {what}"
+        )
+
+    def wait_until(self, condition: Callable[[], object], within_s: float, every_s: float = 0.5) -> bool:
+        ends = KERNEL.now + within_s
+        while not condition():
+            if KERNEL.now > ends:
+                return False
+            sleep(every_s)
+        return True
+
+    def _on_call(self, call: Call) -> None:
+        caller = call.caller
+        self.promises.on_call(call)
+        is_allowed = self.promises.is_allowed.get((caller.cluster, caller.service, call.service))
+        is_served = any(not it.is_in_maintenance for it in caller.cluster.instances_of(call.service))
+        is_wrong = call.status != 200 and is_served if is_allowed else is_allowed is False and call.reached
+        if is_wrong and caller in caller.cluster.instances:
+            self.wrong_calls.append(call)
+
+    def _on_log(self, process: Process, _level: str, event: dict[str, Any]) -> None:
+        if trace := event.get("exception"):
+            self.on_crash(process, f"{event['event']}\n{trace}")
+
+    def on_crash(self, process: Process, trace: str) -> None:
+        """The invariant `crashes`: no exception surprises the code, but for EMFILE and ENOSPC."""
+        self.check("Errno 24" in trace or "Errno 28" in trace, "crashes", f"{process}: {trace}")
+
+    def _on_unit_fails(self, unit: Unit) -> None:
+        process = unit.process
+        said = process.errors.strip()
+        self.check(unit.may_fail or not self.is_calm, "crashes", f"{unit} exits without a fault: {said}")
