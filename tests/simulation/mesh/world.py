@@ -34,6 +34,7 @@ class World:
         # Steps add to these: what the operator does before the mesh must heal, and what must hold by then.
         self.chores: list[Callable[[], None]] = []
         self.healing_checks: list[Callable[[Cluster], Iterator[str]]] = []
+        self.before_restore: list[Callable[[], None]] = []  # each forgets what a restore may undo
         self.steps = 0
         self.director: Process  # it takes the steps
         self._mends: list[Callable[[], None]] = []
