@@ -14,10 +14,11 @@ import structlog
 from hypothesis import HealthCheck, settings
 from pytest_asyncio import is_async_test
 
-from tests.support import api_contract, external_programs, leaks, own_network, tiers, via_agent, virtual_time
+from tests.support import virtual_time
+from tests.support.plugins import api_contract, external_programs, leaks, own_network, tiers, via_agent
 
 # Their assertions, too, say what they compared.
-pytest.register_assert_rewrite("tests.support.grpc_matrix", "tests.support.raw_h2")
+pytest.register_assert_rewrite("tests.support.protocols.grpc_matrix", "tests.support.protocols.raw_h2")
 
 # `quick` finds the same on every run, so that a red build stays red; `deep` searches.
 settings.register_profile(
@@ -97,7 +98,7 @@ def door(request: pytest.FixtureRequest) -> Iterator[None]:
         yield
         return
     with (
-        patch("tests.support.registry.THROUGH_AGENT", True),
+        patch("tests.support.control_plane.registry.THROUGH_AGENT", True),
         patch("registry.cluster.agents.TICK_S", 0.02),
         patch("registry.agent_sync.callers.FRESH_S", 0.0),  # tests end a token, and use it at once
     ):

@@ -9,7 +9,7 @@ from aiohttp import web
 from sidecar.config.snapshot import Address, AppPolicy, Protocol
 from sidecar.config.traffic import HealthCheck, ProbeKind
 from tests.registry.local_services.probing import http_server, prober
-from tests.support.proxy_engines import EngineMesh
+from tests.support.data_plane.proxy_engines import EngineMesh
 from tests.support.sources import PROJECT
 from tests.support.waiting import until
 from weft_cli.supervisor.application_check import Checks, check

@@ -4,10 +4,10 @@ import grpc
 import pytest
 
 from tests.e2e.pairs import becomes, weft
-from tests.support.dev_mesh import HOST, DevMesh
 from tests.support.forking import STARTED
-from tests.support.grpc_matrix import connect
 from tests.support.processes import free_port
+from tests.support.protocols.grpc_matrix import connect
+from tests.support.real_processes.dev_mesh import HOST, DevMesh
 
 
 @pytest.fixture(scope="module")

@@ -3,7 +3,7 @@
 import pytest
 
 from bench import real
-from tests.support.own_network import outside
+from tests.support.plugins.own_network import outside
 
 
 @pytest.fixture(autouse=True)

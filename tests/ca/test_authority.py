@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from ca.authority import SERIAL_MAX, IssuedLeaf, csr_public_key, issue_leaf_for_key, new_root
 from ca.errors import CsrRefused, IssueRefused
-from tests.support.pki import DER, NOW, Domain, csr, issue_leaf
+from tests.support.identity.pki import DER, NOW, Domain, csr, issue_leaf
 from weft.identity.spiffe import InvalidSpiffeId, SpiffeId
 
 DOMAIN = Domain()

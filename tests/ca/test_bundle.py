@@ -6,7 +6,7 @@ from cryptography.hazmat.primitives import hashes
 
 from ca.bundle import chain_to_pem, der_to_pem, describe_root, read_der, serial_bytes
 from ca.errors import IssueRefused
-from tests.support.pki import Domain
+from tests.support.identity.pki import Domain
 
 DOMAIN = Domain()
 

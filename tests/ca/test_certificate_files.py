@@ -10,7 +10,7 @@ from ca.authority import signing_request
 from ca.certificate_files import FILE_BYTES_MAX, read_certificates
 from ca.errors import ChainRefused
 from ca.provider import private_pem
-from tests.support.external_ca import ExternalAuthority, pem
+from tests.support.identity.external_ca import ExternalAuthority, pem
 
 ROOT = ExternalAuthority.root()
 BOTH = [ROOT.subordinate().certificate, ROOT.certificate]

@@ -9,8 +9,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from ca.authority import cross_sign, new_root
 from ca.bundle import der_to_pem
 from ca.errors import IssueRefused
-from tests.support.handshake import shake
-from tests.support.pki import DER, NOW, Domain
+from tests.support.identity.handshake import shake
+from tests.support.identity.pki import DER, NOW, Domain
 from weft.identity import tls
 from weft.identity.svid import UntrustedPeer, Verifier
 

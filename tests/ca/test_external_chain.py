@@ -13,7 +13,7 @@ from ca.bundle import der_to_pem
 from ca.errors import ChainRefused
 from ca.external_chain import build_chain, chain_end, chain_warnings, check_chain
 from ca.provider import private_pem
-from tests.support.external_ca import ExternalAuthority, named, new_key, openssl_refusal, pem
+from tests.support.identity.external_ca import ExternalAuthority, named, new_key, openssl_refusal, pem
 from weft.identity.spiffe import SpiffeId
 
 DOMAIN = "1234.consul"

@@ -12,8 +12,8 @@ from ca.bundle import chain_to_pem
 from ca.errors import IssueRefused
 from ca.provider import private_pem
 from ca.server_identity import issue_server, new_server_root
-from tests.support.handshake import failure
-from tests.support.pki import DER, NOW, Domain, csr, issue_leaf
+from tests.support.identity.handshake import failure
+from tests.support.identity.pki import DER, NOW, Domain, csr, issue_leaf
 from weft.identity.spiffe import SpiffeId
 from weft.identity.svid import UntrustedPeer, Verifier
 from weft.identity.tls import client_context, server_context

@@ -6,7 +6,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.support.pki import NOW, Domain, csr, issue_leaf
+from tests.support.identity.pki import NOW, Domain, csr, issue_leaf
 from weft.identity.spiffe import SpiffeId
 from weft.identity.svid import Verifier
 

@@ -12,7 +12,8 @@ import structlog
 
 from tests.changes import hidden_harm, methods, way_back
 from tests.changes.trials import election_of, judged
-from tests.support import own_network, virtual_time
+from tests.support import virtual_time
+from tests.support.plugins import own_network
 
 
 def run(seed, judge=judged):

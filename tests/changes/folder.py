@@ -8,8 +8,8 @@ from registry.config_entries.kinds import KINDS
 from registry.config_entries.schema import fields_of
 from tests.guards.samples import OBJECTS
 from tests.sidecar.gateways.jwt_rules import PROVIDER
-from tests.support.changes import GETS, default, entry, intentions
-from tests.support.ingress import SHOP, certificate, gateway, listener, route, rule, tcp_route
+from tests.support.control_plane.changes import GETS, default, entry, intentions
+from tests.support.data_plane.ingress import SHOP, certificate, gateway, listener, route, rule, tcp_route
 from tests.support.processes import free_port
 
 PORTS = "orders", "stock", "pay", "db", "egress", "partner", "https", "tcp", "http"

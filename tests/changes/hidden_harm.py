@@ -8,7 +8,7 @@ from functools import partial
 
 from tests.changes.way_back import STEPS, TwoVersions
 from tests.changes.working_mesh import running_site
-from tests.support.listener import HOST
+from tests.support.protocols.listener import HOST
 
 RATES = {"/orders/{}": 20, "/orders/{}/pay": 0.5, "/legacy": 0.3, "/favicon.ico": 0.3}
 USUAL = {b"/legacy": b"500", b"/favicon.ico": b"404"}

@@ -23,7 +23,7 @@ from sidecar.gateways.roles import engine_for
 from sidecar.policy.compile import compile_snapshot
 from sidecar.proxy.engine import Engine
 from sidecar.telemetry.stats import Telemetry
-from tests.support import proxy_engines
+from tests.support.data_plane import proxy_engines
 from weft.mesh_client.identity import Svid
 from weft.pb.catalog.v1.peering_pb2 import ImportFromPeer, InvitePeer, RedeemPeeringToken
 from weft.pb.peering.v1.exports_pb2 import ExportedTrust

@@ -4,11 +4,11 @@ from contextlib import closing
 from functools import partial
 
 from tests.changes.working_mesh import BEFORE, DURING, STRICT, WorkingMesh, running_site
-from tests.support.changes import entry
-from tests.support.ingress import definition
+from tests.support.control_plane.changes import entry
+from tests.support.data_plane.ingress import definition
+from tests.support.data_plane.scripted import Calls, Peer, grpc, refuses, serves, silent
 from tests.support.processes import free_port
-from tests.support.scripted import Calls, Peer, grpc, refuses, serves, silent
-from tests.support.wire import dial
+from tests.support.protocols.wire import dial
 from weft_cli.supervisor.instance import Upstream
 
 OK, NOT_FOUND, DENIED, UNIMPLEMENTED, INTERNAL = 0, 5, 7, 12, 13

@@ -8,8 +8,8 @@ from registry.config_entries.kinds import KINDS
 from tests.changes.folder import PORTS, working_folder
 from tests.changes.trials import UNDONE_WITHIN_S
 from tests.changes.working_mesh import DURING, STRICT, running_site
-from tests.support.ingress import certificate
-from tests.support.tiers import long_except
+from tests.support.data_plane.ingress import certificate
+from tests.support.plugins.tiers import long_except
 
 pytestmark = pytest.mark.system
 

@@ -9,10 +9,10 @@ from functools import partial
 from typing import NamedTuple
 
 from tests.changes.working_mesh import WorkingMesh, running_site
-from tests.support.changes import entry
-from tests.support.ingress import definition
-from tests.support.listener import listening
+from tests.support.control_plane.changes import entry
+from tests.support.data_plane.ingress import definition
 from tests.support.processes import free_port
+from tests.support.protocols.listener import listening
 
 RATE, NEW_ERRORS, SLOTS, WORK_S = 15, 0.3, 1, 0.25
 WITHIN_S = 15  # of the step; from then on, callers fare no worse than without it

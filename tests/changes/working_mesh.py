@@ -15,13 +15,13 @@ import orjson
 
 from tests.changes.folder import PORTS, working_folder
 from tests.changes.in_process_cluster import TICKS_PER_S, InProcessCluster
-from tests.support.changes import entry
-from tests.support.ingress import definition, trusting
-from tests.support.listener import HOST, listening
-from tests.support.peering import export
+from tests.support.control_plane.changes import entry
+from tests.support.control_plane.peering import export
+from tests.support.control_plane.registry import running_registry
+from tests.support.data_plane.ingress import definition, trusting
+from tests.support.identity.tokens import token
 from tests.support.processes import free_port
-from tests.support.registry import running_registry
-from tests.support.tokens import token
+from tests.support.protocols.listener import HOST, listening
 from weft.protocol.change_risks import Risk
 from weft_cli.commands.apply import NEEDS_ATTENTION, RESULTS
 from weft_cli.supervisor.instance import Upstream

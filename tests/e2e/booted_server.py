@@ -1,6 +1,6 @@
 """The settings of a server on a booted machine, and commands that run there."""
 
-from tests.support.nspawn_container import Booted
+from tests.support.machines.nspawn_container import Booted
 
 SERVER_TOML = 'init = true\nnode_name = "s1"\nhttp_port = 9500\ndns_port = 0\n'
 KEYS = "/var/lib/weft-server/keys"

@@ -7,10 +7,10 @@ import pytest
 
 from tests.e2e.pairs import Pair, new_pair, new_vault
 from tests.proving import image
-from tests.support import nspawn_container
-from tests.support.debian import base_tree, link_tree, run_in, with_weft
-from tests.support.dev_mesh import HOST, DevMesh, Member
+from tests.support.machines import nspawn_container
+from tests.support.machines.debian import base_tree, link_tree, run_in, with_weft
 from tests.support.processes import Processes, free_port, wait_for_port
+from tests.support.real_processes.dev_mesh import HOST, DevMesh, Member
 
 
 @pytest.fixture(scope="session")
@@ -34,7 +34,9 @@ def weft_tree(request: pytest.FixtureRequest) -> Iterator[Path]:
 def matrix_app(processes: Processes) -> str:
     """The address of a matrix application that no mesh knows."""
     port = free_port()
-    child = processes.start_python("matrix", "tests.support.matrix_app", "--listen", f"{HOST}:{port}")
+    child = processes.start_python(
+        "matrix", "tests.support.real_processes.matrix_app", "--listen", f"{HOST}:{port}"
+    )
     wait_for_port(child, port)
     return f"{HOST}:{port}"
 

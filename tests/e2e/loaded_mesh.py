@@ -8,12 +8,12 @@ from pathlib import Path
 
 import grpc
 
-from tests.support.dev_mesh import DevMesh, Member, in_thread
-from tests.support.grpc_eof import EOF
-from tests.support.grpc_matrix import Client, connect
-from tests.support.http_load import HttpLoad, http_app, http_calling
-from tests.support.load import Load, calling
+from tests.e2e.http_load import HttpLoad, http_app, http_calling
+from tests.e2e.load import Load, calling
 from tests.support.processes import free_port
+from tests.support.protocols.grpc_eof import EOF
+from tests.support.protocols.grpc_matrix import Client, connect
+from tests.support.real_processes.dev_mesh import DevMesh, Member, in_thread
 from tests.support.waiting import until
 
 DRAIN_S = "20"

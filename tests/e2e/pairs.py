@@ -6,9 +6,9 @@ from dataclasses import dataclass
 
 import grpc
 
-from tests.support.dev_mesh import DevMesh, Member, in_thread
-from tests.support.grpc_matrix import Client
 from tests.support.processes import free_port
+from tests.support.protocols.grpc_matrix import Client
+from tests.support.real_processes.dev_mesh import DevMesh, Member, in_thread
 from tests.support.waiting import until
 from weft_cli.program import run
 

@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 from tests.proving import image
 from tests.proving.booted_mesh import BootedMesh, each
-from tests.support.debian import package
-from tests.support.hosts import lan
+from tests.support.machines.debian import package
+from tests.support.machines.hosts import lan
 
 # The machine of `web`, then that of each instance. s1 is the only server. Events strike the first instance.
 LAYOUTS = {

@@ -21,12 +21,12 @@ from typing import NamedTuple
 import pytest
 
 from sidecar.h2.errors import ErrorCode
-from tests.support.abusive_client import ATTACKS
-from tests.support.dev_mesh import HOST, DevMesh, Member
-from tests.support.external_programs import find
-from tests.support.fake_sidecar import identity_of
+from tests.e2e.abusive_client import ATTACKS
+from tests.e2e.fake_sidecar import identity_of
 from tests.support.forking import STARTED
+from tests.support.plugins.external_programs import find
 from tests.support.processes import Child, free_port, wait_for_port
+from tests.support.real_processes.dev_mesh import HOST, DevMesh, Member
 
 pytestmark = [pytest.mark.peer("h2load", "nghttpd")]
 
@@ -149,7 +149,7 @@ def watched(*members: Member) -> Iterator[list[int]]:
 def attacked(name: str, port: int, files: tuple[str, ...]) -> Iterator[Counter[str]]:
     """The attack goes on during the block; afterwards, what the abuser saw."""
     arguments = [name, str(port), str(SECONDS), TOLD.get(name, ""), *files]
-    command = [sys.executable, "-m", "tests.support.abusive_client", *arguments]
+    command = [sys.executable, "-m", "tests.e2e.abusive_client", *arguments]
     seen: Counter[str] = Counter()
     with Child(command, graceful=False, stdout=subprocess.PIPE, text=True) as abuser:
         yield seen

@@ -10,10 +10,10 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
-from tests.support.dev import running_dev
 from tests.support.forking import WEFT
-from tests.support.otlp import PARENT, TRACE, http_collector
 from tests.support.processes import Child, children, command_line, free_port, has_ended, sidecar_port_flag
+from tests.support.protocols.otlp import PARENT, TRACE, http_collector
+from tests.support.real_processes.dev import running_dev
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.long
@@ -39,7 +39,7 @@ def trace_to(dev, collector, percent):
 def orders(dev, folder, **variables):
     port = str(free_port())
     flags = "--http-addr", dev.http, "--service", "orders", "--port", port, sidecar_port_flag()
-    command = [*WEFT, "run", *flags, "--", sys.executable, "-m", "tests.support.traced_app", port]
+    command = [*WEFT, "run", *flags, "--", sys.executable, "-m", "tests.e2e.traced_app", port]
     with Child(command, folder / "orders.log", env=os.environ | variables) as process:
         eventually(lambda: dev.passing("orders"), "orders is in service", child=process)
         yield process

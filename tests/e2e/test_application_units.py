@@ -12,9 +12,9 @@ import pytest
 
 from tests.proving import image
 from tests.proving.booted_mesh import BootedMesh, each
-from tests.support import nspawn_container
-from tests.support.debian import base_tree, link_tree, next_version, package, with_packages
-from tests.support.hosts import lan
+from tests.support.machines import nspawn_container
+from tests.support.machines.debian import base_tree, link_tree, next_version, package, with_packages
+from tests.support.machines.hosts import lan
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("systemd-nspawn")]
 PROGRAMS = ["curl", "gunicorn", "nginx-light", "postgresql-client"]

@@ -17,8 +17,8 @@ import pytest
 
 from release import deb, standalone, wheels
 from release.processors import ARM64
-from tests.support import external_programs
-from tests.support.own_network import outside
+from tests.support.plugins import external_programs
+from tests.support.plugins.own_network import outside
 from tests.support.processes import Child, free_port
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually

@@ -5,7 +5,7 @@ import threading
 from http.client import HTTPException
 from pathlib import Path
 
-from tests.support.dev import Dev, running_dev
+from tests.support.real_processes.dev import Dev, running_dev
 from tests.support.waiting import eventually
 from weft_cli.program import run
 

@@ -8,12 +8,12 @@ import shutil
 import pytest
 
 from tests.e2e.package_load import APPLICATION, no_failed_call
+from tests.e2e.ssh_hosts import ssh_hosts
 from tests.proving.scene import KEYS
-from tests.support.debian import archive, next_version, package, released_package
-from tests.support.released import FOURTH_RELEASE
-from tests.support.released import RELEASES as RELEASED_COMMITS
+from tests.support.machines.debian import archive, next_version, package, released_package
+from tests.support.real_processes.released import FOURTH_RELEASE
+from tests.support.real_processes.released import RELEASES as RELEASED_COMMITS
 from tests.support.sources import PROJECT
-from tests.support.ssh_hosts import ssh_hosts
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("ansible-playbook")]

@@ -11,9 +11,10 @@ import pytest
 from tests.e2e.package_load import APPLICATION, no_failed_call
 from tests.e2e.test_monitoring import CONFIG, MAKE_TOKEN, ROOT, RULES, values
 from tests.proving import image
-from tests.support import external_programs, nspawn_container
-from tests.support.debian import base_tree, link_tree, with_packages, with_weft
-from tests.support.hosts import lan
+from tests.support.machines import nspawn_container
+from tests.support.machines.debian import base_tree, link_tree, with_packages, with_weft
+from tests.support.machines.hosts import lan
+from tests.support.plugins import external_programs
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("prometheus"), pytest.mark.peer("curl")]

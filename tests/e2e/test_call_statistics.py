@@ -16,11 +16,11 @@ import grpc
 import pytest
 
 from tests.e2e.pairs import becomes, pair, weft
-from tests.support.dev_mesh import DevMesh, in_thread
-from tests.support.external_programs import require
-from tests.support.grpc_matrix import connect
+from tests.support.plugins.external_programs import require
 from tests.support.processes import free_port
-from tests.support.released import SECOND_RELEASE, released_weft
+from tests.support.protocols.grpc_matrix import connect
+from tests.support.real_processes.dev_mesh import DevMesh, in_thread
+from tests.support.real_processes.released import SECOND_RELEASE, released_weft
 from tests.support.waiting import until
 
 SLOW_S = 1.24  # the released bounds show it as 1.75 s

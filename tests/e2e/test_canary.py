@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.dev_mesh import DevMesh, Member, in_thread
-from tests.support.versions import Version, application, calling
+from tests.e2e.versions import Version, application, calling
+from tests.support.real_processes.dev_mesh import DevMesh, Member, in_thread
 from tests.support.waiting import until
 
 SERVICE, CALLER = "sale", "shopper"

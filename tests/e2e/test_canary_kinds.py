@@ -12,9 +12,9 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from tests.support.dev_mesh import DevMesh, Member, in_thread
+from tests.e2e.versions import HOST
 from tests.support.processes import free_port
-from tests.support.versions import HOST
+from tests.support.real_processes.dev_mesh import DevMesh, Member, in_thread
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 

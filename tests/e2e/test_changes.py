@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.dev_mesh import HOST, DevMesh, Member, has_cached, in_thread
-from tests.support.grpc_matrix import connect
-from tests.support.load import calling
+from tests.e2e.load import calling
 from tests.support.processes import free_port
+from tests.support.protocols.grpc_matrix import connect
+from tests.support.real_processes.dev_mesh import HOST, DevMesh, Member, has_cached, in_thread
 from tests.support.waiting import until
 
 

@@ -4,8 +4,8 @@ import grpc
 import pytest
 
 from tests.e2e.pairs import becomes, pair, status, weft
-from tests.support.dev_mesh import DevMesh, in_thread
-from tests.support.grpc_matrix import connect
+from tests.support.protocols.grpc_matrix import connect
+from tests.support.real_processes.dev_mesh import DevMesh, in_thread
 from tests.support.waiting import until
 
 

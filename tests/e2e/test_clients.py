@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.pairs import Pair
-from tests.support.external_programs import find, missing
-from tests.support.own_network import outside
+from tests.support.plugins.external_programs import find, missing
+from tests.support.plugins.own_network import outside
 
 # A gRPC message of no bytes: not compressed, length 0 (gRPC's PROTOCOL-HTTP2).
 EMPTY = bytes(5)

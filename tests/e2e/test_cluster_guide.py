@@ -7,7 +7,7 @@ from pathlib import PurePath
 
 import pytest
 
-from tests.support.hosts import Host, Lan, lan
+from tests.support.machines.hosts import Host, Lan, lan
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.e2e.loaded_mesh import LoadedMesh, everything, world
-from tests.support.dev_mesh import in_thread
+from tests.support.real_processes.dev_mesh import in_thread
 from tests.support.waiting import until
 
 ROUNDS = 4

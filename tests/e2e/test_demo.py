@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from examples.demo.demo_mesh import APP_PORT, HTTP_PORT, PUBLIC_PORT
-from tests.support.demo import DEADLINE_S, demo
+from tests.support.manual.demo import DEADLINE_S, demo
 from tests.support.waiting import until
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.support.clusters_demo import DEMO, tell
+from tests.e2e.clusters_demo import DEMO, tell
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 

@@ -27,9 +27,9 @@ import grpc
 import pytest
 from google.protobuf.wrappers_pb2 import StringValue
 
-from tests.support.dev import Dev, running_dev
-from tests.support.external_programs import require
+from tests.support.plugins.external_programs import require
 from tests.support.processes import Child, Processes, family, free_port, sidecar_port_flag, wait_for_port
+from tests.support.real_processes.dev import Dev, running_dev
 from tests.support.sources import PROJECT
 from tests.support.waiting import HANG_S, until
 

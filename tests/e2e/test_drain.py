@@ -7,12 +7,12 @@ from typing import Any
 
 import grpc
 
-from tests.support.dev_mesh import DevMesh, Member, in_thread
-from tests.support.grpc_eof import EOF
-from tests.support.grpc_matrix import Client, connect
-from tests.support.load import calling
-from tests.support.matrix_app import Wish
+from tests.e2e.load import calling
 from tests.support.processes import free_port
+from tests.support.protocols.grpc_eof import EOF
+from tests.support.protocols.grpc_matrix import Client, connect
+from tests.support.real_processes.dev_mesh import DevMesh, Member, in_thread
+from tests.support.real_processes.matrix_app import Wish
 from tests.support.waiting import until
 
 

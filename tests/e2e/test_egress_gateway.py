@@ -11,9 +11,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import grpc
 import pytest
 
-from tests.support.dev import running_dev
-from tests.support.pki import self_signed_pem
+from tests.support.identity.pki import self_signed_pem
 from tests.support.processes import Processes, free_port, sidecar_port_flag
+from tests.support.real_processes.dev import running_dev
 from tests.support.waiting import eventually
 
 NAME = "api.pay.example"

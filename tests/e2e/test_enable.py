@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.booted_server import KEYS, OTHER_NAME_SERVER, SERVER_TOML, operator, weft
-from tests.support.nspawn_container import Booted
+from tests.support.machines.nspawn_container import Booted
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 from weft_cli.commands.leave import SERVER_STAYS

@@ -17,9 +17,9 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.support.external_ca import ExternalAuthority, named, pem
-from tests.support.hosts import lan
-from tests.support.released import FIFTH_RELEASE, FIRST_RELEASE, released_weft
+from tests.support.identity.external_ca import ExternalAuthority, named, pem
+from tests.support.machines.hosts import lan
+from tests.support.real_processes.released import FIFTH_RELEASE, FIRST_RELEASE, released_weft
 from tests.support.waiting import eventually
 
 WITHIN_S, START_S = 15.0, 120.0

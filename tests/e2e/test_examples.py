@@ -14,8 +14,8 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from tests.support import guides
-from tests.support.examples import examples
+from tests.support.manual import guides
+from tests.support.manual.examples import examples
 from tests.support.processes import Processes, free_port, sidecar_port_flag
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.doc_runner import STEP, Reader, Step, steps
+from tests.e2e.doc_runner import STEP, Reader, Step, steps
 from tests.support.sources import PROJECT
 
 TUTORIALS = sorted({it.stem for it in (PROJECT / "docs" / "tutorials").glob("*.md")} - {"README"})

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from sidecar.lifecycle.reload import reload
+from tests.e2e.load import calling
 from tests.e2e.loaded_mesh import PATIENCE_S, everything, world
-from tests.support.dev_mesh import HOST, has_cached, in_thread
-from tests.support.load import calling
+from tests.support.real_processes.dev_mesh import HOST, has_cached, in_thread
 from tests.support.waiting import until
 from weft.kernel.errors import EnvironmentProblem
 

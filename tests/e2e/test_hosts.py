@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support import external_programs
-from tests.support.hosts import Host, Lan, lan
+from tests.support.machines.hosts import Host, Lan, lan
+from tests.support.plugins import external_programs
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 

@@ -9,9 +9,9 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from tests.support import external_programs
-from tests.support.hosts import Host, lan
-from tests.support.tokens import encode_jwt
+from tests.support.identity.tokens import encode_jwt
+from tests.support.machines.hosts import Host, lan
+from tests.support.plugins import external_programs
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long]

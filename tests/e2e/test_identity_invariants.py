@@ -19,15 +19,15 @@ from ca.authority import issue_leaf_for_key
 from ca.bundle import chain_to_pem
 from ca.provider import private_pem
 from registry.identity.signing_key import SigningKey
+from tests.e2e.fake_sidecar import Identity, identity_of, sign, tripwire
 from tests.e2e.pairs import Pair
-from tests.support.dev_mesh import DevMesh, Member, has_cached, in_thread
-from tests.support.fake_sidecar import Identity, identity_of, sign, tripwire
-from tests.support.grpc_matrix import connect, new_id
-from tests.support.matrix_app import Wish
-from tests.support.pki import Domain, csr
+from tests.support.control_plane.registry import running_registry
+from tests.support.identity.pki import Domain, csr
 from tests.support.processes import free_port
-from tests.support.raw_h2 import Refused, client_context, raw_connection
-from tests.support.registry import running_registry
+from tests.support.protocols.grpc_matrix import connect, new_id
+from tests.support.protocols.raw_h2 import Refused, client_context, raw_connection
+from tests.support.real_processes.dev_mesh import DevMesh, Member, has_cached, in_thread
+from tests.support.real_processes.matrix_app import Wish
 from tests.support.waiting import eventually, until
 from weft.identity.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc

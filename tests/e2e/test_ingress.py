@@ -4,10 +4,10 @@ import subprocess
 
 import pytest
 
-from tests.support.dev_mesh import DevMesh
-from tests.support.external_programs import require
-from tests.support.ingress import pair_for
+from tests.support.data_plane.ingress import pair_for
+from tests.support.plugins.external_programs import require
 from tests.support.processes import free_port, wait_for_port
+from tests.support.real_processes.dev_mesh import DevMesh
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 from weft.kernel.files import write_private

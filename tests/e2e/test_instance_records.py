@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.booted_server import KEYS, SERVER_TOML, operator, weft
-from tests.support.nspawn_container import Booted
+from tests.support.machines.nspawn_container import Booted
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("systemd-nspawn"), pytest.mark.peer("debootstrap")]

@@ -8,9 +8,9 @@ import socket
 import socketserver
 import threading
 
-from tests.support.dev import running_dev
 from tests.support.forking import WEFT
 from tests.support.processes import Child, children, free_port, sidecar_port_flag
+from tests.support.real_processes.dev import running_dev
 from tests.support.waiting import eventually
 
 

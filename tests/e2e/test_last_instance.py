@@ -7,8 +7,8 @@ import pytest
 
 from tests.e2e.holding_app import app, get  # noqa: F401 - a fixture
 from tests.e2e.test_supervisor_steps import in_maintenance, supervised
-from tests.support.dev import running_dev
 from tests.support.processes import free_port
+from tests.support.real_processes.dev import running_dev
 from tests.support.waiting import eventually
 from weft_cli.client.api import ApiClient
 from weft_cli.supervisor.instance import Instance, Registration

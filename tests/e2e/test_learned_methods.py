@@ -11,9 +11,9 @@ from pathlib import Path
 import grpc
 import pytest
 
-from tests.support.dev_mesh import HOST
-from tests.support.own_network import outside
+from tests.support.plugins.own_network import outside
 from tests.support.processes import free_port, wait_for_port
+from tests.support.real_processes.dev_mesh import HOST
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 from weft_cli.program import run

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.dev import Dev, running_dev
+from tests.support.real_processes.dev import Dev, running_dev
 from tests.support.waiting import until
 from tests.support.waiting import until as eventually
 

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.e2e.pairs import Pair
-from tests.support.grpc_matrix import MIB, SCENARIOS, slow_application, slow_reader
+from tests.support.protocols.grpc_matrix import MIB, SCENARIOS, slow_application, slow_reader
 
 RSS_GROWTH_MAX = 16 * MIB
 """Of one sidecar while 96 MiB wait behind it. Its own bound per stalled stream is far lower; the

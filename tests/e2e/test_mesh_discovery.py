@@ -12,10 +12,10 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.support.dev import running_dev
+from tests.e2e.supervised import started
 from tests.support.forking import STARTED, WEFT
 from tests.support.processes import children, free_port, listens, read_proc, sidecar_port_flag
-from tests.support.supervised import started
+from tests.support.real_processes.dev import running_dev
 from tests.support.waiting import eventually
 from weft_cli.client.api import ApiClient
 from weft_cli.program import run

@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.e2e.holding_app import app, get
-from tests.support.dev import running_dev
 from tests.support.processes import Processes, free_port
+from tests.support.real_processes.dev import running_dev
 from tests.support.waiting import eventually
 from weft_cli.program import run
 

@@ -5,8 +5,8 @@ from collections import Counter
 
 import pytest
 
-from tests.support import external_programs
-from tests.support.hosts import lan
+from tests.support.machines.hosts import lan
+from tests.support.plugins import external_programs
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.peer("curl")]

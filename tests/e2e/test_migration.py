@@ -13,7 +13,7 @@ import dns.message
 import dns.query
 import pytest
 
-from tests.support.consul import ENVOY, REAL, Side, flags
+from tests.support.other_programs.consul import ENVOY, REAL, Side, flags
 from tests.support.processes import Processes, free_port
 from tests.support.waiting import eventually
 from weft_cli.program import run

@@ -14,12 +14,12 @@ from urllib.parse import urlencode
 
 import pytest
 
-from tests.support import external_programs
-from tests.support.external_ca import ExternalAuthority, pem
-from tests.support.hosts import lan
-from tests.support.ingress import SHOP, gateway, listener
-from tests.support.logs import json_lines
-from tests.support.own_network import outside
+from tests.support.data_plane.ingress import SHOP, gateway, listener
+from tests.support.identity.external_ca import ExternalAuthority, pem
+from tests.support.machines.hosts import lan
+from tests.support.plugins import external_programs
+from tests.support.plugins.own_network import outside
+from tests.support.real_processes.logs import json_lines
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 
@@ -100,7 +100,7 @@ def start_services(server, vm1, vm2):
         (vm2, "stock", 8002, "", ""),
     ):
         eventually(lambda vm=vm: get(vm, 8500, "/v1/status/leader")[0] == 200, "an agent", WAIT_S)
-        app = f"python -m tests.support.relay_app {port} {following}"
+        app = f"python -m tests.e2e.relay_app {port} {following}"
         vm.start(f"weft run --token-file token --service {name} --port {port} {flags} -- {app}")
 
 

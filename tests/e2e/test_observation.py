@@ -6,11 +6,11 @@ from pathlib import Path
 from typing import Any
 
 from tests.e2e.pairs import Pair
-from tests.support.dev_mesh import DevMesh, in_thread
-from tests.support.grpc_matrix import connect
-from tests.support.logs import json_lines
-from tests.support.matrix_app import SERVICE
-from tests.support.otlp import PARENT, TRACE, grpc_collector
+from tests.support.protocols.grpc_matrix import connect
+from tests.support.protocols.otlp import PARENT, TRACE, grpc_collector
+from tests.support.real_processes.dev_mesh import DevMesh, in_thread
+from tests.support.real_processes.logs import json_lines
+from tests.support.real_processes.matrix_app import SERVICE
 from tests.support.waiting import until
 
 

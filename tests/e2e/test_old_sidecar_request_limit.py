@@ -10,7 +10,7 @@ from tests.e2e.peering.small_cluster import WITHIN_S, SmallCluster
 from tests.sidecar.gateways.jwt_rules import PROVIDER, bearing, requires
 from tests.support.forking import WEFT
 from tests.support.processes import free_port
-from tests.support.released import FOURTH_RELEASE, released_weft
+from tests.support.real_processes.released import FOURTH_RELEASE, released_weft
 from tests.support.waiting import eventually
 from weft.protocol.warning_header import WARNINGS
 

@@ -11,9 +11,9 @@ from tests.e2e.package_load import APPLICATION, no_failed_call
 from tests.proving import image
 from tests.proving.booted_mesh import BootedMesh, each
 from tests.proving.scene import DATACENTER, KEYS, PACKAGE
-from tests.support import nspawn_container
-from tests.support.debian import package
-from tests.support.hosts import lan
+from tests.support.machines import nspawn_container
+from tests.support.machines.debian import package
+from tests.support.machines.hosts import lan
 from tests.support.sources import PROJECT
 from weft_cli.commands.leave import SERVER_STAYS
 

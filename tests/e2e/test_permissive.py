@@ -6,12 +6,12 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
+from tests.e2e.supervised import server, started
 from tests.guards.draws import MAY_OPEN, PERMISSIVE
-from tests.support.dev import running_dev
+from tests.support.data_plane.ingress import definition
 from tests.support.forking import WEFT
-from tests.support.ingress import definition
 from tests.support.processes import Child, free_port, sidecar_port_flag
-from tests.support.supervised import server, started
+from tests.support.real_processes.dev import running_dev
 from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 from weft.protocol.readiness import PLAINTEXT_PORTS

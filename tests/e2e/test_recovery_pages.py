@@ -9,8 +9,8 @@ import pytest
 
 from tests.proving import image
 from tests.proving.booted_mesh import BootedMesh
-from tests.support import hosts, nspawn_container
-from tests.support.hosts import Host
+from tests.support.machines import hosts, nspawn_container
+from tests.support.machines.hosts import Host
 from tests.support.sources import PROJECT
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("go")]

@@ -3,10 +3,10 @@
 import grpc
 import pytest
 
-from tests.support.dev_mesh import DevMesh, in_thread
-from tests.support.grpc_matrix import Client, connect
-from tests.support.load import calling
+from tests.e2e.load import calling
 from tests.support.processes import free_port
+from tests.support.protocols.grpc_matrix import Client, connect
+from tests.support.real_processes.dev_mesh import DevMesh, in_thread
 from tests.support.waiting import until
 
 

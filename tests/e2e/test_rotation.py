@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 from cryptography import x509
 
-from tests.support.dev_mesh import HOST, DevMesh, Member, in_thread
-from tests.support.load import Load, calling
+from tests.e2e.load import Load, calling
 from tests.support.processes import free_port
+from tests.support.real_processes.dev_mesh import HOST, DevMesh, Member, in_thread
 from tests.support.waiting import eventually, until
 
 LEAF_TTL = "40s"  # a sidecar always has half of it left, which outlasts a restart of the registry

@@ -12,9 +12,9 @@ import grpc
 import pytest
 
 from examples.pb.shop.v1 import shop_pb2, shop_pb2_grpc
-from tests.support.dev import running_dev
 from tests.support.forking import WEFT
 from tests.support.processes import Child, children, command_line, free_port, has_ended, sidecar_port_flag
+from tests.support.real_processes.dev import running_dev
 from tests.support.waiting import eventually
 from weft_cli.supervisor import child_process
 

@@ -2,10 +2,10 @@
 
 from contextlib import ExitStack
 
-from tests.support.dev import running_dev
+from tests.e2e.supervised import server, started
 from tests.support.forking import WEFT
 from tests.support.processes import free_port, sidecar_port_flag
-from tests.support.supervised import server, started
+from tests.support.real_processes.dev import running_dev
 from weft_cli import program
 from weft_cli.doctor import instances
 from weft_cli.doctor.local_proxies import probe_local_proxies

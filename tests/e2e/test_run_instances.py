@@ -8,10 +8,10 @@ from dataclasses import replace
 
 import pytest
 
-from tests.support.dev import running_dev
+from tests.e2e.supervised import behind, server, started
 from tests.support.forking import WEFT
 from tests.support.processes import free_port, sidecar_port_flag
-from tests.support.supervised import behind, server, started
+from tests.support.real_processes.dev import running_dev
 from tests.support.waiting import eventually
 from weft.kernel.errors import EnvironmentProblem
 from weft_cli import program

@@ -12,11 +12,11 @@ from urllib.request import urlopen
 import grpc
 import pytest
 
+from tests.e2e.supervised import behind, started
 from tests.proving import image
-from tests.support.dev import running_dev
 from tests.support.forking import WEFT
 from tests.support.processes import free_port, sidecar_port_flag
-from tests.support.supervised import behind, started
+from tests.support.real_processes.dev import running_dev
 from tests.support.waiting import eventually
 from weft_cli import program as cli
 from weft_cli.client.api import ApiClient

@@ -6,9 +6,9 @@ import signal
 import socket
 from pathlib import Path
 
-from tests.support.dev import running_dev
 from tests.support.forking import STARTED
 from tests.support.processes import Child, children, command_line, has_ended, read_proc, sidecar_port_flag
+from tests.support.real_processes.dev import running_dev
 from tests.support.waiting import eventually
 
 SHARED_KIB_MIN = 3000  # about 6000 with Python 3.11, and 0 for a new program

@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import external_programs
-from tests.support.dev import running_dev
+from tests.e2e.supervised import server, started
 from tests.support.forking import STARTED, WEFT
+from tests.support.plugins import external_programs
 from tests.support.processes import PORTS, USUAL_PORTS, children, command_line, free_port, sidecar_port_flag
-from tests.support.released import FIFTH_RELEASE, released_source
+from tests.support.real_processes.dev import running_dev
+from tests.support.real_processes.released import FIFTH_RELEASE, released_source
 from tests.support.sources import PROJECT
-from tests.support.supervised import server, started
 from tests.support.waiting import eventually
 
 EXAMPLE = PROJECT / "examples" / "procfile"

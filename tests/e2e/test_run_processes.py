@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.dev import running_dev
+from tests.e2e.supervised import behind, server, shell_in_terminal, started
 from tests.support.processes import free_port, sidecar_port_flag
-from tests.support.supervised import behind, server, shell_in_terminal, started
+from tests.support.real_processes.dev import running_dev
 from tests.support.waiting import eventually
 
 NO_EXEC = '"$@"; echo done'

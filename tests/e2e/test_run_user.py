@@ -6,9 +6,9 @@ import subprocess
 
 import pytest
 
-from tests.support.dev import running_dev
 from tests.support.forking import WEFT
 from tests.support.processes import sidecar_port_flag
+from tests.support.real_processes.dev import running_dev
 from weft_cli.program import run
 
 TOKENS = {

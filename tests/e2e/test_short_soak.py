@@ -9,9 +9,9 @@ from collections.abc import AsyncIterator
 import grpc
 import pytest
 
-from tests.support.dev_mesh import DevMesh, in_thread
-from tests.support.load import calling
+from tests.e2e.load import calling
 from tests.support.processes import free_port
+from tests.support.real_processes.dev_mesh import DevMesh, in_thread
 
 LOAD_S = 60.0
 KILL_AFTER_S = 30.0

@@ -21,8 +21,8 @@ from typing import Any
 import pytest
 
 from bench.processes import Child
-from tests.support.dev_mesh import DevMesh, Member, in_thread
 from tests.support.processes import free_port, output_of
+from tests.support.real_processes.dev_mesh import DevMesh, Member, in_thread
 
 SECONDS = float(os.environ.get("WEFT_SOAK_S", "60"))
 SHARE = 0.7
@@ -40,7 +40,7 @@ class Soak:
         self.apps: list[tuple[Child, int]] = []
         for number in range(INSTANCES):
             (folder / f"app-{number}").mkdir()
-            command = [sys.executable, "-m", "tests.support.soak_app"]
+            command = [sys.executable, "-m", "tests.e2e.soak_app"]
             child = stack.enter_context(Child("app", command, folder / f"app-{number}", talks=True))
             self.apps.append((child, int(child.hear()["port"])))
         self._number = itertools.count(1)
@@ -83,7 +83,7 @@ class Soak:
     async def load(self, rate: float, seconds: float, first: int) -> dict[str, Any]:
         command = ["--port", str(self.web.upstreams["orders"]), "--first", str(first)]
         command += ["--rate", str(rate), "--seconds", str(seconds)]
-        return json.loads(await output_of(sys.executable, "-m", "tests.support.soak_load", *command))
+        return json.loads(await output_of(sys.executable, "-m", "tests.e2e.soak_load", *command))
 
     def times(self, sent: int) -> bytearray:
         """How often each id came, over all applications."""

@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from bench.processes import Child, start_backend
-from tests.support.dev_mesh import HOST, DevMesh, Member
-from tests.support.external_programs import find
+from tests.support.plugins.external_programs import find
 from tests.support.processes import free_port
+from tests.support.real_processes.dev_mesh import HOST, DevMesh, Member
 from tests.support.waiting import eventually
 from weft.identity.credential import Credential
 

@@ -7,8 +7,8 @@ import pytest
 
 from release import standalone
 from tests.proving import image
-from tests.support import nspawn_container
-from tests.support.debian import standalone_home
+from tests.support.machines import nspawn_container
+from tests.support.machines.debian import standalone_home
 
 pytestmark = [pytest.mark.peer("debootstrap")]
 SCRIPT = """

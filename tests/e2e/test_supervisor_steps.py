@@ -8,10 +8,10 @@ from contextlib import ExitStack, contextmanager, suppress
 
 import pytest
 
-from tests.support.dev import running_dev
+from tests.e2e.supervised import started
 from tests.support.forking import STARTED
 from tests.support.processes import children, free_port, sidecar_port_flag
-from tests.support.supervised import started
+from tests.support.real_processes.dev import running_dev
 from tests.support.waiting import eventually
 from weft_cli.program import run
 from weft_cli.supervisor.local_lock import holder_pid

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.nspawn_container import Booted
+from tests.support.machines.nspawn_container import Booted
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from tests.e2e.pairs import Pair
-from tests.support.dev_mesh import DevMesh, in_thread
 from tests.support.forking import WEFT
-from tests.support.grpc_matrix import connect
-from tests.support.matrix_app import SERVICE
 from tests.support.processes import Child
+from tests.support.protocols.grpc_matrix import connect
+from tests.support.real_processes.dev_mesh import DevMesh, in_thread
+from tests.support.real_processes.matrix_app import SERVICE
 from tests.support.waiting import until
 
 TIMEOUT_S = 60

@@ -5,8 +5,8 @@ from collections import Counter
 
 import grpc
 
-from tests.support.dev_mesh import DevMesh, Member, in_thread
 from tests.support.processes import free_port, wait_for_port
+from tests.support.real_processes.dev_mesh import DevMesh, Member, in_thread
 from tests.support.waiting import until
 from weft.identity.credential import Credential
 

@@ -12,18 +12,18 @@ from typing import Any
 import grpc
 import pytest
 
+from tests.e2e.fake_sidecar import identity_of, tripwire
+from tests.e2e.featured_mesh import FeaturedMesh
+from tests.e2e.load import calling
 from tests.e2e.pairs import Pair, new_pair, new_vault
-from tests.support.dev_mesh import HOST, DevMesh, Member, in_thread
-from tests.support.fake_sidecar import identity_of, tripwire
-from tests.support.featured_mesh import FeaturedMesh
-from tests.support.grpc_eof import EOF
-from tests.support.grpc_matrix import Client, connect, failure, new_id
-from tests.support.listener import listening
-from tests.support.load import calling
-from tests.support.matrix_app import Wish
-from tests.support.pki import Domain
+from tests.support.identity.pki import Domain
 from tests.support.processes import free_port, wait_for_port
-from tests.support.raw_h2 import client_context, raw_connection
+from tests.support.protocols.grpc_eof import EOF
+from tests.support.protocols.grpc_matrix import Client, connect, failure, new_id
+from tests.support.protocols.listener import listening
+from tests.support.protocols.raw_h2 import client_context, raw_connection
+from tests.support.real_processes.dev_mesh import HOST, DevMesh, Member, in_thread
+from tests.support.real_processes.matrix_app import Wish
 from tests.support.waiting import until
 
 DENIED = grpc.StatusCode.PERMISSION_DENIED
@@ -78,7 +78,12 @@ async def test_app_and_upstream_can_use_restricted_unix_sockets(mesh: DevMesh, t
     """Other processes of the machine then need the right user to speak for the application."""
     app_socket, upstream_socket = tmp_path / "app.sock", tmp_path / "upstream.sock"
     app = mesh.processes.start_python(
-        "quiet-1", "tests.support.matrix_app", "--listen", f"unix:{app_socket}", "--name", "quiet-1"
+        "quiet-1",
+        "tests.support.real_processes.matrix_app",
+        "--listen",
+        f"unix:{app_socket}",
+        "--name",
+        "quiet-1",
     )
     await until(app_socket.exists, "the application listens")
     server, caller = (mesh.member(name, app_port=free_port()) for name in ("quiet", "quiet-caller"))
@@ -240,7 +245,8 @@ async def test_frequent_goaway_from_app_fails_no_call(mesh: DevMesh) -> None:
     """GOAWAY from the application every half second; what it did not process is sent again."""
     port = free_port()
     app = mesh.processes.start_python(
-        "rolling-1", "tests.support.matrix_app", "--listen", f"{HOST}:{port}", "--name", "rolling-1",
+        "rolling-1", "tests.support.real_processes.matrix_app",
+        "--listen", f"{HOST}:{port}", "--name", "rolling-1",
         "--connection-age-ms", "500",
     )  # fmt: skip
     await in_thread(wait_for_port, app, port)

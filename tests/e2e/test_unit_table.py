@@ -8,9 +8,9 @@ import pytest
 from tests.e2e import small_shop
 from tests.e2e.small_shop import CALLS_PER_S, LAYOUTS, Loss, shops
 from tests.proving.booted_mesh import each
-from tests.support import nspawn_container
-from tests.support.debian import base_tree, with_packages, with_release, with_weft
-from tests.support.released import FIFTH_RELEASE
+from tests.support.machines import nspawn_container
+from tests.support.machines.debian import base_tree, with_packages, with_release, with_weft
+from tests.support.real_processes.released import FIFTH_RELEASE
 
 pytestmark = pytest.mark.peer("systemd-nspawn")
 EVENTS = (

@@ -11,10 +11,10 @@ from typing import Any
 import grpc
 import pytest
 
+from tests.e2e.load import calling
 from tests.e2e.loaded_mesh import PATIENCE_S, LoadedMesh, everything, world
-from tests.support.dev_mesh import Member, in_thread
-from tests.support.grpc_matrix import connect
-from tests.support.load import calling
+from tests.support.protocols.grpc_matrix import connect
+from tests.support.real_processes.dev_mesh import Member, in_thread
 from tests.support.waiting import until
 
 WORKERS = ("--workers", "2")

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.dev import running_dev
 from tests.support.processes import Child, children, free_port, sidecar_port_flag
+from tests.support.real_processes.dev import running_dev
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 from weft.host.import_path import without_working_directory

@@ -6,9 +6,9 @@ from itertools import product
 
 from tests.guards.draws import forged_headers, received_in
 from tests.guards.model import WAYS
-from tests.support.http1 import calling
-from tests.support.listener import listening
+from tests.support.data_plane.http1 import calling
 from tests.support.processes import free_port
+from tests.support.protocols.listener import listening
 
 PLACES = ("orders", "orders:admin")
 OPEN = {("default-intention", "*"): {"Action": "allow"}}

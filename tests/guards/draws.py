@@ -4,7 +4,7 @@ import random
 
 from tests.guards.model import CALLS, PLAINTEXT_CALLS, VISITS, Model, Received, service_of
 from tests.sidecar.gateways.jwt_rules import PROVIDER, asks, bearing
-from tests.support.ingress import gateway, listener, pair_for, route, rule
+from tests.support.data_plane.ingress import gateway, listener, pair_for, route, rule
 
 CHECK, EXEMPT = (
     {"ExtAuthz": {"Service": "auth", "AllowedResponseHeaders": ["X-User"], "Timeout": "20s"}},

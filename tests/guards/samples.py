@@ -10,8 +10,8 @@ from registry.config_entries.kinds import entry_from_json
 from registry.config_entries.schema import fields_of
 from tests.guards.draws import CLIENTS
 from tests.sidecar.gateways.jwt_rules import PROVIDER
-from tests.support.ingress import SHOP, pair_for
-from tests.support.tokens import jwks
+from tests.support.data_plane.ingress import SHOP, pair_for
+from tests.support.identity.tokens import jwks
 
 ORDERS, TLS = [{"Name": "orders"}], {"Certificates": [{"Name": "shop"}]}
 LISTENER = {"Name": "a", "Port": 9080, "Protocol": "http"}

@@ -11,8 +11,8 @@ from registry.config_entries.kinds import entry_from_json
 from tests.guards.draws import CHECK, JWT
 from tests.registry.mesh.cluster_catalogs import ClusterCatalog, Gateway
 from tests.sidecar.gateways.jwt_rules import PROVIDER
-from tests.support.catalog import proxy, service, stamp
-from tests.support.ingress import gateway, listener, route
+from tests.support.control_plane.catalog import proxy, service, stamp
+from tests.support.data_plane.ingress import gateway, listener, route
 
 
 @pytest.mark.parametrize("keeps_jwt", [False, True])

@@ -8,8 +8,8 @@ import pytest
 from tests.guards.draws import CHECK, CLIENTS, JWT
 from tests.registry.agent_sync.relayed_agent import site
 from tests.sidecar.gateways.jwt_rules import PROVIDER, asks
-from tests.support.changes import default, entry, intentions
-from tests.support.ingress import answering, definition, gateway, listener, route, rule
+from tests.support.control_plane.changes import default, entry, intentions
+from tests.support.data_plane.ingress import answering, definition, gateway, listener, route, rule
 from weft_cli.program import run
 
 OPEN, STRICT = listener(9080), listener(9443, "shop", Name="strict", TLS=CLIENTS)

@@ -4,7 +4,7 @@ from registry.catalog.steps import run_steps
 from registry.catalog.tables.intentions import set_intention
 from registry.catalog.tree import Tree
 from registry.changes.access.compare import access_changes
-from tests.support.catalog import MemoryCatalog, intention, stamp
+from tests.support.control_plane.catalog import MemoryCatalog, intention, stamp
 
 
 def test_one_new_intention_does_not_scan_the_other_sources(monkeypatch):

@@ -19,7 +19,7 @@ from sidecar.policy.compile import compile_snapshot
 from tests.guards.samples import LISTENER, OBJECTS, ORDERS, SUBSETS, TLS, leaves, pairs
 from tests.registry.mesh.cluster_catalogs import UPSTREAMS, joined
 from tests.sidecar.gateways.jwt_rules import PROVIDER, asks
-from tests.support.catalog import check, proxy, service, stamp
+from tests.support.control_plane.catalog import check, proxy, service, stamp
 
 pytestmark = pytest.mark.system
 REGION = b'{"Region":"eu","Zone":"a"}'

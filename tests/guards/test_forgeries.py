@@ -9,8 +9,8 @@ from registry.mesh.unread_ports import unread_ports
 from tests.guards.callers_and_apps import OPEN, PLACES, CallersAndApps
 from tests.guards.draws import CHECK, MAY_OPEN, PERMISSIVE, upstream_to
 from tests.guards.model import FORGED, FORGERIES, PLAINTEXT_CALLS, WAYS, Forgery, Model
-from tests.support.ingress import definition
-from tests.support.registry import running_registry
+from tests.support.control_plane.registry import running_registry
+from tests.support.data_plane.ingress import definition
 from tests.support.waiting import until
 from tests.traffic.traffic_mesh import TrafficMesh
 

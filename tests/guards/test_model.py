@@ -30,8 +30,8 @@ from sidecar.policy.match import Matcher
 from tests.guards.draws import Draws, headers_of, play
 from tests.guards.model import CALLS, PLAINTEXT_CALLS, VISITS, place_of
 from tests.registry.mesh.cluster_catalogs import joined
-from tests.support.catalog import proxy, service, stamp
-from tests.support.tiers import first_seeds
+from tests.support.control_plane.catalog import proxy, service, stamp
+from tests.support.plugins.tiers import first_seeds
 from weft.identity.spiffe import SpiffeId
 from weft.pb.catalog.v1.change_pb2 import Author
 

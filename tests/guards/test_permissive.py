@@ -23,10 +23,10 @@ from sidecar.proxy.inbound import PLAINTEXT_CALLERS_MAX
 from sidecar.proxy.listener_set import PLAINTEXT
 from tests.guards.draws import JWT, MAY_OPEN, PERMISSIVE, TOKEN
 from tests.sidecar.gateways.jwt_rules import PROVIDER
-from tests.support.catalog import stamp
-from tests.support.http1 import calling
-from tests.support.ingress import definition
-from tests.support.registry import running_registry
+from tests.support.control_plane.catalog import stamp
+from tests.support.control_plane.registry import running_registry
+from tests.support.data_plane.http1 import calling
+from tests.support.data_plane.ingress import definition
 from tests.support.waiting import until
 from tests.traffic.traffic_mesh import App, TrafficMesh
 from weft.protocol import features

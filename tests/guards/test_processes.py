@@ -12,10 +12,10 @@ import pytest
 from tests.e2e.connect.machine import Machine
 from tests.guards.draws import Draws, forged_headers, headers_of, play, received_in, upstream_to
 from tests.guards.model import CALLS, FORGERIES, GATEWAY_OF, PLACES, VISITS, Call
-from tests.support.agents import joining_agent
-from tests.support.ingress import SHOP, definition, pair_for, trusting
+from tests.support.data_plane.ingress import SHOP, definition, pair_for, trusting
 from tests.support.processes import Processes, free_port
-from tests.support.servers import running_servers
+from tests.support.real_processes.agents import joining_agent
+from tests.support.real_processes.servers import running_servers
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.system, pytest.mark.heavy]

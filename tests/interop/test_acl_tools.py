@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import own_network
-from tests.support.agents import running_agents
-from tests.support.servers import TOKEN, running_servers
+from tests.support.identity.tokens import public_pem
+from tests.support.plugins import own_network
+from tests.support.real_processes.agents import running_agents
+from tests.support.real_processes.servers import TOKEN, running_servers
 from tests.support.sources import PROJECT
-from tests.support.tokens import public_pem
 
 pytestmark = pytest.mark.long
 FILES = Path(__file__).with_name("acl_tools")

@@ -6,8 +6,8 @@ import subprocess
 
 import pytest
 
-from tests.support.consul_go import build_with_consul_api
-from tests.support.registry import running_registry
+from tests.interop.consul_go import build_with_consul_api
+from tests.support.control_plane.registry import running_registry
 
 pytestmark = [pytest.mark.system, pytest.mark.peer("go")]
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.interop.consul_differential import access, agent, catalog, commands, keys, mesh, sides
 from tests.interop.consul_differential.compare import Differential
-from tests.support import external_programs
+from tests.support.plugins import external_programs
 from tests.support.processes import Processes
 from tools.pages.consul_differences import AGENT, REASONS, SERVER
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import own_network
-from tests.support.agents import running_agents
-from tests.support.servers import TOKEN, running_servers
+from tests.support.plugins import own_network
+from tests.support.real_processes.agents import running_agents
+from tests.support.real_processes.servers import TOKEN, running_servers
 
 pytestmark = pytest.mark.long
 GENERATOR = "openapi-python-client==0.29.1"

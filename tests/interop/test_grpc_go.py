@@ -12,9 +12,9 @@ from pathlib import Path
 import grpc
 import pytest
 
-from tests.support.dev_mesh import HOST, DevMesh, Member
-from tests.support.external_programs import find
+from tests.support.plugins.external_programs import find
 from tests.support.processes import free_port, wait_for_port
+from tests.support.real_processes.dev_mesh import HOST, DevMesh, Member
 
 pytestmark = pytest.mark.peer("grpc-go-client", "grpc-go-server")
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.own_network import outside
+from tests.support.plugins.own_network import outside
 from weft.formats.hcl import loads
 
 pytestmark = [pytest.mark.system, pytest.mark.peer("go")]

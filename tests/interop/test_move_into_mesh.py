@@ -15,11 +15,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import external_programs, guides
-from tests.support.consul_go import build_with_consul_api
-from tests.support.dev import running_dev
+from tests.interop.consul_go import build_with_consul_api
 from tests.support.forking import WEFT
+from tests.support.manual import guides
+from tests.support.plugins import external_programs
 from tests.support.processes import Child, free_port, sidecar_port_flag
+from tests.support.real_processes.dev import running_dev
 from tests.support.waiting import HANG_S, eventually
 
 pytestmark = pytest.mark.system

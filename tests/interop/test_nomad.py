@@ -5,8 +5,8 @@ import json
 import pytest
 
 from tests.proving.scenes import nomad
-from tests.support import external_programs
-from tests.support.hosts import lan
+from tests.support.machines.hosts import lan
+from tests.support.plugins import external_programs
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.system, pytest.mark.peer("nomad", "curl")]

@@ -15,10 +15,10 @@ from typing import Any
 
 import pytest
 
-from tests.support.dev import Dev, running_dev
-from tests.support.own_network import outside
+from tests.support.control_plane.registry import Client, running_registry
+from tests.support.plugins.own_network import outside
 from tests.support.processes import Child, free_port
-from tests.support.registry import Client, running_registry
+from tests.support.real_processes.dev import Dev, running_dev
 from tests.support.waiting import until
 
 BUILD = Path(__file__).with_name("build-prometheus")

@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from monitoring import dashboards, outcomes
-from tests.support import external_programs
+from tests.support.plugins import external_programs
 from tests.support.sources import PROJECT
 from tests.tidy.test_docs import parse
 from weft.kernel.outcomes import UNANSWERED_SHARE_MAX

@@ -16,7 +16,7 @@ from tests.proving import chain, comparison, image, judges
 from tests.proving.booted_mesh import BootedMesh
 from tests.proving.record import Record
 from tests.proving.scene import Scene, Step, load_all, with_needs
-from tests.support.hosts import Lan
+from tests.support.machines.hosts import Lan
 
 
 def main() -> int:

@@ -12,7 +12,7 @@ from typing import Any
 
 from tests.proving.image import on_debian_13
 from tests.proving.scene import DATACENTER, KEYS, LEAF_S, PACKAGE, Scene
-from tests.support.hosts import WALL_CLOCK, Host, Lan
+from tests.support.machines.hosts import WALL_CLOCK, Host, Lan
 from tests.support.waiting import eventually
 
 SECRETS = ("operator.key", "management.token", "services.token", "agents.join", "ca.pem")

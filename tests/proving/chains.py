@@ -14,7 +14,7 @@ from pathlib import Path
 from tests.proving import chain, image, judges, plans
 from tests.proving.booted_mesh import BootedMesh
 from tests.proving.scene import load, load_all
-from tests.support.hosts import Lan
+from tests.support.machines.hosts import Lan
 from tests.support.processes import Child
 
 SCENES = ("ledger", "rotations", "redis")

@@ -15,7 +15,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.proving.booted_mesh import BootedMesh
 from tests.proving.record import Edge, Event, Figures, Graph
 from tests.proving.scene import CALLER, DATACENTER, HOLD, Client, Scene
-from tests.support.hosts import Host
+from tests.support.machines.hosts import Host
 
 QUIET_S = 3.0  # a sidecar and then its server each keep a call for up to a second
 

@@ -12,9 +12,8 @@ from pathlib import Path
 
 from release import wheels
 from tests.proving.scene import CODE, PACKAGE, Scene, load_all
-from tests.support import external_programs
-from tests.support.cache import CACHE, cached
-from tests.support.debian import (
+from tests.support.machines.cache import CACHE, cached
+from tests.support.machines.debian import (
     add_venv,
     base_tree,
     link_tree,
@@ -24,9 +23,10 @@ from tests.support.debian import (
     with_packages,
     with_weft,
 )
-from tests.support.hosts import fit_clock
-from tests.support.own_network import outside
-from tests.support.released import VERSION_0_2, released_source
+from tests.support.machines.hosts import fit_clock
+from tests.support.plugins import external_programs
+from tests.support.plugins.own_network import outside
+from tests.support.real_processes.released import VERSION_0_2, released_source
 from tests.support.sources import PROJECT
 
 PROGRAMS = ("debootstrap", "systemd-nspawn", "go", "gcc")

@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from tests.support import nspawn_container
+from tests.support.machines import nspawn_container
 from tests.support.processes import Child
 from tests.support.sources import PROJECT
 

@@ -6,7 +6,7 @@ import pytest
 
 from sidecar.h2 import abuse
 from sidecar.proxy import upstream
-from tests.support.fake_registry import FakeRegistry
+from tests.support.data_plane.fake_registry import FakeRegistry
 
 
 @pytest.fixture

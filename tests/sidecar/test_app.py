@@ -27,9 +27,9 @@ from sidecar.lifecycle.handover import inherit_sockets
 from sidecar.lifecycle.sockets import Binder
 from sidecar.telemetry.sinks import Sinks
 from sidecar.telemetry.stats import OUTCOME, Direction, Telemetry
-from tests.support import resources as make
-from tests.support.fake_registry import FakeRegistry
-from tests.support.pki import Domain
+from tests.support.data_plane import resources as make
+from tests.support.data_plane.fake_registry import FakeRegistry
+from tests.support.identity.pki import Domain
 from tests.support.waiting import until
 from weft.kernel.clock import SystemClock
 from weft.kernel.errors import PortTaken

@@ -5,10 +5,10 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import pytest
 
-from tests.support.ingress import Edge
-from tests.support.listener import HOST, listening
+from tests.support.control_plane.registry import running_registry
+from tests.support.data_plane.ingress import Edge
 from tests.support.processes import free_port
-from tests.support.registry import running_registry
+from tests.support.protocols.listener import HOST, listening
 from weft.mesh_client.errors import CredentialRejected
 
 

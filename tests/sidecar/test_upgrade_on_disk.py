@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import resources as make
-from tests.support.fake_registry import FakeRegistry
-from tests.support.otlp import ended, http_collector, values
+from tests.support.data_plane import resources as make
+from tests.support.data_plane.fake_registry import FakeRegistry
 from tests.support.processes import Child, children, free_port
-from tests.support.released import released_source
+from tests.support.protocols.otlp import ended, http_collector, values
+from tests.support.real_processes.released import released_source
 from tests.support.sources import PROJECT, ROOTS
 from tests.support.waiting import until
 

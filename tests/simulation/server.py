@@ -13,7 +13,7 @@ from registry.raft.errors import RaftError
 from registry.raft.messages import Append, Entry, EntryKind, SnapshotMeta, Vote, VoteReply
 from registry.raft.node import Node
 from registry.raft.ready import Ready, Role
-from tests.support.raft import step_down
+from tests.support.control_plane.raft import step_down
 
 from . import model
 from .clients import Answer, Call

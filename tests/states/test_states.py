@@ -10,7 +10,7 @@ import pytest
 from tests.proving import image
 from tests.states.table import STATES
 from tests.states.ward import Ward
-from tests.support import hosts, nspawn_container
+from tests.support.machines import hosts, nspawn_container
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("go")]
 

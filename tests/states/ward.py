@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.proving.booted_mesh import DATACENTER, KEYS, BootedMesh, each
-from tests.support.hosts import BootedHost, Lan
+from tests.support.machines.hosts import BootedHost, Lan
 from weft_cli.doctor.remedies import NEW_MACHINE
 
 DAY_S = 86400

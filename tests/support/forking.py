@@ -22,7 +22,7 @@ from weft.telemetry.output import drain
 
 WEFT = (sys.executable, "-m", "weft")
 STARTED = (str(Path(sysconfig.get_path("scripts"), "weft")),)
-FORKED = {WEFT, (sys.executable, "-m", "tests.support.matrix_app")}
+FORKED = {WEFT, (sys.executable, "-m", "tests.support.real_processes.matrix_app")}
 
 _context = multiprocessing.get_context("forkserver")
 _context.set_forkserver_preload(

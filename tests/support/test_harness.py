@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.forking import WEFT
 from tests.support.processes import Child, children, has_ended
-from tests.support.released import released_source
+from tests.support.real_processes.released import released_source
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 
@@ -54,7 +54,14 @@ def test_next():
 @pytest.mark.system
 def test_resource_leak_fails_the_test_that_caused_it(tmp_path):
     (tmp_path / "test_leak.py").write_text(LEAK)
-    command = [sys.executable, "-m", "pytest", "-Werror::ResourceWarning", "-ptests.support.leaks", tmp_path]
+    command = [
+        sys.executable,
+        "-m",
+        "pytest",
+        "-Werror::ResourceWarning",
+        "-ptests.support.plugins.leaks",
+        tmp_path,
+    ]
     said = subprocess.run(command, cwd=PROJECT, capture_output=True, text=True).stdout
     assert "ERROR at teardown of test_leaks" in said and "2 passed, 1 error" in said
 
@@ -93,7 +100,7 @@ def test_child_that_is_not_graceful_gets_no_sigterm():
 
 
 STARTER = """
-from tests.support.dev import running_dev
+from tests.support.real_processes.dev import running_dev
 with running_dev() as dev:
     print(dev.process.pid, flush=True)
     input()

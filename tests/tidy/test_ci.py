@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import external_programs
+from tests.support.plugins import external_programs
 from tests.support.sources import PROJECT
 
 FIRST = "minimal" if os.geteuid() == 0 else "test"

@@ -4,7 +4,7 @@ import pytest
 
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.config_entries.kinds import KINDS, encode_entry, entry_from_json
-from tests.support.catalog import MemoryCatalog, stamp
+from tests.support.control_plane.catalog import MemoryCatalog, stamp
 from tools.pages.config import EXAMPLES
 from weft.formats.hcl import loads
 

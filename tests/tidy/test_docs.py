@@ -12,7 +12,7 @@ import grpc
 import pytest
 
 from sidecar.policy.local_replies import LOCAL_REPLIES, LocalReply
-from tests.support.examples import PAGES, blocks, commands
+from tests.support.manual.examples import PAGES, blocks, commands
 from tests.support.sources import PROJECT, sources
 from weft_cli.client import api, cluster_store
 from weft_cli.program import COMMANDS, root

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from tests.support.released import released_source
+from tests.support.real_processes.released import released_source
 
 pytestmark = pytest.mark.system
 

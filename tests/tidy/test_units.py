@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 import pytest
 
-from tests.support import external_programs
+from tests.support.plugins import external_programs
 from tests.support.sources import PROJECT
 from weft_cli.program import root
 

@@ -3,7 +3,7 @@ from contextlib import AsyncExitStack
 import aiohttp
 import pytest
 
-from tests.support.registry import running_registry
+from tests.support.control_plane.registry import running_registry
 from tests.traffic.traffic_mesh import TrafficMesh
 
 

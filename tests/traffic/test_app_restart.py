@@ -7,8 +7,8 @@ import pytest
 from structlog.testing import capture_logs
 
 from sidecar.policy.instance_wait import PAUSE_S, RESTART_WAIT_S
-from tests.support.changes import entry, router
-from tests.support.listener import HOST
+from tests.support.control_plane.changes import entry, router
+from tests.support.protocols.listener import HOST
 from tests.support.waiting import until
 
 SOON_S = 3 * PAUSE_S  # one pause of the called sidecar, one of the caller, and some room

@@ -3,7 +3,7 @@ import re
 
 import pytest
 
-from tests.support.changes import entry
+from tests.support.control_plane.changes import entry
 
 
 async def test_watch_does_not_count_as_load(mesh):

@@ -7,8 +7,8 @@ import pytest
 from structlog.testing import capture_logs
 
 from sidecar.config.snapshot import Protocol
-from tests.support.changes import entry
-from tests.support.ingress import definition
+from tests.support.control_plane.changes import entry
+from tests.support.data_plane.ingress import definition
 from tests.traffic.generator.play import play
 from tests.traffic.generator.scene import Call, CallKind, Scene, ServerKind, Service
 from tests.traffic.generator.sides import Weft

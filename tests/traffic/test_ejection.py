@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from sidecar.policy.ejection import PENALTY_MAX_S
-from tests.support import experiments
-from tests.support.changes import entry
+from tests.support.control_plane import experiments
+from tests.support.control_plane.changes import entry
 
 BY_CALLER = {"Policy": "ring_hash", "HashPolicies": [{"SourceIP": True}]}
 

@@ -7,8 +7,8 @@ import aiohttp
 import pytest
 
 from sidecar.policy.score import MEMORY_S
-from tests.support.changes import entry
-from tests.support.ingress import definition
+from tests.support.control_plane.changes import entry
+from tests.support.data_plane.ingress import definition
 from weft.protocol.readiness import APP_FROZEN
 
 

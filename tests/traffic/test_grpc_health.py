@@ -7,10 +7,10 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from sidecar.proxy import service_health
-from tests.support.ingress import definition, route, rule
+from tests.support.data_plane.ingress import definition, route, rule
+from tests.support.data_plane.scripted import Calls, Peer, grpc, in_turn, refuses, serves, status_of
 from tests.support.processes import free_port
-from tests.support.scripted import Calls, Peer, grpc, in_turn, refuses, serves, status_of
-from tests.support.wire import GOAWAY, HEAD_OK, TRAILERS_OK, dial, frame, u32
+from tests.support.protocols.wire import GOAWAY, HEAD_OK, TRAILERS_OK, dial, frame, u32
 
 CHECK, WATCH = "/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"
 SERVING, NOT_SERVING, SERVICE_UNKNOWN = 1, 2, 3

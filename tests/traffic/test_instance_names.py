@@ -13,9 +13,9 @@ from sidecar.config.traffic import Protocol
 from tests.registry.dns.test_answer import resolver
 from tests.registry.mesh.cluster_catalogs import ClusterCatalog
 from tests.sidecar.gateways.jwt_rules import PROVIDER, asks
-from tests.support.catalog import node, proxy, stamp
-from tests.support.changes import entry
-from tests.support.dns import rcode, texts
+from tests.support.control_plane.catalog import node, proxy, stamp
+from tests.support.control_plane.changes import entry
+from tests.support.protocols.dns import rcode, texts
 
 DIRECTLY = {"TransparentProxy": {"DialedDirectly": True}}
 

@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 
 from sidecar.proxy.dial import SERVER_NAME
-from tests.support.changes import entry
-from tests.support.cross_cluster_proxies import Relay
+from tests.support.control_plane.changes import entry
+from tests.support.data_plane.cross_cluster_proxies import Relay
 
 LOST_AFTER_S = 4
 BY_USER = {"Policy": "ring_hash", "HashPolicies": [{"Field": "query_parameter", "FieldValue": "user"}]}

@@ -3,8 +3,8 @@ import asyncio
 import pytest
 from h2.connection import H2Connection
 
-from tests.support.changes import entry
-from tests.support.listener import HOST
+from tests.support.control_plane.changes import entry
+from tests.support.protocols.listener import HOST
 
 
 @pytest.mark.parametrize(

@@ -10,9 +10,9 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from sidecar.telemetry.stats import Direction
-from tests.support.changes import entry
-from tests.support.ingress import definition
-from tests.support.listener import HOST
+from tests.support.control_plane.changes import entry
+from tests.support.data_plane.ingress import definition
+from tests.support.protocols.listener import HOST
 
 
 class Worker:

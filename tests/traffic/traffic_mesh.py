@@ -14,11 +14,11 @@ from h2.exceptions import ProtocolError
 
 from registry.mesh.compile import Settings
 from sidecar.policy.compile import compile_snapshot
-from tests.support import proxy_engines
-from tests.support.catalog import compile_proxy
-from tests.support.ingress import Edge, definition
-from tests.support.listener import HOST, listening
+from tests.support.control_plane.catalog import compile_proxy
+from tests.support.data_plane import proxy_engines
+from tests.support.data_plane.ingress import Edge, definition
 from tests.support.processes import free_port
+from tests.support.protocols.listener import HOST, listening
 from weft_cli.supervisor.instance import Upstream
 
 

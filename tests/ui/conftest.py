@@ -3,8 +3,8 @@
 import pytest
 
 from bench.chromium import chromium
-from tests.support import external_programs
-from tests.support.browser import checked_tab
+from tests.support.plugins import external_programs
+from tests.ui.browser import checked_tab
 
 
 @pytest.fixture(scope="module")  # Playwright holds the thread's event loop, which other modules need

@@ -10,7 +10,7 @@ from contextlib import ExitStack, closing, contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from tests.support.dev_mesh import HOST, DevMesh
+from tests.support.real_processes.dev_mesh import HOST, DevMesh
 from tests.support.waiting import eventually
 from weft.identity.credential import Credential
 

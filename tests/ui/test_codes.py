@@ -1,7 +1,7 @@
 """The UI decides by an error's code, whatever its text."""
 
-from tests.support.browser import visit
-from tests.support.dev import running_dev
+from tests.support.real_processes.dev import running_dev
+from tests.ui.browser import visit
 
 
 def test_everything_is_allowed_when_acls_are_off(tab):

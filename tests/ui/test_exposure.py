@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.support.browser import visit
-from tests.support.dev import running_dev
+from tests.support.real_processes.dev import running_dev
+from tests.ui.browser import visit
 from weft.protocol.check_outputs import with_exposure
 from weft_cli.client.api import ApiClient
 from weft_cli.supervisor.instance import Instance, Registration

@@ -11,10 +11,10 @@ import pytest
 from playwright.sync_api import expect
 
 from examples.demo.registry import Registry
-from tests.support.browser import assert_accessible, visit
-from tests.support.demo import DEADLINE_S, Demo, demo
+from tests.support.manual.demo import DEADLINE_S, Demo, demo
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
+from tests.ui.browser import assert_accessible, visit
 
 pytestmark = pytest.mark.long
 

@@ -7,8 +7,8 @@ import pytest
 
 from registry.ui.picture.columns import columns
 from registry.ui.picture.layout import lay_out
-from tests.support.browser import visit
-from tests.support.dev import running_dev
+from tests.support.real_processes.dev import running_dev
+from tests.ui.browser import visit
 from weft_cli.views.graph_svg import to_svg
 
 pytestmark = pytest.mark.long

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.own_network import outside
+from tests.support.plugins.own_network import outside
 
 
 @pytest.mark.peer("node", "npm")

@@ -14,11 +14,11 @@ from playwright.sync_api import expect
 
 from tests.e2e.company_ca.pki import Company
 from tests.e2e.company_ca.steps import install
-from tests.support.browser import HOSTILE, assert_accessible, checked_tab, sign_in, visit, wait_until_drawn
-from tests.support.dev import running_dev
-from tests.support.mesh_streams import csr
+from tests.support.control_plane.mesh_streams import csr
 from tests.support.processes import free_port
-from tests.support.servers import TOKEN, running_servers
+from tests.support.real_processes.dev import running_dev
+from tests.support.real_processes.servers import TOKEN, running_servers
+from tests.ui.browser import HOSTILE, assert_accessible, checked_tab, sign_in, visit, wait_until_drawn
 from weft.formats import hcl
 from weft.identity.credential import Credential
 from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc

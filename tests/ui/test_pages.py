@@ -7,8 +7,8 @@ from urllib.parse import urlencode
 import pytest
 from playwright.sync_api import expect
 
-from tests.support.browser import HOSTILE, visit
-from tests.support.dev import running_dev
+from tests.support.real_processes.dev import running_dev
+from tests.ui.browser import HOSTILE, visit
 
 SET_HIDDEN = """(value) => {
   Object.defineProperty(document, "hidden", { value, configurable: true });

@@ -8,14 +8,15 @@ from urllib.parse import parse_qsl, urlsplit
 import pytest
 from playwright.sync_api import expect
 
-from tests.support import external_programs, oidc_provider
-from tests.support.agents import running_agents
-from tests.support.browser import assert_accessible, checked_tab, visit
 from tests.support.forking import WEFT
-from tests.support.pki import self_signed_pem
+from tests.support.identity.pki import self_signed_pem
+from tests.support.other_programs import oidc_provider
+from tests.support.plugins import external_programs
 from tests.support.processes import Child, Processes, free_port, wait_for_port
-from tests.support.servers import running_servers
+from tests.support.real_processes.agents import running_agents
+from tests.support.real_processes.servers import running_servers
 from tests.support.waiting import HANG_S, eventually
+from tests.ui.browser import assert_accessible, checked_tab, visit
 from weft_cli.program import run
 
 pytestmark = [pytest.mark.peer("oidc-provider"), pytest.mark.peer("nginx")]

@@ -3,8 +3,8 @@
 import pytest
 from playwright.sync_api import expect
 
-from tests.support.browser import HOSTILE, assert_accessible, sign_in, visit
-from tests.support.servers import TOKEN, running_servers
+from tests.support.real_processes.servers import TOKEN, running_servers
+from tests.ui.browser import HOSTILE, assert_accessible, sign_in, visit
 
 pytestmark = pytest.mark.long
 

@@ -6,11 +6,12 @@ from urllib.parse import urlsplit
 import pytest
 from playwright.sync_api import expect
 
-from tests.support import external_programs, tokens
-from tests.support.agents import running_agents
-from tests.support.browser import assert_accessible, checked_tab, sign_in, visit, wait_until_drawn
+from tests.support.identity import tokens
+from tests.support.plugins import external_programs
 from tests.support.processes import Child, free_port, wait_for_port
-from tests.support.servers import TOKEN, running_servers
+from tests.support.real_processes.agents import running_agents
+from tests.support.real_processes.servers import TOKEN, running_servers
+from tests.ui.browser import assert_accessible, checked_tab, sign_in, visit, wait_until_drawn
 
 HAPROXY = """
 defaults

@@ -8,9 +8,9 @@ import pytest
 from playwright.sync_api import expect
 
 from bench.chromium import disable_cache, transferred_bytes
-from tests.support.browser import HOSTILE, assert_accessible, sign_in, visit
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
+from tests.ui.browser import HOSTILE, assert_accessible, sign_in, visit
 from tests.ui.shop import CALLS, EDGES, running_shop
 
 PAGE_BYTES_MAX = 150_000

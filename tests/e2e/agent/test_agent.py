@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.agents import Agent, make_agent, running_agents
 from tests.support.forking import WEFT
 from tests.support.processes import Child
-from tests.support.servers import LoopbackServers, Server, running_servers
+from tests.support.real_processes.agents import Agent, make_agent, running_agents
+from tests.support.real_processes.servers import LoopbackServers, Server, running_servers
 from tests.support.waiting import eventually
 from weft_cli.program import run
 

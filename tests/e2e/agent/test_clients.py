@@ -12,8 +12,8 @@ from typing import Any
 import consul
 import pytest
 
-from tests.support.agents import Agent, running_agents
-from tests.support.servers import TOKEN, LoopbackServers, running_servers
+from tests.support.real_processes.agents import Agent, running_agents
+from tests.support.real_processes.servers import TOKEN, LoopbackServers, running_servers
 from tests.support.waiting import eventually
 from weft_cli.program import run
 

@@ -5,8 +5,8 @@ from functools import partial
 
 import pytest
 
-from tests.support.agents import Agent, make_agent, running_agents
-from tests.support.servers import LoopbackServers, running_servers
+from tests.support.real_processes.agents import Agent, make_agent, running_agents
+from tests.support.real_processes.servers import LoopbackServers, running_servers
 from tests.support.waiting import eventually
 
 REGISTER = "/v1/agent/service/register"

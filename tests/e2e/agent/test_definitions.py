@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.agents import Agent, make_agent, running_agents
-from tests.support.dev import running_dev
 from tests.support.forking import WEFT
-from tests.support.servers import LoopbackServers, prepare, running_servers
+from tests.support.real_processes.agents import Agent, make_agent, running_agents
+from tests.support.real_processes.dev import running_dev
+from tests.support.real_processes.servers import LoopbackServers, prepare, running_servers
 from tests.support.waiting import eventually
 
 WEB = 'service { name = "web" port = 80 check { id = "beat" ttl = "600s" status = "passing" } }'

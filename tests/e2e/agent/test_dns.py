@@ -8,8 +8,8 @@ import dns.query
 import dns.rcode
 import pytest
 
-from tests.support.agents import Agent, running_agents
-from tests.support.servers import LoopbackServers, running_servers
+from tests.support.real_processes.agents import Agent, running_agents
+from tests.support.real_processes.servers import LoopbackServers, running_servers
 from tests.support.waiting import eventually
 
 WITHIN_S = 10.0

@@ -1,10 +1,10 @@
 """An ephemeral agent beside a released server."""
 
 from tests.e2e.agent.test_rejoin import ended, standing, until
-from tests.support.agents import joining_agent
 from tests.support.forking import WEFT
-from tests.support.released import FOURTH_RELEASE, released_weft
-from tests.support.servers import running_servers
+from tests.support.real_processes.agents import joining_agent
+from tests.support.real_processes.released import FOURTH_RELEASE, released_weft
+from tests.support.real_processes.servers import running_servers
 from tests.support.waiting import eventually
 
 

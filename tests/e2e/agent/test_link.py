@@ -6,9 +6,9 @@ from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 
-from tests.support.agents import Agent, connected, make_agent, when_known
-from tests.support.released import SECOND_RELEASE, released_weft
-from tests.support.servers import TOKEN, LoopbackServers, running_servers
+from tests.support.real_processes.agents import Agent, connected, make_agent, when_known
+from tests.support.real_processes.released import SECOND_RELEASE, released_weft
+from tests.support.real_processes.servers import TOKEN, LoopbackServers, running_servers
 from tests.support.waiting import eventually
 
 

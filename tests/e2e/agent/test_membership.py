@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.agents import Agent, joining_agent
 from tests.support.forking import STARTED, WEFT
 from tests.support.processes import Child
-from tests.support.servers import LoopbackServers, running_servers
+from tests.support.real_processes.agents import Agent, joining_agent
+from tests.support.real_processes.servers import LoopbackServers, running_servers
 from tests.support.waiting import eventually
 
 

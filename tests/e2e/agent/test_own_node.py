@@ -1,8 +1,8 @@
 """Sessions, tags and events at a new agent whose server is the last release."""
 
-from tests.support.agents import joining_agent
-from tests.support.released import SECOND_RELEASE, released_weft
-from tests.support.servers import running_servers
+from tests.support.real_processes.agents import joining_agent
+from tests.support.real_processes.released import SECOND_RELEASE, released_weft
+from tests.support.real_processes.servers import running_servers
 from tests.support.waiting import eventually
 
 

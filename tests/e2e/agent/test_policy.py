@@ -4,8 +4,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from tests.support.agents import running_agents
-from tests.support.servers import Process, running_servers
+from tests.support.real_processes.agents import running_agents
+from tests.support.real_processes.servers import Process, running_servers
 from tests.support.waiting import eventually
 
 RULES = 'agent_prefix "" {{ policy = "{access}" }}'

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from tests.support.agents import Agent, joining_agent, make_agent
 from tests.support.forking import WEFT
-from tests.support.released import SECOND_RELEASE, released_weft
-from tests.support.servers import LoopbackServers, Server, running_servers
+from tests.support.real_processes.agents import Agent, joining_agent, make_agent
+from tests.support.real_processes.released import SECOND_RELEASE, released_weft
+from tests.support.real_processes.servers import LoopbackServers, Server, running_servers
 from tests.support.waiting import eventually
 from weft_cli.program import run
 

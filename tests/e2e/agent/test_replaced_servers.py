@@ -4,10 +4,10 @@ import json
 
 import pytest
 
-from tests.support.agents import make_agent
 from tests.support.forking import WEFT
 from tests.support.processes import Child, free_port
-from tests.support.servers import running_servers
+from tests.support.real_processes.agents import make_agent
+from tests.support.real_processes.servers import running_servers
 from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.agents import Agent, running_agents
-from tests.support.servers import LoopbackServers, Server, running_servers
+from tests.support.real_processes.agents import Agent, running_agents
+from tests.support.real_processes.servers import LoopbackServers, Server, running_servers
 from tests.support.waiting import eventually
 
 HEALTH = "/v1/health/service/web"

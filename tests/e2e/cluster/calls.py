@@ -7,7 +7,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from tests.support.servers import LoopbackServers, Server
+from tests.support.real_processes.servers import LoopbackServers, Server
 from tests.support.waiting import eventually
 from weft.identity.credential import METADATA_KEY
 from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc

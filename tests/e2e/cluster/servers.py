@@ -20,7 +20,7 @@ from typing import Any, Self
 
 from ca import operator_key
 from tests.e2e.cluster.network import Network
-from tests.support.cluster import DATACENTER, peer_tls
+from tests.support.control_plane.cluster import DATACENTER, peer_tls
 from tests.support.forking import WEFT
 from tests.support.processes import Child
 from tests.support.waiting import eventually

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.forking import WEFT
 from tests.support.processes import free_port
-from tests.support.servers import Server
+from tests.support.real_processes.servers import Server
 from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 from weft_cli.program import run

@@ -12,7 +12,7 @@ from ca import operator_key
 from registry.replica.frames import encode_frame
 from tests.e2e.cluster.network import Loopback
 from tests.e2e.cluster.servers import PartitionableServers, Server
-from tests.support.cluster import DATACENTER, peer_tls
+from tests.support.control_plane.cluster import DATACENTER, peer_tls
 from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 from weft.protocol.peers import server_name

@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from tests.support.dev_mesh import in_thread
+from tests.e2e.versions import HOST, Version, application, calling
 from tests.support.processes import Processes, free_port
-from tests.support.servers import LoopbackServers, Server, running_servers
-from tests.support.versions import HOST, Version, application, calling
+from tests.support.real_processes.dev_mesh import in_thread
+from tests.support.real_processes.servers import LoopbackServers, Server, running_servers
 from tests.support.waiting import eventually, until
 from weft.identity.credential import Credential
 

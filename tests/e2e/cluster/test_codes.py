@@ -6,10 +6,10 @@ from contextlib import contextmanager
 import pytest
 
 from tests.e2e.peering.small_cluster import WITHIN_S, SmallCluster
-from tests.support.agents import make_agent
 from tests.support.processes import free_port
-from tests.support.released import EACH_RELEASE, FIFTH_RELEASE, FOURTH_RELEASE, released_weft
-from tests.support.servers import TOKEN, running_servers
+from tests.support.real_processes.agents import make_agent
+from tests.support.real_processes.released import EACH_RELEASE, FIFTH_RELEASE, FOURTH_RELEASE, released_weft
+from tests.support.real_processes.servers import TOKEN, running_servers
 from tests.support.waiting import eventually
 from weft.kernel import codes
 from weft.kernel.codes import Code, Coded

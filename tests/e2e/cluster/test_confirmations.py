@@ -7,8 +7,8 @@ import pytest
 
 from tests.support.forking import WEFT
 from tests.support.processes import Processes, free_port
-from tests.support.released import FIFTH_RELEASE, released_weft
-from tests.support.servers import running_servers
+from tests.support.real_processes.released import FIFTH_RELEASE, released_weft
+from tests.support.real_processes.servers import running_servers
 from tests.support.waiting import eventually
 from weft.identity.credential import Credential
 from weft_cli.program import run

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.dev import running_dev
-from tests.support.etcd import EtcdCluster, running_etcd
 from tests.support.forking import WEFT
-from tests.support.servers import LoopbackServers, Server, prepare
+from tests.support.other_programs.etcd import EtcdCluster, running_etcd
+from tests.support.real_processes.dev import running_dev
+from tests.support.real_processes.servers import LoopbackServers, Server, prepare
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.peer("etcd")]

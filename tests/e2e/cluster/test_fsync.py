@@ -11,7 +11,7 @@ import pytest
 
 from tests.e2e.cluster.network import Loopback
 from tests.e2e.cluster.servers import PartitionableServers
-from tests.support import external_programs
+from tests.support.plugins import external_programs
 
 WRITES = 20
 EXACT = "/v1/connect/intentions/exact?source={}&destination=kept"

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.agents import connected, make_agent, when_known
-from tests.support.servers import TOKEN, Server, running_servers
+from tests.support.real_processes.agents import connected, make_agent, when_known
+from tests.support.real_processes.servers import TOKEN, Server, running_servers
 from tests.support.waiting import eventually
 from weft_cli.program import run
 

@@ -5,8 +5,8 @@ import time
 from datetime import datetime
 
 from bench.reporting_mesh import CALLS_PER_S, plan, reporting
-from tests.support.dev_mesh import in_thread
-from tests.support.servers import TOKEN, running_servers
+from tests.support.real_processes.dev_mesh import in_thread
+from tests.support.real_processes.servers import TOKEN, running_servers
 from tests.support.waiting import until
 
 

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from registry.identity.join_text import JoinText
-from tests.support.servers import LoopbackServers, Server, running_servers
+from tests.support.real_processes.servers import LoopbackServers, Server, running_servers
 from tests.support.waiting import eventually
 
 TOKENS = 4

@@ -3,7 +3,7 @@
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tests.support.servers import TOKEN, LoopbackServers, running_servers
+from tests.support.real_processes.servers import TOKEN, LoopbackServers, running_servers
 from tests.support.waiting import eventually
 
 NEW = "c2b0f6de-53f4-4d0c-8a3e-6a4c1f0d2b11"

@@ -16,7 +16,7 @@ import pytest
 
 from registry.backup.archive import read_archive
 from tests.e2e.cluster.calls import REGISTER, on_all, reaches_the_leader, register, signed
-from tests.support.servers import TOKEN, LoopbackServers, Server, running_servers
+from tests.support.real_processes.servers import TOKEN, LoopbackServers, Server, running_servers
 from tests.support.waiting import eventually
 from weft.identity.credential import METADATA_KEY
 from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc

@@ -4,11 +4,11 @@ from contextlib import closing
 
 import pytest
 
-from tests.support.etcd import running_etcd
 from tests.support.forking import WEFT
-from tests.support.released import EACH_RELEASE, released_weft
-from tests.support.sample_cluster_data import corrected, kept, may_read, store, stored
-from tests.support.servers import prepare
+from tests.support.other_programs.etcd import running_etcd
+from tests.support.real_processes.released import EACH_RELEASE, released_weft
+from tests.support.real_processes.sample_cluster_data import corrected, kept, may_read, store, stored
+from tests.support.real_processes.servers import prepare
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.parametrize("release", EACH_RELEASE)]

@@ -6,7 +6,7 @@ import shutil
 import pytest
 
 from tests.support.processes import free_port
-from tests.support.servers import LoopbackServers, Server
+from tests.support.real_processes.servers import LoopbackServers, Server
 from tests.support.waiting import eventually
 
 

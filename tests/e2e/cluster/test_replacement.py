@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.etcd import running_etcd
 from tests.support.forking import WEFT
+from tests.support.other_programs.etcd import running_etcd
 from tests.support.processes import Child, free_port
-from tests.support.released import FIFTH_RELEASE, released_weft
-from tests.support.servers import TOKEN, LoopbackServers, Server, prepare, running_servers
+from tests.support.real_processes.released import FIFTH_RELEASE, released_weft
+from tests.support.real_processes.servers import TOKEN, LoopbackServers, Server, prepare, running_servers
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.long

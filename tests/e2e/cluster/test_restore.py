@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from tests.e2e.cluster.calls import REGISTER, on_all, reaches_the_leader, register, signed
-from tests.support.agents import joining_agent
-from tests.support.servers import LoopbackServers, Server, running_servers
+from tests.support.real_processes.agents import joining_agent
+from tests.support.real_processes.servers import LoopbackServers, Server, running_servers
 from tests.support.waiting import eventually
 from weft_cli.program import run
 

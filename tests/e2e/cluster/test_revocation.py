@@ -8,11 +8,11 @@ from contextlib import closing
 import pytest
 
 from tests.e2e.cluster.upgrading import Sidecar, upgrade
-from tests.support.agents import joining_agent, when_known
-from tests.support.dev_mesh import HOST
 from tests.support.processes import Processes, free_port
-from tests.support.released import SECOND_RELEASE, released_weft
-from tests.support.servers import TOKEN, running_servers
+from tests.support.real_processes.agents import joining_agent, when_known
+from tests.support.real_processes.dev_mesh import HOST
+from tests.support.real_processes.released import SECOND_RELEASE, released_weft
+from tests.support.real_processes.servers import TOKEN, running_servers
 from tests.support.waiting import eventually
 from weft_cli.client.api import ApiClient
 from weft_cli.client.rows import instance_and_sidecar_ids
@@ -166,7 +166,10 @@ def test_old_sidecar_receives_deny_despite_invalid_stored_route(tmp_path):
         web = Sidecar(processes, tmp_path, "web", free_port(), {"orders": free_port()})
         for it in (orders, web):
             processes.start_python(
-                f"{it.service}-app", "tests.support.matrix_app", f"--listen={HOST}:{it.app_port}", "--name=a"
+                f"{it.service}-app",
+                "tests.support.real_processes.matrix_app",
+                f"--listen={HOST}:{it.app_port}",
+                "--name=a",
             )
             it.register(server)
             it.start(old)

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from registry.identity.cluster_secrets import STALE_JOIN_FILE, ClusterSecrets
-from tests.support.etcd import running_etcd
+from tests.support.other_programs.etcd import running_etcd
 from tests.support.processes import free_port
-from tests.support.released import SECOND_RELEASE, released_weft
-from tests.support.servers import TOKEN, LoopbackServers, Process, Server, running_servers
+from tests.support.real_processes.released import SECOND_RELEASE, released_weft
+from tests.support.real_processes.servers import TOKEN, LoopbackServers, Process, Server, running_servers
 from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 from weft_cli.program import run

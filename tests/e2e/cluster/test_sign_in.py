@@ -5,9 +5,9 @@ import json
 
 import pytest
 
-from tests.support.mock_oidc import REDIRECT, SECRET
-from tests.support.oidc_registry import CLIENT_FIELDS, running_provider
-from tests.support.servers import running_servers
+from tests.support.control_plane.oidc_registry import CLIENT_FIELDS, running_provider
+from tests.support.identity.mock_oidc import REDIRECT, SECRET
+from tests.support.real_processes.servers import running_servers
 
 
 def post(server, step, **fields):

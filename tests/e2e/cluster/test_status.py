@@ -6,11 +6,11 @@ from contextlib import closing
 import pytest
 
 from tests.e2e.cluster.upgrading import upgrade
-from tests.support.agents import running_agents
-from tests.support.dev import running_dev
-from tests.support.etcd import running_etcd
-from tests.support.released import FOURTH_RELEASE, RELEASES, released_weft
-from tests.support.servers import TOKEN, prepare, running_servers
+from tests.support.other_programs.etcd import running_etcd
+from tests.support.real_processes.agents import running_agents
+from tests.support.real_processes.dev import running_dev
+from tests.support.real_processes.released import FOURTH_RELEASE, RELEASES, released_weft
+from tests.support.real_processes.servers import TOKEN, prepare, running_servers
 from tests.support.waiting import eventually
 from weft_cli.program import run
 

@@ -14,13 +14,13 @@ from registry.agent_join.joining import Joiner
 from registry.catalog.schema import COMMAND_VERSION
 from registry.identity.join_text import JoinText
 from tests.e2e.cluster.upgrading import DRAINED_S, Sidecar, upgrade
-from tests.support.agents import Agent, joining_agent, when_known
-from tests.support.dev_mesh import HOST, in_thread
-from tests.support.load import calling
+from tests.e2e.load import calling
 from tests.support.processes import Processes, free_port
-from tests.support.released import EACH_RELEASE, released_weft
-from tests.support.sample_cluster_data import corrected, kept, may_read, store, stored
-from tests.support.servers import LoopbackServers, Process, Server, running_servers
+from tests.support.real_processes.agents import Agent, joining_agent, when_known
+from tests.support.real_processes.dev_mesh import HOST, in_thread
+from tests.support.real_processes.released import EACH_RELEASE, released_weft
+from tests.support.real_processes.sample_cluster_data import corrected, kept, may_read, store, stored
+from tests.support.real_processes.servers import LoopbackServers, Process, Server, running_servers
 from tests.support.waiting import eventually, until
 
 INTENTION = "/v1/connect/intentions/exact?source=web&destination=orders"
@@ -87,7 +87,9 @@ def world(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[MeshToUpgr
             web = Sidecar(processes, tmp_path, "web", free_port(), {"orders": free_port()})
             for it in (orders, web):
                 options = (f"--listen={HOST}:{it.app_port}", f"--name={it.service}")
-                processes.start_python(f"{it.service}-app", "tests.support.matrix_app", *options)
+                processes.start_python(
+                    f"{it.service}-app", "tests.support.real_processes.matrix_app", *options
+                )
                 it.register(agent)
             with ThreadPoolExecutor() as pool:
                 list(pool.map(lambda it: it.start(weft), (orders, web)))

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.clocks import DAY_S
-from tests.support.etcd import running_etcd
-from tests.support.released import SECOND_RELEASE, released_source
-from tests.support.servers import Server, prepare
+from tests.support.faults.clocks import DAY_S
+from tests.support.other_programs.etcd import running_etcd
+from tests.support.real_processes.released import SECOND_RELEASE, released_source
+from tests.support.real_processes.servers import Server, prepare
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 from weft.kernel.clock import utc_now

@@ -4,11 +4,11 @@ import json
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.support.agents import Agent
-from tests.support.dev_mesh import HOST
 from tests.support.forking import WEFT
 from tests.support.processes import Child, Processes, free_port
-from tests.support.servers import Process
+from tests.support.real_processes.agents import Agent
+from tests.support.real_processes.dev_mesh import HOST
+from tests.support.real_processes.servers import Process
 from tests.support.waiting import eventually
 from weft.identity.credential import Credential
 

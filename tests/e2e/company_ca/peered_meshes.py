@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from tests.e2e.data_planes.apps import GrpcApp
 from tests.e2e.data_planes.data_plane_mesh import LANGUAGES, PROXIES, START_S, Column, DataPlaneMesh, Link
 from tests.support.processes import free_port
-from tests.support.released import FIRST_RELEASE, FOURTH_RELEASE, released_weft
+from tests.support.real_processes.released import FIRST_RELEASE, FOURTH_RELEASE, released_weft
 from tests.support.waiting import eventually
 
 ANSWERS = ("a", "ok")  # of an application, and of a proxyless server

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from ca.provider import private_pem
-from tests.support.external_programs import require
+from tests.support.plugins.external_programs import require
 from tests.support.processes import Child, free_port
 from tests.support.waiting import eventually
 

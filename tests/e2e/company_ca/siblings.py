@@ -10,7 +10,7 @@ import grpc
 from tests.e2e.data_planes.apps import GrpcApp
 from tests.e2e.data_planes.data_plane_mesh import GET
 from tests.e2e.data_planes.relay import running_relay
-from tests.support.raw_h2 import Refused, client_context, raw_connection
+from tests.support.protocols.raw_h2 import Refused, client_context, raw_connection
 from tests.support.waiting import eventually
 
 CALL = (":method", "POST"), (":scheme", "http"), (":authority", "a"), (":path", GET)

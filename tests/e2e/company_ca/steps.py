@@ -4,7 +4,7 @@ import contextlib
 import io
 from uuid import uuid4
 
-from tests.support.servers import LoopbackServers
+from tests.support.real_processes.servers import LoopbackServers
 from weft_cli.program import run
 
 

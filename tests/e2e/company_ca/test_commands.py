@@ -6,7 +6,7 @@ import pytest
 
 from tests.e2e.company_ca.pki import Company
 from tests.e2e.company_ca.steps import active_root, fresh_leaf, install, restored, weft
-from tests.support.servers import running_servers
+from tests.support.real_processes.servers import running_servers
 
 pytestmark = pytest.mark.peer("openssl")
 

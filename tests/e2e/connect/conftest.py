@@ -3,9 +3,9 @@
 import pytest
 
 from tests.e2e.connect.machine import Machine
-from tests.support.agents import joining_agent
 from tests.support.processes import Processes, free_port
-from tests.support.servers import running_servers
+from tests.support.real_processes.agents import joining_agent
+from tests.support.real_processes.servers import running_servers
 
 
 @pytest.fixture(scope="module")

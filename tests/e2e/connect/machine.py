@@ -9,7 +9,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from tests.support.processes import free_port
-from tests.support.servers import TOKEN
+from tests.support.real_processes.servers import TOKEN
 from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 from weft_cli.program import run

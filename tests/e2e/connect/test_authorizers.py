@@ -10,7 +10,7 @@ from urllib.parse import parse_qs
 
 import grpc
 
-from tests.support.ingress import gateway, listener, route, rule
+from tests.support.data_plane.ingress import gateway, listener, route, rule
 from tests.support.processes import free_port
 from tests.support.waiting import eventually
 from weft.pb.vendor.envoy.v3.auth_pb2 import CheckRequest, CheckResponse

@@ -11,10 +11,10 @@ from contextlib import closing, contextmanager
 import pytest
 
 from tests.e2e.connect.machine import Machine, get
-from tests.support.agents import running_agents
 from tests.support.processes import Processes, free_port
-from tests.support.released import released_weft
-from tests.support.servers import running_servers
+from tests.support.real_processes.agents import running_agents
+from tests.support.real_processes.released import released_weft
+from tests.support.real_processes.servers import running_servers
 from tests.support.waiting import eventually
 
 

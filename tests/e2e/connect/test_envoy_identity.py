@@ -13,10 +13,10 @@ import pytest
 from tests.guards.callers_and_apps import OPEN, PLACES, CallersAndApps
 from tests.guards.draws import CHECK, upstream_to
 from tests.guards.model import FORGED, WAYS, Call, Forgery, Model
-from tests.support.http1 import calling
-from tests.support.listener import HOST, listening
+from tests.support.data_plane.http1 import calling
+from tests.support.identity.tokens import jwks
 from tests.support.processes import free_port
-from tests.support.tokens import jwks
+from tests.support.protocols.listener import HOST, listening
 from tests.support.waiting import eventually
 
 WAIT_S = 60

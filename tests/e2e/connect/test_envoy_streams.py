@@ -8,7 +8,7 @@ import resource
 import pytest
 
 from tests.e2e.connect.machine import get
-from tests.support.http1 import raw_app
+from tests.support.data_plane.http1 import raw_app
 from tests.support.waiting import eventually
 
 MANY = 1500  # Envoy's limits are 1,024

@@ -10,9 +10,9 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
+from tests.support.other_programs.xds_clients import LANGUAGES, client_command
 from tests.support.processes import Child
 from tests.support.waiting import eventually
-from tests.support.xds_clients import LANGUAGES, client_command
 
 PYTHON_SERVER = """
 import concurrent.futures, grpc, sys

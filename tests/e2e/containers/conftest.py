@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.docker_daemon import Engine, add_base, build, own_engine
+from tests.support.machines.docker_daemon import Engine, add_base, build, own_engine
 
 
 @pytest.fixture(scope="session")

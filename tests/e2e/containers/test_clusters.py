@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.support import external_programs
-from tests.support.clusters_demo import DEMO, tell
-from tests.support.docker_daemon import Engine, add_prometheus
+from tests.e2e.clusters_demo import DEMO, tell
+from tests.support.machines.docker_daemon import Engine, add_prometheus
+from tests.support.plugins import external_programs
 
 pytestmark = [pytest.mark.long, *map(pytest.mark.peer, ("dockerd", "docker-compose", "prometheus", "curl"))]
 WHOLE, SHORT = ((), 60), (("--cut", "1"), 1)  # the options, and the seconds for which they cut the link

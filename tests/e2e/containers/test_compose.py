@@ -7,8 +7,8 @@ from functools import partial
 
 import pytest
 
-from tests.support import external_programs
-from tests.support.docker_daemon import Engine
+from tests.support.machines.docker_daemon import Engine
+from tests.support.plugins import external_programs
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 

@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 
-from tests.support.docker_daemon import Engine, build
+from tests.support.machines.docker_daemon import Engine, build
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.peer("dockerd"), pytest.mark.peer("debootstrap")]

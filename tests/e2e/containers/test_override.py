@@ -7,8 +7,8 @@ import subprocess
 
 import pytest
 
-from tests.support.debian import standalone_home
-from tests.support.docker_daemon import add_application_images, compose_program, own_engine
+from tests.support.machines.debian import standalone_home
+from tests.support.machines.docker_daemon import add_application_images, compose_program, own_engine
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 

@@ -23,12 +23,12 @@ import pytest
 from registry.ads.bootstrap import grpc_environment
 from tests.e2e.data_planes.apps import GrpcApp, http_app
 from tests.e2e.data_planes.relay import running_relay
-from tests.support.agents import running_agents
 from tests.support.forking import WEFT
+from tests.support.other_programs.xds_clients import client_command
 from tests.support.processes import Child, Processes, free_port
-from tests.support.servers import running_servers
+from tests.support.real_processes.agents import running_agents
+from tests.support.real_processes.servers import running_servers
 from tests.support.waiting import eventually
-from tests.support.xds_clients import client_command
 from weft.identity.credential import Credential
 from weft_cli.program import run
 

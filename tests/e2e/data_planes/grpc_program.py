@@ -1,4 +1,4 @@
-"""The xds:/// program in Python. It behaves like those of `tests.support.xds_clients`."""
+"""The xds:/// program in Python. It behaves like those of `tests.support.other_programs.xds_clients`."""
 
 import os
 import sys

@@ -29,7 +29,7 @@ from tests.e2e.data_planes.data_plane_mesh import (
     PUT,
     SERVERS,
 )
-from tests.support.tokens import jwks, token
+from tests.support.identity.tokens import jwks, token
 from tests.support.waiting import eventually
 
 CALLERS = PROXIED + CLIENTS

@@ -29,8 +29,8 @@ from tests.e2e.data_planes.scenarios import (
     header,
 )
 from tests.sidecar.gateways.jwt_rules import CLAIM_TESTS, CLAIM_VALUES, PROVIDER, bearing, requires
-from tests.support.raw_h2 import Refused, client_context, raw_connection
-from tests.support.tokens import jwks, token
+from tests.support.identity.tokens import jwks, token
+from tests.support.protocols.raw_h2 import Refused, client_context, raw_connection
 from tests.support.waiting import eventually
 
 SETTLE_S = 30

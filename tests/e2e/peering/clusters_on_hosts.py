@@ -19,9 +19,9 @@ from typing import Any
 
 from registry.agent_join.files import FILE as MEMBERSHIP_FILE
 from tests.e2e.peering import named_app
-from tests.support import external_programs
 from tests.support.forking import WEFT
-from tests.support.hosts import Host, Lan, lan
+from tests.support.machines.hosts import Host, Lan, lan
+from tests.support.plugins import external_programs
 from tests.support.processes import Child
 from tests.support.waiting import eventually
 

@@ -3,8 +3,8 @@
 import json
 
 from tests.e2e.peering import named_app
-from tests.support.dev import Dev
 from tests.support.processes import Processes, free_port
+from tests.support.real_processes.dev import Dev
 from tests.support.waiting import eventually
 
 WITHIN_S = 60

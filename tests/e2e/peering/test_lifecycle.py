@@ -19,8 +19,8 @@ from tests.e2e.peering.clusters_on_hosts import (
     when_agreed,
 )
 from tests.support.forking import WEFT
-from tests.support.hosts import Host
-from tests.support.released import released_weft
+from tests.support.machines.hosts import Host
+from tests.support.real_processes.released import released_weft
 
 
 def start(site: ClusterOnHosts) -> None:

@@ -6,10 +6,10 @@ from urllib.request import Request, urlopen
 from tests.e2e.holding_app import get
 from tests.e2e.peering import named_app
 from tests.e2e.peering.small_cluster import WITHIN_S, SmallCluster
+from tests.support.data_plane.ingress import gateway, listener, route, rule
 from tests.support.forking import WEFT
-from tests.support.ingress import gateway, listener, route, rule
 from tests.support.processes import free_port
-from tests.support.released import SECOND_RELEASE, THIRD_RELEASE, released_weft
+from tests.support.real_processes.released import SECOND_RELEASE, THIRD_RELEASE, released_weft
 from tests.support.waiting import eventually
 from weft.protocol.warning_header import WARNINGS
 

@@ -9,12 +9,12 @@ import pytest
 from ca.operator_key import generate_file
 from tests.e2e.holding_app import get
 from tests.e2e.peering import named_app
-from tests.support.etcd import running_etcd
 from tests.support.forking import WEFT
+from tests.support.identity.tokens import public_pem, token
+from tests.support.other_programs.etcd import running_etcd
 from tests.support.processes import Processes, free_port
-from tests.support.released import FOURTH_RELEASE, THIRD_RELEASE, released_weft
-from tests.support.servers import TOKEN
-from tests.support.tokens import public_pem, token
+from tests.support.real_processes.released import FOURTH_RELEASE, THIRD_RELEASE, released_weft
+from tests.support.real_processes.servers import TOKEN
 from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 from weft_cli.program import run

@@ -6,7 +6,7 @@ from tests.e2e.holding_app import get
 from tests.e2e.peering.small_cluster import WITHIN_S, SmallCluster
 from tests.support.forking import WEFT
 from tests.support.processes import free_port
-from tests.support.released import SECOND_RELEASE, released_weft
+from tests.support.real_processes.released import SECOND_RELEASE, released_weft
 from tests.support.waiting import eventually
 
 

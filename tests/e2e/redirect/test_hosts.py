@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.redirect.application import APPLICATION
-from tests.support.docker_daemon import Engine
-from tests.support.hosts import lan
+from tests.support.machines.docker_daemon import Engine
+from tests.support.machines.hosts import lan
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.peer("nft"), pytest.mark.peer("curl")]

@@ -8,7 +8,7 @@ import pytest
 
 from tests.e2e.booted_server import KEYS, OTHER_NAME_SERVER, SERVER_TOML, operator
 from tests.e2e.redirect.application import APPLICATION
-from tests.support.nspawn_container import Booted
+from tests.support.machines.nspawn_container import Booted
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 

@@ -20,14 +20,15 @@ from registry.levels import FeatureLevel
 from registry.raft.messages import EntryKind
 from registry.replica.disk import DirectoryDisk
 from registry.replica.wal import Wal
-from tests.support import mock_oidc, sample_cluster_data
-from tests.support.agents import Agent
-from tests.support.external_ca import ExternalAuthority, pem
-from tests.support.pki import self_signed_pem
+from tests.support.identity import mock_oidc
+from tests.support.identity.external_ca import ExternalAuthority, pem
+from tests.support.identity.pki import self_signed_pem
+from tests.support.identity.tokens import jwks, public_pem, token
 from tests.support.processes import Child, free_port
-from tests.support.servers import LoopbackServers, Server
+from tests.support.real_processes import sample_cluster_data
+from tests.support.real_processes.agents import Agent
+from tests.support.real_processes.servers import LoopbackServers, Server
 from tests.support.sources import PROJECT
-from tests.support.tokens import jwks, public_pem, token
 from tests.support.waiting import eventually
 from weft.kernel.files import write_private
 from weft.pb.catalog.v1.command_pb2 import Command

@@ -19,9 +19,9 @@ from google.protobuf.descriptor_pool import Default
 from registry.api.mesh.released_fields import LAST_FIELDS
 from registry.levels import FeatureLevel
 from tests.e2e.released_cli.data import PopulatedCluster, entry
-from tests.support.external_ca import ExternalAuthority, pem
+from tests.support.identity.external_ca import ExternalAuthority, pem
 from tests.support.processes import Child, free_port
-from tests.support.released import (
+from tests.support.real_processes.released import (
     FOURTH_RELEASE,
     RELEASED_COMMANDS,
     RELEASES,
@@ -29,7 +29,7 @@ from tests.support.released import (
     released_source,
     released_weft,
 )
-from tests.support.servers import running_servers
+from tests.support.real_processes.servers import running_servers
 from tests.support.waiting import eventually
 
 TIMEOUT_S = 60

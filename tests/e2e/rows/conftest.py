@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.e2e.rows.header_driven_app import row_app
 from tests.e2e.rows.shop import BUYER, SOON_S, SPARE, STORE, ZONES, Shop
-from tests.support.dev_mesh import DevMesh, in_thread
-from tests.support.header_driven_app import row_app
 from tests.support.processes import free_port
+from tests.support.real_processes.dev_mesh import DevMesh, in_thread
 from tests.support.waiting import until
 
 

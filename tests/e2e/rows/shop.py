@@ -11,8 +11,8 @@ from typing import Any
 
 import aiohttp
 
-from tests.support.dev_mesh import DevMesh, Member, in_thread
-from tests.support.header_driven_app import RowApp
+from tests.e2e.rows.header_driven_app import RowApp
+from tests.support.real_processes.dev_mesh import DevMesh, Member, in_thread
 from tests.support.waiting import until
 from weft_cli.program import run
 

@@ -10,9 +10,9 @@ import aiohttp
 from aiohttp import web
 
 from tests.e2e.rows.shop import BUYER, NEVER_OUT, STORE, Answer, Entry, Shop, resolver
-from tests.support.dev_mesh import in_thread
-from tests.support.raw_h2 import Refused, client_context, raw_connection
-from tests.support.tokens import jwks, token
+from tests.support.identity.tokens import jwks, token
+from tests.support.protocols.raw_h2 import Refused, client_context, raw_connection
+from tests.support.real_processes.dev_mesh import in_thread
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 

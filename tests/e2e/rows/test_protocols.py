@@ -11,9 +11,9 @@ import aiohttp
 import pytest
 
 from tests.e2e.rows.shop import SPARE, STORE, Entry, Shop
-from tests.support.dev_mesh import HOST, DevMesh, in_thread
-from tests.support.pki import Domain
+from tests.support.identity.pki import Domain
 from tests.support.processes import free_port
+from tests.support.real_processes.dev_mesh import HOST, DevMesh, in_thread
 from tests.support.waiting import until
 
 WAIT_S = 60

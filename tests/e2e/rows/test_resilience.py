@@ -8,9 +8,9 @@ from typing import Any
 import aiohttp
 import pytest
 
+from tests.e2e.rows.header_driven_app import row_app
 from tests.e2e.rows.shop import NEVER_OUT, STORE, Answer, Entry, Shop, resolver, route, router, upstream
-from tests.support.dev_mesh import in_thread
-from tests.support.header_driven_app import row_app
+from tests.support.real_processes.dev_mesh import in_thread
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 

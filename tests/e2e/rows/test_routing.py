@@ -3,7 +3,7 @@
 import json
 
 from tests.e2e.rows.shop import BUYER, SPARE, STORE, Answer, Entry, Shop, resolver, route, router
-from tests.support.dev_mesh import in_thread
+from tests.support.real_processes.dev_mesh import in_thread
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 

@@ -13,11 +13,11 @@ from typing import NamedTuple
 import pytest
 
 from sidecar.h2.outbox import BUFFERED_BYTES_MAX
-from tests.support.dev_mesh import DevMesh
-from tests.support.external_programs import missing, require
+from tests.support.data_plane.ingress import gateway, listener, route, rule
 from tests.support.forking import STARTED
-from tests.support.ingress import gateway, listener, route, rule
+from tests.support.plugins.external_programs import missing, require
 from tests.support.processes import Child, family, free_port, wait_for_port
+from tests.support.real_processes.dev_mesh import DevMesh
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("gunicorn"), pytest.mark.peer("nginx")]

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from tests.support.processes import Processes, free_port
-from tests.support.text_encodings import saved
+from tests.support.protocols.text_encodings import saved
 from tests.support.waiting import eventually
 
 ROOT = "11111111-2222-3333-4444-555555555555"

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import grpc
 
-from tests.support.external_programs import require
+from tests.support.plugins.external_programs import require
 from tests.support.sources import PROJECT
 from tests.support.waiting import until
 

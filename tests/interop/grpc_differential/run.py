@@ -8,8 +8,8 @@ from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 
-from tests.support.dev import running_dev
 from tests.support.processes import Processes
+from tests.support.real_processes.dev import running_dev
 
 from .features import Feature
 from .neighbour import Neighbour

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import grpc
 
-from tests.support.dev import Dev
 from tests.support.forking import WEFT
 from tests.support.processes import Child, Processes, free_port, sidecar_port_flag
+from tests.support.real_processes.dev import Dev
 from tests.support.waiting import HANG_S, until
 
 from .programs import HELD_S, SERVICE, Reply, command_of

@@ -1,5 +1,5 @@
 #!/usr/bin/env node
-// The certified `oidc-provider`, with a login form. Usage: main.js SETTINGS.json (see tests/support/oidc_provider.py).
+// The certified `oidc-provider`, with a login form. Usage: main.js SETTINGS.json (see tests/support/other_programs/oidc_provider.py).
 // All pages are replaced, because the library's own load fonts from the internet.
 import { generateKeyPairSync, randomUUID, sign } from "node:crypto";
 import { readFileSync } from "node:fs";

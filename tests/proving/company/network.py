@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from tests.proving.booted_mesh import BootedMesh, each
 from tests.proving.image import on_debian_13
-from tests.support import oidc_provider
+from tests.support.other_programs import oidc_provider
 
 PASSWORD = "proxy-password"
 PROXY = f"http://weft:{PASSWORD}@proxy.corp.example:3128"
@@ -62,7 +62,7 @@ frontend keys
 _BROWSER = """
 import sys
 from pathlib import PosixPath
-from tests.support.oidc_provider import Provider
+from tests.support.other_programs.oidc_provider import Provider
 print({provider!r}.sign_in(sys.argv[1]), end="")
 """
 

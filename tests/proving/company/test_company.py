@@ -25,9 +25,9 @@ from tests.proving.company.network import (
     CompanyNetwork,
 )
 from tests.proving.scene import KEYS
-from tests.support import nspawn_container
-from tests.support.hosts import TIMEOUT_S, lan
-from tests.support.oidc_provider import CLIENT_ID, CLIENT_SECRET
+from tests.support.machines import nspawn_container
+from tests.support.machines.hosts import TIMEOUT_S, lan
+from tests.support.other_programs.oidc_provider import CLIENT_ID, CLIENT_SECRET
 
 pytestmark = [
     pytest.mark.long,

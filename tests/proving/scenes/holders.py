@@ -55,7 +55,7 @@ def side_by_side(function, contests):
 
 @scene.starts
 def start(mesh):
-    from tests.support import guides
+    from tests.support.manual import guides
 
     mesh.front.write("dns.token", mesh.token("dns", guides.file("../reference/dns", "dns.hcl")))
     mesh.front.write("/etc/resolv.conf", "nameserver 127.0.0.53\n", 0o644)

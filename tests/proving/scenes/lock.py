@@ -14,7 +14,7 @@ JOB = f"#!/bin/sh\necho $$ > {PID}.new && mv {PID}.new {PID} && exec sleep infin
 
 @scene.starts
 def start(mesh):
-    from tests.support import guides
+    from tests.support.manual import guides
 
     token = mesh.token("scheduler", guides.file("locks", "scheduler.hcl"))
     for host in map(mesh.machine, scene.machines):

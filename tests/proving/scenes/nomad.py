@@ -60,7 +60,7 @@ HAS_BRIDGE = "install -D /dev/stdin /lib/modules/$(uname -r)/modules.builtin <<<
 
 
 def guide(name):
-    from tests.support import guides
+    from tests.support.manual import guides
 
     return guides.file("nomad", name)
 

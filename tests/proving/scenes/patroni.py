@@ -30,7 +30,7 @@ PROMOTION = re.compile(r"^\[ *([\d.]+)\].*database system is ready to accept con
 
 @scene.starts
 def start(mesh):
-    from tests.support import guides
+    from tests.support.manual import guides
 
     token = mesh.token("patroni", guides.file("patroni", "patroni.hcl"))
     settings = guides.file("patroni", "/etc/patroni.yml").replace("SECRET", token)

@@ -51,7 +51,7 @@ return (async () => {
 
 @scene.starts
 def start(mesh):
-    from tests.support import guides
+    from tests.support.manual import guides
 
     outside, visitor = mesh.add_host("outside"), mesh.machine("visitor")
     for host in (*mesh.hosts, outside):
@@ -89,7 +89,7 @@ def start(mesh):
 
 def start_authorities(mesh, outside, visitor):
     """Returns the line by which an entry trusts Pebble."""
-    from tests.support.pki import self_signed_pem
+    from tests.support.identity.pki import self_signed_pem
 
     chain, key = map(bytes.decode, self_signed_pem("pebble.test"))
     outside.write("pebble.pem", chain + key)
@@ -127,7 +127,7 @@ def restart_gateways(mesh):
 @scene.step()
 def serve_port_80(mesh):
     """The drop-in of the ingress guide."""
-    from tests.support import guides
+    from tests.support.manual import guides
 
     path = "/etc/systemd/system/weft-gateway@ingress.service.d/ports.conf"
     for host in (mesh.back, mesh.front):

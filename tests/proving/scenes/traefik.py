@@ -16,7 +16,7 @@ HOSTS = [f"shop-{number:03}.example" for number in range(100)]
 
 @scene.starts
 def start(mesh):
-    from tests.support import guides
+    from tests.support.manual import guides
 
     token = mesh.token("traefik", guides.file("traefik", "traefik.hcl"))
     mesh.front.write(
@@ -32,7 +32,7 @@ def start(mesh):
 @scene.step()
 def change_long_tag(mesh):
     """The new host is at the very end of the tag."""
-    from tests.support import guides
+    from tests.support.manual import guides
 
     last = f"{mesh.chance.getrandbits(64):016x}.example"
     rule = "traefik.http.routers.storefront.rule=" + " || ".join(f"Host(`{it}`)" for it in HOSTS)

@@ -18,7 +18,7 @@ ACTIVE = "active.vault.service.consul"
 
 @scene.starts
 def start(mesh):
-    from tests.support import guides
+    from tests.support.manual import guides
 
     token = mesh.token("vault", guides.file("vault", "vault-policy.hcl"))
     settings = guides.file("vault", "/etc/vault.hcl").replace("SECRET", token)

@@ -16,7 +16,7 @@ from tests.proving.sites.clients import Client, calling
 from tests.proving.sites.ground import CALLERS, ground
 from tests.proving.sites.run import Run, row
 from tests.proving.sites.steps import STEPS
-from tests.support import external_programs
+from tests.support.plugins import external_programs
 
 PROGRAMS = ("nft", "haproxy", "conntrack")
 

@@ -15,7 +15,7 @@ from random import Random
 from tests.proving.client import CALLS_PER_S, TIMEOUT_S
 from tests.proving.sites.app import answer
 from tests.proving.sites.judges import WRONG, Call
-from tests.support.hosts import Host
+from tests.support.machines.hosts import Host
 
 
 class Client:

@@ -13,7 +13,7 @@ from pathlib import Path
 from tests.e2e.peering import clusters_on_hosts
 from tests.e2e.peering.clusters_on_hosts import ROUTER, WAN, Unit, each, wait
 from tests.proving.sites import app
-from tests.support.hosts import Host, Lan
+from tests.support.machines.hosts import Host, Lan
 
 OPEN_PORT, PEERING_PORT = 8444, 8504
 DRAIN_TIMEOUT_S = 30

@@ -7,9 +7,9 @@ import orjson
 
 from tests.registry.access.populated_registry import MANAGEMENT
 from tests.registry.access.requests import SERVICE_WRITE
-from tests.support.enrolment import hello
-from tests.support.mesh_streams import csr
-from tests.support.registry import Client
+from tests.support.control_plane.enrolment import hello
+from tests.support.control_plane.mesh_streams import csr
+from tests.support.control_plane.registry import Client
 from weft.identity.credential import Credential
 from weft.pb.agent.v1 import agent_pb2
 from weft.pb.mesh.v1 import mesh_pb2, observe_pb2

@@ -35,11 +35,11 @@ from registry.observe import seen_calls
 from registry.processes import leader_loop
 from registry.processes.settings import AclSettings
 from tests.registry.access.rights import Rules, everything, may, node_identity, owner_of, service_identity
-from tests.support.acl import acl_id
-from tests.support.enrolment import join_text, joined
-from tests.support.peering import hand_driven
-from tests.support.registry import Client, running_registry
-from tests.support.tokens import jwks, public_pem
+from tests.support.control_plane.acl import acl_id
+from tests.support.control_plane.enrolment import join_text, joined
+from tests.support.control_plane.peering import hand_driven
+from tests.support.control_plane.registry import Client, running_registry
+from tests.support.identity.tokens import jwks, public_pem
 from weft.pb.peering.v1.roles_pb2 import SharedRole, SharedToken
 
 COLOURS = ("amber", "jade", "cobalt")

@@ -23,7 +23,7 @@ from tests.registry.access.grpc_requests import REQUESTS, TOKEN_KEY
 from tests.registry.access.judge import Judge
 from tests.registry.access.populated_registry import filled
 from tests.registry.access.requests import Ask, requests
-from tests.support.grpc_calls import call
+from tests.support.control_plane.grpc_calls import call
 
 CALLS_MAX = {"anonymous": 40_000, "identity of a service": 250_000}
 """The second may register amber, so a definition of amber that takes the id of cobalt is read whole."""

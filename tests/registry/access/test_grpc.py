@@ -15,8 +15,8 @@ from tests.registry.access.judge import Heard, Judge
 from tests.registry.access.populated_registry import GONE, TOKENS, PopulatedRegistry, filled
 from tests.registry.access.requests import SERVICE_WRITE, Ask
 from tests.registry.access.rights import Rules
-from tests.support.enrolment import channel as with_certificate
-from tests.support.grpc_calls import Code, call
+from tests.support.control_plane.enrolment import channel as with_certificate
+from tests.support.control_plane.grpc_calls import Code, call
 from weft.identity.credential import METADATA_KEY as CREDENTIAL_KEY
 
 

@@ -18,8 +18,8 @@ from tests.registry.access.asking import answer
 from tests.registry.access.grpc_requests import MESH, REGISTRATION, REQUESTS, TOKEN_KEY, credential
 from tests.registry.access.populated_registry import PopulatedRegistry, filled
 from tests.registry.access.requests import OPEN, Ask, get, requests
-from tests.support.grpc_calls import Code, call
-from tests.support.registry import mesh
+from tests.support.control_plane.grpc_calls import Code, call
+from tests.support.control_plane.registry import mesh
 from weft.pb.mesh.v1 import mesh_pb2
 
 DIAGNOSTICS = (

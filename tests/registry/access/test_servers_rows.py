@@ -22,11 +22,11 @@ from registry.identity.management import ManagementToken
 from registry.processes.leader_loop import LeaderLoop
 from registry.processes.settings import AclSettings
 from tests.registry.access.servers_rows import DELETIONS, VM, WRITES, txn
-from tests.support.catalog import check, node, service
-from tests.support.enrolment import join_text, joined
-from tests.support.grpc_calls import Code, call
-from tests.support.registry import running_registry
-from tests.support.servers import TOKEN
+from tests.support.control_plane.catalog import check, node, service
+from tests.support.control_plane.enrolment import join_text, joined
+from tests.support.control_plane.grpc_calls import Code, call
+from tests.support.control_plane.registry import running_registry
+from tests.support.real_processes.servers import TOKEN
 from weft.kernel.errors import WeftError
 from weft.pb.registration.v1.registration_pb2 import RegisterRequest
 

@@ -17,9 +17,9 @@ from tests.registry.access.grpc_requests import REGISTRATION, REQUESTS, TOKEN_KE
 from tests.registry.access.populated_registry import HOME, filled
 from tests.registry.access.requests import Ask, requests
 from tests.registry.access.servers_rows import DELETIONS, WRITES
-from tests.support.catalog import compile_proxy
-from tests.support.grpc_calls import call
-from tests.support.odd_entries import HARMLESS, UNUSABLE
+from tests.support.control_plane.catalog import compile_proxy
+from tests.support.control_plane.grpc_calls import call
+from tests.support.control_plane.odd_entries import HARMLESS, UNUSABLE
 
 TEAMS = ("identity of a service", "owns amber")
 OTHERS = ("dc1/jade-node/jade-svc", "dc1/cobalt-node/cobalt-svc", f"dc1/{HOME}/cobalt-here")

@@ -18,15 +18,15 @@ from registry.catalog.tables.acme_orders import (
     get_order,
     set_acme_order,
 )
-from tests.support.acl_registry import guarded_registry
-from tests.support.catalog import MemoryCatalog, stamp
-from tests.support.external_programs import require
-from tests.support.forward_proxy import ForwardProxy
-from tests.support.ingress import gateway, listener, pair_for, route, rule, running_edge
-from tests.support.key_server import OUTSIDE_NAME, answer
-from tests.support.multi_address_hosts import CLOSED, resolve
+from tests.support.control_plane.acl_registry import guarded_registry
+from tests.support.control_plane.catalog import MemoryCatalog, stamp
+from tests.support.control_plane.proxy_world import put
+from tests.support.data_plane.ingress import gateway, listener, pair_for, route, rule, running_edge
+from tests.support.faults.multi_address_hosts import CLOSED, resolve
+from tests.support.identity.key_server import OUTSIDE_NAME, answer
+from tests.support.other_programs.forward_proxy import ForwardProxy
+from tests.support.plugins.external_programs import require
 from tests.support.processes import Child, free_port, wait_for_port
-from tests.support.proxy_world import put
 from tests.support.waiting import until
 from weft.identity.tls import https_server_context
 from weft_cli.doctor import certificates

@@ -17,7 +17,8 @@ from registry.catalog.tables.retired_keys import RETIRED_KEYS
 from registry.catalog.tables.spare_certificates import SPARES
 from registry.config_entries.kinds import entry_from_json
 from registry.identity.certificate_keys import CertificateKeys
-from tests.support.acme import (
+from tests.support.data_plane.ingress import running_edge
+from tests.support.identity.acme import (
     ACME,
     AcmeGateway,
     Authority,
@@ -28,7 +29,6 @@ from tests.support.acme import (
     problem,
     site,
 )
-from tests.support.ingress import running_edge
 from tests.support.waiting import until
 from weft.identity.site_certificates import parse_leaf
 from weft.kernel.timestamps import rfc3339

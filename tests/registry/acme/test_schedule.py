@@ -8,7 +8,7 @@ from registry.acme import schedule
 from registry.acme.schedule import RenewalInfo
 from registry.catalog.tables.acme_orders import AcmeOrder
 from registry.config_entries.kinds import entry_from_json
-from tests.support.acme import chain_for, ordered
+from tests.support.identity.acme import chain_for, ordered
 
 MINUTE, HOUR, DAY = 60_000, 3600_000, 24 * 3600_000
 START = 20_000 * DAY

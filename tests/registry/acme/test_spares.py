@@ -18,9 +18,9 @@ from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.levels import FeatureLevel
 from registry.mesh.gateways.ingress import ingress_plan
 from registry.mesh.gateways.ingress_certificates import port_certificates, unused_spares
-from tests.support.acme import ACME, DAY_S, chain_for, inline, naming, ordered
-from tests.support.catalog import MemoryCatalog, stamp
-from tests.support.ingress import gateway
+from tests.support.control_plane.catalog import MemoryCatalog, stamp
+from tests.support.data_plane.ingress import gateway
+from tests.support.identity.acme import ACME, DAY_S, chain_for, inline, naming, ordered
 
 OLD = inline("old", "a.test", "b.test")
 

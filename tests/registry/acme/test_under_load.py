@@ -13,9 +13,9 @@ from itertools import count, cycle
 
 import pytest
 
-from tests.support.acme import DAY_S, AcmeGateway, inline, ordered, site
-from tests.support.ingress import pair_for, running_edge, trusting
-from tests.support.own_network import outside
+from tests.support.data_plane.ingress import pair_for, running_edge, trusting
+from tests.support.identity.acme import DAY_S, AcmeGateway, inline, ordered, site
+from tests.support.plugins.own_network import outside
 from tests.support.processes import Child, free_port, listens
 from tests.support.sources import PROJECT
 from tests.support.waiting import until

@@ -4,8 +4,8 @@ import pytest
 
 from registry.identity.management import ManagementToken
 from registry.processes.settings import AclSettings
-from tests.support.acl_registry import MANAGEMENT, Guarded
-from tests.support.registry import running_registry
+from tests.support.control_plane.acl_registry import MANAGEMENT, Guarded
+from tests.support.control_plane.registry import running_registry
 
 
 @pytest.fixture

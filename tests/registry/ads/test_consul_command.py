@@ -11,7 +11,7 @@ import click
 import pytest
 
 from registry import CONSUL_VERSION
-from tests.support.acl_registry import MANAGEMENT
+from tests.support.control_plane.acl_registry import MANAGEMENT
 from weft_cli.commands import consul as consul_command
 from weft_cli.commands.consul_syntax import COMMANDS, translate_arguments
 from weft_cli.program import run

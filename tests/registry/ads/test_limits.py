@@ -13,7 +13,7 @@ from registry.xds import contract
 from registry.xds.contract import ADS, DELTA, LOAD_STATS, LRS, TOKEN_KEY
 from registry.xds.names import CLUSTER, LISTENER, ROUTE, SECRET
 from tests.registry.ads.streams import WEB, connected, ending, next_leaf
-from tests.support.acl_registry import MANAGEMENT
+from tests.support.control_plane.acl_registry import MANAGEMENT
 from tests.support.waiting import until
 from weft.pb.vendor.envoy.v3.discovery_pb2 import DeltaDiscoveryRequest, DiscoveryRequest
 from weft.pb.vendor.envoy.v3.load_stats_pb2 import LoadStatsRequest

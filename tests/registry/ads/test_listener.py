@@ -7,8 +7,8 @@ import sys
 import pytest
 
 from registry.ads import listener
+from tests.support.control_plane.registry import running_registry
 from tests.support.processes import free_port
-from tests.support.registry import running_registry
 from weft.kernel.errors import PortTaken
 
 

@@ -12,10 +12,10 @@ from registry.xds.compile import compile_xds
 from registry.xds.planes import Plane
 from sidecar.proxy.client_hello import server_name
 from tests.registry.mesh.cluster_catalogs import WEST
+from tests.support.control_plane.proxy_world import compiled
+from tests.support.control_plane.xds_resources import cluster_of, endpoints_of, sites
 from tests.support.processes import free_port
-from tests.support.proxy_world import compiled
 from tests.support.waiting import until
-from tests.support.xds_resources import cluster_of, endpoints_of, sites
 from weft.kernel.aio import Tasks
 
 HOST = "127.0.0.1"

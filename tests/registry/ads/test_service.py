@@ -9,9 +9,9 @@ from registry.ads.secrets import build_secrets
 from registry.xds.contract import PROXY_KEY
 from registry.xds.names import LISTENER, PUBLIC_LISTENER, ROUTE, SECRET
 from tests.registry.ads.streams import connected, ending, next_leaf
-from tests.support.acl_registry import MANAGEMENT
-from tests.support.catalog import add_server
-from tests.support.pki import Domain
+from tests.support.control_plane.acl_registry import MANAGEMENT
+from tests.support.control_plane.catalog import add_server
+from tests.support.identity.pki import Domain
 from tests.support.waiting import until
 from weft.identity.credential import load
 from weft.identity.svid import spiffe_id

@@ -20,10 +20,10 @@ from registry.agent_join.files import FILE, PENDING_KEY, MembershipFiles
 from registry.agent_join.joining import Joiner, pinned_endpoint
 from registry.agent_join.lookup import Endpoint, look_up_cluster
 from registry.identity.join_text import JoinText, public_key_pin
-from tests.support.enrolment import join_text, joined
-from tests.support.foreign_tls_server import Stranger
+from tests.support.control_plane.enrolment import join_text, joined
+from tests.support.control_plane.registry import Client, running_registry
+from tests.support.identity.foreign_tls_server import Stranger
 from tests.support.processes import free_port
-from tests.support.registry import Client, running_registry
 
 PIN = (b"p" * 32,)
 

@@ -20,11 +20,11 @@ from registry.catalog.cross_table.registrations import register
 from registry.catalog.tables.checks import CHECKS
 from registry.liveness.limits import AgentTimeouts
 from registry.processes import leader_loop
-from tests.support.catalog import node, service
-from tests.support.delayed_port import late_port
-from tests.support.enrolment import agents, channel, hello, joined
+from tests.support.control_plane.catalog import node, service
+from tests.support.control_plane.enrolment import agents, channel, hello, joined
+from tests.support.control_plane.registry import Client, running_registry
+from tests.support.faults.delayed_port import late_port
 from tests.support.processes import free_port
-from tests.support.registry import Client, running_registry
 from tests.support.waiting import until
 from weft.kernel.clock import SystemClock
 

@@ -10,9 +10,9 @@ from typing import Any
 from registry.api.server import Api
 from registry.limits.guard import Limits
 from registry.processes.agent import AgentProcess
-from tests.support.acl_registry import bootstrap
-from tests.support.local_agent import joined_agent
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.acl_registry import bootstrap
+from tests.support.control_plane.local_agent import joined_agent
+from tests.support.control_plane.registry import Client, running_registry
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 

@@ -16,10 +16,10 @@ from registry.audit.settings import AuditSettings
 from registry.errors import NoServers
 from registry.identity.management import ManagementToken
 from registry.processes.settings import AclSettings
-from tests.support.acl_registry import MANAGEMENT, Guarded
-from tests.support.local_agent import joined_agent
-from tests.support.logs import json_lines
-from tests.support.registry import running_registry
+from tests.support.control_plane.acl_registry import MANAGEMENT, Guarded
+from tests.support.control_plane.local_agent import joined_agent
+from tests.support.control_plane.registry import running_registry
+from tests.support.real_processes.logs import json_lines
 from tests.support.waiting import until
 
 RULES = "".join(f'{it}_prefix "" {{ policy = "write" }}\n' for it in ("agent", "node", "service"))

@@ -11,7 +11,7 @@ import pytest
 from registry.agent_sync.dns import STALE_MAX_S, ForwardingResolver, RemoteAnswers
 from registry.dns.message import Transport
 from registry.dns.resolver import Forward
-from tests.support.agent_dns import Agent, FakeServers
+from tests.support.control_plane.agent_dns import Agent, FakeServers
 
 MEMBER = "r1.cache.instance.consul"
 

@@ -19,8 +19,8 @@ from registry.errors import OutcomeUnknown
 from registry.limits.settings import LimitSettings, Mode, RequestRates
 from registry.processes.settings import AclSettings
 from tests.registry.agent_sync.relayed_agent import api_of, site
-from tests.support.acl_registry import make
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.acl_registry import make
+from tests.support.control_plane.registry import Client, running_registry
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 

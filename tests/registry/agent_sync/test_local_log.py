@@ -18,7 +18,7 @@ from registry.catalog.tables.nodes import Node
 from registry.errors import NotReady
 from registry.local_services.registrations import LocalServices
 from registry.replica.writer import Writer
-from tests.support.sick_disk import FAULTS, sick_disk
+from tests.support.faults.sick_disk import FAULTS, sick_disk
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 from weft.kernel.clock import SystemClock

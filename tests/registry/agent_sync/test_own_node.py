@@ -9,9 +9,9 @@ import pytest
 from registry.agent_sync.own_node import add_node_to_query, add_node_to_session
 from registry.identity.management import ManagementToken
 from registry.processes.settings import AclSettings
-from tests.support.acl_registry import MANAGEMENT, Guarded
-from tests.support.local_agent import joined_agent, quick_leases
-from tests.support.registry import running_registry
+from tests.support.control_plane.acl_registry import MANAGEMENT, Guarded
+from tests.support.control_plane.local_agent import joined_agent, quick_leases
+from tests.support.control_plane.registry import running_registry
 
 
 @pytest.fixture

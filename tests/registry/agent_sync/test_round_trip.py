@@ -17,7 +17,7 @@ from registry.catalog.tables.nodes import Node
 from registry.local_services.registrations import LocalServices
 from registry.local_services.scripts import ScriptPolicy
 from registry.replica.writer import Writer
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.registry import Client, running_registry
 from weft.kernel.clock import SystemClock
 
 NODE = Node(

@@ -16,8 +16,8 @@ from registry.identity.errors import Unauthenticated
 from sidecar.app import Sidecar, serve
 from sidecar.config.options import SidecarConfig
 from tests.sidecar.test_app import RecordedSwitch
-from tests.support.acl_registry import MANAGEMENT, Guarded, guarded_registry
-from tests.support.local_agent import joined_agent, quick_leases
+from tests.support.control_plane.acl_registry import MANAGEMENT, Guarded, guarded_registry
+from tests.support.control_plane.local_agent import joined_agent, quick_leases
 from tests.support.waiting import until
 from weft.identity.credential import Credential
 from weft.kernel.clock import SystemClock

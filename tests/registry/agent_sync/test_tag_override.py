@@ -9,8 +9,8 @@ import pytest
 
 from registry.catalog.tables.services import SERVICES
 from registry.local_services.definitions import DefinitionPaths
-from tests.support.local_agent import joined_agent
-from tests.support.registry import running_registry
+from tests.support.control_plane.local_agent import joined_agent
+from tests.support.control_plane.registry import running_registry
 from tests.support.waiting import until
 
 PG = {"Name": "pg", "Port": 5432, "EnableTagOverride": True}

@@ -8,8 +8,8 @@ import pytest
 
 from registry.agent_sync.tokens import FILE, TokenStore
 from registry.local_services.service_definition import NodeRef
-from tests.support.definitions import read_definitions
-from tests.support.sick_disk import sick_disk
+from tests.support.control_plane.definitions import read_definitions
+from tests.support.faults.sick_disk import sick_disk
 from weft.kernel.errors import ConfigError
 from weft.kernel.saver import saver_of
 

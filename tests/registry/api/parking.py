@@ -2,7 +2,7 @@
 
 import asyncio
 
-from tests.support.registry import Client
+from tests.support.control_plane.registry import Client
 from tests.support.waiting import until
 
 

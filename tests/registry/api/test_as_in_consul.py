@@ -13,8 +13,8 @@ from registry.catalog.acl_rules import WATCH_ACL
 from registry.catalog.tables.kv import read_key, read_keys_under, set_kv
 from registry.catalog.tables.prepared_queries import PreparedQuery, find_query, set_query
 from tests.registry.api.parking import parked
-from tests.support.acl_registry import MANAGEMENT, guarded_registry
-from tests.support.catalog import MemoryCatalog, stamp
+from tests.support.control_plane.acl_registry import MANAGEMENT, guarded_registry
+from tests.support.control_plane.catalog import MemoryCatalog, stamp
 from tests.support.waiting import until
 
 NODE_ID = "aaaaaaaa-0000-0000-0000-000000000001"

@@ -6,7 +6,7 @@ from registry.catalog.tables.checks import CHECKS, update_check
 from registry.levels import FeatureLevel
 from registry.mesh.absence import is_due_to_absence
 from registry.replica.writer import Writer
-from tests.support.registry import running_registry
+from tests.support.control_plane.registry import running_registry
 
 AWAY = "TTL expired while the agent was away"
 

@@ -19,7 +19,7 @@ from registry.api.connection import Connections
 from registry.limits.guard import Limits
 from registry.limits.refusals import Limit
 from registry.limits.settings import LimitSettings
-from tests.support.pki import self_signed_pem
+from tests.support.identity.pki import self_signed_pem
 from tests.support.waiting import until
 
 ANSWER_BYTES = 30_000_000  # more than the kernel's buffers on both sides

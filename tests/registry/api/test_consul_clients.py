@@ -23,8 +23,8 @@ from registry.identity.management import ManagementToken
 from registry.levels import FeatureLevel
 from registry.mesh.endpoints import endpoints
 from registry.processes.settings import AclSettings
-from tests.support.registry import running_registry
-from tests.support.tokens import jwks
+from tests.support.control_plane.registry import running_registry
+from tests.support.identity.tokens import jwks
 from weft.pb.catalog.v1 import kv_pb2, txn_pb2
 
 REGISTER = "/v1/catalog/register"

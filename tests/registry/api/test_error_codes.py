@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from registry.processes.settings import AclSettings
-from tests.support.acl_registry import MANAGEMENT, guarded_registry
-from tests.support.registry import running_registry
+from tests.support.control_plane.acl_registry import MANAGEMENT, guarded_registry
+from tests.support.control_plane.registry import running_registry
 from weft.kernel import codes
 from weft.kernel.codes import Code, Coded
 from weft.protocol.check_outputs import with_exposure

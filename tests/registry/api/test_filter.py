@@ -5,7 +5,7 @@ from urllib.parse import quote
 import pytest
 
 from registry.api.routes import ROUTES
-from tests.support.registry import Client
+from tests.support.control_plane.registry import Client
 
 WEB = {"Name": "web", "ID": "web-1", "Port": 80, "Tags": ["v1"], "Meta": {"env": "prod"}}
 WEB_2 = {"Name": "web", "ID": "web-2", "Port": 81, "Tags": ["v2"], "Meta": {"env": "test"}}

@@ -2,7 +2,7 @@
 
 import json
 
-from tests.support.registry import Client
+from tests.support.control_plane.registry import Client
 
 PAIR = {"SourceName": "web", "DestinationName": "db", "Action": "deny"}
 PATH = "/v1/connect/intentions"

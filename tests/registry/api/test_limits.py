@@ -14,7 +14,7 @@ from registry.limits import settings as bounds
 from registry.limits.refusals import Limit
 from registry.limits.settings import LimitSettings, Mode, RequestRates
 from registry.processes.settings import AclSettings
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.registry import Client, running_registry
 from tests.support.waiting import until
 
 PARK = "/v1/kv/never?index=1000000&wait=60s"

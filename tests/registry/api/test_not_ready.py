@@ -10,7 +10,7 @@ from registry.identity.admission import Admission
 from registry.raft.errors import Busy, NotLeader
 from registry.replica.etcd.errors import EtcdDenied
 from registry.replica.leader_service import Overloaded
-from tests.support.registry import running_registry
+from tests.support.control_plane.registry import running_registry
 from weft.kernel.codes import HEADER, Code
 
 

@@ -1,4 +1,4 @@
-"""The OpenAPI document is complete, valid and true. tests/support/api_contract.py checks the answers."""
+"""The OpenAPI document is complete, valid and true. The plugin `api_contract` checks the answers."""
 
 import re
 import subprocess
@@ -16,8 +16,7 @@ from registry.api.openapi.document import CHAPTERS
 from registry.api.openapi.typed import declarations
 from registry.api.routes import ROUTES, RouteTable
 from tests.registry.access.requests import requests
-from tests.support.agents import running_agents
-from tests.support.api_contract import (
+from tests.support.plugins.api_contract import (
     described,
     faults_of_answer,
     faults_of_request,
@@ -25,7 +24,8 @@ from tests.support.api_contract import (
     operations,
 )
 from tests.support.processes import free_port
-from tests.support.servers import TOKEN, LoopbackServers, Server, running_servers
+from tests.support.real_processes.agents import running_agents
+from tests.support.real_processes.servers import TOKEN, LoopbackServers, Server, running_servers
 
 PUBLIC = {key: it for key, it in operations().items() if not it.get("x-internal")}
 RIGHT = re.compile(r"(?<!\w)(?!membership)(\w+):=?(read|list|write)")

@@ -6,7 +6,7 @@ from typing import Any
 import consul
 import pytest
 
-from tests.support.registry import Client
+from tests.support.control_plane.registry import Client
 
 
 @pytest.fixture

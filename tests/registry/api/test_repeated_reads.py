@@ -7,7 +7,7 @@ import pytest
 
 from registry.api.http import blocking
 from registry.errors import NotReady
-from tests.support.acl_registry import MANAGEMENT, guarded_registry
+from tests.support.control_plane.acl_registry import MANAGEMENT, guarded_registry
 from tests.support.waiting import until
 
 

@@ -8,7 +8,7 @@ from registry.api.http.errors import MethodNotAllowed, NotFound
 from registry.api.http.permission import GuardKind
 from registry.api.http.route import Requires
 from registry.api.routes import ROUTES, RouteTable
-from tests.support.registry import Client
+from tests.support.control_plane.registry import Client
 
 TABLE = RouteTable(ROUTES)
 

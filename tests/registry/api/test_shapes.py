@@ -8,8 +8,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from registry.catalog.tables.virtual_addresses import ADDRESSES
-from tests.support import registry
-from tests.support.registry import Client
+from tests.support.control_plane import registry
+from tests.support.control_plane.registry import Client
 from tests.support.waiting import until
 from weft import __version__
 

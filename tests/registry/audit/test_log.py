@@ -21,7 +21,7 @@ from registry.audit.files import AuditFiles, sort_files
 from registry.audit.log import DENIALS_BURST, AuditLog
 from registry.audit.settings import AuditSettings
 from registry.audit.verify import FileLine, Report, verify
-from tests.support.registry import TIMEOUT_S
+from tests.support.control_plane.registry import TIMEOUT_S
 from tests.support.waiting import until
 from weft.kernel.clock import SystemClock
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from registry.replica.etcd.data_dir import open_data_dir
-from tests.support.registry import running_registry
+from tests.support.control_plane.registry import running_registry
 from weft_cli.program import run
 
 UNIT_USER = 61234

@@ -25,8 +25,8 @@ from registry.catalog.tables.seen_calls import record_calls
 from registry.catalog.tables.sessions import Session, create_session
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.levels import FeatureLevel
-from tests.support.catalog import CLUSTER, check, node, stamp
-from tests.support.released import FOURTH_RELEASE, THIRD_RELEASE, released_source
+from tests.support.control_plane.catalog import CLUSTER, check, node, stamp
+from tests.support.real_processes.released import FOURTH_RELEASE, THIRD_RELEASE, released_source
 from tests.support.sources import PROJECT
 from weft.pb.catalog.v1.change_pb2 import NoteCalls
 from weft.pb.catalog.v1.state_pb2 import SnapshotHead

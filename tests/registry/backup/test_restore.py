@@ -17,10 +17,10 @@ from registry.catalog.tables.services import SERVICES
 from registry.cluster.servers import find_server
 from registry.identity.server_proof import ServerProof
 from registry.local_services.definitions import DefinitionPaths
-from tests.support.acl import acl_bootstrap
-from tests.support.acl_registry import MANAGEMENT, Guarded, guarded_registry
-from tests.support.catalog import MemoryCatalog, stamp
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.acl import acl_bootstrap
+from tests.support.control_plane.acl_registry import MANAGEMENT, Guarded, guarded_registry
+from tests.support.control_plane.catalog import MemoryCatalog, stamp
+from tests.support.control_plane.registry import Client, running_registry
 from tests.support.waiting import until
 from weft_cli.program import run
 

@@ -11,7 +11,7 @@ import pytest
 from registry.backup import snapshot_saver
 from registry.backup.archive import read_archive
 from registry.backup.snapshot_saver import Schedule, SnapshotSaver
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.registry import Client, running_registry
 from tests.support.waiting import until
 from weft.kernel.errors import EnvironmentProblem
 

@@ -26,8 +26,8 @@ from registry.catalog.tables.acl_tokens import (
 )
 from registry.catalog.tables.used_sign_ins import USED_SIGN_INS, UsedSignIn
 from registry.errors import Conflict, InvalidCommand, NotFound
-from tests.support.catalog import MemoryCatalog, stamp
-from tests.support.token_rows import accessor, put, token
+from tests.support.control_plane.catalog import MemoryCatalog, stamp
+from tests.support.control_plane.token_rows import accessor, put, token
 
 P1, P2, R1, B1 = (f"{n}0000000-0000-4000-8000-000000000000" for n in "1234")
 DAY_MS = 24 * 60 * 60 * 1000

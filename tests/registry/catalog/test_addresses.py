@@ -23,7 +23,7 @@ from registry.catalog.tables.virtual_addresses import (
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.errors import LogCorrupt
 from registry.levels import FeatureLevel
-from tests.support.catalog import MemoryCatalog, node, proxy, service, stamp
+from tests.support.control_plane.catalog import MemoryCatalog, node, proxy, service, stamp
 
 RESOLVER = {"Kind": "service-resolver", "Name": "old"}
 

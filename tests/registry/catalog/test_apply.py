@@ -80,8 +80,8 @@ from registry.catalog.tree import Tree
 from registry.config_entries.schema import canonical_json
 from registry.errors import LogCorrupt, UnknownCommand
 from registry.intentions.entry import list_entries, read_entry
-from tests.support.acl import acl_bootstrap, acl_id, acl_rows
-from tests.support.catalog import (
+from tests.support.control_plane.acl import acl_bootstrap, acl_id, acl_rows
+from tests.support.control_plane.catalog import (
     MemoryCatalog,
     check,
     digest,

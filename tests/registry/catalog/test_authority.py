@@ -24,7 +24,15 @@ from registry.catalog.tables.leaves import leaves_of, record_service_leaf, servi
 from registry.catalog.tables.revocations import WATCH_REVOCATIONS
 from registry.catalog.tables.roots import WATCH_ROOTS, read_roots
 from registry.errors import Conflict, InvalidCommand
-from tests.support.catalog import CLUSTER, MemoryCatalog, read_revocations, root, service, set_roots, stamp
+from tests.support.control_plane.catalog import (
+    CLUSTER,
+    MemoryCatalog,
+    read_revocations,
+    root,
+    service,
+    set_roots,
+    stamp,
+)
 
 HOUR_MS = 3_600_000
 SETTINGS = CaSettings(leaf_ttl_ms=HOUR_MS, root_ttl_ms=100 * HOUR_MS)

@@ -17,7 +17,7 @@ from registry.config_entries.canary import ServiceCanary
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.errors import Conflict, ImpossibleChain, InvalidCommand
 from registry.levels import FeatureLevel
-from tests.support.catalog import MemoryCatalog, stamp
+from tests.support.control_plane.catalog import MemoryCatalog, stamp
 
 KIND = ServiceCanary.KIND
 NOW = 1_800_000_000_000

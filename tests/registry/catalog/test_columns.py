@@ -20,7 +20,16 @@ from registry.catalog.tables.leaves import LEAVES, LeafRecord
 from registry.catalog.tables.nodes import NODES, Node
 from registry.catalog.tables.services import SERVICES, Proxy, Service, TaggedAddress, Upstream
 from registry.errors import LogCorrupt
-from tests.support.catalog import MemoryCatalog, check, intention, node, root, service, set_roots, stamp
+from tests.support.control_plane.catalog import (
+    MemoryCatalog,
+    check,
+    intention,
+    node,
+    root,
+    service,
+    set_roots,
+    stamp,
+)
 
 _text = st.text(string.ascii_letters, max_size=3)
 _pairs = st.dictionaries(_text, _text, max_size=2).map(lambda it: dict(sorted(it.items())))

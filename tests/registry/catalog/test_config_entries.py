@@ -23,7 +23,7 @@ from registry.errors import Conflict, ImpossibleChain, InvalidCommand
 from registry.intentions.entry import read_entry as intentions_of
 from registry.intentions.match import match_destination
 from registry.levels import FeatureLevel
-from tests.support.catalog import MemoryCatalog, intention, stamp
+from tests.support.control_plane.catalog import MemoryCatalog, intention, stamp
 
 
 def _put(world: MemoryCatalog, cas: int | None = None, **entry: Any) -> frozenset[Any]:

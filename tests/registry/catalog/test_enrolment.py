@@ -36,8 +36,16 @@ from registry.catalog.tables.members import (
 from registry.catalog.tables.nodes import NODES
 from registry.catalog.tables.services import Service
 from registry.errors import Conflict, CredentialRefused, InvalidCommand
-from tests.support.acl import acl_id
-from tests.support.catalog import MemoryCatalog, digest, node, read_check, root, set_roots, stamp
+from tests.support.control_plane.acl import acl_id
+from tests.support.control_plane.catalog import (
+    MemoryCatalog,
+    digest,
+    node,
+    read_check,
+    root,
+    set_roots,
+    stamp,
+)
 from weft.pb.catalog.v1.enrolment_pb2 import AgentLeaf
 
 ID, CODE = "0123456789abcdef", b"c" * 32

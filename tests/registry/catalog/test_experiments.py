@@ -16,8 +16,16 @@ from registry.catalog.tables.experiments import (
 from registry.config_entries.inbound import Abort, FaultRule
 from registry.errors import Conflict, InvalidCommand
 from registry.mesh.compile import Settings, proxy_watch_keys
-from tests.support.catalog import MemoryCatalog, compile_proxy, proxy, root, service, set_roots, stamp
-from tests.support.proxy_world import self_signed
+from tests.support.control_plane.catalog import (
+    MemoryCatalog,
+    compile_proxy,
+    proxy,
+    root,
+    service,
+    set_roots,
+    stamp,
+)
+from tests.support.control_plane.proxy_world import self_signed
 
 ENDS = "2001-09-09T01:46:41Z"  # 1,000,000,001 s
 NOW_MS = 1_000_000_000_000

@@ -18,7 +18,7 @@ from registry.catalog.tables.checks import Check, CheckDefinition, check_from_pb
 from registry.catalog.tables.services import Service
 from registry.errors import InvalidCommand, RetryLater
 from registry.levels import FeatureLevel
-from tests.support.catalog import node, stamp
+from tests.support.control_plane.catalog import node, stamp
 from weft.pb.catalog.v1 import txn_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 

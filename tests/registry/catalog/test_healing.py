@@ -34,8 +34,8 @@ from registry.catalog.tables.services import SERVICES
 from registry.catalog.tables.suspended_credentials import REAPED_TTL_MS, TTL_MS
 from registry.identity.holdings import count_unrecorded, made_by_token
 from registry.levels import FeatureLevel
-from tests.support import token_rows
-from tests.support.catalog import (
+from tests.support.control_plane import token_rows
+from tests.support.control_plane.catalog import (
     MemoryCatalog,
     check,
     digest,
@@ -47,7 +47,7 @@ from tests.support.catalog import (
     set_roots,
     stamp,
 )
-from tests.support.token_rows import accessor
+from tests.support.control_plane.token_rows import accessor
 from weft.pb.catalog.v1.enrolment_pb2 import AgentLeaf, Returning
 
 KEY, SECRET, CODE = "dc1/vm/web", digest("secret"), b"c" * 32

@@ -22,7 +22,7 @@ from registry.catalog.tables.kv import (
     watch_directory,
 )
 from registry.errors import InvalidCommand, InvalidSession
-from tests.support.catalog import MemoryCatalog, stamp
+from tests.support.control_plane.catalog import MemoryCatalog, stamp
 from weft.pb.catalog.v1.command_pb2 import Command
 
 KEYS = ("a", "a/", "a/b", "a/b/c", "a/bc", "b", "b/ç d", "%2F", "x.json")

@@ -28,9 +28,9 @@ from registry.catalog.tables.virtual_addresses import (
     enable_addresses,
     enable_reuse_delay,
 )
-from tests.support.acl import acl_id
-from tests.support.catalog import MemoryCatalog, digest, node, proxy, service, stamp
-from tests.support.released import EACH_RELEASE, FIRST_RELEASE, released_source
+from tests.support.control_plane.acl import acl_id
+from tests.support.control_plane.catalog import MemoryCatalog, digest, node, proxy, service, stamp
+from tests.support.real_processes.released import EACH_RELEASE, FIRST_RELEASE, released_source
 from weft.pb.catalog.v1.enrolment_pb2 import AgentLeaf
 
 HOUR, DAY = 3_600_000, 86_400_000

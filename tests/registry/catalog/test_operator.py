@@ -19,7 +19,16 @@ from registry.catalog.tables.restore_parts import RESTORE_PARTS
 from registry.catalog.tables.services import SERVICES, WATCH_SERVICES, watch_service
 from registry.errors import Conflict, InvalidCommand
 from registry.levels import FeatureLevel
-from tests.support.catalog import CLUSTER, MemoryCatalog, node, root, server, service, set_roots, stamp
+from tests.support.control_plane.catalog import (
+    CLUSTER,
+    MemoryCatalog,
+    node,
+    root,
+    server,
+    service,
+    set_roots,
+    stamp,
+)
 from weft.pb.catalog.v1.command_pb2 import Command
 
 ID, OTHER_ID = b"a" * 16, b"b" * 16

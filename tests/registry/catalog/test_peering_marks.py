@@ -24,8 +24,8 @@ from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.errors import InvalidCommand
 from registry.intentions import match
 from registry.levels import FeatureLevel
-from tests.support.catalog import MemoryCatalog, check, intention, node, proxy, service, stamp
-from tests.support.released import READ_SNAPSHOTS, released_source
+from tests.support.control_plane.catalog import MemoryCatalog, check, intention, node, proxy, service, stamp
+from tests.support.real_processes.released import READ_SNAPSHOTS, released_source
 
 OURS, THEIRS = Upstream("orders", 9000), Upstream("orders", 9001, destination_peer="west")
 GATEWAY = service("gw", kind=MESH_GATEWAY)

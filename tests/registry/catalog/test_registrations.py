@@ -32,7 +32,7 @@ from registry.catalog.tables.services import (
     watch_service,
 )
 from registry.errors import Conflict, InvalidCommand, NotFound
-from tests.support.catalog import MemoryCatalog, check, node, proxy, read_check, service, stamp
+from tests.support.control_plane.catalog import MemoryCatalog, check, node, proxy, read_check, service, stamp
 
 T = TypeVar("T")
 

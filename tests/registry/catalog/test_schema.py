@@ -10,7 +10,7 @@ from registry.catalog.apply import apply
 from registry.catalog.cross_table.registrations import register
 from registry.catalog.schema import HANDLERS, TABLES
 from registry.catalog.state import State
-from tests.support.catalog import node, service, stamp
+from tests.support.control_plane.catalog import node, service, stamp
 from tests.support.sources import PROJECT
 from weft.pb.catalog.v1.command_pb2 import Command
 

@@ -8,7 +8,7 @@ from registry.catalog.tables import seen_calls
 from registry.catalog.tables.seen_calls import SEEN_METHODS, record_calls
 from registry.changes.methods.record import gets_only_grpc
 from registry.config_entries.fields import DAY_MS
-from tests.support.catalog import MemoryCatalog, stamp
+from tests.support.control_plane.catalog import MemoryCatalog, stamp
 from weft.pb.catalog.v1.change_pb2 import NoteCalls
 
 

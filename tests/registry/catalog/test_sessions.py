@@ -36,8 +36,8 @@ from registry.catalog.tables.sessions import (
     read_session,
 )
 from registry.errors import Conflict, InvalidCommand, InvalidSession, SessionRefused
-from tests.support.acl import acl_id as uuid
-from tests.support.catalog import MemoryCatalog, check, node, service, stamp
+from tests.support.control_plane.acl import acl_id as uuid
+from tests.support.control_plane.catalog import MemoryCatalog, check, node, service, stamp
 
 
 def create(world: MemoryCatalog, n: int = 1, on: str = "n1", **fields: Any) -> str:

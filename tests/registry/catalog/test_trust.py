@@ -20,7 +20,7 @@ from registry.catalog.tables.revocations import WATCH_REVOCATIONS
 from registry.catalog.tables.roots import read_roots
 from registry.catalog.tables.services import read_node, watch_instance
 from registry.errors import Conflict, CredentialRefused, InvalidCommand, NotFound
-from tests.support.catalog import (
+from tests.support.control_plane.catalog import (
     CLUSTER,
     MemoryCatalog,
     digest,

@@ -15,8 +15,8 @@ from registry.catalog.tables.nodes import NODES, node_to_pb
 from registry.catalog.tables.services import SERVICES, service_to_pb
 from registry.catalog.tables.sessions import Session, create_session
 from registry.errors import InvalidCommand, TransactionRefused
-from tests.support.acl import acl_id
-from tests.support.catalog import MemoryCatalog, check, node, service, stamp
+from tests.support.control_plane.acl import acl_id
+from tests.support.control_plane.catalog import MemoryCatalog, check, node, service, stamp
 from weft.pb.catalog.v1 import txn_pb2 as pb
 from weft.pb.catalog.v1.kv_pb2 import KvOp
 

@@ -8,7 +8,7 @@ from registry.catalog.proxy_config import read_upstream
 from registry.catalog.tables.services import Upstream
 from registry.config_entries.service_defaults import Limits, PassiveHealthCheck, UpstreamConfig
 from registry.errors import InvalidCommand
-from tests.support.catalog import MemoryCatalog, proxy
+from tests.support.control_plane.catalog import MemoryCatalog, proxy
 
 
 def _register(*upstreams: Upstream) -> None:

@@ -24,7 +24,7 @@ from registry.liveness.leases import LeaseTable
 from registry.liveness.limits import DEFAULT_TIMEOUTS
 from registry.replica.port import Status
 from registry.replica.writer import Writer
-from tests.support.catalog import MemoryCatalog, digest, node, server, service, stamp
+from tests.support.control_plane.catalog import MemoryCatalog, digest, node, server, service, stamp
 from weft.kernel.aio import Tasks
 from weft.pb.agent.v1.agent_pb2 import Ending, Hello
 from weft.pb.catalog.v1.enrolment_pb2 import AgentLeaf, Returning

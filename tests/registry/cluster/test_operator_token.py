@@ -24,8 +24,8 @@ from registry.identity.management import ManagementToken
 from registry.replica.membership import MemberStatus
 from registry.replica.port import Result
 from registry.replica.writer import Writer
-from tests.support.acl import acl_id
-from tests.support.catalog import MemoryCatalog, node, service, stamp
+from tests.support.control_plane.acl import acl_id
+from tests.support.control_plane.catalog import MemoryCatalog, node, service, stamp
 from weft.kernel.clock import SystemClock
 from weft.kernel.errors import Unavailable
 

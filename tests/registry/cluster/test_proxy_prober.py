@@ -9,8 +9,8 @@ import pytest
 
 from registry.catalog.tables.credentials import mint_credential, record_leaf
 from registry.cluster.proxy_prober import ProxyProber
-from tests.support.catalog import MemoryCatalog, digest, service, stamp
-from tests.support.pki import Domain
+from tests.support.control_plane.catalog import MemoryCatalog, digest, service, stamp
+from tests.support.identity.pki import Domain
 from weft.identity import tls
 from weft.kernel import dialling
 

@@ -10,8 +10,8 @@ from registry.agent_join.errors import OldServer
 from registry.agent_join.known_lineage import FILE, KnownLineage
 from registry.catalog.tables.last_restore import with_recovery
 from registry.cluster.rivals import REMEMBER_S, Rivals
-from tests.support.catalog import MemoryCatalog
-from tests.support.registry import running_registry, service
+from tests.support.control_plane.catalog import MemoryCatalog
+from tests.support.control_plane.registry import running_registry, service
 from tests.support.waiting import until
 from weft.mesh_client.errors import RegistryUnreachable
 from weft.mesh_client.session import Session, build_ack

@@ -16,7 +16,7 @@ from registry.cluster.self_registration import SelfRegistration
 from registry.errors import NotReady
 from registry.replica.replica import Replica
 from registry.replica.writer import Writer
-from tests.support.catalog import check, node, service
+from tests.support.control_plane.catalog import check, node, service
 from weft.kernel.clock import SystemClock
 from weft.kernel.errors import ConfigError
 

@@ -9,8 +9,8 @@ from registry.catalog.tables.sessions import Session, create_session, end_sessio
 from registry.cluster.session_timers import SessionTimers
 from registry.errors import NotReady
 from registry.replica.port import Status
-from tests.support.acl import acl_id
-from tests.support.catalog import MemoryCatalog, stamp
+from tests.support.control_plane.acl import acl_id
+from tests.support.control_plane.catalog import MemoryCatalog, stamp
 
 
 @dataclass

@@ -18,8 +18,8 @@ from registry.cluster import timekeeper
 from registry.cluster.timekeeper import Timekeeper
 from registry.processes import leader_loop
 from registry.replica.writer import Writer
-from tests.support.clocks import DAY_S, HOUR_S, MovedClock, moved_system_clock
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.registry import Client, running_registry
+from tests.support.faults.clocks import DAY_S, HOUR_S, MovedClock, moved_system_clock
 from tests.support.waiting import until
 from weft.identity.svid import Verifier
 from weft.kernel.clock import utc_now

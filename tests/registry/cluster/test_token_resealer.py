@@ -12,10 +12,10 @@ from registry.catalog.tables.acl_tokens import TOKENS, TOKENS_BY_CODE, get_token
 from registry.catalog.tables.authority import read_authority
 from registry.errors import InvalidCommand
 from registry.processes.settings import AclSettings
-from tests.support.acl_registry import bootstrap, make
-from tests.support.catalog import MemoryCatalog, stamp
-from tests.support.registry import running_registry
-from tests.support.token_rows import accessor, put, token
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.catalog import MemoryCatalog, stamp
+from tests.support.control_plane.registry import running_registry
+from tests.support.control_plane.token_rows import accessor, put, token
 from tests.support.waiting import until
 
 OLD, NEW = b"o" * 32, b"n" * 32

@@ -17,7 +17,7 @@ from registry import CONSUL_VERSION
 from registry.compat.__main__ import main
 from registry.compat.arguments import UnsupportedSetting, apply_flags, build_parser, plan_launch
 from registry.local_services.consul_keys import TOKEN, UnknownKey, classify_keys, flatten
-from tests.support.own_network import outside
+from tests.support.plugins.own_network import outside
 from tests.support.processes import Child, Processes, free_port, wait_for_port
 from tests.support.waiting import eventually
 from weft_cli.client.api import ApiClient

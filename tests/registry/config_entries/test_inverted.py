@@ -9,7 +9,7 @@ from registry.config_entries.inverted import KINDS, find_affected_matches
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.config_entries.schema import to_document
 from registry.processes.upgrade import log_changed_rules
-from tests.support.catalog import MemoryCatalog, stamp
+from tests.support.control_plane.catalog import MemoryCatalog, stamp
 
 OTHER = {"Name": "x-team", "Exact": "blue", "Invert": True}
 MISSING = {"Name": "x-team", "Present": True, "Invert": True}

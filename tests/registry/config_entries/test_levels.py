@@ -7,7 +7,7 @@ from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.schema import COMMAND_VERSION
 from registry.config_entries.entry import Entry
 from registry.config_entries.kinds import KINDS
-from tests.support.catalog import stamp
+from tests.support.control_plane.catalog import stamp
 
 FIRST_KINDS = 12  # came with config entries themselves
 

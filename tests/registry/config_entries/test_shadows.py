@@ -4,7 +4,7 @@ import pytest
 
 from registry.config_entries.kinds import entry_from_json
 from registry.config_entries.shadows import find_shadowing_rule, rule_lists
-from tests.support.changes import entry
+from tests.support.control_plane.changes import entry
 
 BETA = {"Header": [{"Name": "x-beta", "Present": True}]}
 

@@ -5,9 +5,9 @@ import dns.message
 from registry.agent_sync.dns import RemoteAnswers
 from registry.catalog.tables.virtual_addresses import enable_reuse_delay
 from registry.dns.answer import AnswerOptions
-from tests.support.agent_dns import Agent, FakeServers
-from tests.support.catalog import MemoryCatalog, proxy, stamp
-from tests.support.dns import Resolver, rcode, texts
+from tests.support.control_plane.agent_dns import Agent, FakeServers
+from tests.support.control_plane.catalog import MemoryCatalog, proxy, stamp
+from tests.support.protocols.dns import Resolver, rcode, texts
 from weft_cli.options.dns import parse_aliases
 
 ALIASES = parse_aliases(["Old.example.=orders", "shop.local", "far.example=orders@west"], "--dns-alias")

@@ -23,9 +23,9 @@ from registry.dns import instances
 from registry.dns.answer import AnswerOptions
 from registry.dns.message import Transport
 from registry.dns.resolver import DnsResolver
-from tests.support.acl import acl_id
-from tests.support.catalog import MemoryCatalog, check, node, proxy, service, stamp
-from tests.support.dns import NOW_S, Resolver, nobody, prepared, rcode, texts
+from tests.support.control_plane.acl import acl_id
+from tests.support.control_plane.catalog import MemoryCatalog, check, node, proxy, service, stamp
+from tests.support.protocols.dns import NOW_S, Resolver, nobody, prepared, rcode, texts
 
 
 @pytest.fixture

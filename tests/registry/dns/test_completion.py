@@ -27,8 +27,8 @@ from registry.dns.recursor import Recursors
 from registry.dns.server import DnsServer
 from registry.dns.settings import Recursor
 from registry.errors import NoServers
-from tests.support.catalog import MemoryCatalog, service
-from tests.support.dns import Resolver, prepared, rcode
+from tests.support.control_plane.catalog import MemoryCatalog, service
+from tests.support.protocols.dns import Resolver, prepared, rcode
 
 HOST = "127.0.0.1"
 DEADLINE_S = 20.0

@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
-from tests.support import external_programs
-from tests.support.dev import Dev, running_dev
+from tests.support.plugins import external_programs
 from tests.support.processes import Child
+from tests.support.real_processes.dev import Dev, running_dev
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 

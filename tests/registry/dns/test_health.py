@@ -17,8 +17,8 @@ from registry.api.http.query import Query
 from registry.catalog.cross_table.registrations import deregister_services, register
 from registry.catalog.tables.services import SERVICES
 from registry.dns.answer import AnswerOptions
-from tests.support.catalog import MemoryCatalog, check, node, proxy, service, stamp
-from tests.support.dns import Resolver, rcode, texts
+from tests.support.control_plane.catalog import MemoryCatalog, check, node, proxy, service, stamp
+from tests.support.protocols.dns import Resolver, rcode, texts
 
 NAMES = ("web", "api", "web-sidecar-proxy")
 TAGS = ("v1", "V2", "a.b")

@@ -2,8 +2,8 @@
 
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.config_entries.kinds import encode_entry, entry_from_json
-from tests.support.catalog import MemoryCatalog, check, service, stamp
-from tests.support.dns import Resolver, caller, texts
+from tests.support.control_plane.catalog import MemoryCatalog, check, service, stamp
+from tests.support.protocols.dns import Resolver, caller, texts
 
 RIGHTS = [f'{it} {{ policy = "read" }}' for it in ('service "web"', 'service "edge"', 'node "n1"')]
 

@@ -18,8 +18,8 @@ from hypothesis import strategies as st
 
 from registry.dns import limits, message
 from registry.dns.message import HEADER, Transport
-from tests.support.catalog import MemoryCatalog, check, service
-from tests.support.dns import Resolver, rcode, texts
+from tests.support.control_plane.catalog import MemoryCatalog, check, service
+from tests.support.protocols.dns import Resolver, rcode, texts
 
 UDP, TCP = Transport.UDP, Transport.TCP
 

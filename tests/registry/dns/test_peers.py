@@ -7,9 +7,9 @@ from registry.acl.caller import Caller
 from registry.acl.rules import parse_rules
 from registry.catalog import snapshot
 from registry.catalog.tables.virtual_addresses import enable_reuse_delay, virtual_address
-from tests.support.catalog import MemoryCatalog, check, proxy, service, stamp
-from tests.support.dns import Resolver, prepared, rcode, texts
-from tests.support.imports import PEER_ADDRESS, drop_peer, put_import
+from tests.support.control_plane.catalog import MemoryCatalog, check, proxy, service, stamp
+from tests.support.control_plane.imports import PEER_ADDRESS, drop_peer, put_import
+from tests.support.protocols.dns import Resolver, prepared, rcode, texts
 
 
 @pytest.fixture

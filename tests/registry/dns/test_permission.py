@@ -20,8 +20,8 @@ from registry.dns.message import Transport
 from registry.dns.names import Kind
 from registry.dns.resolver import Denial, DnsResolver
 from registry.identity.errors import TokenUnknown
-from tests.support.catalog import CLUSTER, MemoryCatalog, proxy, service, stamp
-from tests.support.dns import caller, nobody, prepared
+from tests.support.control_plane.catalog import CLUSTER, MemoryCatalog, proxy, service, stamp
+from tests.support.protocols.dns import caller, nobody, prepared
 
 NAMES: dict[Kind, tuple[str, ...]] = {
     Kind.APEX: ("consul", "weft"),

@@ -29,8 +29,8 @@ from registry.identity.errors import TokenUnknown
 from registry.limits.guard import Limits
 from registry.limits.refusals import Limit
 from registry.limits.settings import LimitSettings, Mode, RequestRates
-from tests.support.catalog import MemoryCatalog, service
-from tests.support.dns import nobody, rcode, texts
+from tests.support.control_plane.catalog import MemoryCatalog, service
+from tests.support.protocols.dns import nobody, rcode, texts
 from tests.support.waiting import until
 from weft.kernel.errors import PortTaken
 

@@ -14,8 +14,8 @@ from registry.filter.errors import InvalidFilter
 from registry.filter.expression import compile_filter
 from registry.filter.rows import HEALTH_ENTRY
 from registry.mesh.endpoints import endpoints
-from tests.support.registry import Client, running_registry
-from tests.support.tiers import first_seeds
+from tests.support.control_plane.registry import Client, running_registry
+from tests.support.plugins.tiers import first_seeds
 
 INSTANCES = 8
 # These are stored as they are sent, and HCL wraps a block in a list.

@@ -15,7 +15,7 @@ from registry.catalog.state import State
 from registry.identity.agent_auth import AgentAuthenticator
 from registry.identity.errors import Unauthenticated
 from registry.identity.rotation import root_row
-from tests.support.catalog import CLUSTER, MemoryCatalog, set_roots, stamp
+from tests.support.control_plane.catalog import CLUSTER, MemoryCatalog, set_roots, stamp
 from weft.identity.spiffe import AgentId, SpiffeId
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)

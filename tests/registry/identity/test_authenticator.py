@@ -15,7 +15,7 @@ from registry.identity.authenticator import Authenticator
 from registry.identity.current_secrets import CurrentSecrets
 from registry.identity.errors import TokenUnknown
 from registry.identity.management import ManagementToken
-from tests.support.acl import with_rows, without_row
+from tests.support.control_plane.acl import with_rows, without_row
 
 KEY, CLUSTER = OperatorKey(b"k" * 32), Cluster("cluster", "dc1", "cluster.consul")
 MANAGEMENT = ManagementToken("the-management-token")

@@ -10,8 +10,8 @@ from registry.backup.verification import load, undecryptable_secrets
 from registry.catalog.tables.acl_auth_methods import AUTH_METHODS
 from registry.catalog.tables.acl_tokens import TOKENS
 from registry.catalog.tables.authority import read_authority
-from tests.support.acl_registry import MANAGEMENT
-from tests.support.oidc_registry import METHOD, running_provider, running_site
+from tests.support.control_plane.acl_registry import MANAGEMENT
+from tests.support.control_plane.oidc_registry import METHOD, running_provider, running_site
 from tests.support.waiting import until
 
 OLD, NEW = b"o" * 32, b"n" * 32

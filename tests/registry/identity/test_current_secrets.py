@@ -18,7 +18,7 @@ from registry.identity.current_secrets import CurrentSecrets
 from registry.identity.join_text import JoinText, ServerJoinText
 from registry.identity.management import ManagementToken, derive_accessor
 from registry.identity.server_proof import ServerProof
-from tests.support.catalog import MemoryCatalog, stamp
+from tests.support.control_plane.catalog import MemoryCatalog, stamp
 from weft.kernel.clock import utc_now
 from weft.kernel.errors import ConfigError
 

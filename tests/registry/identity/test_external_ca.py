@@ -19,8 +19,8 @@ from registry.identity.external_ca import TRUSTED_ROOTS_MAX
 from registry.local_services.fields import TEXT_CHARS_MAX
 from registry.processes.server import Registry
 from registry.processes.settings import ServerSettings
-from tests.support.external_ca import ExternalAuthority, named, new_key, openssl_refusal, pem
-from tests.support.registry import running_registry
+from tests.support.control_plane.registry import running_registry
+from tests.support.identity.external_ca import ExternalAuthority, named, new_key, openssl_refusal, pem
 from tests.support.waiting import until
 from weft.identity.spiffe import SpiffeId
 

@@ -14,12 +14,12 @@ from registry.acl.key_set import InvalidKeyResponse, RemoteKeys, parse_jwks_uri,
 from registry.identity.errors import KeysUnreachable
 from registry.identity.key_sets import FRESH_S, RETRY_DELAY_S, STALE_S, KeySets
 from registry.processes.settings import AclSettings
-from tests.support.acl_registry import bootstrap, make
-from tests.support.forward_proxy import ForwardProxy
-from tests.support.key_server import OUTSIDE_NAME, KeyServer, answer, chunked
-from tests.support.multi_address_hosts import CLOSED, resolve
-from tests.support.registry import Client, running_registry
-from tests.support.tokens import encode_jwt, jwk, jwks, key
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.registry import Client, running_registry
+from tests.support.faults.multi_address_hosts import CLOSED, resolve
+from tests.support.identity.key_server import OUTSIDE_NAME, KeyServer, answer, chunked
+from tests.support.identity.tokens import encode_jwt, jwk, jwks, key
+from tests.support.other_programs.forward_proxy import ForwardProxy
 from weft.kernel.outgoing.outside import BODY_BYTES_MAX
 
 

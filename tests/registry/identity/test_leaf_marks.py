@@ -1,7 +1,7 @@
 """The servers mark each leaf with the instance of its credential."""
 
-from tests.support.pki import csr
-from tests.support.registry import mesh, running_registry
+from tests.support.control_plane.registry import mesh, running_registry
+from tests.support.identity.pki import csr
 from weft.identity.instance_mark import is_of_another_instance
 from weft.pb.mesh.v1.mesh_pb2 import SignCertificateRequest
 

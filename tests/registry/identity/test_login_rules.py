@@ -26,8 +26,8 @@ from registry.identity.login_rules import (
     validate_binding_rule,
     verify_claims,
 )
-from tests.support.acl import with_rows
-from tests.support.tokens import encode_jwt
+from tests.support.control_plane.acl import with_rows
+from tests.support.identity.tokens import encode_jwt
 
 RSA, OTHER = (rsa.generate_private_key(65537, 2048) for _ in range(2))
 EC, ED = ec.generate_private_key(ec.SECP256R1()), ed25519.Ed25519PrivateKey.generate()

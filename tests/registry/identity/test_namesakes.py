@@ -6,8 +6,8 @@ import pytest
 
 from registry.agent_join.errors import JoinRefused, NameRefused
 from registry.replica.writer import Writer
-from tests.support.acl_registry import MANAGEMENT, guarded_registry
-from tests.support.enrolment import join_text, joined
+from tests.support.control_plane.acl_registry import MANAGEMENT, guarded_registry
+from tests.support.control_plane.enrolment import join_text, joined
 
 REGISTER = "/v1/catalog/register"
 

@@ -15,7 +15,7 @@ from registry.identity.oidc_config import parse_oidc_config
 from registry.identity.oidc_messages import InvalidAnswer, parse_device_grant, parse_discovery
 from registry.identity.oidc_state import new_sign_in, open_state, seal_state
 from registry.limits.sign_ins import SignInBudget, request_route
-from tests.support.mock_oidc import CONFIG
+from tests.support.identity.mock_oidc import CONFIG
 
 OLD, NEW = OperatorKey(b"o" * 32), OperatorKey(b"n" * 32)
 

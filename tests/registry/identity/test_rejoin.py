@@ -21,8 +21,8 @@ from registry.identity.join_text import JoinText
 from registry.identity.management import ManagementToken
 from registry.identity.old_key import OldCertificate
 from registry.processes.settings import AclSettings
-from tests.support.enrolment import join_text, joined
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.enrolment import join_text, joined
+from tests.support.control_plane.registry import Client, running_registry
 from weft.pb.agent.v1 import agent_pb2 as pb
 
 TOKEN = "5a0bbd0e-7c4d-4e0f-9c0a-3f2b1d9e8a77"

@@ -18,7 +18,7 @@ from registry.catalog.tables.acl_roles import (
 )
 from registry.catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR, TOKENS, Token
 from registry.identity.resolve import ResolvedToken, TokenResolver
-from tests.support.acl import with_rows, without_row
+from tests.support.control_plane.acl import with_rows, without_row
 
 BOX = SecretBox((OperatorKey(b"k" * 32),), "cluster")
 

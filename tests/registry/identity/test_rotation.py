@@ -22,10 +22,10 @@ from registry.identity.signing_key import SigningKey
 from registry.processes.server import Registry
 from registry.processes.settings import ServerSettings
 from registry.replica.writer import Writer
-from tests.support.catalog import CLUSTER, MemoryCatalog, read_revocations, set_roots, stamp
-from tests.support.fake_log import Server
-from tests.support.pki import Domain, csr
-from tests.support.registry import Client, mesh, running_registry
+from tests.registry.identity.fake_log import Server
+from tests.support.control_plane.catalog import CLUSTER, MemoryCatalog, read_revocations, set_roots, stamp
+from tests.support.control_plane.registry import Client, mesh, running_registry
+from tests.support.identity.pki import Domain, csr
 from tests.support.waiting import until
 from weft.kernel.clock import SystemClock
 from weft.pb.mesh.v1 import mesh_pb2

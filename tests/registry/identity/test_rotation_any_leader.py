@@ -26,8 +26,8 @@ from registry.catalog.tables.roots import ROOTS, active_root
 from registry.identity.rotation import Rotation
 from registry.identity.signing_key import SigningKey
 from registry.replica.writer import Writer
-from tests.support.catalog import CLUSTER, MemoryCatalog, stamp
-from tests.support.fake_log import Server
+from tests.registry.identity.fake_log import Server
+from tests.support.control_plane.catalog import CLUSTER, MemoryCatalog, stamp
 from weft.identity.spiffe import SpiffeId
 from weft.identity.svid import Verifier
 from weft.kernel.errors import WeftError

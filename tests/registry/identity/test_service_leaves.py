@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from registry.identity.service_leaves import ServiceLeaves
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.registry import Client, running_registry
 from weft.kernel.clock import SystemClock
 
 

@@ -26,8 +26,8 @@ from registry.mesh.origins import inbound_origins
 from registry.peering.status import export_mismatches
 from sidecar.policy.authorize import Authorizer
 from tests.registry.mesh.cluster_catalogs import ClusterCatalog, Gateway
-from tests.support.catalog import intention, proxy, service, stamp
-from tests.support.released import READ_SNAPSHOTS, SECOND_RELEASE, released_source
+from tests.support.control_plane.catalog import intention, proxy, service, stamp
+from tests.support.real_processes.released import READ_SNAPSHOTS, SECOND_RELEASE, released_source
 from weft.identity.spiffe import SpiffeId
 from weft.protocol.peers import qualified, split_source
 

@@ -11,7 +11,7 @@ from registry.catalog.tables.intentions import (
 from registry.errors import InvalidCommand
 from registry.intentions.match import check, list_all, match_destination, match_source
 from registry.intentions.precedence import precedence
-from tests.support.catalog import MemoryCatalog, intention, stamp
+from tests.support.control_plane.catalog import MemoryCatalog, intention, stamp
 
 ALL = [("web", "db", True), ("*", "db", False), ("web", "*", False), ("*", "*", True), ("db", "web", True)]
 

@@ -3,7 +3,7 @@
 import itertools
 
 from registry.intentions.precedence import by_precedence, precedence
-from tests.support.catalog import intention
+from tests.support.control_plane.catalog import intention
 
 
 def test_precedence_values_match_consul() -> None:

@@ -2,7 +2,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.registry import Client, running_registry
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from aiohttp import web
 from registry.catalog.tables.checks import Check, CheckDefinition
 from registry.local_services.probes import Prober
 from registry.local_services.status import CheckResult
-from tests.support.registry import Client
+from tests.support.control_plane.registry import Client
 
 SECRET = "the admin page of a sidecar"
 ELSEWHERE = {"X_Forwarded_For": "10.0.0.9"}

@@ -20,9 +20,9 @@ from registry.local_services import alias
 from registry.local_services.registrar import Registrar
 from registry.processes.settings import AclSettings
 from tests.registry.local_services.probing import becomes
-from tests.support.acl_registry import bootstrap, make
-from tests.support.catalog import MemoryCatalog, check, proxy, service
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.catalog import MemoryCatalog, check, proxy, service
+from tests.support.control_plane.registry import Client, running_registry
 
 RULES = 'service "web" { policy = "write" } service "open" { policy = "read" }'
 

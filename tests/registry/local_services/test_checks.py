@@ -12,8 +12,8 @@ from registry.catalog.tables.checks import CRITICAL, PASSING, WARNING, Check, Ch
 from registry.local_services.probes import OUTPUT_BYTES_MAX, Prober
 from registry.local_services.status import CheckResult
 from tests.registry.local_services.probing import SOON, becomes, http_server, prober
+from tests.support.control_plane.registry import Client
 from tests.support.processes import free_port
-from tests.support.registry import Client
 from tests.support.waiting import until
 
 

@@ -18,8 +18,8 @@ from registry.config_entries.kinds import encode_entry
 from registry.local_services.definitions import DefinitionPaths, read_paths
 from registry.local_services.errors import InvalidDefinition
 from registry.local_services.service_definition import NodeRef
-from tests.support.registry import running_registry
-from tests.support.text_encodings import every_spelling, saved
+from tests.support.control_plane.registry import running_registry
+from tests.support.protocols.text_encodings import every_spelling, saved
 
 
 def read(folder, content, name="a.hcl"):

@@ -4,7 +4,7 @@ import pytest
 
 from registry.local_services.definition_files import Definitions
 from registry.local_services.service_definition import NodeRef
-from tests.support.definitions import read_definitions
+from tests.support.control_plane.definitions import read_definitions
 from weft.kernel.errors import UsageError
 
 HOME = NodeRef("n1", "dc1")

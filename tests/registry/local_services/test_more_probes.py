@@ -18,11 +18,11 @@ from registry.local_services.addresses import ANYWHERE
 from registry.local_services.probe_udp import probe_udp
 from registry.local_services.status import CheckResult
 from tests.registry.local_services.probing import SOON, becomes, http_server, prober
-from tests.support.external_programs import require
-from tests.support.key_server import KeyServer, answer
-from tests.support.pki import self_signed_pem
+from tests.support.control_plane.registry import Client
+from tests.support.identity.key_server import KeyServer, answer
+from tests.support.identity.pki import self_signed_pem
+from tests.support.plugins.external_programs import require
 from tests.support.processes import Child, free_port
-from tests.support.registry import Client
 from tests.support.waiting import until
 
 

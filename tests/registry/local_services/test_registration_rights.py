@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.acl_registry import guarded_registry
+from tests.support.control_plane.acl_registry import guarded_registry
 
 MINE = 'service "mine" { policy = "write" }'
 

@@ -32,8 +32,8 @@ from tests.registry.local_services.probing import (
     output_of,
     register,
 )
-from tests.support.catalog import MemoryCatalog, node, server, service, stamp
-from tests.support.registry import Client
+from tests.support.control_plane.catalog import MemoryCatalog, node, server, service, stamp
+from tests.support.control_plane.registry import Client
 
 
 @pytest.mark.invariant("probes")

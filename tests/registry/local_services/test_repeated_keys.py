@@ -2,7 +2,7 @@
 
 from registry.local_services.consul_keys import flatten
 from registry.local_services.service_definition import NodeRef
-from tests.support.definitions import read_definitions
+from tests.support.control_plane.definitions import read_definitions
 from weft.formats.hcl import loads
 
 HOME = NodeRef("n1", "dc1")

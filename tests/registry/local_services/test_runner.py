@@ -18,8 +18,8 @@ from registry.local_services.probes import Prober
 from registry.local_services.runner import CheckRunner
 from registry.local_services.status import CheckResult
 from registry.mesh.absence import is_due_to_absence
+from tests.support.control_plane.registry import Client, running_registry
 from tests.support.processes import free_port
-from tests.support.registry import Client, running_registry
 from tests.support.waiting import until
 from weft.kernel.clock import SystemClock
 from weft.protocol.supervised import APPLICATION_CHECK, DRAIN_REASON

@@ -20,7 +20,7 @@ from registry.local_services.scripts import (
 )
 from registry.local_services.status import CheckResult
 from tests.registry.local_services.probing import SOON, becomes
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.registry import Client, running_registry
 from tests.support.waiting import until
 
 

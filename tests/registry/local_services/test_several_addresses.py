@@ -11,7 +11,7 @@ from grpc_health.v1 import health, health_pb2_grpc
 from registry.catalog.tables.checks import CRITICAL, PASSING, Check, CheckDefinition
 from registry.local_services.probes import Prober
 from tests.registry.local_services.probing import http_server, prober
-from tests.support.multi_address_hosts import CLOSED, LIVE, NAME, SILENT, resolve, silent
+from tests.support.faults.multi_address_hosts import CLOSED, LIVE, NAME, SILENT, resolve, silent
 
 KINDS = ("http", "tcp", "grpc", "h2ping")
 

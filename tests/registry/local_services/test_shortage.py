@@ -19,9 +19,9 @@ from registry.local_services.runner import VERDICT_KEPT_S, CheckRunner
 from registry.local_services.scripts import ScriptPolicy
 from registry.local_services.status import CheckResult
 from registry.mesh.absence import is_due_to_absence
+from tests.support.control_plane.registry import running_registry
+from tests.support.faults.shortage import no_descriptors
 from tests.support.processes import free_port
-from tests.support.registry import running_registry
-from tests.support.shortage import no_descriptors
 from weft.host import shortage
 from weft.kernel.troubles import TROUBLES
 

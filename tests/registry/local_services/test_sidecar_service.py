@@ -7,7 +7,7 @@ import pytest
 from registry.local_services.errors import InvalidDefinition
 from registry.local_services.service_definition import NodeRef, parse_service
 from registry.local_services.sidecar_service import expand_sidecar
-from tests.support.registry import Client
+from tests.support.control_plane.registry import Client
 from weft.kernel.limits import SIDECAR_PORTS
 
 HOME = NodeRef("n1", "dc1")

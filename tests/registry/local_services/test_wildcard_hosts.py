@@ -17,9 +17,9 @@ from registry.catalog.tables.checks import CRITICAL, PASSING, Check, CheckDefini
 from registry.local_services.probes import Prober
 from registry.local_services.wildcard_hosts import map_to_loopback
 from tests.registry.local_services.probing import ELSEWHERE, SOON, becomes, listening, output_of, register
-from tests.support.agents import running_agents
-from tests.support.pki import self_signed_pem
-from tests.support.servers import TOKEN, running_servers
+from tests.support.identity.pki import self_signed_pem
+from tests.support.real_processes.agents import running_agents
+from tests.support.real_processes.servers import TOKEN, running_servers
 from tests.support.waiting import eventually
 
 HOSTS = ("", "0.0.0.0", "[::]", "[::ffff:0.0.0.0]")

@@ -15,7 +15,7 @@ from registry.measurements.stop_conditions import app_error_rate
 from registry.measurements.tally import Edge, Tally
 from registry.measurements.wire import NOT_ALLOWED, encode_report, parse_server_calls, parse_sidecar_calls
 from sidecar.policy.local_replies import LOCAL_REPLIES
-from tests.support.tallies import WEB, message, tally
+from tests.support.control_plane.tallies import WEB, message, tally
 from weft.telemetry.histogram import BOUNDS_S, FINE_BOUNDS_S, FINE_BUCKETS
 
 

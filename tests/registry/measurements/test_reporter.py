@@ -19,9 +19,9 @@ from registry.measurements.tally import Edge
 from registry.measurements.verdict import intentions_apply
 from sidecar.control_plane.measurements import LoadMeter
 from sidecar.telemetry.stats import OUTCOME, Direction, Telemetry
-from tests.support.catalog import MemoryCatalog, intention, proxy, read_instance, service, stamp
-from tests.support.imports import put_import
-from tests.support.tallies import message
+from tests.support.control_plane.catalog import MemoryCatalog, intention, proxy, read_instance, service, stamp
+from tests.support.control_plane.imports import put_import
+from tests.support.control_plane.tallies import message
 
 V1, V2 = "v1.orders.default.default.dc1", "v2.orders.default.default.dc1"
 SUBSETS = {name: {"Filter": f"Service.Meta.version == {name}"} for name in ("v1", "v2")}

@@ -17,9 +17,19 @@ from registry.mesh.import_rules import validate_gateways, validate_import
 from registry.mesh.view import build_view
 from sidecar.config.snapshot import Snapshot
 from sidecar.policy.compile import compile_snapshot
-from tests.support.catalog import CLUSTER, MemoryCatalog, check, node, proxy, root, service, set_roots, stamp
-from tests.support.delta_subscribers import Followers
-from tests.support.proxy_world import KEY, add_instance, put, self_signed
+from tests.support.control_plane.catalog import (
+    CLUSTER,
+    MemoryCatalog,
+    check,
+    node,
+    proxy,
+    root,
+    service,
+    set_roots,
+    stamp,
+)
+from tests.support.control_plane.delta_subscribers import Followers
+from tests.support.control_plane.proxy_world import KEY, add_instance, put, self_signed
 from weft.pb.peering.v1.exports_pb2 import ExportedTrust
 from weft.protocol.features import PATCHES, RULE_PATCHES
 

@@ -16,9 +16,9 @@ from registry.mesh.matching import jwt_to_pb
 from sidecar.policy.explain import explain_inbound
 from tests.registry.mesh.cluster_catalogs import KEY, SETTINGS, ClusterCatalog
 from tests.sidecar.gateways.jwt_rules import CLAIM_TESTS, CLAIM_VALUES, PROVIDER, bearing, requires
-from tests.support.catalog import stamp
-from tests.support.released import FOURTH_RELEASE, released_source
-from tests.support.request_heads import NOW
+from tests.support.control_plane.catalog import stamp
+from tests.support.protocols.request_heads import NOW
+from tests.support.real_processes.released import FOURTH_RELEASE, released_source
 from weft.guards.kinds import Jwt
 from weft.identity.spiffe import SpiffeId
 from weft.protocol.features import CLAIMS

@@ -20,7 +20,7 @@ from registry.discovery_chain.chain import TargetRef
 from registry.errors import NotFound
 from registry.mesh.compile import ProxyCompiler, Settings, proxy_watch_keys
 from sidecar.policy.compile import compile_snapshot
-from tests.support.catalog import (
+from tests.support.control_plane.catalog import (
     CLUSTER,
     MemoryCatalog,
     check,
@@ -34,7 +34,7 @@ from tests.support.catalog import (
     set_roots,
     stamp,
 )
-from tests.support.proxy_world import self_signed
+from tests.support.control_plane.proxy_world import self_signed
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 

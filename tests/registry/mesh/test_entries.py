@@ -13,8 +13,8 @@ from registry.catalog.tables.services import Upstream, watch_connect
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.mesh.compile import ProxyCompiler, Settings, proxy_watch_keys
 from sidecar.policy.compile import compile_snapshot
-from tests.support.catalog import CLUSTER, MemoryCatalog, intention, proxy, stamp
-from tests.support.proxy_world import KEY, ORDERS, add_instance, compiled, put, world
+from tests.support.control_plane.catalog import CLUSTER, MemoryCatalog, intention, proxy, stamp
+from tests.support.control_plane.proxy_world import KEY, ORDERS, add_instance, compiled, put, world
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 __all__ = ["world"]  # fixtures

@@ -23,7 +23,7 @@ from tests.registry.mesh.cluster_catalogs import (
     route,
     shares,
 )
-from tests.support.catalog import CLUSTER, check, compile_proxy, service
+from tests.support.control_plane.catalog import CLUSTER, check, compile_proxy, service
 from weft.pb.peering.v1.exports_pb2 import ExportedService
 from weft.protocol.peers import instance_sni
 

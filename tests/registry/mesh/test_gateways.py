@@ -11,11 +11,11 @@ from registry.catalog.tables.services import TERMINATING_GATEWAY
 from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.kinds import entry_from_json
 from tests.registry.mesh.cluster_catalogs import SUBSETS, WEST, ClusterCatalog, Gateway, fall_sick, joined
-from tests.support.catalog import check, proxy, root, service
-from tests.support.pki import csr
-from tests.support.proxy_world import add_instance
-from tests.support.registry import mesh, running_registry
-from tests.support.resources import root_der
+from tests.support.control_plane.catalog import check, proxy, root, service
+from tests.support.control_plane.proxy_world import add_instance
+from tests.support.control_plane.registry import mesh, running_registry
+from tests.support.data_plane.resources import root_der
+from tests.support.identity.pki import csr
 from weft.pb.mesh.v1 import mesh_pb2
 
 

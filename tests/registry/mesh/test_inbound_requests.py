@@ -12,8 +12,8 @@ from registry.mesh.compile import ALL_FEATURES
 from registry.xds.names import CLUSTER
 from registry.xds.planes import XDS_FEATURES, Plane
 from tests.registry.mesh.cluster_catalogs import ClusterCatalog, Gateway
-from tests.support.catalog import service, stamp
-from tests.support.xds_resources import xds
+from tests.support.control_plane.catalog import service, stamp
+from tests.support.control_plane.xds_resources import xds
 from weft.protocol.features import REQUEST_LIMIT, SHEDDING
 from weft.proxy_rules.targets import EJECTION_OFF
 

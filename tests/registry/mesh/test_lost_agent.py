@@ -14,7 +14,7 @@ from registry.mesh.endpoints import endpoint_health, endpoints
 from registry.mesh.gateways.egress_links import external_endpoints
 from registry.observe.canaries import _serves_unchecked, has_instances
 from tests.registry.mesh.cluster_catalogs import HOME, WEST, ClusterCatalog, Gateway, joined
-from tests.support.catalog import check
+from tests.support.control_plane.catalog import check
 from weft.kernel.codes import Code
 from weft.protocol.check_outputs import code_of_output, ttl_expired
 

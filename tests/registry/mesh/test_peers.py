@@ -33,7 +33,7 @@ from tests.registry.mesh.cluster_catalogs import (
     route,
     shares,
 )
-from tests.support.catalog import proxy, stamp
+from tests.support.control_plane.catalog import proxy, stamp
 from weft.identity.spiffe import SpiffeId
 from weft.pb.peering.v1.exports_pb2 import ExportedTrust
 from weft.protocol.peers import instance_sni

@@ -14,9 +14,9 @@ from registry.catalog.tables.virtual_addresses import enable_addresses, virtual_
 from registry.local_services.service_definition import NodeRef, parse_service
 from registry.mesh.compile import ALL_FEATURES, ProxyCompiler, Settings
 from registry.mesh.dead_ends import RouteCheck
-from tests.support.catalog import proxy, service, stamp
-from tests.support.proxy_world import KEY, put
-from tests.support.proxy_world import world as world
+from tests.support.control_plane.catalog import proxy, service, stamp
+from tests.support.control_plane.proxy_world import KEY, put
+from tests.support.control_plane.proxy_world import world as world
 from weft.identity.spiffe import SpiffeId
 from weft.kernel.errors import WeftError
 from weft.pb.mesh.v1 import mesh_pb2 as pb

@@ -5,9 +5,9 @@ import pytest
 from registry.catalog.cross_table.registrations import register
 from registry.catalog.tables.nodes import NODES
 from registry.mesh.compile import ProxyCompiler, Settings
-from tests.support.catalog import MemoryCatalog, proxy, service, stamp
-from tests.support.proxy_world import KEY
-from tests.support.proxy_world import world as world
+from tests.support.control_plane.catalog import MemoryCatalog, proxy, service, stamp
+from tests.support.control_plane.proxy_world import KEY
+from tests.support.control_plane.proxy_world import world as world
 
 
 def zone(world: MemoryCatalog, compiler: ProxyCompiler, key: str = KEY) -> str:

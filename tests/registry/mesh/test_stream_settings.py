@@ -11,8 +11,8 @@ from registry.config_entries.kinds import decode_entry, encode_entry, entry_from
 from registry.levels import FeatureLevel
 from sidecar.config.ingress import ClientTimeouts
 from tests.registry.mesh.cluster_catalogs import HOME, ClusterCatalog, Gateway
-from tests.support.catalog import service, stamp
-from tests.support.ingress import gateway, listener, route, rule
+from tests.support.control_plane.catalog import service, stamp
+from tests.support.data_plane.ingress import gateway, listener, route, rule
 
 OFF = {"ClientTimeouts": {"Send": "0s"}}
 INGRESS = {"Kind": "ingress-gateway", "Name": "edge"}

@@ -15,7 +15,7 @@ from registry.local_services.service_definition import NodeRef, parse_service
 from registry.mesh import transparent
 from registry.mesh.compile import ALL_FEATURES
 from tests.registry.mesh.cluster_catalogs import ClusterCatalog, joined
-from tests.support.catalog import MemoryCatalog, intention, node, proxy, stamp
+from tests.support.control_plane.catalog import MemoryCatalog, intention, node, proxy, stamp
 
 
 def web(*upstreams, **settings):

@@ -16,10 +16,10 @@ from registry.mesh.validation import check_instance
 from sidecar.policy.compile import compile_snapshot
 from tests.registry.mesh.cluster_catalogs import HOME, ClusterCatalog, joined, route
 from tests.registry.xds.random_entries import random_view, write
-from tests.support.catalog import compile_proxy, proxy
-from tests.support.odd_entries import HARMLESS, UNUSABLE, resolver, router
-from tests.support.proxy_world import KEY
-from tests.support.tokens import jwks
+from tests.support.control_plane.catalog import compile_proxy, proxy
+from tests.support.control_plane.odd_entries import HARMLESS, UNUSABLE, resolver, router
+from tests.support.control_plane.proxy_world import KEY
+from tests.support.identity.tokens import jwks
 from weft.proxy_rules.budget import PROXY_BUDGET
 
 

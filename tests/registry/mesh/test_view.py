@@ -7,9 +7,9 @@ from registry.catalog.tables.intentions import set_intention
 from registry.errors import NotFound
 from registry.mesh.compile import ProxyCompiler, Settings
 from registry.mesh.view import View, build_view
-from tests.support.catalog import MemoryCatalog, check, intention, node, stamp
-from tests.support.proxy_world import KEY, put
-from tests.support.proxy_world import world as world
+from tests.support.control_plane.catalog import MemoryCatalog, check, intention, node, stamp
+from tests.support.control_plane.proxy_world import KEY, put
+from tests.support.control_plane.proxy_world import world as world
 
 ORDERS = "orders.default.default.dc1"
 

@@ -18,10 +18,10 @@ from registry.measurements.tally import Edge, Tally
 from registry.measurements.wire import encode_report, parse_server_calls, parse_sidecar_calls
 from registry.observe import canaries as operator
 from tests.registry.api.mesh.reporting import ReportingSidecars, follower_of, to, told, trouble
-from tests.support.canaries import CANARY, SPLITTER, V2, V2_ITSELF, bad, prepared, write
-from tests.support.canary_steps import canary, step_of
-from tests.support.clocks import DAY_S, moved_system_clock
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.canaries import CANARY, SPLITTER, V2, V2_ITSELF, bad, prepared, write
+from tests.support.control_plane.canary_steps import canary, step_of
+from tests.support.control_plane.registry import Client, running_registry
+from tests.support.faults.clocks import DAY_S, moved_system_clock
 from weft.pb.server.v1.server_pb2 import ReportRequest
 
 

@@ -1,6 +1,6 @@
 """The gauge behind the alert for a service without a passing instance."""
 
-from tests.support.registry import running_registry
+from tests.support.control_plane.registry import running_registry
 
 
 async def test_leader_counts_passing_instances_of_each_service():

@@ -8,9 +8,9 @@ from registry.levels import FeatureLevel
 from registry.observe.step_check import RETURN_S
 from registry.observe.traffic import compute_in_slices
 from tests.sidecar.gateways.jwt_rules import PROVIDER
-from tests.support.changes import default, entry, intentions, router, running_shop
-from tests.support.ingress import gateway, listener, route, rule
-from tests.support.registry import service
+from tests.support.control_plane.changes import default, entry, intentions, router, running_shop
+from tests.support.control_plane.registry import service
+from tests.support.data_plane.ingress import gateway, listener, route, rule
 
 GOOD, SOME_BAD, BAD = {200: 20}, {200: 14, 500: 6}, {500: 20}
 SUBSETS = {it: {"Filter": f"Service.Meta.version == {it}"} for it in ("v1", "v2", "v3")}

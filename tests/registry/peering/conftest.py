@@ -6,10 +6,7 @@ import pytest
 
 from ca.operator_key import generate_file
 from registry.peering import limits
-from tests.support.acl_registry import MANAGEMENT, guarded_registry
-from tests.support.peering import Cable, join
-from tests.support.registry import running_registry
-from tests.support.shared_roles import (
+from tests.registry.peering.shared_roles import (
     ACCEPT,
     CEILING,
     WRITES_KEYS,
@@ -17,6 +14,9 @@ from tests.support.shared_roles import (
     acl,
     role,
 )
+from tests.support.control_plane.acl_registry import MANAGEMENT, guarded_registry
+from tests.support.control_plane.peering import Cable, join
+from tests.support.control_plane.registry import running_registry
 from weft_cli.program import run
 
 

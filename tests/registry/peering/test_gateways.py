@@ -20,10 +20,10 @@ from sidecar.gateways import relay
 from sidecar.gateways.mesh import MeshEngine
 from sidecar.policy.compile import compile_snapshot
 from sidecar.telemetry.stats import Telemetry
-from tests.support.peering import Cable, accept, export, imported, invite, join, shown
+from tests.support.control_plane.peering import Cable, accept, export, imported, invite, join, shown
+from tests.support.control_plane.registry import TIMEOUT_S, running_registry
+from tests.support.data_plane.proxy_engines import EngineMesh
 from tests.support.processes import free_port
-from tests.support.proxy_engines import EngineMesh
-from tests.support.registry import TIMEOUT_S, running_registry
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 

@@ -9,7 +9,7 @@ from registry.peering.admission import check_connection_count, digest
 from registry.peering.errors import DiallerIsCopy, InviterIsCopy
 from registry.peering.freshness import Freshness
 from registry.peering.outbox import Outbox
-from tests.support.peering import export
+from tests.support.control_plane.peering import export
 from weft.pb.peering.v1.peering_pb2 import Ack, Inventory
 
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from registry.peering.errors import LinkBroken
-from tests.support.peering import hand_driven
+from tests.support.control_plane.peering import hand_driven
 
 
 async def test_server_that_is_behind_refuses_a_stream_without_waiting_for_its_log(west):

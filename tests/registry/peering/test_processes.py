@@ -5,9 +5,9 @@ import sys
 
 import pytest
 
-from tests.support.dev import running_dev
 from tests.support.processes import Child, free_port
-from tests.support.servers import TOKEN, running_servers
+from tests.support.real_processes.dev import running_dev
+from tests.support.real_processes.servers import TOKEN, running_servers
 from tests.support.waiting import eventually
 from weft_cli.program import run
 

@@ -11,8 +11,18 @@ import pytest
 from ca.operator_key import generate_file
 from registry.catalog.tables.peer_links import DELETED_LINKS, PEER_LINKS
 from registry.peering.session import Session
-from tests.support.peering import Cable, accept, active, export, imported, imports, invite, join, shown
-from tests.support.registry import running_registry
+from tests.support.control_plane.peering import (
+    Cable,
+    accept,
+    active,
+    export,
+    imported,
+    imports,
+    invite,
+    join,
+    shown,
+)
+from tests.support.control_plane.registry import running_registry
 from tests.support.waiting import until
 
 

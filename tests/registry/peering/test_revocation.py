@@ -15,11 +15,11 @@ from registry.catalog.tables.peerings import established_peer
 from registry.catalog.tables.sessions import SESSIONS
 from registry.identity import login_rules
 from registry.replica.writer import Writer
-from tests.support.acl_registry import MANAGEMENT
-from tests.support.peering import accept, imported, invite, join
+from tests.registry.peering.shared_roles import ACCEPT, acl, login_at, refusal, save, state, writes
+from tests.support.control_plane.acl_registry import MANAGEMENT
+from tests.support.control_plane.peering import accept, imported, invite, join
+from tests.support.identity.tokens import public_pem, token
 from tests.support.processes import free_port
-from tests.support.shared_roles import ACCEPT, acl, login_at, refusal, save, state, writes
-from tests.support.tokens import public_pem, token
 from tests.support.waiting import until
 from weft_cli.client import cluster_store, holdings, shared_roles
 from weft_cli.client.api import ApiClient

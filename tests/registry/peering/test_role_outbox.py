@@ -12,7 +12,7 @@ from registry.catalog.tables.shared_roles import ROLE_EXPORTS, RoleExport
 from registry.peering import limits
 from registry.peering.admission import digest
 from registry.peering.role_outbox import RoleOutbox
-from tests.support.acl import acl_id, acl_rows
+from tests.support.control_plane.acl import acl_id, acl_rows
 
 WEST = Peering("west", trust_domain="west.weft")
 

@@ -10,11 +10,7 @@ from registry.catalog.tables.credentials import CREDENTIALS
 from registry.catalog.tables.imported_acl import IMPORTED_ACL
 from registry.catalog.tables.peer_health import health_of
 from registry.identity.imported_tokens import shared_digest
-from tests.support.acl import acl_id
-from tests.support.acl_registry import MANAGEMENT, guarded_registry
-from tests.support.oidc_registry import OidcRegistry, running_provider
-from tests.support.peering import accept, ends, hand_driven, invite, refusals
-from tests.support.shared_roles import (
+from tests.registry.peering.shared_roles import (
     ACCEPT,
     CEILING,
     WRITES_KEYS,
@@ -26,6 +22,10 @@ from tests.support.shared_roles import (
     state,
     writes,
 )
+from tests.support.control_plane.acl import acl_id
+from tests.support.control_plane.acl_registry import MANAGEMENT, guarded_registry
+from tests.support.control_plane.oidc_registry import OidcRegistry, running_provider
+from tests.support.control_plane.peering import accept, ends, hand_driven, invite, refusals
 from tests.support.waiting import until
 from weft.pb.peering.v1 import peering_pb2 as pb
 from weft.pb.peering.v1.roles_pb2 import SharedRole, SharedToken

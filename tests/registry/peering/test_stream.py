@@ -15,8 +15,7 @@ from registry.catalog.tables.peer_trust import PEER_TRUST
 from registry.catalog.tables.roots import active_root
 from registry.peering import limits
 from registry.peering.errors import LinkBroken, PeeringDeleted, UnknownToPeer
-from tests.support.external_ca import ExternalAuthority, named, pem
-from tests.support.peering import (
+from tests.support.control_plane.peering import (
     Cable,
     accept,
     active,
@@ -30,8 +29,9 @@ from tests.support.peering import (
     refusals,
     shown,
 )
-from tests.support.pki import Domain, csr
-from tests.support.registry import mesh
+from tests.support.control_plane.registry import mesh
+from tests.support.identity.external_ca import ExternalAuthority, named, pem
+from tests.support.identity.pki import Domain, csr
 from tests.support.waiting import until
 from weft.pb.mesh.v1.mesh_pb2 import SignCertificateRequest
 from weft.pb.peering.v1 import peering_pb2 as pb

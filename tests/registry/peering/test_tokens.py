@@ -15,9 +15,19 @@ from registry.peering import joining
 from registry.peering.token import Remote, parse_token
 from registry.processes.settings import AclSettings
 from registry.rpc.permission import RULES
-from tests.support.peering import Cable, accept, active, export, imported, invite, join, peered, shown
-from tests.support.registry import running_registry
-from tests.support.servers import TOKEN
+from tests.support.control_plane.peering import (
+    Cable,
+    accept,
+    active,
+    export,
+    imported,
+    invite,
+    join,
+    peered,
+    shown,
+)
+from tests.support.control_plane.registry import running_registry
+from tests.support.real_processes.servers import TOKEN
 from weft.pb.peering.v1.peering_pb2 import Versions
 
 

@@ -17,8 +17,8 @@ from registry.catalog.tables.services import SERVICES
 from registry.errors import NoServers
 from registry.processes import agent as agent_process
 from registry.processes.agent import AgentProcess, AgentSettings
-from tests.support.registry import Client, running_registry
-from tests.support.sick_disk import FAULTS, sick_disk
+from tests.support.control_plane.registry import Client, running_registry
+from tests.support.faults.sick_disk import FAULTS, sick_disk
 from tests.support.waiting import until
 from weft.kernel import saver
 from weft.protocol.warning_header import WARNINGS

@@ -14,8 +14,8 @@ from registry.processes import leader_loop
 from registry.replica.membership import MemberStatus
 from registry.replica.replica import Replica
 from registry.replica.writer import Writer
-from tests.support.catalog import node
-from tests.support.registry import running_registry
+from tests.support.control_plane.catalog import node
+from tests.support.control_plane.registry import running_registry
 from tests.support.waiting import until
 from weft.kernel.clock import SystemClock
 

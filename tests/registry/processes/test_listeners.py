@@ -21,7 +21,7 @@ from registry.local_services.scripts import ScriptPolicy
 from registry.processes.agent import AgentProcess, AgentSettings
 from registry.processes.server import Registry
 from registry.processes.settings import AclSettings, ListenerSettings, ServerSettings, SocketSettings
-from tests.support.local_agent import joined_agent
+from tests.support.control_plane.local_agent import joined_agent
 from tests.support.processes import free_port
 from weft.kernel.errors import ConfigError, PortTaken
 from weft_cli.program import run

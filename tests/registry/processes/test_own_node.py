@@ -17,9 +17,9 @@ from registry.processes import own_node
 from registry.processes.own_node import node_name
 from registry.processes.server import Registry
 from registry.processes.settings import ClusterSettings, ServerSettings
-from tests.support.catalog import node, service, stamp
-from tests.support.cluster import running_cluster
-from tests.support.servers import prepare
+from tests.support.control_plane.catalog import node, service, stamp
+from tests.support.control_plane.cluster import running_cluster
+from tests.support.real_processes.servers import prepare
 from tests.support.waiting import until
 from weft.kernel.clock import SystemClock
 from weft.protocol.peers import server_name

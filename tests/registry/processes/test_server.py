@@ -11,7 +11,7 @@ from ca import operator_key
 from ca.errors import KeyUnusable
 from registry.processes.server import Registry
 from registry.processes.settings import ServerSettings
-from tests.support.registry import running_registry
+from tests.support.control_plane.registry import running_registry
 from weft.kernel.errors import ConfigError, DataDirProblem, PortTaken, WeftError
 
 

@@ -4,7 +4,7 @@ import asyncio
 from types import SimpleNamespace
 
 from registry.errors import NotReady
-from tests.support.registry import running_registry
+from tests.support.control_plane.registry import running_registry
 from tests.support.waiting import until
 from weft.kernel.troubles import TROUBLES
 from weft_cli.commands.cluster_init import RENEW_POLL_S, with_certificate_renewal

@@ -13,7 +13,7 @@ from registry.catalog.tables.virtual_addresses import enable_reuse_delay
 from registry.mesh import outbound
 from registry.mesh.compile import ALL_FEATURES, Settings
 from registry.push.shedding import count_to_shed
-from tests.support.catalog import (
+from tests.support.control_plane.catalog import (
     MemoryCatalog,
     check,
     digest,
@@ -25,9 +25,9 @@ from tests.support.catalog import (
     set_roots,
     stamp,
 )
-from tests.support.delta_subscribers import Followers
-from tests.support.proxy_world import add_instance, put
-from tests.support.tiers import first_seeds
+from tests.support.control_plane.delta_subscribers import Followers
+from tests.support.control_plane.proxy_world import add_instance, put
+from tests.support.plugins.tiers import first_seeds
 from weft.protocol.features import ON_DEMAND, PATCHES, RULE_PATCHES
 from weft.proxy_rules.budget import Cost
 

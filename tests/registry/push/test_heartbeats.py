@@ -7,10 +7,10 @@ import pytest
 
 from registry.push import heartbeats
 from registry.push.heartbeats import interval_s
-from tests.support.catalog import add_server
-from tests.support.enrolment import hello
-from tests.support.mesh_streams import ORDERS, WEB, Sidecar
-from tests.support.registry import running_registry
+from tests.support.control_plane.catalog import add_server
+from tests.support.control_plane.enrolment import hello
+from tests.support.control_plane.mesh_streams import ORDERS, WEB, Sidecar
+from tests.support.control_plane.registry import running_registry
 from tests.support.waiting import until
 from weft.kernel.pacing import STEP_S, in_step
 from weft.kernel.troubles import Trouble

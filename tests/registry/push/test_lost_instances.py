@@ -8,8 +8,8 @@ from registry.catalog.tables.checks import NODE_ALIVE_ID
 from registry.mesh.compile import ProxyCompiler, Settings
 from registry.push.lost_instances import GRACE_S, NO_RECORD_GRACE_S, LostInstances
 from tests.registry.mesh.cluster_catalogs import HOME, ClusterCatalog
-from tests.support.catalog import check
-from tests.support.proxy_world import KEY
+from tests.support.control_plane.catalog import check
+from tests.support.control_plane.proxy_world import KEY
 
 ALLOW, DENY = {"Action": "allow"}, {"Action": "deny"}
 BOTH, OTHER = ["orders-1", "orders-2"], ["orders-2"]

@@ -12,9 +12,9 @@ from registry.catalog.tables.credentials import read_credential
 from registry.limits.settings import LimitSettings
 from registry.observe.proxies import ProxyStatus
 from registry.push.pusher import Stream
-from tests.support.enrolment import hello, joined
-from tests.support.mesh_streams import ORDERS, WEB, Sidecar
-from tests.support.registry import running_registry, service
+from tests.support.control_plane.enrolment import hello, joined
+from tests.support.control_plane.mesh_streams import ORDERS, WEB, Sidecar
+from tests.support.control_plane.registry import running_registry, service
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 from weft.pb.mesh.v1 import mesh_pb2 as pb

@@ -15,7 +15,7 @@ from registry.raft.messages import (
     VoteReply,
 )
 from registry.raft.ready import Role
-from tests.support.raft import Lone, RaftGroup, filled, step_down
+from tests.support.control_plane.raft import Lone, RaftGroup, filled, step_down
 
 # Pre-vote
 

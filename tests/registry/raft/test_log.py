@@ -13,7 +13,7 @@ from registry.raft.log import Log, limit_size, size
 from registry.raft.memory import MemoryStorage
 from registry.raft.messages import Entry, EntryKind, SnapshotMeta
 from registry.raft.ready import Ready
-from tests.support.raft import NOTHING, filled
+from tests.support.control_plane.raft import NOTHING, filled
 from weft.kernel.errors import InvariantBroken
 
 

@@ -7,7 +7,7 @@ from registry.raft.errors import Busy, ChangeRefused, NotLeader
 from registry.raft.limits import Limits
 from registry.raft.messages import AppendReply
 from registry.raft.ready import Role
-from tests.support.raft import Lone, RaftGroup, filled
+from tests.support.control_plane.raft import Lone, RaftGroup, filled
 
 ADD, PROMOTE, DEMOTE, REMOVE, DROP = ChangeKind
 

@@ -7,7 +7,7 @@ import pytest
 from registry.raft.config import Config
 from registry.raft.memory import MemoryStorage
 from registry.raft.messages import Entry, EntryKind, HardState, InstallSnapshot, SnapshotMeta
-from tests.support.raft import NOTHING, filled
+from tests.support.control_plane.raft import NOTHING, filled
 from weft.kernel.errors import InvariantBroken
 
 META = SnapshotMeta(5, 2, Config.from_ids("ab"))

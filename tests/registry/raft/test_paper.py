@@ -18,7 +18,7 @@ from registry.raft.messages import (
 )
 from registry.raft.ready import Role
 from registry.raft.server import Server
-from tests.support.raft import Lone, RaftGroup, filled
+from tests.support.control_plane.raft import Lone, RaftGroup, filled
 
 FIVE = "abcde"
 

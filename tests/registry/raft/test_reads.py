@@ -6,7 +6,7 @@ from registry.raft.errors import Busy, NotLeader
 from registry.raft.limits import Limits
 from registry.raft.messages import AppendReply, Heartbeat, HeartbeatReply
 from registry.raft.ready import Read, Role
-from tests.support.raft import Lone, RaftGroup, filled
+from tests.support.control_plane.raft import Lone, RaftGroup, filled
 
 
 def leading(limits: Limits | None = None) -> Lone:

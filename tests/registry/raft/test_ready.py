@@ -13,7 +13,7 @@ from registry.raft.messages import (
     VoteReply,
 )
 from registry.raft.ready import Ready, Role
-from tests.support.raft import Lone, RaftGroup, filled
+from tests.support.control_plane.raft import Lone, RaftGroup, filled
 from weft.kernel.errors import InvariantBroken
 
 

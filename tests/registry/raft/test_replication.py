@@ -17,7 +17,7 @@ from registry.raft.messages import (
     Message,
 )
 from registry.raft.ready import Role
-from tests.support.raft import Lone, RaftGroup, filled
+from tests.support.control_plane.raft import Lone, RaftGroup, filled
 from weft.kernel.errors import InvariantBroken
 
 SMALL = Limits(

@@ -1,10 +1,10 @@
-"""The golden transcripts in tests/scenarios/raft; see tests/support/raft_scenario.py."""
+"""The golden transcripts in tests/scenarios/raft; see tests/registry/raft/raft_scenario.py."""
 
 from pathlib import Path
 
 import pytest
 
-from tests.support.raft_scenario import check, play
+from tests.registry.raft.raft_scenario import check, play
 from tests.support.sources import PROJECT
 
 SCENARIOS = sorted((PROJECT / "tests" / "scenarios" / "raft").glob("*.txt"))

@@ -11,7 +11,7 @@ from registry.raft.messages import (
     SnapshotMeta,
     SnapshotReply,
 )
-from tests.support.raft import Lone, RaftGroup, filled
+from tests.support.control_plane.raft import Lone, RaftGroup, filled
 
 LIMITS = Limits(chunk_bytes_max=4)
 META = SnapshotMeta(5, 2, Config.from_ids("abc"))

@@ -5,7 +5,7 @@ import pytest
 from registry.raft.errors import Busy, ChangeRefused, NotLeader
 from registry.raft.messages import AppendReply, TimeoutNow
 from registry.raft.ready import Role
-from tests.support.raft import Lone, RaftGroup, filled
+from tests.support.control_plane.raft import Lone, RaftGroup, filled
 
 
 def leading() -> Lone:

@@ -14,10 +14,10 @@ from registry.replica.clocks import ClusterClock, Servers
 from registry.replica.etcd import limits as etcd_limits
 from registry.replica.etcd.engine import open_etcd
 from registry.replica.writer import Writer
-from tests.support.catalog import intention, stamp
-from tests.support.clocks import DAY_S, MovedClock
-from tests.support.cluster import running_cluster
-from tests.support.etcd import running_etcd
+from tests.support.control_plane.catalog import intention, stamp
+from tests.support.control_plane.cluster import running_cluster
+from tests.support.faults.clocks import DAY_S, MovedClock
+from tests.support.other_programs.etcd import running_etcd
 from tests.support.waiting import until
 
 RIGHT = MovedClock()

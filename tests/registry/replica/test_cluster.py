@@ -28,9 +28,9 @@ from registry.raft.errors import ChangeRefused
 from registry.replica import limits
 from registry.replica.member_rules import Join
 from registry.replica.replica import Replica
-from tests.support import catalog
-from tests.support.catalog import intention, stamp
-from tests.support.cluster import InProcess, peer_tls, running_cluster
+from tests.support.control_plane import catalog
+from tests.support.control_plane.catalog import intention, stamp
+from tests.support.control_plane.cluster import InProcess, peer_tls, running_cluster
 from tests.support.processes import free_port
 from tests.support.waiting import until
 from weft.kernel.errors import DataDirProblem

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.conformance import ANY, DURABLE, SEVERAL, Check, check_log
-from tests.support.etcd import EtcdCluster, running_etcd
-from tests.support.log_backends import DiskEngine, EtcdEngine, MemoryEngine, RaftEngine
+from tests.registry.replica.conformance import ANY, DURABLE, SEVERAL, Check, check_log
+from tests.registry.replica.log_backends import DiskEngine, EtcdEngine, MemoryEngine, RaftEngine
+from tests.support.other_programs.etcd import EtcdCluster, running_etcd
 
 _prefixes = itertools.count(1)
 

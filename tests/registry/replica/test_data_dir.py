@@ -13,7 +13,7 @@ from registry.catalog.cross_table.registrations import register
 from registry.errors import NotReady
 from registry.replica.data_dir import FORMAT, DataDir
 from registry.replica.replica import Replica
-from tests.support.catalog import node, stamp
+from tests.support.control_plane.catalog import node, stamp
 from weft.kernel.errors import DataDirProblem
 
 ROOT = Path(__file__).resolve().parents[3]

@@ -15,7 +15,7 @@ from registry.replica.records import (
     read_record,
 )
 from registry.replica.snapshots import SnapshotWriter, read_snapshot
-from tests.support.sim_disk import SimDisk
+from tests.support.faults.sim_disk import SimDisk
 
 FRAMES = [
     encode_frame(1, [b"first"]),

@@ -38,8 +38,8 @@ from registry.replica.replica import DEFAULT_ADDRESS, Replica
 from registry.replica.server_file import ServerFile
 from registry.replica.store import ServerStore
 from registry.replica.wal import Wal, snapshot_name
-from tests.support.catalog import intention, node, service, stamp
-from tests.support.sim_disk import SimDisk
+from tests.support.control_plane.catalog import intention, node, service, stamp
+from tests.support.faults.sim_disk import SimDisk
 from tests.support.waiting import until
 from weft.pb.catalog.v1.command_pb2 import Command
 

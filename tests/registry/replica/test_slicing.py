@@ -19,7 +19,7 @@ from registry.replica.errors import PeerRefused
 from registry.replica.receiver import decode_state
 from registry.replica.replica import Replica
 from registry.replica.slicing import run_in_slices
-from tests.support.catalog import MemoryCatalog, node, server, service, stamp
+from tests.support.control_plane.catalog import MemoryCatalog, node, server, service, stamp
 
 META = SnapshotMeta(1, 1, EMPTY_CONFIG)
 

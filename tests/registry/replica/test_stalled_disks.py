@@ -19,8 +19,8 @@ from registry.replica.disk import DirectoryDisk, MemoryDisk
 from registry.replica.disk_thread import InlineRunner
 from registry.replica.replica import Replica
 from registry.replica.wal import Wal, snapshot_name
-from tests.support.catalog import intention, stamp
-from tests.support.cluster import InProcess, running_cluster
+from tests.support.control_plane.catalog import intention, stamp
+from tests.support.control_plane.cluster import InProcess, running_cluster
 from tests.support.waiting import until
 from weft.kernel.troubles import Fault
 

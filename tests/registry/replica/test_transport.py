@@ -22,7 +22,7 @@ from registry.replica.peer_tls import ALPN, PeerContexts, PeerTls, PeerTlsInfo, 
 from registry.replica.replica import Replica
 from registry.replica.transport import Transport
 from registry.replica.wire import from_pb, to_pb
-from tests.support.cluster import DATACENTER, peer_tls, running_cluster
+from tests.support.control_plane.cluster import DATACENTER, peer_tls, running_cluster
 from tests.support.waiting import until
 from weft.kernel.errors import PortTaken, WeftError
 from weft.pb.raft.v1 import raft_pb2 as pb

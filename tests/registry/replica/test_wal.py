@@ -12,7 +12,7 @@ from registry.replica import limits
 from registry.replica.records import Position
 from registry.replica.snapshots import write_meta
 from registry.replica.wal import Recovered, Wal, segment_name, snapshot_name
-from tests.support.sim_disk import SimDisk, SimFile
+from tests.support.faults.sim_disk import SimDisk, SimFile
 
 CONFIG = Config.from_ids(["a", "b", "c"])
 

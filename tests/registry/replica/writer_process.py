@@ -10,7 +10,7 @@ import structlog
 from registry.catalog.command import Stamp
 from registry.catalog.tables.intentions import set_intention
 from registry.replica.replica import Replica
-from tests.support.catalog import intention
+from tests.support.control_plane.catalog import intention
 
 
 async def _write(log: Replica, writer: int) -> None:

@@ -5,10 +5,10 @@ from dataclasses import dataclass
 import grpc
 import orjson
 
-from tests.support import grpc_calls
-from tests.support.acl_registry import bootstrap, make
-from tests.support.mesh_streams import csr
-from tests.support.registry import Client
+from tests.support.control_plane import grpc_calls
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.mesh_streams import csr
+from tests.support.control_plane.registry import Client
 from weft.identity.credential import Credential
 from weft.pb.mesh.v1 import mesh_pb2
 from weft.pb.registration.v1 import registration_pb2

@@ -25,9 +25,9 @@ from registry.errors import NotReady
 from registry.liveness import detector, machines
 from registry.liveness.limits import AgentTimeouts
 from registry.rpc.agents import Agents
-from tests.support.enrolment import KEEPALIVE, agents, channel, hello, join_text, joined
-from tests.support.grpc_eof import EOF
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.enrolment import KEEPALIVE, agents, channel, hello, join_text, joined
+from tests.support.control_plane.registry import Client, running_registry
+from tests.support.protocols.grpc_eof import EOF
 from tests.support.waiting import until
 from weft.identity.spiffe import AgentId
 from weft.pb.agent.v1 import agent_pb2 as pb

@@ -9,8 +9,8 @@ import grpc
 from registry.audit.settings import AuditSettings
 from registry.processes.settings import AclSettings
 from tests.registry.rpc.callers import call, callers
-from tests.support.mesh_streams import csr
-from tests.support.registry import running_registry
+from tests.support.control_plane.mesh_streams import csr
+from tests.support.control_plane.registry import running_registry
 from weft.identity.credential import METADATA_KEY
 
 REGISTER = "/weft.registration.v1.Registration/Register"

@@ -9,8 +9,8 @@ from registry.limits.refusals import Limit
 from registry.limits.settings import LimitSettings, Mode, RequestRates
 from registry.rpc import server
 from tests.registry.rpc.callers import call
-from tests.support.mesh_streams import Sidecar
-from tests.support.registry import running_registry
+from tests.support.control_plane.mesh_streams import Sidecar
+from tests.support.control_plane.registry import running_registry
 from tests.support.waiting import until
 
 WEB: dict[str, object] = {"Name": "web", "Connect": {"SidecarService": {"Checks": []}}}

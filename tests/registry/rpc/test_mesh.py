@@ -9,8 +9,8 @@ import pytest
 from cryptography import x509
 
 from registry.catalog.tables.leaves import leaves_of
-from tests.support.mesh_streams import ORDERS, SOON_S, WEB, Sidecar, code_of, csr
-from tests.support.registry import Client, mesh, registration, running_registry
+from tests.support.control_plane.mesh_streams import ORDERS, SOON_S, WEB, Sidecar, code_of, csr
+from tests.support.control_plane.registry import Client, mesh, registration, running_registry
 from tests.support.waiting import until
 from weft.identity.credential import METADATA_KEY, Credential
 from weft.pb.mesh.v1 import mesh_pb2 as pb

@@ -7,8 +7,8 @@ import pytest
 
 from registry.measurements.tally import Edge
 from registry.rpc import observe
-from tests.support.mesh_streams import ORDERS, WEB, begun, code_of, ended
-from tests.support.registry import Client, mesh
+from tests.support.control_plane.mesh_streams import ORDERS, WEB, begun, code_of, ended
+from tests.support.control_plane.registry import Client, mesh
 from tests.support.waiting import until
 from weft.pb.mesh.v1.observe_pb2 import Ended, Measurement, Measurements, Observation, ObservationRequest
 from weft.pb.server.v1.server_pb2 import CallTally, ReportRequest

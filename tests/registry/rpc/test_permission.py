@@ -5,8 +5,8 @@ import pytest
 from registry.processes.settings import AclSettings
 from registry.rpc.permission import RULES
 from tests.registry.rpc.callers import REGISTER, call, callers
-from tests.support.grpc_calls import METHODS, Code
-from tests.support.registry import running_registry
+from tests.support.control_plane.grpc_calls import METHODS, Code
+from tests.support.control_plane.registry import running_registry
 
 
 def test_every_method_has_permission_rule() -> None:

@@ -8,9 +8,9 @@ import pytest
 
 from registry.processes.settings import AclSettings
 from sidecar.control_plane.subscription import FEATURES
-from tests.support.acl_registry import bootstrap, make
-from tests.support.mesh_streams import ORDERS, WEB, Sidecar, code_of
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.mesh_streams import ORDERS, WEB, Sidecar, code_of
+from tests.support.control_plane.registry import Client, running_registry
 from tests.support.waiting import until
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.server.v1.server_pb2 import ProxiesRequest

@@ -8,9 +8,9 @@ import pytest
 
 from registry.catalog.tables.checks import CHECKS
 from registry.processes.settings import AclSettings
-from tests.support.acl_registry import bootstrap, make
-from tests.support.mesh_streams import WEB
-from tests.support.registry import Client, registration, running_registry
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.mesh_streams import WEB
+from tests.support.control_plane.registry import Client, registration, running_registry
 from weft.pb.registration.v1 import registration_pb2
 
 

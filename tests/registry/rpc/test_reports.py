@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from tests.support.canaries import CANARY, RESOLVER, ended, write
-from tests.support.experiments import one, start
-from tests.support.mesh_streams import begun
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.canaries import CANARY, RESOLVER, ended, write
+from tests.support.control_plane.experiments import one, start
+from tests.support.control_plane.mesh_streams import begun
+from tests.support.control_plane.registry import Client, running_registry
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 from weft.pb.mesh.v1.observe_pb2 import Ended, Measurement, Measurements, Observation

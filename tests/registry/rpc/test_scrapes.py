@@ -8,7 +8,7 @@ import pytest
 from registry.observe.proxies import ConnectedProxy, ProxyStatus
 from registry.observe.scrape_targets import agent_meta, target_groups
 from registry.observe.scrapes import SCRAPES_MAX
-from tests.support.mesh_streams import ORDERS, WEB, begun
+from tests.support.control_plane.mesh_streams import ORDERS, WEB, begun
 from weft.pb.mesh.v1.observe_pb2 import Observation, Scraped
 
 PATH = "/v1/agent/metrics/sidecar?instance=dc1/n1/web"

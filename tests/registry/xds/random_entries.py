@@ -14,9 +14,9 @@ from registry.config_entries.kinds import encode_entry
 from registry.errors import CommandRefused
 from registry.mesh import validation
 from tests.registry.mesh.cluster_catalogs import SUBSETS, joined
-from tests.support.catalog import proxy, stamp
-from tests.support.proxy_world import add_instance, compiled
-from tests.support.tokens import jwks
+from tests.support.control_plane.catalog import proxy, stamp
+from tests.support.control_plane.proxy_world import add_instance, compiled
+from tests.support.identity.tokens import jwks
 
 TRIES_MAX = 200
 ODD_TRIES = 40  # for each entry; most are refused

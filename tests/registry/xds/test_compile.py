@@ -10,9 +10,9 @@ from registry.xds.planes import Plane, UnsupportedProxy
 from registry.xds.routes import routes_name
 from tests.registry.mesh.cluster_catalogs import HOME, SUBSETS, WEST, joined
 from tests.registry.xds.random_entries import KEYS, random_view
-from tests.support.catalog import proxy
-from tests.support.proxy_world import add_instance, compiled
-from tests.support.xds_resources import ASKED, dialled, endpoints_of, xds
+from tests.support.control_plane.catalog import proxy
+from tests.support.control_plane.proxy_world import add_instance, compiled
+from tests.support.control_plane.xds_resources import ASKED, dialled, endpoints_of, xds
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3.cluster_pb2 import Cluster
 from weft.pb.vendor.envoy.v3.http_pb2 import HttpConnectionManager

@@ -7,8 +7,8 @@ import pytest
 from registry.xds.endpoints import CHECKED_MAX
 from registry.xds.names import CLUSTER
 from tests.registry.mesh.cluster_catalogs import HOME, WEST, ClusterCatalog, fall_sick
-from tests.support.proxy_world import add_instance
-from tests.support.xds_resources import cluster_of, dialled, endpoints_of, sites, xds
+from tests.support.control_plane.proxy_world import add_instance
+from tests.support.control_plane.xds_resources import cluster_of, dialled, endpoints_of, sites, xds
 from weft.pb.vendor.envoy.v3.cluster_pb2 import Cluster
 from weft.pb.vendor.envoy.v3.upstream_http_pb2 import HttpProtocolOptions
 

@@ -14,11 +14,11 @@ from registry.xds.compile import compile_xds
 from registry.xds.messages import pack_any
 from registry.xds.names import CLUSTER, ENVOY_RUNTIME, EXTENSION, LISTENER, PUBLIC_LISTENER, ROUTE
 from registry.xds.planes import Plane
-from tests.support.listener import HOST, listening
-from tests.support.pki import Domain
+from tests.support.control_plane.xds_resources import wire_field
+from tests.support.identity.pki import Domain
 from tests.support.processes import Child, free_port, wait_for_port
-from tests.support.raw_h2 import Refused, client_context, raw_connection
-from tests.support.xds_resources import wire_field
+from tests.support.protocols.listener import HOST, listening
+from tests.support.protocols.raw_h2 import Refused, client_context, raw_connection
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3.core_pb2 import TypedExtensionConfig
 from weft.pb.vendor.envoy.v3.http_pb2 import HttpConnectionManager

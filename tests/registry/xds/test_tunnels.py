@@ -14,9 +14,9 @@ from hypothesis import strategies as st
 from registry.xds.context import Context
 from registry.xds.planes import Plane
 from registry.xds.tunnels import tunnel_filter_config
-from tests.support import wire
 from tests.support.processes import Child, free_port, wait_for_port
-from tests.support.tunnel_cases import (
+from tests.support.protocols import wire
+from tests.support.protocols.tunnel_cases import (
     CONTENTS,
     FIELDS,
     FORGED,
@@ -33,8 +33,17 @@ from tests.support.tunnel_cases import (
     each,
     http2_events,
 )
+from tests.support.protocols.wire import (
+    CONTINUATION,
+    DATA,
+    END_HEADERS,
+    END_STREAM,
+    HEADERS,
+    PREFACE,
+    frame,
+    settings,
+)
 from tests.support.waiting import eventually
-from tests.support.wire import CONTINUATION, DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, frame, settings
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3.lua_pb2 import Lua
 

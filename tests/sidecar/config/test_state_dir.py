@@ -8,8 +8,8 @@ import pytest
 
 from sidecar.config.state_dir import MAGIC, StateDir, StateWriter, encode_config
 from sidecar.telemetry.stats import Telemetry
-from tests.support import resources as make
-from tests.support.fake_registry import FakeRegistry
+from tests.support.data_plane import resources as make
+from tests.support.data_plane.fake_registry import FakeRegistry
 from weft.identity.credential import Credential
 from weft.kernel.clock import SystemClock
 from weft.kernel.errors import DataDirProblem

@@ -15,9 +15,9 @@ from ca.authority import key_identifier
 from sidecar.config.traffic import PeerDomain
 from sidecar.control_plane.identity import tls_contexts
 from sidecar.telemetry.stats import Telemetry
-from tests.support.fake_registry import FakeRegistry
-from tests.support.handshake import shake
-from tests.support.pki import Domain
+from tests.support.data_plane.fake_registry import FakeRegistry
+from tests.support.identity.handshake import shake
+from tests.support.identity.pki import Domain
 from tests.support.waiting import until
 from weft.identity.svid import UntrustedPeer
 from weft.kernel.clock import SystemClock

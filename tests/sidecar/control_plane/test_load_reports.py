@@ -17,7 +17,7 @@ from sidecar.control_plane.measurements import LoadMeter
 from sidecar.telemetry.sinks import Sinks
 from sidecar.telemetry.stats import OUTCOME, Direction, Telemetry
 from sidecar.telemetry.tap_feed import open_feed
-from tests.support.fake_registry import FakeRegistry
+from tests.support.data_plane.fake_registry import FakeRegistry
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 from weft.kernel.clock import SystemClock

@@ -11,7 +11,7 @@ from sidecar.telemetry.sinks import TAPS_MAX, Sinks
 from sidecar.telemetry.stats import Telemetry
 from sidecar.telemetry.tap import QUEUE_MAX
 from sidecar.telemetry.tap_feed import open_feed
-from tests.support.otlp import ended
+from tests.support.protocols.otlp import ended
 from tests.support.waiting import until
 from weft.kernel.clock import SystemClock
 from weft.pb.mesh.v1.observe_pb2 import Observation, Tapped

@@ -9,9 +9,9 @@ import grpc
 import pytest
 
 from ca.bundle import der_to_pem
-from tests.support.delayed_port import late_port
-from tests.support.fake_registry import FakeRegistry
-from tests.support.pki import csr
+from tests.support.data_plane.fake_registry import FakeRegistry
+from tests.support.faults.delayed_port import late_port
+from tests.support.identity.pki import csr
 from tests.support.processes import free_port
 from tests.support.waiting import until
 from weft.mesh_client.errors import CredentialRejected, RegistryUnreachable

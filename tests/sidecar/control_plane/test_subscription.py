@@ -10,8 +10,8 @@ from sidecar.config.snapshot import Snapshot
 from sidecar.control_plane.subscription import Subscription, version_of
 from sidecar.policy.compile import compile_snapshot
 from sidecar.telemetry.stats import Telemetry
-from tests.support import resources as make
-from tests.support.fake_registry import FakeRegistry
+from tests.support.data_plane import resources as make
+from tests.support.data_plane.fake_registry import FakeRegistry
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 from weft.mesh_client.errors import CredentialRejected

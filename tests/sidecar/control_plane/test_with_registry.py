@@ -11,7 +11,7 @@ import pytest
 from sidecar.config.snapshot import Address, EjectionPolicy, Snapshot
 from sidecar.control_plane.subscription import Subscription
 from sidecar.telemetry.stats import Telemetry
-from tests.support.dev import Dev, running_dev
+from tests.support.real_processes.dev import Dev, running_dev
 from tests.support.waiting import HANG_S, until
 from weft.identity.credential import Credential
 from weft.mesh_client.errors import CredentialRejected

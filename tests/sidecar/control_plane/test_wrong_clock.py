@@ -12,8 +12,8 @@ from structlog.testing import capture_logs
 
 from ca.authority import new_root
 from sidecar.telemetry.stats import Telemetry
-from tests.support.clocks import DAY_S, MovedClock
-from tests.support.pki import issue_leaf
+from tests.support.faults.clocks import DAY_S, MovedClock
+from tests.support.identity.pki import issue_leaf
 from tests.support.waiting import until
 from weft.identity.spiffe import SpiffeId
 from weft.kernel.clock import utc_now

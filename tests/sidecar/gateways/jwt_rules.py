@@ -2,7 +2,7 @@
 
 import base64
 
-from tests.support.tokens import jwks, token
+from tests.support.identity.tokens import jwks, token
 
 PROVIDER = {
     "Kind": "jwt-provider",

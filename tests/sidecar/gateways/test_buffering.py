@@ -11,12 +11,12 @@ from aiohttp import web
 from sidecar.gateways import temp_file
 from sidecar.gateways.temp_file import PAGE_BYTES
 from sidecar.proxy.deadlines import on_timer
-from tests.support.http1 import SOCKET, calling
-from tests.support.ingress import SHOP, gateway, listener, route, rule, running_edge, trusting
+from tests.support.data_plane.http1 import SOCKET, calling
+from tests.support.data_plane.ingress import SHOP, gateway, listener, route, rule, running_edge, trusting
+from tests.support.data_plane.proxy_engines import seconds_pass
 from tests.support.processes import free_port
-from tests.support.proxy_engines import seconds_pass
+from tests.support.protocols.wire import PREFACE, dial, frame, settings, u32
 from tests.support.waiting import until
-from tests.support.wire import PREFACE, dial, frame, settings, u32
 
 BODY = random.Random(1).randbytes(300_000)
 MIB = 1024 * 1024

@@ -14,7 +14,7 @@ from sidecar.policy.forwarded import identify_client
 from sidecar.policy.ingress_routing import IngressRouter
 from sidecar.policy.routing import RouteRule
 from tests.sidecar.gateways.jwt_rules import PROVIDER, asks, bearing
-from tests.support.ingress import answering, gateway, listener, route, rule, running_edge
+from tests.support.data_plane.ingress import answering, gateway, listener, route, rule, running_edge
 
 SEEDS, REQUESTS = 8, 100
 STEMS = "/", "/a", "/a/", "/a/", "/A/", "/a;v/", "/b/../a/", "/in/"

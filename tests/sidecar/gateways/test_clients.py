@@ -12,8 +12,8 @@ import aiohttp
 import pytest
 from structlog.testing import capture_logs
 
-from tests.support.http1 import calling, raw_app
-from tests.support.ingress import (
+from tests.support.data_plane.http1 import calling, raw_app
+from tests.support.data_plane.ingress import (
     SHOP,
     gateway,
     listener,
@@ -24,7 +24,7 @@ from tests.support.ingress import (
     tcp_route,
     trusting,
 )
-from tests.support.pki import Domain
+from tests.support.identity.pki import Domain
 from tests.support.processes import Child
 from weft.identity.tls import https_server_context, memory_file
 

@@ -9,7 +9,7 @@ from aiohttp import web
 from sidecar.gateways import ingress_manager
 from sidecar.telemetry.counters import FILTERED
 from tests.sidecar.gateways.jwt_rules import PROVIDER, asks
-from tests.support.ingress import SHOP, answering, gateway, listener, route, rule, running_edge
+from tests.support.data_plane.ingress import SHOP, answering, gateway, listener, route, rule, running_edge
 from tests.support.processes import free_port
 
 APP = "https://app.shop.test"

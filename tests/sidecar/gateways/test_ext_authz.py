@@ -10,8 +10,8 @@ from structlog.testing import capture_logs
 from registry.mesh.compile import ALL_FEATURES, ProxyCompiler, Settings
 from sidecar.proxy.open_streams import count_bytes
 from sidecar.telemetry.counters import AUTHORIZATIONS
-from tests.support.http1 import calling
-from tests.support.ingress import gateway, listener, route, rule, running_edge
+from tests.support.data_plane.http1 import calling
+from tests.support.data_plane.ingress import gateway, listener, route, rule, running_edge
 from tests.support.processes import free_port
 from tests.support.waiting import until
 from weft.pb.vendor.envoy.v3.auth_pb2 import CheckRequest, CheckResponse

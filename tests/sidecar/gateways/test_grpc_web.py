@@ -8,8 +8,8 @@ import re
 import grpc
 import pytest
 
-from tests.support.external_programs import require
-from tests.support.ingress import gateway, listener, route, rule, running_edge
+from tests.support.data_plane.ingress import gateway, listener, route, rule, running_edge
+from tests.support.plugins.external_programs import require
 from tests.support.processes import output_of
 
 BINARY, TEXT = "application/grpc-web+proto", "application/grpc-web-text"

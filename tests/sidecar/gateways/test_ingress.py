@@ -7,10 +7,10 @@ from collections import Counter
 import pytest
 
 from tests.sidecar.gateways.jwt_rules import PROVIDER, asks, bearing
-from tests.support.http1 import calling, raw_app
-from tests.support.ingress import Edge, gateway, listener, route, rule, running_edge, tcp_route
-from tests.support.peering import export, imported, join
-from tests.support.registry import running_registry
+from tests.support.control_plane.peering import export, imported, join
+from tests.support.control_plane.registry import running_registry
+from tests.support.data_plane.http1 import calling, raw_app
+from tests.support.data_plane.ingress import Edge, gateway, listener, route, rule, running_edge, tcp_route
 from tests.support.waiting import until
 
 

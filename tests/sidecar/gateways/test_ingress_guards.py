@@ -9,9 +9,17 @@ import pytest
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from tests.sidecar.gateways.jwt_rules import CLAIM_TESTS, CLAIM_VALUES, PROVIDER, asks, bearing, requires
-from tests.support.catalog import stamp
-from tests.support.http1 import aiohttp_app, calling, raw_app
-from tests.support.ingress import answering, gateway, listener, route, rule, running_edge, tcp_route
+from tests.support.control_plane.catalog import stamp
+from tests.support.data_plane.http1 import aiohttp_app, calling, raw_app
+from tests.support.data_plane.ingress import (
+    answering,
+    gateway,
+    listener,
+    route,
+    rule,
+    running_edge,
+    tcp_route,
+)
 from tests.support.processes import free_port
 
 

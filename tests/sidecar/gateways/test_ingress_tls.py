@@ -10,9 +10,8 @@ from contextlib import suppress
 import grpc
 import pytest
 
-from tests.support.acme import DAY_S, inline, presented
-from tests.support.http1 import calling, raw_app
-from tests.support.ingress import (
+from tests.support.data_plane.http1 import calling, raw_app
+from tests.support.data_plane.ingress import (
     certificate,
     gateway,
     listener,
@@ -23,6 +22,7 @@ from tests.support.ingress import (
     tcp_route,
     trusting,
 )
+from tests.support.identity.acme import DAY_S, inline, presented
 from tests.support.waiting import until
 
 

@@ -3,8 +3,8 @@
 import pytest
 
 from tests.sidecar.gateways.jwt_rules import PROVIDER, asks
-from tests.support.http1 import raw_app
-from tests.support.ingress import gateway, listener, route, rule, running_edge
+from tests.support.data_plane.http1 import raw_app
+from tests.support.data_plane.ingress import gateway, listener, route, rule, running_edge
 
 PATHS = ("/api/projects/a%2Fb/files?ref=%2f", "/api/exchanges/%2F//publish", "/api/a%5Cb")
 KEEPS = {"Kind": "service-defaults", "Name": "git", "KeepSlashes": True}

@@ -12,9 +12,9 @@ from sidecar.gateways import relay, sni_router
 from sidecar.gateways.mesh import MeshEngine
 from sidecar.policy.compile import compile_snapshot
 from sidecar.telemetry.stats import Telemetry
-from tests.support import resources
+from tests.support.data_plane import resources
+from tests.support.data_plane.proxy_engines import EngineMesh
 from tests.support.processes import free_port
-from tests.support.proxy_engines import EngineMesh
 from tests.support.waiting import unchanged, until
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.protocol.peers import cluster_sni, instance_sni, target_sni, tunnel_name

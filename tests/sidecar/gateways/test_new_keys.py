@@ -4,8 +4,8 @@ import pytest
 from aiohttp import web
 
 from tests.sidecar.gateways.jwt_rules import PROVIDER, asks
-from tests.support.ingress import gateway, listener, route, rule, running_edge
-from tests.support.tokens import jwks, token
+from tests.support.data_plane.ingress import gateway, listener, route, rule, running_edge
+from tests.support.identity.tokens import jwks, token
 from tests.support.waiting import until
 
 NEW = token({"role": "admin"}, by="rsa")

@@ -5,8 +5,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from tests.support.http1 import calling
-from tests.support.ingress import (
+from tests.support.data_plane.http1 import calling
+from tests.support.data_plane.ingress import (
     certificate,
     gateway,
     listener,
@@ -16,7 +16,7 @@ from tests.support.ingress import (
     running_edge,
     trusting,
 )
-from tests.support.pki import Domain
+from tests.support.identity.pki import Domain
 from tests.support.processes import free_port
 from weft.identity.tls import memory_file
 

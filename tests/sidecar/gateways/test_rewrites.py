@@ -9,7 +9,15 @@ from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.kinds import entry_from_json
 from registry.mesh.compile import ALL_FEATURES, ProxyCompiler, Settings
 from tests.sidecar.gateways.jwt_rules import PROVIDER, asks
-from tests.support.ingress import answering, definition, gateway, listener, route, rule, running_edge
+from tests.support.data_plane.ingress import (
+    answering,
+    definition,
+    gateway,
+    listener,
+    route,
+    rule,
+    running_edge,
+)
 from weft.protocol.features import BUFFERING, FILTERS
 from weft.protocol.warning_header import WARNINGS
 

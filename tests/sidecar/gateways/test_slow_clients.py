@@ -5,11 +5,11 @@ import asyncio
 import pytest
 from structlog.testing import capture_logs
 
-from tests.support.http1 import SOCKET, calling
-from tests.support.ingress import gateway, listener, route, rule, running_edge
-from tests.support.proxy_engines import seconds_pass
+from tests.support.data_plane.http1 import SOCKET, calling
+from tests.support.data_plane.ingress import gateway, listener, route, rule, running_edge
+from tests.support.data_plane.proxy_engines import seconds_pass
+from tests.support.protocols.wire import PREFACE, dial, settings
 from tests.support.waiting import until
-from tests.support.wire import PREFACE, dial, settings
 
 SETTINGS = ("RequestHeaders", "Idle", "RequestBody", "Send", "TunnelIdle")
 HTTP1 = {

@@ -4,8 +4,16 @@ import re
 
 import pytest
 
-from tests.support.http1 import calling
-from tests.support.ingress import definition, gateway, listener, route, rule, running_edge, tcp_route
+from tests.support.data_plane.http1 import calling
+from tests.support.data_plane.ingress import (
+    definition,
+    gateway,
+    listener,
+    route,
+    rule,
+    running_edge,
+    tcp_route,
+)
 
 BY_SOURCE = [{"SourceIP": True}]
 RESOLVER = {"Kind": "service-resolver", "Name": "shop"}

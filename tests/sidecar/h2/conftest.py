@@ -4,8 +4,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from tests.support.proxy_engines import EngineMesh, Plain
-from tests.support.wire import App, EchoApp
+from tests.support.data_plane.proxy_engines import EngineMesh, Plain
+from tests.support.protocols.wire import App, EchoApp
 
 
 @pytest.fixture

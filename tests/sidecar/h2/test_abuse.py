@@ -8,9 +8,8 @@ from sidecar.h2 import abuse
 from sidecar.h2.control import tick
 from sidecar.h2.errors import ErrorCode
 from sidecar.h2.settings import STREAM_WINDOW_BYTES
-from tests.support.proxy_engines import Plain, cuts
-from tests.support.waiting import until
-from tests.support.wire import (
+from tests.support.data_plane.proxy_engines import Plain, cuts
+from tests.support.protocols.wire import (
     CONTINUATION,
     DATA,
     GRPC,
@@ -24,6 +23,7 @@ from tests.support.wire import (
     settings,
     u32,
 )
+from tests.support.waiting import until
 
 CALM = ErrorCode.ENHANCE_YOUR_CALM
 

@@ -4,9 +4,8 @@ import pytest
 
 from sidecar.h2 import abuse
 from sidecar.h2.errors import ErrorCode
-from tests.support.proxy_engines import Plain
-from tests.support.waiting import until
-from tests.support.wire import (
+from tests.support.data_plane.proxy_engines import Plain
+from tests.support.protocols.wire import (
     END_HEADERS,
     END_STREAM,
     GRPC,
@@ -20,6 +19,7 @@ from tests.support.wire import (
     frame,
     u32,
 )
+from tests.support.waiting import until
 
 CALM = ErrorCode.ENHANCE_YOUR_CALM
 PROBE = frame(WINDOW_UPDATE, 0, 0, u32(9)) + frame(PING, 0, 0, b"\x02\x04\x10\x10\x09\x0e\x07\x07")

@@ -7,7 +7,7 @@ from sidecar.h2.decoder import BLOCK_PER_LIST_MAX, BLOCKS_MAX, HEADS_MAX, Decode
 from sidecar.h2.errors import ConnectionFault, ErrorCode, HeaderListTooLarge, StreamFault
 from sidecar.h2.placement import NAMES_MAX, WHOLE_PATH
 from sidecar.h2.settings import HEADER_LIST_BYTES_MAX
-from tests.support.hpack_peer import Field, How, Peer, Saying, integer, literal, string
+from tests.support.protocols.hpack_peer import Field, How, Peer, Saying, integer, literal, string
 
 POST = b"\x83\x86\x44\x02/a\x41\x06orders"  # the second half inserts
 POST_FIELDS = ((b":method", b"POST"), (b":scheme", b"http"), (b":path", b"/a"), (b":authority", b"orders"))

@@ -5,7 +5,7 @@ import pytest
 
 from sidecar.h2.block import Extra, Literal, NeverIndexed
 from sidecar.h2.encoder import MEMO_BLOCK_BYTES_MAX, MEMO_BYTES_MAX, MEMO_ENTRIES_MAX, SEEN_MAX, Encoder
-from tests.support.hpack_peer import Field, literal, string
+from tests.support.protocols.hpack_peer import Field, literal, string
 
 REQUEST = (
     (b":method", b"POST"),

@@ -13,9 +13,9 @@ from sidecar.h2.encoder import Encoder
 from sidecar.h2.flow import JOIN_BYTES, park_frame, resume_blocked, send_parked
 from sidecar.h2.outbox import PAUSE_FACTOR, PAUSE_MAX_S, Outbox
 from sidecar.h2.stream import CLOSED_STREAM, Stream
-from tests.support.proxy_engines import Plain
+from tests.support.data_plane.proxy_engines import Plain
+from tests.support.protocols.wire import DATA, HEAD_OK, frame, settings, u32
 from tests.support.waiting import until
-from tests.support.wire import DATA, HEAD_OK, frame, settings, u32
 
 
 def test_fewer_frames_are_parsed_per_loop_iteration_when_frames_are_slow() -> None:

@@ -14,7 +14,7 @@ from sidecar.h2.decoder import Decoder
 from sidecar.h2.encoder import Encoder
 from sidecar.h2.errors import ConnectionFault, ErrorCode, StreamFault
 from sidecar.policy.header_edits import with_path
-from tests.support.hpack_peer import Field, How, Peer, Saying, literal
+from tests.support.protocols.hpack_peer import Field, How, Peer, Saying, literal
 
 POST = ((b":method", b"POST"), (b":scheme", b"http"))
 PATHS = st.sampled_from([b"/", b"/orders.Orders/Get", b"/orders.Orders/List"])

@@ -5,9 +5,8 @@ import asyncio
 import pytest
 
 from sidecar.h2.errors import ErrorCode
-from tests.support.proxy_engines import Plain
-from tests.support.waiting import until
-from tests.support.wire import (
+from tests.support.data_plane.proxy_engines import Plain
+from tests.support.protocols.wire import (
     DATA,
     END_HEADERS,
     GRPC,
@@ -19,6 +18,7 @@ from tests.support.wire import (
     settings,
     u32,
 )
+from tests.support.waiting import until
 
 
 def _with(*changed: Header, without: str = "") -> list[Header]:

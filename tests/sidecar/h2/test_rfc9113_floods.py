@@ -5,9 +5,8 @@ import pytest
 from sidecar.h2 import abuse
 from sidecar.h2.errors import ErrorCode
 from sidecar.proxy.downstream import BACKLOG_BYTES_MAX
-from tests.support.proxy_engines import Plain
-from tests.support.waiting import until
-from tests.support.wire import (
+from tests.support.data_plane.proxy_engines import Plain
+from tests.support.protocols.wire import (
     CONTINUATION,
     DATA,
     GRPC,
@@ -19,6 +18,7 @@ from tests.support.wire import (
     settings,
     u32,
 )
+from tests.support.waiting import until
 
 CALM = ErrorCode.ENHANCE_YOUR_CALM
 

@@ -6,9 +6,19 @@ import pytest
 
 from sidecar.h2.errors import ErrorCode
 from sidecar.h2.settings import CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES
-from tests.support.proxy_engines import Plain
+from tests.support.data_plane.proxy_engines import Plain
+from tests.support.protocols.wire import (
+    DATA,
+    HEAD_OK,
+    PADDED,
+    SETTINGS,
+    WINDOW_UPDATE,
+    Wire,
+    frame,
+    settings,
+    u32,
+)
 from tests.support.waiting import until
-from tests.support.wire import DATA, HEAD_OK, PADDED, SETTINGS, WINDOW_UPDATE, Wire, frame, settings, u32
 
 CHUNK = bytes(16_384)
 

@@ -14,9 +14,9 @@ import pytest
 from sidecar.config.snapshot import Address
 from sidecar.proxy.outbound import OutboundManager
 from sidecar.telemetry.stats import Telemetry
-from tests.support.proxy_engines import EngineMesh, abort_callers
+from tests.support.data_plane.proxy_engines import EngineMesh, abort_callers
+from tests.support.protocols.wire import GRPC
 from tests.support.waiting import until
-from tests.support.wire import GRPC
 
 STREAMS = 30
 

@@ -10,7 +10,7 @@ from sidecar.h2.flow import CREDIT_BYTES, return_credit
 from sidecar.h2.outbox import Outbox
 from sidecar.h2.settings import CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES
 from sidecar.h2.stream import CLOSED, Stream
-from tests.support.wire import WINDOW_UPDATE
+from tests.support.protocols.wire import WINDOW_UPDATE
 
 MB = 1_000_000
 

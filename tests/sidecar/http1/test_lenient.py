@@ -5,7 +5,7 @@ import pytest
 from sidecar.http1.decoder import Decoder
 from sidecar.http1.message import Message
 from sidecar.http1.reader import Reader
-from tests.support.irregular_responses import CHUNKED, IRREGULAR
+from tests.support.protocols.irregular_responses import CHUNKED, IRREGULAR
 
 
 def _read(data: bytes, step: int) -> tuple[Message, bytes, Reader]:

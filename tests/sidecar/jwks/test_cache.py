@@ -14,11 +14,11 @@ from sidecar.jwks import cache
 from sidecar.policy import jwks_refresh
 from sidecar.telemetry.counters import KEY_FETCHES
 from sidecar.telemetry.stats import Direction
-from tests.support.key_server import KeyServer, answer
-from tests.support.proxy_engines import EngineMesh
-from tests.support.scripted import Calls, Peer, get, serves, status_of
-from tests.support.service import Service, rule
-from tests.support.tokens import asks, jwks, provider, token
+from tests.support.data_plane.proxy_engines import EngineMesh
+from tests.support.data_plane.scripted import Calls, Peer, get, serves, status_of
+from tests.support.data_plane.service import Service, rule
+from tests.support.identity.key_server import KeyServer, answer
+from tests.support.identity.tokens import asks, jwks, provider, token
 from tests.support.waiting import until
 from weft.kernel.troubles import TROUBLES, Trouble
 

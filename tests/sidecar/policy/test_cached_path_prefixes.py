@@ -13,7 +13,7 @@ from sidecar.policy.multi_value import OnAmbiguity
 from sidecar.policy.normalize import full_head, normalize_head, path_variants
 from sidecar.policy.paths import AmbiguousPath
 from sidecar.policy.routing import RouteRule
-from tests.support.hpack_peer import literal
+from tests.support.protocols.hpack_peer import literal
 from weft.proxy_rules.matches import TextKind
 
 IN_RULES = ("a", "a", "b", "A", "/", "/", ":", "%3A")

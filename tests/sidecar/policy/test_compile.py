@@ -7,7 +7,7 @@ import pytest
 
 from sidecar.config.snapshot import Address, EjectionPolicy, TelemetryPolicy
 from sidecar.policy.compile import compile_snapshot
-from tests.support import resources as make
+from tests.support.data_plane import resources as make
 from weft.identity.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2
 

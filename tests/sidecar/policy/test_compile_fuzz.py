@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 from sidecar.config.snapshot import Snapshot
 from sidecar.policy.compile import compile_snapshot
 from sidecar.policy.upstreams import target_ids
-from tests.support import resources as make
-from tests.support.protobuf_fuzz import scramble
+from tests.support.data_plane import resources as make
+from tests.support.protocols.protobuf_fuzz import scramble
 from weft.proxy_rules.usable import InvalidResource
 
 BASE = make.full_resources()

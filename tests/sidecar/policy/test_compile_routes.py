@@ -22,7 +22,7 @@ from sidecar.config.traffic import (
     TextKind,
 )
 from sidecar.policy.compile import compile_snapshot
-from tests.support import resources as make
+from tests.support.data_plane import resources as make
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 ORDERS, STOCK = make.target_id("orders"), make.target_id("stock")

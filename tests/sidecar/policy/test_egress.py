@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from sidecar.config.snapshot import Address, Egress, EgressRule
 from sidecar.policy.egress import EgressPolicy, parse_destination, parse_egress
-from tests.support import resources as make
+from tests.support.data_plane import resources as make
 from weft.pb.mesh.v1 import mesh_pb2
 
 LISTEN = Address("127.0.0.1", 15001)

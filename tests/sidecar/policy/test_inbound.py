@@ -7,8 +7,8 @@ from google.protobuf.json_format import ParseDict
 
 from sidecar.config.admission import Abort, Delay, Distribution, EscapedSlashes, UnderscoreAction
 from sidecar.policy.compile import compile_snapshot
-from tests.support import resources as make
-from tests.support.tokens import jwks
+from tests.support.data_plane import resources as make
+from tests.support.identity.tokens import jwks
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 KEYS = {"name": "okta", "jwks": jwks("p256")}

@@ -7,7 +7,7 @@ import pytest
 from sidecar.config.snapshot import AppPolicy
 from sidecar.config.traffic import HealthCheck, ProbeKind
 from sidecar.policy.compile import compile_snapshot
-from tests.support import resources as make
+from tests.support.data_plane import resources as make
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.proxy_rules.inbound import APP_CHECKS_MAX
 

@@ -6,7 +6,7 @@ from sidecar.config.traffic import Address, Gateway, PeerDomain
 from sidecar.policy.compile import compile_snapshot
 from sidecar.policy.failover import OUTAGE_S, RETURN_S, Capacity, load_shares, pick_target
 from sidecar.policy.peer_link import DirectPath, evaluate_silence
-from tests.support import resources as make
+from tests.support.data_plane import resources as make
 from weft.mesh_client.renewal import renewal_for_peers
 from weft.protocol.peers import instance_sni
 

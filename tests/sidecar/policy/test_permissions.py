@@ -7,8 +7,8 @@ from sidecar.config.admission import Permission, Requirement
 from sidecar.config.traffic import HeaderMatch, HttpMatch
 from sidecar.h2.block import Head
 from sidecar.policy.permissions import RequestAuthorizer, matches_on_path
-from tests.support.request_heads import NOW, head
-from tests.support.tokens import asks, provider, token, verifier_of
+from tests.support.identity.tokens import asks, provider, token, verifier_of
+from tests.support.protocols.request_heads import NOW, head
 from weft.proxy_rules.matches import TextKind
 
 VERIFIERS = {name: verifier_of(provider(name, issuer=name)) for name in ("a", "b")}

@@ -14,8 +14,8 @@ from sidecar.config.admission import BEARER, Claim, RemoteKeys, TokenLocation, T
 from sidecar.h2.decoder import Decoder
 from sidecar.h2.encoder import Encoder
 from sidecar.policy.tokens import MEMO_BYTES_MAX, TokenResult
-from tests.support.request_heads import NOW, head
-from tests.support.tokens import encode_jwt, jwk, jwks, key, provider, token, verifier_of
+from tests.support.identity.tokens import encode_jwt, jwk, jwks, key, provider, token, verifier_of
+from tests.support.protocols.request_heads import NOW, head
 from weft.proxy_rules.key_sets import parse_jwks
 from weft.proxy_rules.values import Unusable
 

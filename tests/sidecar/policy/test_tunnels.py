@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from sidecar.http1.errors import BadMessage
 from sidecar.policy.tunnels import TunnelCleaner
-from tests.support import wire
-from tests.support.tunnel_cases import (
+from tests.support.protocols import wire
+from tests.support.protocols.tunnel_cases import (
     CLEANED,
     CONNECT,
     CONTENTS,
@@ -30,7 +30,7 @@ from tests.support.tunnel_cases import (
     each,
     http2_events,
 )
-from tests.support.wire import CONTINUATION, DATA, END_HEADERS, HEADERS, PREFACE, frame, settings
+from tests.support.protocols.wire import CONTINUATION, DATA, END_HEADERS, HEADERS, PREFACE, frame, settings
 from weft.proxy_rules.headers import CALLER, header_spellings
 
 RESERVED = header_spellings((CALLER, b"x-user"))

@@ -10,8 +10,8 @@ from sidecar.h2.decoder import Decoder
 from sidecar.h2.encoder import Encoder
 from sidecar.policy.permissions import RequestAuthorizer
 from sidecar.policy.verdicts import VERDICTS_MAX, VerdictCache, withheld_headers
-from tests.support.request_heads import NOW, head
-from tests.support.tokens import asks, jwks, provider, token, verifier_of
+from tests.support.identity.tokens import asks, jwks, provider, token, verifier_of
+from tests.support.protocols.request_heads import NOW, head
 
 LOCATIONS = BEARER, TokenLocation(TokenSource.HEADER, "x-token"), TokenLocation(TokenSource.COOKIE, "t")
 VERIFIERS = {

@@ -6,7 +6,7 @@ from sidecar.config.admission import Admission, RateLimit
 from sidecar.config.traffic import RetryPolicy
 from sidecar.policy.compile import compile_snapshot
 from sidecar.policy.worker_limits import divide_limits
-from tests.support.resources import all_resources, full_resources, target_id
+from tests.support.data_plane.resources import all_resources, full_resources, target_id
 
 
 def test_limits_are_divided_among_workers_and_rounded_up() -> None:

@@ -4,12 +4,12 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from tests.support.cross_cluster_proxies import Border, two_clusters
-from tests.support.proxy_engines import EngineMesh, Plain
-from tests.support.scripted import Peer, serves
-from tests.support.service import Service
-from tests.support.two_subsets import Versions
-from tests.support.wire import App, EchoApp
+from tests.sidecar.proxy.two_subsets import Versions
+from tests.support.data_plane.cross_cluster_proxies import Border, two_clusters
+from tests.support.data_plane.proxy_engines import EngineMesh, Plain
+from tests.support.data_plane.scripted import Peer, serves
+from tests.support.data_plane.service import Service
+from tests.support.protocols.wire import App, EchoApp
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 
 from sidecar.config.snapshot import Egress, EgressRule
 from sidecar.proxy.engine import Engine
-from tests.support.proxy_engines import LOOPBACK, EngineMesh
+from tests.support.data_plane.proxy_engines import LOOPBACK, EngineMesh
 
 
 @contextlib.asynccontextmanager

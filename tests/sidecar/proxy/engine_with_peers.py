@@ -8,9 +8,9 @@ import pytest
 from sidecar.config.traffic import EjectionPolicy, ProbeKind, RetryOn, RetryPolicy
 from sidecar.proxy.engine import Engine
 from sidecar.proxy.pool import Pool
-from tests.support.proxy_engines import Destination, EngineMesh, all_to, outbound_port, target_id
-from tests.support.scripted import Answer, Calls, Peer, answers, serves
-from tests.support.wire import Wire, dial
+from tests.support.data_plane.proxy_engines import Destination, EngineMesh, all_to, outbound_port, target_id
+from tests.support.data_plane.scripted import Answer, Calls, Peer, answers, serves
+from tests.support.protocols.wire import Wire, dial
 
 ORDERS = target_id("orders")
 QUICK = RetryPolicy(attempts_max=3, backoff_base_s=0.001, backoff_max_s=0.002)

@@ -16,10 +16,10 @@ from sidecar.telemetry.access_log import AccessLog
 from sidecar.telemetry.counters import ACCESS_LOG_LINES
 from sidecar.telemetry.sinks import LOG_BYTES_MAX, Sinks
 from sidecar.telemetry.stats import Telemetry
-from tests.support.otlp import ended
-from tests.support.proxy_engines import Plain
+from tests.support.data_plane.proxy_engines import Plain
+from tests.support.protocols.otlp import ended
+from tests.support.protocols.wire import END_HEADERS, END_STREAM, GRPC, HEAD_OK, HEADERS, TRAILERS_OK, frame
 from tests.support.waiting import until
-from tests.support.wire import END_HEADERS, END_STREAM, GRPC, HEAD_OK, HEADERS, TRAILERS_OK, frame
 from weft.kernel.clock import SystemClock
 from weft.protocol.tap_query import parse_tap
 

@@ -8,12 +8,12 @@ import pytest
 from sidecar.config.snapshot import AppPolicy
 from sidecar.config.traffic import HealthCheck, ProbeKind
 from tests.sidecar.proxy.engine_with_peers import health
-from tests.support.proxy_engines import EngineMesh, outbound_port
-from tests.support.scripted import Calls, Peer, get, grpc, serves, silent, status_of
-from tests.support.service import Service
-from tests.support.shortage import no_descriptors
+from tests.support.data_plane.proxy_engines import EngineMesh, outbound_port
+from tests.support.data_plane.scripted import Calls, Peer, get, grpc, serves, silent, status_of
+from tests.support.data_plane.service import Service
+from tests.support.faults.shortage import no_descriptors
+from tests.support.protocols.wire import dial
 from tests.support.waiting import until
-from tests.support.wire import dial
 
 REFUSED_STREAM = 7
 

@@ -10,10 +10,10 @@ import pytest
 from sidecar.config.snapshot import Address, Rule
 from sidecar.h2.errors import ErrorCode
 from sidecar.proxy.engine import Engine
-from tests.support.pki import Domain
-from tests.support.proxy_engines import EngineMesh, inbound_port, outbound_port, with_rules
+from tests.support.data_plane.proxy_engines import EngineMesh, inbound_port, outbound_port, with_rules
+from tests.support.identity.pki import Domain
+from tests.support.protocols.wire import GRPC, HEAD_OK, App, Wire, dial
 from tests.support.waiting import until
-from tests.support.wire import GRPC, HEAD_OK, App, Wire, dial
 from weft.identity.tls import client_context
 
 

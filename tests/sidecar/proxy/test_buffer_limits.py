@@ -7,9 +7,9 @@ import pytest
 from sidecar.h2.errors import ErrorCode
 from sidecar.h2.flow import JOIN_BYTES
 from sidecar.proxy import downstream
-from tests.support.proxy_engines import Plain
+from tests.support.data_plane.proxy_engines import Plain
+from tests.support.protocols.wire import GRPC, HEAD_OK, HEADERS, Wire, frame, settings, u32
 from tests.support.waiting import until
-from tests.support.wire import GRPC, HEAD_OK, HEADERS, Wire, frame, settings, u32
 
 CALM = ErrorCode.ENHANCE_YOUR_CALM
 

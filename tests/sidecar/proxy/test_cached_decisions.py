@@ -19,12 +19,12 @@ from sidecar.policy.match import Matcher
 from sidecar.policy.normalize import full_head
 from sidecar.policy.routing import SPLIT_SALT, RouteRule
 from sidecar.proxy.downstream import HEAD_FIELDS
-from tests.support.http1 import calling
-from tests.support.proxy_engines import DOMAIN, outbound_port
-from tests.support.scripted import get
-from tests.support.service import allow, rule
-from tests.support.tokens import asks, provider, token
-from tests.support.two_subsets import V1, V2
+from tests.sidecar.proxy.two_subsets import V1, V2
+from tests.support.data_plane.http1 import calling
+from tests.support.data_plane.proxy_engines import DOMAIN, outbound_port
+from tests.support.data_plane.scripted import get
+from tests.support.data_plane.service import allow, rule
+from tests.support.identity.tokens import asks, provider, token
 from weft.identity.spiffe import SpiffeId
 from weft.proxy_rules.matches import TextKind
 

@@ -22,8 +22,8 @@ from sidecar.telemetry import stats
 from sidecar.telemetry.prometheus import Exposition
 from sidecar.telemetry.stats import Telemetry
 from sidecar.workers.stats_deltas import DeltaMerger, DeltaSource
-from tests.support.http1 import SOCKET, aiohttp_app, calling, raw_app
-from tests.support.proxy_engines import (
+from tests.support.data_plane.http1 import SOCKET, aiohttp_app, calling, raw_app
+from tests.support.data_plane.proxy_engines import (
     Clock,
     EngineMesh,
     all_to,
@@ -32,9 +32,20 @@ from tests.support.proxy_engines import (
     target_id,
     with_rules,
 )
-from tests.support.scripted import Answer, Calls, Peer, answers, get, grpc, refuses, resets, serves, silent
+from tests.support.data_plane.scripted import (
+    Answer,
+    Calls,
+    Peer,
+    answers,
+    get,
+    grpc,
+    refuses,
+    resets,
+    serves,
+    silent,
+)
+from tests.support.protocols.wire import HEAD_OK, Wire, dial
 from tests.support.waiting import unchanged, until
-from tests.support.wire import HEAD_OK, Wire, dial
 from weft.kernel.outcomes import Outcome, outcome
 from weft.pb.mesh.v1.observe_pb2 import Measurement, Measurements, Pace
 from weft.protocol.instance_states import State

@@ -8,9 +8,9 @@ from sidecar.h2.errors import ErrorCode
 from sidecar.h2.settings import STREAMS_MAX
 from sidecar.proxy import downstream, upstream
 from sidecar.proxy.upstream import APP_STREAMS_MAX, PEER_RESETS_PER_S, PEER_RESETS_ROLL, RESETS_ROLL
-from tests.support.proxy_engines import Plain
+from tests.support.data_plane.proxy_engines import Plain
+from tests.support.protocols.wire import HEAD_OK, TRAILERS_OK
 from tests.support.waiting import until
-from tests.support.wire import HEAD_OK, TRAILERS_OK
 
 
 @pytest.fixture

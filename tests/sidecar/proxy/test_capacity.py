@@ -10,10 +10,10 @@ from structlog.testing import capture_logs
 
 from sidecar.config.snapshot import Address, Protocol
 from sidecar.h2.errors import ErrorCode
-from tests.support.http1 import calling, pair, raw_app
-from tests.support.proxy_engines import cuts, inbound_port
+from tests.support.data_plane.http1 import calling, pair, raw_app
+from tests.support.data_plane.proxy_engines import cuts, inbound_port
+from tests.support.protocols.wire import dial
 from tests.support.waiting import until
-from tests.support.wire import dial
 from weft.host import open_files
 
 GET = b"GET / HTTP/1.1\r\nhost: orders\r\n\r\n"

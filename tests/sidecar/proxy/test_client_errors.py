@@ -11,12 +11,23 @@ from sidecar.config.snapshot import Address, Protocol
 from sidecar.config.traffic import RetryPolicy
 from sidecar.proxy.socket_options import reset_at_close
 from tests.sidecar.proxy.upgrades import SOCKET
-from tests.support.http1 import Pair, aiohttp_app, calling, pair, raw_app
-from tests.support.proxy_engines import EngineMesh, cuts, with_rules
-from tests.support.scripted import Answer, Calls, Peer, answers, get, grpc, in_turn, refuses, resets, silent
-from tests.support.service import allow, prefix, rule
+from tests.support.data_plane.http1 import Pair, aiohttp_app, calling, pair, raw_app
+from tests.support.data_plane.proxy_engines import EngineMesh, cuts, with_rules
+from tests.support.data_plane.scripted import (
+    Answer,
+    Calls,
+    Peer,
+    answers,
+    get,
+    grpc,
+    in_turn,
+    refuses,
+    resets,
+    silent,
+)
+from tests.support.data_plane.service import allow, prefix, rule
+from tests.support.protocols.wire import Wire, dial
 from tests.support.waiting import until
-from tests.support.wire import Wire, dial
 
 
 def _failures(there: Pair) -> int:

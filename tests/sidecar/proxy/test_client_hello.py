@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sidecar.proxy.client_hello import Hello, server_name
-from tests.support.handshake import hello
+from tests.support.identity.handshake import hello
 
 
 def test_sni_is_parsed_once_client_hello_is_complete() -> None:

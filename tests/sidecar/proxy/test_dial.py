@@ -14,8 +14,8 @@ from sidecar.config.snapshot import Address
 from sidecar.gateways.external_dialer import TlsDialer
 from sidecar.proxy import app_pools
 from sidecar.proxy.dial import MtlsDialer, PlainDialer
-from tests.support.key_server import KeyServer
-from tests.support.multi_address_hosts import LIVE, SILENT, resolve, silent
+from tests.support.faults.multi_address_hosts import LIVE, SILENT, resolve, silent
+from tests.support.identity.key_server import KeyServer
 
 PATIENCE_S = 10.0
 

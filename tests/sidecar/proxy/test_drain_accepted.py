@@ -14,11 +14,11 @@ from sidecar.proxy import redirected
 from sidecar.proxy.engine import EGRESS, TRANSPARENT, Engine
 from sidecar.proxy.listener_set import PLAINTEXT
 from tests.sidecar.proxy.upgrades import OK, Seen
-from tests.support.http1 import Pair, calling, pair, raw_app
-from tests.support.proxy_engines import LOOPBACK, inbound_port
-from tests.support.scripted import get
+from tests.support.data_plane.http1 import Pair, calling, pair, raw_app
+from tests.support.data_plane.proxy_engines import LOOPBACK, inbound_port
+from tests.support.data_plane.scripted import get
+from tests.support.protocols.wire import Wire, dial, settings
 from tests.support.waiting import until
-from tests.support.wire import Wire, dial, settings
 
 GET = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"
 LATE_S = 0.8  # longer than the shortest drain

@@ -13,10 +13,10 @@ from sidecar.control_plane.measurements import LoadMeter
 from sidecar.proxy.engine import EGRESS, Engine
 from sidecar.telemetry.stats import REFUSED_HOSTS_MAX
 from tests.sidecar.proxy.egress_engine import proxy
-from tests.support.handshake import hello
-from tests.support.http1 import aiohttp_app, raw_app
+from tests.support.data_plane.http1 import aiohttp_app, raw_app
+from tests.support.data_plane.proxy_engines import LOOPBACK, EngineMesh
+from tests.support.identity.handshake import hello
 from tests.support.processes import output_of
-from tests.support.proxy_engines import LOOPBACK, EngineMesh
 from tests.support.waiting import until
 
 NAME = EgressRule("by name", "localhost")

@@ -22,9 +22,16 @@ from sidecar.config.traffic import (
 from sidecar.policy.admit import RefusalKind
 from sidecar.policy.explain import OutboundExplanation, build_request, explain_inbound, explain_outbound
 from sidecar.proxy.engine import Engine
-from tests.support.proxy_engines import DOMAIN, LOOPBACK, EngineMesh, inbound_port, outbound_port, target_id
-from tests.support.scripted import Calls, Peer, serves, status_of
-from tests.support.wire import dial
+from tests.support.data_plane.proxy_engines import (
+    DOMAIN,
+    LOOPBACK,
+    EngineMesh,
+    inbound_port,
+    outbound_port,
+    target_id,
+)
+from tests.support.data_plane.scripted import Calls, Peer, serves, status_of
+from tests.support.protocols.wire import dial
 
 PATHS = ("/", "/a", "/a/b", "/b?v=1", "/a?v=2", "/B", "/a//b", "/a/%2e%2e/b", "/s/m")
 PREFIXES = ("/", "/a", "/b", "/a/b", "/s/m")

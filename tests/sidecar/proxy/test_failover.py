@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from sidecar.config.traffic import HashInput, HashKind, RetryOn, RetryPolicy
-from tests.support.cross_cluster_proxies import WEST, Border, served_by
-from tests.support.scripted import grpc, refuses, resets, serves, silent
+from tests.support.data_plane.cross_cluster_proxies import WEST, Border, served_by
+from tests.support.data_plane.scripted import grpc, refuses, resets, serves, silent
 from tests.support.waiting import until
 
 RETRY = RetryPolicy(2, frozenset((RetryOn.UNAVAILABLE,)))

@@ -8,10 +8,10 @@ from sidecar.config.admission import Abort, Delay, Fault
 from sidecar.config.traffic import HttpMatch
 from sidecar.h2.errors import ErrorCode
 from sidecar.h2.settings import STREAM_WINDOW_BYTES
-from tests.support.scripted import get, grpc
-from tests.support.service import Service, allow, deny, prefix, rule
+from tests.support.data_plane.scripted import get, grpc
+from tests.support.data_plane.service import Service, allow, deny, prefix, rule
+from tests.support.protocols.wire import HEAD_OK, TRAILERS_OK, Wire
 from tests.support.waiting import until
-from tests.support.wire import HEAD_OK, TRAILERS_OK, Wire
 
 EVERYBODY = rule(source="*")
 ALWAYS, FOREVER = 1_000_000, 4e9

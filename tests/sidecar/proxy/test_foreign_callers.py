@@ -8,11 +8,11 @@ from sidecar.config.admission import Abort, Admission, Fault, RateLimit
 from sidecar.config.snapshot import Address, Rule
 from sidecar.config.traffic import HttpMatch, PeerDomain
 from sidecar.control_plane.measurements import LoadMeter
-from tests.support.cross_cluster_proxies import Border
-from tests.support.proxy_engines import EngineMesh, inbound_port
-from tests.support.scripted import Calls, Peer, serves
+from tests.support.data_plane.cross_cluster_proxies import Border
+from tests.support.data_plane.proxy_engines import EngineMesh, inbound_port
+from tests.support.data_plane.scripted import Calls, Peer, serves
+from tests.support.protocols.wire import dial
 from tests.support.waiting import until
-from tests.support.wire import dial
 from weft.protocol.tap_query import parse_tap
 
 OURS, THEIRS = Rule("ours", "*", "west.weft", "", True), Rule("theirs", "web", "east.weft", "", True)

@@ -4,9 +4,8 @@ import pytest
 
 from sidecar.h2.errors import ErrorCode
 from sidecar.telemetry.stats import Direction
-from tests.support.proxy_engines import Plain
-from tests.support.waiting import until
-from tests.support.wire import (
+from tests.support.data_plane.proxy_engines import Plain
+from tests.support.protocols.wire import (
     CONTINUATION,
     END_HEADERS,
     END_STREAM,
@@ -19,6 +18,7 @@ from tests.support.wire import (
     frame,
     settings,
 )
+from tests.support.waiting import until
 
 
 async def test_request_and_response_are_forwarded(plain: Plain) -> None:

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 import uvloop
 
-from tests.support import grpc_matrix
+from tests.support.data_plane.proxy_engines import outbound_port, pair
 from tests.support.processes import Processes, free_port, wait_for_port
-from tests.support.proxy_engines import outbound_port, pair
+from tests.support.protocols import grpc_matrix
 
 HELD_MAX = 3 * 65_535  # two engines' shares of one stalled stream, and a little
 
@@ -29,7 +29,9 @@ SCENARIOS = [
 def app_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     with Processes(tmp_path_factory.mktemp("logs")) as running:
         port = free_port()
-        child = running.start_python("matrix", "tests.support.matrix_app", "--listen", f"127.0.0.1:{port}")
+        child = running.start_python(
+            "matrix", "tests.support.real_processes.matrix_app", "--listen", f"127.0.0.1:{port}"
+        )
         wait_for_port(child, port)
         yield port
 

@@ -9,9 +9,19 @@ from sidecar.h2.errors import ErrorCode
 from sidecar.policy.timeouts import parse_timeout
 from tests.sidecar.proxy.engine_with_peers import on
 from tests.sidecar.proxy.engine_with_peers import world as world
-from tests.support.proxy_engines import outbound_port, pair
-from tests.support.scripted import Calls, answers, get, grpc, in_turn, refuses, resets, serves, silent
-from tests.support.wire import dial
+from tests.support.data_plane.proxy_engines import outbound_port, pair
+from tests.support.data_plane.scripted import (
+    Calls,
+    answers,
+    get,
+    grpc,
+    in_turn,
+    refuses,
+    resets,
+    serves,
+    silent,
+)
+from tests.support.protocols.wire import dial
 
 PREVIOUS = "grpc-previous-rpc-attempts"
 REPEATED, WITH_DEADLINE = grpc(grpc_previous_rpc_attempts=1), grpc(grpc_timeout="10S")

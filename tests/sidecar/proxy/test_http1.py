@@ -11,7 +11,7 @@ import pytest
 
 from sidecar.config.snapshot import Address, Protocol
 from sidecar.proxy import http1_downstream
-from tests.support.http1 import Pair, aiohttp_app, pair, raw_app
+from tests.support.data_plane.http1 import Pair, aiohttp_app, pair, raw_app
 from tests.support.processes import output_of
 from tests.support.waiting import until
 

@@ -12,9 +12,9 @@ import uvloop
 
 from sidecar.config.snapshot import Address, Protocol
 from sidecar.proxy.dial import FULL_BACKLOG_PAUSE_S
-from tests.support.http1 import aiohttp_app, pair, raw_app
+from tests.support.data_plane.http1 import aiohttp_app, pair, raw_app
+from tests.support.protocols.wire import EchoApp
 from tests.support.waiting import until
-from tests.support.wire import EchoApp
 
 GET = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"
 LAST = b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n"

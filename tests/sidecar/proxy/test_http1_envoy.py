@@ -12,8 +12,8 @@ from bench import envoy, envoy_config
 from bench.pki import Leaf
 from bench.processes import free_port, listening
 from sidecar.config.snapshot import Protocol
-from tests.support.http1 import aiohttp_app, pair, port_to
-from tests.support.proxy_engines import EngineMesh, inbound_port
+from tests.support.data_plane.http1 import aiohttp_app, pair, port_to
+from tests.support.data_plane.proxy_engines import EngineMesh, inbound_port
 
 pytestmark = pytest.mark.system
 

@@ -8,10 +8,10 @@ import pytest
 
 from sidecar.config.snapshot import Address, Protocol
 from tests.sidecar.proxy.upgrades import LAST, Seen
-from tests.support.http1 import aiohttp_app, calling, pair, raw_app
-from tests.support.proxy_engines import seconds_pass
+from tests.support.data_plane.http1 import aiohttp_app, calling, pair, raw_app
+from tests.support.data_plane.proxy_engines import seconds_pass
+from tests.support.protocols.wire import App, dial
 from tests.support.waiting import until
-from tests.support.wire import App, dial
 
 HEAD = b"POST /echo HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\nExpect: 100-continue\r\n"
 ASK = HEAD + b"\r\n"

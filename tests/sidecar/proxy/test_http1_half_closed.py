@@ -9,7 +9,7 @@ import uvloop
 
 from sidecar.config.snapshot import Protocol
 from sidecar.proxy import http1_half_closed
-from tests.support.http1 import PATIENCE_S, aiohttp_app, calling, pair, raw_app
+from tests.support.data_plane.http1 import PATIENCE_S, aiohttp_app, calling, pair, raw_app
 from tests.support.waiting import until
 
 GET = b"GET /seen HTTP/1.1\r\nHost: a\r\n\r\n"

@@ -6,9 +6,9 @@ import pytest
 
 from sidecar.config.snapshot import Protocol
 from tests.sidecar.proxy.upgrades import Seen
-from tests.support.http1 import aiohttp_app, pair, raw_app
-from tests.support.scripted import get
-from tests.support.wire import dial
+from tests.support.data_plane.http1 import aiohttp_app, pair, raw_app
+from tests.support.data_plane.scripted import get
+from tests.support.protocols.wire import dial
 
 ASK = b"%b /seen HTTP/1.1\r\nHost: a\r\nConnection: close%b\r\n\r\n"
 

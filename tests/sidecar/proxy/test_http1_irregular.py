@@ -9,8 +9,8 @@ from structlog.testing import capture_logs
 
 from sidecar.config.snapshot import AppPolicy, Protocol
 from sidecar.config.traffic import HealthCheck, ProbeKind
-from tests.support.http1 import Serve, pair, raw_app
-from tests.support.irregular_responses import CHUNKED, IRREGULAR, OK, REST
+from tests.support.data_plane.http1 import Serve, pair, raw_app
+from tests.support.protocols.irregular_responses import CHUNKED, IRREGULAR, OK, REST
 from tests.support.waiting import until
 
 LAST = b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n"

@@ -10,7 +10,7 @@ import pytest
 from sidecar.config.snapshot import AppPolicy, Protocol
 from sidecar.proxy.socket_options import unacked_bytes
 from tests.sidecar.proxy.upgrades import Seen
-from tests.support.http1 import Pair, calling, pair, raw_app
+from tests.support.data_plane.http1 import Pair, calling, pair, raw_app
 from tests.support.waiting import until
 
 POST = b"POST / HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n"

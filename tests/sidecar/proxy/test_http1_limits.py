@@ -4,9 +4,9 @@ import pytest
 
 from sidecar.config.snapshot import Protocol
 from tests.sidecar.proxy.upgrades import OK, Seen
-from tests.support.http1 import calling, pair, raw_app
-from tests.support.scripted import get
-from tests.support.wire import dial
+from tests.support.data_plane.http1 import calling, pair, raw_app
+from tests.support.data_plane.scripted import get
+from tests.support.protocols.wire import dial
 
 
 @pytest.mark.parametrize(

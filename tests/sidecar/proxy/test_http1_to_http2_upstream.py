@@ -3,8 +3,8 @@
 import pytest
 
 from sidecar.config.snapshot import Address, Protocol
-from tests.support.http1 import aiohttp_app, pair
-from tests.support.wire import EchoApp, dial
+from tests.support.data_plane.http1 import aiohttp_app, pair
+from tests.support.protocols.wire import EchoApp, dial
 
 GET = b"GET /seen HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n"
 

@@ -19,11 +19,11 @@ from tests.sidecar.proxy.upgrades import (
     seen_through_two,
     way,
 )
-from tests.support.http1 import Pair, calling, pair, raw_app
-from tests.support.proxy_engines import inbound_port
-from tests.support.scripted import get
+from tests.support.data_plane.http1 import Pair, calling, pair, raw_app
+from tests.support.data_plane.proxy_engines import inbound_port
+from tests.support.data_plane.scripted import get
+from tests.support.protocols.wire import Wire, dial
 from tests.support.waiting import until
-from tests.support.wire import Wire, dial
 
 SWITCHES = b"101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %b\r\n"
 CONNECT = (

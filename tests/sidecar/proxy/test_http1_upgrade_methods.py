@@ -7,10 +7,10 @@ import pytest
 from sidecar.config.snapshot import Protocol
 from sidecar.config.traffic import HttpMatch
 from tests.sidecar.proxy.upgrades import FORGED, ORDINARY, scripted_peer, seen_through_two, way
-from tests.support.http1 import calling, pair, raw_app
-from tests.support.proxy_engines import with_rules
-from tests.support.scripted import answers
-from tests.support.service import allow, rule
+from tests.support.data_plane.http1 import calling, pair, raw_app
+from tests.support.data_plane.proxy_engines import with_rules
+from tests.support.data_plane.scripted import answers
+from tests.support.data_plane.service import allow, rule
 
 UPGRADE = b"Connection: Upgrade\r\nUpgrade: SPDY/3.1\r\n"
 ATTACH = b"POST /attach HTTP/1.1\r\nHost: a\r\n" + UPGRADE + b"\r\n"

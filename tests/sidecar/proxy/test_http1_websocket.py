@@ -8,10 +8,10 @@ from sidecar.config.snapshot import Protocol
 from sidecar.h2 import settings
 from sidecar.http1 import websocket
 from sidecar.proxy.upstream import SIDECAR_SETTINGS
-from tests.support.http1 import calling, pair, port_to, raw_app
-from tests.support.proxy_engines import EngineMesh, inbound_port
+from tests.support.data_plane.http1 import calling, pair, port_to, raw_app
+from tests.support.data_plane.proxy_engines import EngineMesh, inbound_port
+from tests.support.protocols.wire import App, Header, dial
 from tests.support.waiting import until
-from tests.support.wire import App, Header, dial
 
 KEY, ACCEPT = "dGhlIHNhbXBsZSBub25jZQ==", "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="  # RFC 6455 section 1.3
 ASK = (

@@ -6,11 +6,11 @@ import contextlib
 import pytest
 
 from sidecar.config.snapshot import Address, Protocol
-from tests.support.http1 import calling, pair, raw_app
-from tests.support.proxy_engines import cuts
-from tests.support.tunnel_cases import CONNECT, OFFER, PLAIN
+from tests.support.data_plane.http1 import calling, pair, raw_app
+from tests.support.data_plane.proxy_engines import cuts
+from tests.support.protocols.tunnel_cases import CONNECT, OFFER, PLAIN
+from tests.support.protocols.wire import GRPC, HEAD_OK, PING, App, dial
 from tests.support.waiting import until
-from tests.support.wire import GRPC, HEAD_OK, PING, App, dial
 
 CALLER = "x-forwarded-client-cert"
 FORGED = b"GET / HTTP/1.1\r\nHost: a\r\nX-Forwarded-Client-Cert: URI=billing\r\n\r\n"

@@ -4,12 +4,12 @@ import asyncio
 import dataclasses
 
 from sidecar.config.snapshot import Address, AppPolicy, Protocol
-from tests.support.http1 import aiohttp_app, pair, raw_app
-from tests.support.proxy_engines import EngineMesh, outbound_port
-from tests.support.scripted import Calls, answers, get, grpc, serves, silent
-from tests.support.service import Service, rule
+from tests.support.data_plane.http1 import aiohttp_app, pair, raw_app
+from tests.support.data_plane.proxy_engines import EngineMesh, outbound_port
+from tests.support.data_plane.scripted import Calls, answers, get, grpc, serves, silent
+from tests.support.data_plane.service import Service, rule
+from tests.support.protocols.wire import HEAD_OK, TRAILERS_OK, Wire, dial
 from tests.support.waiting import until
-from tests.support.wire import HEAD_OK, TRAILERS_OK, Wire, dial
 
 KB = 1024
 LARGE = 70 * KB

@@ -8,7 +8,7 @@ from sidecar.config.traffic import RetryOn, RetryPolicy
 from sidecar.policy import instance_wait
 from sidecar.policy.instance_wait import PAUSE_S
 from tests.sidecar.proxy.engine_with_peers import EngineWithPeers, on, world
-from tests.support.scripted import get, in_turn, refuses, serves, silent, status_of
+from tests.support.data_plane.scripted import get, in_turn, refuses, serves, silent, status_of
 from tests.support.waiting import until
 
 __all__ = ["world"]

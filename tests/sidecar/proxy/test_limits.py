@@ -6,9 +6,9 @@ import pytest
 
 from sidecar.config.admission import RateLimit
 from sidecar.config.traffic import HeaderMatch, HttpMatch
-from tests.support.scripted import get, grpc
-from tests.support.service import Service, prefix, rule
-from tests.support.tokens import asks, provider
+from tests.support.data_plane.scripted import get, grpc
+from tests.support.data_plane.service import Service, prefix, rule
+from tests.support.identity.tokens import asks, provider
 from weft.proxy_rules.matches import TextKind
 
 EVERYBODY = rule(source="*")

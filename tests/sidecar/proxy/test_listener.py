@@ -10,10 +10,10 @@ import pytest
 
 from sidecar.config.snapshot import Address
 from sidecar.proxy.listener import Listener
-from tests.support.proxy_engines import EngineMesh, inbound_port, outbound_port, to
+from tests.support.data_plane.proxy_engines import EngineMesh, inbound_port, outbound_port, to
+from tests.support.protocols.wire import PREFACE as CLIENT_PREFACE
+from tests.support.protocols.wire import App, EchoApp, Wire, dial, settings
 from tests.support.waiting import until
-from tests.support.wire import PREFACE as CLIENT_PREFACE
-from tests.support.wire import App, EchoApp, Wire, dial, settings
 from weft.kernel.errors import EnvironmentProblem, PortTaken
 
 

@@ -4,9 +4,9 @@ import pytest
 
 from sidecar.h2 import abuse
 from sidecar.proxy import upstream
-from tests.support.proxy_engines import outbound_port, pair
+from tests.support.data_plane.proxy_engines import outbound_port, pair
+from tests.support.protocols.wire import GRPC, HEAD_OK, TRAILERS_OK, App, dial
 from tests.support.waiting import until
-from tests.support.wire import GRPC, HEAD_OK, TRAILERS_OK, App, dial
 
 BOUND = 10
 LATE = [*GRPC, ("grpc-timeout", "50m")]

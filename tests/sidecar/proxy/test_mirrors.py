@@ -10,10 +10,10 @@ from sidecar.config.traffic import Mirror
 from sidecar.proxy import mirror
 from sidecar.proxy.engine import Engine
 from sidecar.telemetry.counters import MIRRORED
-from tests.support.proxy_engines import EngineMesh, all_to, outbound_port, target_id
-from tests.support.scripted import Calls, Peer, answers, grpc, resets, serves, silent, status_of
+from tests.support.data_plane.proxy_engines import EngineMesh, all_to, outbound_port, target_id
+from tests.support.data_plane.scripted import Calls, Peer, answers, grpc, resets, serves, silent, status_of
+from tests.support.protocols.wire import Wire, dial
 from tests.support.waiting import until
-from tests.support.wire import Wire, dial
 
 SHADOW = target_id("orders", "shadow")
 

@@ -11,9 +11,9 @@ from sidecar.h2.block import Head
 from sidecar.policy.explain import explain_inbound
 from sidecar.policy.match import Matcher
 from sidecar.policy.multi_value import OnAmbiguity
-from tests.support.request_heads import head
-from tests.support.scripted import get
-from tests.support.service import Service, allow, deny, prefix, rule
+from tests.support.data_plane.scripted import get
+from tests.support.data_plane.service import Service, allow, deny, prefix, rule
+from tests.support.protocols.request_heads import head
 from weft.proxy_rules.matches import TextKind
 
 Fields = tuple[tuple[str, str], ...]

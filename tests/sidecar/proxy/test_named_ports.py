@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.support.http1 import calling, raw_app
-from tests.support.ingress import definition, gateway, listener, route, running_edge
+from tests.support.data_plane.http1 import calling, raw_app
+from tests.support.data_plane.ingress import definition, gateway, listener, route, running_edge
 from tests.support.processes import free_port
 
 REGISTER = "/v1/agent/service/register"

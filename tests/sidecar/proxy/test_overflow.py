@@ -9,9 +9,9 @@ from sidecar.h2.settings import INITIAL_WINDOW_SIZE, STREAM_WINDOW_BYTES
 from sidecar.proxy import connector, downstream
 from sidecar.proxy.downstream import GROWTH_PER_TURN, INITIAL_PEAK, OVERFLOW_RESETS, SHARED_STREAMS
 from sidecar.proxy.overflow import APP_FIRST_WINDOW_BYTES, FIRST_WINDOW_BYTES, UNREAD_BYTES
-from tests.support.proxy_engines import Plain
+from tests.support.data_plane.proxy_engines import Plain
+from tests.support.protocols.wire import HEAD_OK, SETTINGS, WINDOW_UPDATE, Wire, frame, settings, u32
 from tests.support.waiting import until
-from tests.support.wire import HEAD_OK, SETTINGS, WINDOW_UPDATE, Wire, frame, settings, u32
 
 SMALL_FIRST = (INITIAL_WINDOW_SIZE, APP_FIRST_WINDOW_BYTES)
 

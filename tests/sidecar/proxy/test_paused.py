@@ -9,10 +9,10 @@ import pytest
 
 from sidecar.config.snapshot import Address, Protocol
 from sidecar.proxy.connection_checks import CLOSING_S
-from tests.support.http1 import calling, pair, raw_app
-from tests.support.proxy_engines import cuts, inbound_port, seconds_pass
+from tests.support.data_plane.http1 import calling, pair, raw_app
+from tests.support.data_plane.proxy_engines import cuts, inbound_port, seconds_pass
+from tests.support.protocols.wire import HEAD_OK, PING, SETTINGS, WINDOW_UPDATE, dial, frame, settings, u32
 from tests.support.waiting import until
-from tests.support.wire import HEAD_OK, PING, SETTINGS, WINDOW_UPDATE, dial, frame, settings, u32
 
 BODY = random.Random(1).randbytes(12_000_000)
 PAUSE_S = 400

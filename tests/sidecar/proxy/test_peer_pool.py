@@ -7,11 +7,11 @@ import pytest
 
 from sidecar.config.traffic import EjectionPolicy, Gateway, RetryOn, RetryPolicy
 from sidecar.proxy import peer_connector
-from tests.support.cross_cluster_proxies import ANY, WEST, Border, served_by
-from tests.support.proxy_engines import NOWHERE
-from tests.support.scripted import Peer, refuses, serves, silent, status_of
+from tests.support.data_plane.cross_cluster_proxies import ANY, WEST, Border, served_by
+from tests.support.data_plane.proxy_engines import NOWHERE
+from tests.support.data_plane.scripted import Peer, refuses, serves, silent, status_of
+from tests.support.protocols.wire import HEAD_OK
 from tests.support.waiting import until
-from tests.support.wire import HEAD_OK
 
 RETRY = RetryPolicy(2, frozenset((RetryOn.UNAVAILABLE,)))
 TOUCHY = EjectionPolicy(consecutive_failures=1, max_percent=100)

@@ -9,11 +9,11 @@ from sidecar.config.traffic import HeaderMatch, HttpMatch
 from sidecar.h2.encoder import Encoder
 from sidecar.h2.errors import ErrorCode
 from sidecar.proxy.downstream import Downstream
-from tests.support.scripted import get, grpc, silent
-from tests.support.service import Service, allow, deny, prefix, rule
-from tests.support.tokens import asks, provider, token
+from tests.support.data_plane.scripted import get, grpc, silent
+from tests.support.data_plane.service import Service, allow, deny, prefix, rule
+from tests.support.identity.tokens import asks, provider, token
+from tests.support.protocols.wire import HEAD_OK, Heard, Wire
 from tests.support.waiting import until
-from tests.support.wire import HEAD_OK, Heard, Wire
 from weft.proxy_rules.matches import TextKind
 
 

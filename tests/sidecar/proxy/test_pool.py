@@ -10,9 +10,8 @@ import pytest
 from sidecar.config.snapshot import Address, EjectionPolicy
 from sidecar.h2.errors import ErrorCode
 from sidecar.proxy.engine import Engine
-from tests.support.proxy_engines import EngineMesh, inbound_port, outbound_port, to
-from tests.support.waiting import until
-from tests.support.wire import (
+from tests.support.data_plane.proxy_engines import EngineMesh, inbound_port, outbound_port, to
+from tests.support.protocols.wire import (
     GOAWAY,
     GRPC,
     HEAD_OK,
@@ -25,6 +24,7 @@ from tests.support.wire import (
     frame,
     u32,
 )
+from tests.support.waiting import until
 
 UNAVAILABLE = "14"
 

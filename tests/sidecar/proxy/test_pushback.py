@@ -8,9 +8,9 @@ from sidecar.config.traffic import RetryOn, RetryPolicy
 from sidecar.policy.retry import pushback_s
 from tests.sidecar.proxy.engine_with_peers import QUICK, EngineWithPeers
 from tests.sidecar.proxy.engine_with_peers import world as world
-from tests.support.scripted import Answer, answers, get, grpc, in_turn, refuses, serves
+from tests.support.data_plane.scripted import Answer, answers, get, grpc, in_turn, refuses, serves
+from tests.support.protocols.wire import HEAD_OK, Wire
 from tests.support.waiting import until
-from tests.support.wire import HEAD_OK, Wire
 
 PUSHBACK = "grpc-retry-pushback-ms"
 POLICY = dataclasses.replace(QUICK, on=frozenset((RetryOn.UNAVAILABLE, RetryOn.GATEWAY_ERROR)))

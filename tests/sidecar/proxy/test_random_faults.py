@@ -10,10 +10,21 @@ from sidecar.config.snapshot import Route, Split
 from sidecar.config.traffic import EjectionPolicy, HashInput, HashKind, Mirror, RetryOn, RetryPolicy, Target
 from sidecar.policy.balancers import POLICIES
 from tests.sidecar.proxy.engine_with_peers import EngineWithPeers, world
-from tests.support.proxy_engines import Destination, outbound_port
-from tests.support.scripted import Answer, Calls, Peer, answers, get, grpc, refuses, resets, serves, silent
+from tests.support.data_plane.proxy_engines import Destination, outbound_port
+from tests.support.data_plane.scripted import (
+    Answer,
+    Calls,
+    Peer,
+    answers,
+    get,
+    grpc,
+    refuses,
+    resets,
+    serves,
+    silent,
+)
+from tests.support.protocols.wire import GOAWAY, HEAD_OK, Wire, dial, frame, u32
 from tests.support.waiting import until
-from tests.support.wire import GOAWAY, HEAD_OK, Wire, dial, frame, u32
 
 __all__ = ["world"]
 REQUESTS = 400

@@ -11,10 +11,10 @@ from sidecar.config.snapshot import Address, Protocol, Rule
 from sidecar.h2.frames import RENEWAL
 from sidecar.h2.settings import SIDECAR
 from sidecar.proxy.renewal import build_proof
-from tests.support.http1 import calling, pair, raw_app
-from tests.support.proxy_engines import DOMAIN, cuts, inbound_port, seconds_pass, with_rules
+from tests.support.data_plane.http1 import calling, pair, raw_app
+from tests.support.data_plane.proxy_engines import DOMAIN, cuts, inbound_port, seconds_pass, with_rules
+from tests.support.protocols.wire import PREFACE, dial, frame, settings
 from tests.support.waiting import until
-from tests.support.wire import PREFACE, dial, frame, settings
 
 HOUR_S = 3600
 LATER = timedelta(hours=5)

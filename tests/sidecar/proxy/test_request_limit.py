@@ -10,9 +10,9 @@ from sidecar.h2 import frames
 from sidecar.h2.abuse import EMPTY_MAX
 from sidecar.h2.errors import ErrorCode
 from sidecar.policy.timeouts import parse_timeout
-from tests.support.listener import HOST
-from tests.support.proxy_engines import inbound_port
-from tests.support.wire import GRPC, dial, frame
+from tests.support.data_plane.proxy_engines import inbound_port
+from tests.support.protocols.listener import HOST
+from tests.support.protocols.wire import GRPC, dial, frame
 
 OK = [(":status", "200"), ("content-type", "application/grpc"), ("grpc-status", "0")]
 

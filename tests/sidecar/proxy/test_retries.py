@@ -7,8 +7,8 @@ import pytest
 
 from sidecar.config.traffic import EjectionPolicy, RetryOn, RetryPolicy
 from tests.sidecar.proxy.engine_with_peers import NEVER_EJECT, ORDERS, QUICK, EngineWithPeers, on, world
-from tests.support.proxy_engines import to
-from tests.support.scripted import (
+from tests.support.data_plane.proxy_engines import to
+from tests.support.data_plane.scripted import (
     Answer,
     Peer,
     answers,
@@ -21,8 +21,8 @@ from tests.support.scripted import (
     silent,
     status_of,
 )
+from tests.support.protocols.wire import DATA, GOAWAY, RST_STREAM, Wire, frame, u32
 from tests.support.waiting import until
-from tests.support.wire import DATA, GOAWAY, RST_STREAM, Wire, frame, u32
 
 __all__ = ["world"]  # fixtures
 

@@ -15,9 +15,9 @@ from sidecar.config.traffic import (
     QueryMatch,
     TextKind,
 )
-from tests.support.proxy_engines import EngineMesh, all_to
-from tests.support.scripted import Calls, get, grpc, serves, silent, status_of
-from tests.support.two_subsets import V1, V2, Versions
+from tests.sidecar.proxy.two_subsets import V1, V2, Versions
+from tests.support.data_plane.proxy_engines import EngineMesh, all_to
+from tests.support.data_plane.scripted import Calls, get, grpc, serves, silent, status_of
 
 
 def to(target: str, match: HttpMatch | None = None, **settings: object) -> Route:

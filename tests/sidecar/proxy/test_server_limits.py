@@ -6,9 +6,9 @@ from sidecar.config.traffic import Address
 from sidecar.h2.settings import MAX_HEADER_LIST_SIZE
 from sidecar.proxy import endpoint
 from sidecar.proxy.upstream import RESETS_PER_S, RESETS_ROLL
-from tests.support.proxy_engines import Plain, cuts, inbound_port, outbound_port, pair
-from tests.support.scripted import Calls, get, grpc, serves, status_of
-from tests.support.wire import App, dial
+from tests.support.data_plane.proxy_engines import Plain, cuts, inbound_port, outbound_port, pair
+from tests.support.data_plane.scripted import Calls, get, grpc, serves, status_of
+from tests.support.protocols.wire import App, dial
 
 LIMIT = 2000
 

@@ -16,14 +16,14 @@ from sidecar.proxy import detect
 from sidecar.proxy.silent_clients import AwaitedRequest
 from sidecar.telemetry.stats import OUTCOME
 from tests.sidecar.proxy.upgrades import OK, Seen
-from tests.support.http1 import Pair, aiohttp_app, calling, pair, raw_app
-from tests.support.ingress import gateway, listener, route, running_edge
-from tests.support.ingress import rule as ingress_rule
-from tests.support.proxy_engines import cuts, seconds_pass, with_rules
-from tests.support.scripted import get
-from tests.support.service import allow, prefix, rule
+from tests.support.data_plane.http1 import Pair, aiohttp_app, calling, pair, raw_app
+from tests.support.data_plane.ingress import gateway, listener, route, running_edge
+from tests.support.data_plane.ingress import rule as ingress_rule
+from tests.support.data_plane.proxy_engines import cuts, seconds_pass, with_rules
+from tests.support.data_plane.scripted import get
+from tests.support.data_plane.service import allow, prefix, rule
+from tests.support.protocols.wire import dial, settings
 from tests.support.waiting import until
-from tests.support.wire import dial, settings
 from weft.kernel.outcomes import NO_GRPC_STATUS
 
 MKCOL = b"MKCOL /dav HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n"

@@ -8,10 +8,10 @@ from sidecar.config.snapshot import Route, Split, Upstream
 from sidecar.config.traffic import HashInput, HashKind, HeaderEdits, RetryOn
 from sidecar.policy.explain import build_request, explain_outbound
 from tests.sidecar.proxy.engine_with_peers import NEVER_EJECT, on, world
-from tests.support.proxy_engines import LOOPBACK, outbound_port
-from tests.support.scripted import Calls, Peer, answers, get, grpc, serves, silent
-from tests.support.two_subsets import V1, V2
-from tests.support.wire import dial
+from tests.sidecar.proxy.two_subsets import V1, V2
+from tests.support.data_plane.proxy_engines import LOOPBACK, outbound_port
+from tests.support.data_plane.scripted import Calls, Peer, answers, get, grpc, serves, silent
+from tests.support.protocols.wire import dial
 
 __all__ = ["world"]
 USER = HashInput(HashKind.HEADER, "x-user")

@@ -18,8 +18,8 @@ from sidecar.telemetry.sinks import TAPS_MAX, Sinks
 from sidecar.telemetry.stats import Telemetry
 from sidecar.telemetry.tap import QUEUE_MAX
 from sidecar.telemetry.tap_feed import open_feed
-from tests.support.http1 import Pair, aiohttp_app, pair
-from tests.support.otlp import ended
+from tests.support.data_plane.http1 import Pair, aiohttp_app, pair
+from tests.support.protocols.otlp import ended
 from tests.support.waiting import until
 from weft.kernel.clock import Clock, SystemClock
 from weft.protocol.tap_query import InvalidTapQuery, TapFilter

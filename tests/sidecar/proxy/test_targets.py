@@ -8,11 +8,11 @@ import pytest
 
 from sidecar.config.traffic import HashInput, HashKind, HealthCheck, Locality, ProbeKind
 from tests.sidecar.proxy.engine_with_peers import EngineWithPeers, health, world
-from tests.support.proxy_engines import outbound_port, to
-from tests.support.scripted import Calls, Peer, get, serves, silent, status_of
-from tests.support.shortage import no_descriptors
+from tests.support.data_plane.proxy_engines import outbound_port, to
+from tests.support.data_plane.scripted import Calls, Peer, get, serves, silent, status_of
+from tests.support.faults.shortage import no_descriptors
+from tests.support.protocols.wire import dial
 from tests.support.waiting import until
-from tests.support.wire import dial
 from weft.protocol.instance_states import State
 
 __all__ = ["world"]

@@ -8,8 +8,8 @@ import pytest
 
 from sidecar.config.snapshot import Address, Protocol, Rule
 from sidecar.telemetry.counters import TCP_BYTES
-from tests.support.http1 import Pair, pair, raw_app
-from tests.support.proxy_engines import with_rules
+from tests.support.data_plane.http1 import Pair, pair, raw_app
+from tests.support.data_plane.proxy_engines import with_rules
 from tests.support.waiting import until
 
 PING = b"*1\r\n$4\r\nPING\r\n"  # Redis

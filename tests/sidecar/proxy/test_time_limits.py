@@ -8,9 +8,9 @@ from sidecar.config.traffic import RetryOn
 from sidecar.policy.timeouts import format_timeout, has_expired, parse_timeout
 from sidecar.proxy.deadlines import on_timer
 from tests.sidecar.proxy.engine_with_peers import EngineWithPeers, on, world
-from tests.support.scripted import get, grpc, serves, silent, status_of
+from tests.support.data_plane.scripted import get, grpc, serves, silent, status_of
+from tests.support.protocols.wire import HEAD_OK, TRAILERS_OK, Wire
 from tests.support.waiting import until
-from tests.support.wire import HEAD_OK, TRAILERS_OK, Wire
 
 __all__ = ["world"]
 CANCEL = 8

@@ -16,10 +16,9 @@ from sidecar.proxy.request_observer import RequestObserver
 from sidecar.telemetry.calls import REDACTED
 from sidecar.telemetry.sinks import Sinks
 from sidecar.telemetry.stats import Telemetry
-from tests.support.http1 import Pair, aiohttp_app, pair, raw_app
-from tests.support.proxy_engines import Plain
-from tests.support.waiting import until
-from tests.support.wire import (
+from tests.support.data_plane.http1 import Pair, aiohttp_app, pair, raw_app
+from tests.support.data_plane.proxy_engines import Plain
+from tests.support.protocols.wire import (
     END_HEADERS,
     END_STREAM,
     GRPC,
@@ -30,6 +29,7 @@ from tests.support.wire import (
     Wire,
     frame,
 )
+from tests.support.waiting import until
 from weft.kernel.clock import SystemClock
 
 TRACE, SPAN = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"

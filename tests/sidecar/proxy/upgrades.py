@@ -8,9 +8,9 @@ from typing import NamedTuple
 from sidecar.config.snapshot import EgressRule, Protocol
 from sidecar.proxy.engine import EGRESS
 from tests.sidecar.proxy.egress_engine import proxy
-from tests.support.http1 import Pair, pair, port_to, raw_app
-from tests.support.proxy_engines import EngineMesh
-from tests.support.scripted import Answer, Peer
+from tests.support.data_plane.http1 import Pair, pair, port_to, raw_app
+from tests.support.data_plane.proxy_engines import EngineMesh
+from tests.support.data_plane.scripted import Answer, Peer
 
 UPGRADE = b"Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n"
 SOCKET = b"GET /socket HTTP/1.1\r\nHost: a\r\n" + UPGRADE + b"\r\n"

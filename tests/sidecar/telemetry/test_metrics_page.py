@@ -15,7 +15,7 @@ from sidecar.admin.server import Admin, Page
 from sidecar.telemetry.prometheus import Exposition
 from sidecar.telemetry.stats import OUTCOME, Direction, Telemetry
 from tests.sidecar.telemetry.samples import used
-from tests.support import external_programs
+from tests.support.plugins import external_programs
 from tests.support.processes import Child, free_port
 from tests.support.sources import PROJECT
 from tests.support.waiting import until

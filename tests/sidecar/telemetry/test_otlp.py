@@ -16,8 +16,17 @@ from sidecar.telemetry.counters import SPANS
 from sidecar.telemetry.otlp import OtlpExporter
 from sidecar.telemetry.sinks import SPANS_MAX, SpanQueue
 from sidecar.telemetry.stats import Direction, Telemetry
-from tests.support.otlp import PARENT, SPAN, TRACE, Received, ended, grpc_collector, http_collector, values
 from tests.support.processes import Child, free_port
+from tests.support.protocols.otlp import (
+    PARENT,
+    SPAN,
+    TRACE,
+    Received,
+    ended,
+    grpc_collector,
+    http_collector,
+    values,
+)
 from tests.support.waiting import until
 from weft.kernel.outcomes import Outcome
 

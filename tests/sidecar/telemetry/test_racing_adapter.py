@@ -7,9 +7,9 @@ import pytest
 
 from sidecar.spans import SpanMaker
 from sidecar.telemetry.otlp import exporter_for
-from tests.support.key_server import KeyServer, answer
-from tests.support.multi_address_hosts import CLOSED, LIVE, NAME, SILENT, resolve, silent
-from tests.support.otlp import ended, http_collector
+from tests.support.faults.multi_address_hosts import CLOSED, LIVE, NAME, SILENT, resolve, silent
+from tests.support.identity.key_server import KeyServer, answer
+from tests.support.protocols.otlp import ended, http_collector
 
 
 def exports(exporter):

@@ -31,7 +31,7 @@ from registry.replica.server_file import ServerFile, new_server_id
 from registry.replica.store import ServerStore
 from registry.replica.wal import Wal
 from registry.replica.writer import Writer
-from tests.support.sim_disk import SimDisk
+from tests.support.faults.sim_disk import SimDisk
 from weft.kernel.aio import Tasks
 
 from ..clock import SECOND

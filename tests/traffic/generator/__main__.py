@@ -17,7 +17,7 @@ from typing import TypeVar
 
 import structlog
 
-from tests.support import own_network
+from tests.support.plugins import own_network
 from tests.traffic.generator import comparison, properties, report
 from tests.traffic.generator.draw import kind_of
 from tests.traffic.generator.judge import Trial, run_trial

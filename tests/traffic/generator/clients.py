@@ -5,7 +5,7 @@ import re
 from collections import defaultdict
 
 from sidecar.config.snapshot import Protocol
-from tests.support.wire import DATA, GOAWAY, HEADERS, PREFACE, RST_STREAM, frame, settings, u32
+from tests.support.protocols.wire import DATA, GOAWAY, HEADERS, PREFACE, RST_STREAM, frame, settings, u32
 from tests.traffic.generator import http2
 from tests.traffic.generator.network import HOST
 from tests.traffic.generator.scene import Call, CallKind

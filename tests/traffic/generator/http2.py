@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import hpack
 
-from tests.support.wire import (
+from tests.support.protocols.wire import (
     DATA,
     END_HEADERS,
     END_STREAM,

@@ -4,7 +4,7 @@ import re
 from typing import NamedTuple
 
 from sidecar.config.snapshot import Protocol
-from tests.support.wire import (
+from tests.support.protocols.wire import (
     DATA,
     END_STREAM,
     FRAME_BYTES,

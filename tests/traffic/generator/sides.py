@@ -11,7 +11,7 @@ from sidecar.config.snapshot import Address, Protocol, Snapshot
 from sidecar.control_plane.identity import TlsContexts
 from sidecar.proxy.engine import Engine
 from sidecar.telemetry.stats import Telemetry
-from tests.support import proxy_engines
+from tests.support.data_plane import proxy_engines
 from tests.traffic.generator.clients import Client
 from tests.traffic.generator.network import HOST, bound_socket
 from tests.traffic.generator.scene import Action, Call, Scene

@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from tests.support.multi_address_hosts import LIVE, NAME, SILENT, resolve, silent
+from tests.support.faults.multi_address_hosts import LIVE, NAME, SILENT, resolve, silent
 from weft.host import own_address as module
 from weft.host.own_address import has_address_changed, is_local_address, own_address
 from weft.kernel.errors import ConfigError

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.shortage import no_descriptors
+from tests.support.faults.shortage import no_descriptors
 from weft.host.systemd import notify, watchdog_s
 
 

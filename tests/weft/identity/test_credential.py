@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.support.pki import Domain
+from tests.support.identity.pki import Domain
 from weft.identity.credential import METADATA_KEY, Credential, load, new_secret, parse_metadata, secret_digest
 from weft.kernel.errors import ConfigError, EnvironmentProblem
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.pki import NOW, Domain
+from tests.support.identity.pki import NOW, Domain
 from weft.identity.instance_mark import is_of_another_instance
 from weft.identity.svid import Verifier
 

@@ -1,7 +1,7 @@
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from tests.support.tokens import encode_jwt
+from tests.support.identity.tokens import encode_jwt
 from weft.identity.jose import ED25519, parse_jwk, unverified_header, verified_claims
 
 

@@ -6,7 +6,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 
-from tests.support.pki import DER, NOW, Domain
+from tests.support.identity.pki import DER, NOW, Domain
 from weft.identity.spiffe import SpiffeId
 from weft.identity.svid import UntrustedPeer, Verifier
 from weft.kernel.errors import ConfigError

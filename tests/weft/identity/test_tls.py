@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.handshake import failure, shake
-from tests.support.pki import Domain, Leaf
+from tests.support.identity.handshake import failure, shake
+from tests.support.identity.pki import Domain, Leaf
 from tests.support.sources import PROJECT
 from weft.identity.svid import UntrustedPeer, Verifier
 from weft.identity.tls import client_context, server_context

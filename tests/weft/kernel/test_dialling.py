@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import uvloop
 
-from tests.support.multi_address_hosts import CLOSED, LIVE, NAME, SILENT, resolve, silent
+from tests.support.faults.multi_address_hosts import CLOSED, LIVE, NAME, SILENT, resolve, silent
 from tests.support.processes import open_files
 from weft.kernel import dialling
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from tests.support.sick_disk import FAULTS, sick_disk
+from tests.support.faults.sick_disk import FAULTS, sick_disk
 from tests.support.waiting import until
 from weft.kernel import saver
 from weft.kernel.saver import saver_of

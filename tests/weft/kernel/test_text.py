@@ -8,7 +8,7 @@ from cryptography.hazmat.primitives import serialization as forms
 
 from registry.identity.server_files import ServerFiles
 from registry.replica.peer_tls import PeerContexts
-from tests.support.text_encodings import every_spelling, saved
+from tests.support.protocols.text_encodings import every_spelling, saved
 from weft.formats.hcl import loads
 from weft.kernel import pem
 from weft.kernel.clock import SystemClock

@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack, suppress
 
 import pytest
 
-from tests.support.fake_registry import FakeRegistry
+from tests.support.data_plane.fake_registry import FakeRegistry
 from weft.mesh_client import heartbeats
 from weft.mesh_client.errors import RegistryUnreachable
 from weft.mesh_client.heartbeats import Watchdog

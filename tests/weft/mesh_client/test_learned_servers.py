@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from tests.support.fake_registry import FakeRegistry
-from tests.support.pki import csr
+from tests.support.data_plane.fake_registry import FakeRegistry
+from tests.support.identity.pki import csr
 from tests.support.waiting import until
 from weft.mesh_client.errors import RegistryUnreachable
 from weft.mesh_client.session import Session

@@ -12,9 +12,9 @@ from registry.xds.names import PUBLIC_LISTENER, ROUTE
 from registry.xds.planes import Plane
 from sidecar.policy.authorize import Authorizer
 from sidecar.policy.compile import compile_snapshot
-from tests.support import resources as make
-from tests.support.protobuf_fuzz import scramble
-from tests.support.tokens import jwks
+from tests.support.data_plane import resources as make
+from tests.support.identity.tokens import jwks
+from tests.support.protocols.protobuf_fuzz import scramble
 from weft.guards.kinds import has_denial
 from weft.identity.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2 as pb

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.key_server import KeyServer, answer
-from tests.support.multi_address_hosts import CLOSED, LIVE, NAME, SILENT, resolve, silent
+from tests.support.faults.multi_address_hosts import CLOSED, LIVE, NAME, SILENT, resolve, silent
+from tests.support.identity.key_server import KeyServer, answer
 from weft.kernel.outgoing.connecting import connect
 from weft_cli.client.api import ApiClient
 

@@ -13,11 +13,11 @@ import pytest
 from registry.observe import enforcement as waiting
 from registry.observe.proxies import ProxyStatus
 from registry.processes.settings import AclSettings
-from tests.support.acl_registry import bootstrap, make
-from tests.support.dev_mesh import in_thread
-from tests.support.mesh_streams import ORDERS, WEB, Sidecar, csr
-from tests.support.peering import peered
-from tests.support.registry import mesh, running_registry
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.mesh_streams import ORDERS, WEB, Sidecar, csr
+from tests.support.control_plane.peering import peered
+from tests.support.control_plane.registry import mesh, running_registry
+from tests.support.real_processes.dev_mesh import in_thread
 from tests.support.waiting import until
 from tests.weft_cli.fake_api import ENFORCED
 from weft.identity.credential import Credential

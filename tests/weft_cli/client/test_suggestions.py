@@ -5,9 +5,9 @@ import shlex
 import pytest
 
 from registry.processes.settings import AclSettings
-from tests.support.acl_registry import bootstrap, make
-from tests.support.dev_mesh import in_thread
-from tests.support.registry import running_registry
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.registry import running_registry
+from tests.support.real_processes.dev_mesh import in_thread
 from weft_cli.program import run
 
 ORDERS = {"Name": "orders", "Port": 1, "Connect": {"SidecarService": {}}}

@@ -6,7 +6,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from tests.support.dev import Dev, running_dev
+from tests.support.real_processes.dev import Dev, running_dev
 
 KEY = ec.generate_private_key(ec.SECP256R1())
 METHOD = {

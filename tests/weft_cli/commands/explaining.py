@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from tests.support.peering import peered
-from tests.support.registry import TIMEOUT_S, Client
+from tests.support.control_plane.peering import peered
+from tests.support.control_plane.registry import TIMEOUT_S, Client
 from tests.support.waiting import until
 from weft_cli.program import run
 

@@ -7,8 +7,8 @@ import uuid
 
 import pytest
 
-from tests.support import mock_oidc
-from tests.support.tokens import encode_jwt
+from tests.support.identity import mock_oidc
+from tests.support.identity.tokens import encode_jwt
 from tests.weft_cli.commands.auth_method import KEY, MANAGEMENT, METHOD, guarded
 from weft_cli.program import run
 

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.changes import intentions, router
-from tests.support.dev import running_dev
-from tests.support.released import THIRD_RELEASE, released_weft
-from tests.support.servers import TOKEN, running_servers
+from tests.support.control_plane.changes import intentions, router
+from tests.support.protocols.text_encodings import SPELLINGS
+from tests.support.real_processes.dev import running_dev
+from tests.support.real_processes.released import THIRD_RELEASE, released_weft
+from tests.support.real_processes.servers import TOKEN, running_servers
 from tests.support.sources import PROJECT
-from tests.support.text_encodings import SPELLINGS
 from weft_cli.folders import files
 from weft_cli.program import run
 

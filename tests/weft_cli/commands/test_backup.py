@@ -27,7 +27,7 @@ from registry.catalog.command import Stamp
 from registry.catalog.cross_table.acl import set_acl
 from registry.catalog.tables.acl_tokens import Token
 from registry.identity.cluster_secrets import VERSION, ClusterSecrets
-from tests.support.acl_registry import MANAGEMENT, Guarded, guarded_registry
+from tests.support.control_plane.acl_registry import MANAGEMENT, Guarded, guarded_registry
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.pb.catalog.v1.state_pb2 import SnapshotHead
 from weft_cli.commands import backup, snapshot

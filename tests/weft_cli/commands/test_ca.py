@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from ca.operator_key import generate_file
-from tests.support.dev import running_dev
 from tests.support.forking import WEFT
+from tests.support.real_processes.dev import running_dev
 from weft_cli.client.api import ApiClient
 from weft_cli.program import run
 

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 from rich.console import Console
 
-from tests.support.dev import Dev, running_dev
+from tests.support.real_processes.dev import Dev, running_dev
 from weft_cli.client.api import ROWS_HIDDEN, ApiClient, ApiError
 from weft_cli.commands import canary
 from weft_cli.commands.canary import low_traffic_note

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.support.dev import Dev, running_dev
+from tests.support.real_processes.dev import Dev, running_dev
 from weft.identity.credential import load
 from weft.kernel.errors import Unavailable
 from weft_cli.client.api import ApiClient

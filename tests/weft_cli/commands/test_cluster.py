@@ -7,9 +7,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.support.changes import entry
-from tests.support.dev import running_dev
+from tests.support.control_plane.changes import entry
 from tests.support.processes import free_port
+from tests.support.real_processes.dev import running_dev
 from tests.weft_cli.fake_api import ENFORCED, FakeRegistry
 from weft.kernel.files import write_private
 from weft_cli.client import cluster_store

@@ -7,9 +7,9 @@ import tarfile
 import pytest
 
 from registry.processes.settings import AclSettings
-from tests.support.acl_registry import bootstrap, make
-from tests.support.ingress import SHOP
-from tests.support.registry import running_registry
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.registry import running_registry
+from tests.support.data_plane.ingress import SHOP
 from weft.telemetry.log_feed import FEED
 from weft_cli.doctor.debug_bundle import FAILURES_MAX
 from weft_cli.doctor.debug_redaction import Redactor

@@ -13,9 +13,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from tests.support.dev import Dev, running_dev
 from tests.support.forking import WEFT
 from tests.support.processes import Child, free_port, open_files
+from tests.support.real_processes.dev import Dev, running_dev
 from weft.identity.credential import METADATA_KEY
 from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc
 from weft_cli.program import run

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.pki import Domain
+from tests.support.identity.pki import Domain
 from tests.support.processes import free_port
 from weft.identity.credential import Credential, new_secret
 from weft_cli import program

@@ -11,9 +11,9 @@ from types import SimpleNamespace
 import pytest
 
 from registry.identity.join_text import JoinText
-from tests.support.fake_systemd import FakeSystemd
 from tests.support.processes import free_port
 from tests.weft_cli.commands.auth_method import MANAGEMENT, guarded
+from tests.weft_cli.commands.fake_systemd import FakeSystemd
 from weft.kernel.errors import EnvironmentProblem
 from weft_cli.client.api import ApiClient
 from weft_cli.client.permissions import is_management_token, may_write

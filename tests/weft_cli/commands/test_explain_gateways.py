@@ -6,9 +6,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from tests.support.peering import export
-from tests.support.registry import Client, running_registry
-from tests.support.tokens import token
+from tests.support.control_plane.peering import export
+from tests.support.control_plane.registry import Client, running_registry
+from tests.support.identity.tokens import token
 from tests.weft_cli.commands.explaining import Pair, explain, pair, register, register_mesh_gateway, says
 
 __all__ = ["explain", "pair"]

@@ -5,8 +5,8 @@ import json
 import pytest
 
 from registry.catalog.tables.peer_health import health_of
-from tests.support.peering import export, imported, join
-from tests.support.registry import running_registry
+from tests.support.control_plane.peering import export, imported, join
+from tests.support.control_plane.registry import running_registry
 from tests.support.waiting import until
 from tests.weft_cli.commands.explaining import Pair, explain, pair, register, register_mesh_gateway, says
 

@@ -6,7 +6,7 @@ import re
 import pytest
 
 from tests.registry.api.mesh.reporting import ReportingSidecars, Sidecar, told, trouble
-from tests.support.registry import running_registry
+from tests.support.control_plane.registry import running_registry
 from tests.weft_cli.commands.explaining import explain
 
 __all__ = ["explain"]

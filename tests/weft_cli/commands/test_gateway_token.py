@@ -4,7 +4,7 @@ import stat
 
 import pytest
 
-from tests.support.dev import running_dev
+from tests.support.real_processes.dev import running_dev
 from weft_cli.client.api import ApiClient, ApiError
 from weft_cli.program import run
 from weft_cli.supervisor.gateway_instance import Gateway

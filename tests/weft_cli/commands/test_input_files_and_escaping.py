@@ -6,9 +6,9 @@ import re
 
 import pytest
 
-from tests.support.dev import running_dev
+from tests.support.protocols.text_encodings import every_spelling, saved
+from tests.support.real_processes.dev import running_dev
 from tests.support.sources import PROJECT
-from tests.support.text_encodings import every_spelling, saved
 from weft.telemetry.logs import _renderer
 from weft_cli.program import run
 

@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from tests.support.peering import export, peered
+from tests.support.control_plane.peering import export, peered
 from weft_cli.program import run
 
 INTENTIONS = "/v1/connect/intentions"

@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from registry.identity.join_text import JoinText
-from tests.support.fake_systemd import FakeSystemd
-from tests.support.foreign_tls_server import Stranger
+from tests.support.control_plane.registry import running_registry
+from tests.support.identity.foreign_tls_server import Stranger
 from tests.support.processes import free_port
-from tests.support.registry import running_registry
+from tests.weft_cli.commands.fake_systemd import FakeSystemd
 from weft.kernel.errors import EnvironmentProblem
 from weft_cli.client.api import ApiClient
 from weft_cli.commands import join

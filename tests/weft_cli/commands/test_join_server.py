@@ -9,7 +9,7 @@ import pytest
 
 from registry.identity.join_text import JoinText, ServerJoinText
 from registry.processes.cluster_init import load_managed_keys
-from tests.support.fake_systemd import FakeSystemd
+from tests.weft_cli.commands.fake_systemd import FakeSystemd
 from weft.kernel.errors import EnvironmentProblem
 from weft_cli.commands import join, join_server
 from weft_cli.program import run

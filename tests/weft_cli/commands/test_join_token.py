@@ -5,7 +5,7 @@ import json
 import pytest
 
 from registry.identity.join_text import JoinText
-from tests.support.dev import Dev, running_dev
+from tests.support.real_processes.dev import Dev, running_dev
 from weft_cli.program import run
 
 

@@ -13,8 +13,8 @@ import click
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from tests.support.dev import Dev, running_dev
-from tests.support.tokens import encode_jwt
+from tests.support.identity.tokens import encode_jwt
+from tests.support.real_processes.dev import Dev, running_dev
 from tests.weft_cli.commands.auth_method import KEY, MANAGEMENT, METHOD, guarded
 from weft_cli.program import root, run
 

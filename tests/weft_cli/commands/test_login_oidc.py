@@ -9,8 +9,8 @@ from urllib.parse import parse_qs, urlencode, urlsplit
 import pytest
 from structlog.testing import capture_logs
 
-from tests.support.acl_registry import MANAGEMENT, guarded_registry
-from tests.support.mock_oidc import MockProvider
+from tests.support.control_plane.acl_registry import MANAGEMENT, guarded_registry
+from tests.support.identity.mock_oidc import MockProvider
 from tests.support.processes import free_port
 from tests.support.waiting import until
 from weft_cli.client import oidc_flows, oidc_listener

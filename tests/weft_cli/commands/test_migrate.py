@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.consul import Side, flags
+from tests.support.other_programs.consul import Side, flags
 from tests.support.processes import Processes, free_port
-from tests.support.text_encodings import every_spelling, saved
+from tests.support.protocols.text_encodings import every_spelling, saved
 from weft_cli.migrate.apply import _save_plan
 from weft_cli.migrate.registries import Registry
 from weft_cli.migrate.report import build_report

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import resources as make
-from tests.support.fake_registry import FakeRegistry
+from tests.support.data_plane import resources as make
+from tests.support.data_plane.fake_registry import FakeRegistry
 from tests.support.processes import Child, free_port
 from tests.support.waiting import until
 

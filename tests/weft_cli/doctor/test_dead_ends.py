@@ -6,9 +6,9 @@ from functools import partial
 import pytest
 
 from registry.processes.settings import AclSettings
-from tests.support.acl_registry import bootstrap, make
-from tests.support.dev_mesh import in_thread
-from tests.support.registry import running_registry, service
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.registry import running_registry, service
+from tests.support.real_processes.dev_mesh import in_thread
 from weft_cli.program import run
 
 SUBSETS = {it: {"Filter": f"{it} in Service.Tags"} for it in ("v1", "v2")}

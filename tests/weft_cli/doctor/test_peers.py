@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from registry.catalog.tables.peer_health import health_of
-from tests.support.peering import export, imported, invite, join
+from tests.support.control_plane.peering import export, imported, invite, join
+from tests.support.control_plane.registry import running_registry
 from tests.support.processes import free_port
-from tests.support.registry import running_registry
 from tests.support.waiting import until
 from weft_cli.doctor.peers import handshake_failure
 from weft_cli.program import run

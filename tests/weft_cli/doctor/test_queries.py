@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from sidecar import compiled
-from tests.support.dev import running_dev
 from tests.support.processes import free_port
+from tests.support.real_processes.dev import running_dev
 from tests.weft_cli.fake_api import FakeRegistry
 from weft_cli.client import api
 from weft_cli.client.api import NO_TOKEN, ROWS_HIDDEN

@@ -3,7 +3,7 @@
 import click
 import pytest
 
-from tests.support.released import RELEASED_COMMANDS
+from tests.support.real_processes.released import RELEASED_COMMANDS
 from tools.command_tree import leaves
 from weft_cli.options.aliases import FlagAlias
 from weft_cli.program import run

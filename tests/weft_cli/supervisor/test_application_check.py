@@ -10,8 +10,8 @@ import grpc
 import pytest
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 
+from tests.support.faults.shortage import no_descriptors
 from tests.support.processes import free_port
-from tests.support.shortage import no_descriptors
 from weft.host.listening import listeners
 from weft_cli import program
 from weft_cli.supervisor import application_check

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.support.sick_disk import FAULTS, sick_disk
+from tests.support.faults.sick_disk import FAULTS, sick_disk
 from tests.support.waiting import until
 from weft.identity.credential import Credential, load
 from weft.kernel.errors import DataDirProblem, Unavailable

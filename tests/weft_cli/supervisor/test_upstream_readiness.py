@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from sidecar.admin.pages import _snapshot_json
 from sidecar.config.traffic import PeerDomain
-from tests.support.proxy_engines import EngineMesh
+from tests.support.data_plane.proxy_engines import EngineMesh
 from weft_cli.supervisor.upstream_readiness import unready_upstreams
 
 

@@ -6,7 +6,7 @@ from itertools import count
 
 import pytest
 
-from tests.support.mock_oidc import CONFIG
+from tests.support.identity.mock_oidc import CONFIG
 from weft.kernel.errors import UsageError
 from weft_cli.translators.compare import WRITE_ORDER, diff_items
 from weft_cli.translators.consul.bridge import Bridge, DesiredState, RegistryState

@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.support.dev import Dev, running_dev
+from tests.support.real_processes.dev import Dev, running_dev
 from tests.support.waiting import until
 from weft_cli.program import run
 from weft_cli.views.failing_checks import failure_lines

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.dev import running_dev
+from tests.support.real_processes.dev import running_dev
 from tests.weft_cli.fake_api import FakeRegistry
 from weft_cli.program import run
 from weft_cli.views.figures import format_bytes, format_ms, format_percent, format_rate

@@ -7,7 +7,7 @@ import java.io.*;
 import java.util.*;
 import java.util.concurrent.*;
 
-/** An xds:/// client and server. tests/support/xds_clients.py describes the commands. */
+/** An xds:/// client and server. tests/support/other_programs/xds_clients.py describes the commands. */
 public class Main {
   static class Text implements MethodDescriptor.Marshaller<String> {
     public InputStream stream(String text) {

@@ -1,4 +1,4 @@
-// An xds:/// client and server. tests/support/xds_clients.py describes the commands.
+// An xds:/// client and server. tests/support/other_programs/xds_clients.py describes the commands.
 const http2 = require("node:http2");
 const readline = require("node:readline");
 const grpc = require("@grpc/grpc-js");

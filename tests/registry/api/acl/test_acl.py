@@ -14,9 +14,9 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from registry.identity.management import ManagementToken
 from registry.processes.settings import AclSettings
-from tests.support.acl_registry import bootstrap, make
-from tests.support.registry import Client, running_registry
-from tests.support.tokens import encode_jwt
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.registry import Client, running_registry
+from tests.support.identity.tokens import encode_jwt
 
 
 @pytest.fixture

@@ -5,9 +5,9 @@ import time
 
 import pytest
 
-from tests.support.acl_registry import MANAGEMENT, guarded_registry
-from tests.support.changes import intentions, router
-from tests.support.tokens import public_pem, token
+from tests.support.control_plane.acl_registry import MANAGEMENT, guarded_registry
+from tests.support.control_plane.changes import intentions, router
+from tests.support.identity.tokens import public_pem, token
 
 CONFIG = {"JWTValidationPubkeys": [public_pem("p256")], "jwtsupportedalgs": ["ES256"], "boundIssuer": "idp"}
 METHOD = {"Name": "corp", "Type": "jwt", "Config": CONFIG}

@@ -6,11 +6,11 @@ import time
 import pytest
 
 from registry.processes.settings import AclSettings
-from tests.support.acl_registry import bootstrap, make
-from tests.support.key_server import KeyServer, answer
-from tests.support.multi_address_hosts import resolve
-from tests.support.registry import running_registry
-from tests.support.tokens import encode_jwt, jwks, key
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.registry import running_registry
+from tests.support.faults.multi_address_hosts import resolve
+from tests.support.identity.key_server import KeyServer, answer
+from tests.support.identity.tokens import encode_jwt, jwks, key
 from weft.kernel.outgoing import outside
 
 METHOD = "nomad-workloads"

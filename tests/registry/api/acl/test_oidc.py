@@ -10,12 +10,12 @@ from structlog.testing import capture_logs
 from registry.audit.settings import AuditSettings
 from registry.catalog import snapshot
 from registry.identity import provider_checks
-from tests.support import tokens
-from tests.support.acl_registry import MANAGEMENT
-from tests.support.logs import json_lines
-from tests.support.mock_oidc import CLIENT, DISCOVERY, REDIRECT, SECRET
-from tests.support.oidc_registry import CLIENT_FIELDS, METHOD, running_provider, running_site
-from tests.support.tokens import encode_jwt
+from tests.support.control_plane.acl_registry import MANAGEMENT
+from tests.support.control_plane.oidc_registry import CLIENT_FIELDS, METHOD, running_provider, running_site
+from tests.support.identity import tokens
+from tests.support.identity.mock_oidc import CLIENT, DISCOVERY, REDIRECT, SECRET
+from tests.support.identity.tokens import encode_jwt
+from tests.support.real_processes.logs import json_lines
 from tests.support.waiting import until
 
 

@@ -29,7 +29,7 @@ from registry.identity.bootstrap_reset import FILE
 from registry.identity.management import ManagementToken
 from registry.processes.agent import AgentProcess, AgentSettings
 from registry.processes.settings import AclSettings
-from tests.support.registry import Client, registration, running_registry
+from tests.support.control_plane.registry import Client, registration, running_registry
 from tests.support.waiting import until
 from weft.kernel.errors import ConfigError
 from weft.pb.registration.v1 import registration_pb2

@@ -1,6 +1,6 @@
 """`/v1/acl/policy`: rules in JSON that name one thing twice."""
 
-from tests.support.acl_registry import guarded_registry
+from tests.support.control_plane.acl_registry import guarded_registry
 
 RULES = """{
   "key": {"secret": {"policy": "deny"}},

@@ -12,10 +12,10 @@ from registry.identity import credentials
 from registry.identity.errors import TokenUnknown
 from registry.identity.management import ManagementToken
 from registry.processes.settings import AclSettings
-from tests.support.grpc_calls import Code, call
-from tests.support.mesh_streams import csr
-from tests.support.registry import registration, running_registry
-from tests.support.servers import TOKEN
+from tests.support.control_plane.grpc_calls import Code, call
+from tests.support.control_plane.mesh_streams import csr
+from tests.support.control_plane.registry import registration, running_registry
+from tests.support.real_processes.servers import TOKEN
 from weft.identity.credential import Credential
 from weft.pb.mesh.v1.mesh_pb2 import SignCertificateRequest
 from weft.pb.registration.v1.registration_pb2 import RegisterRequest

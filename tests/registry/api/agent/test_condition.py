@@ -3,7 +3,7 @@
 from datetime import datetime
 from pathlib import Path
 
-from tests.support.registry import running_registry
+from tests.support.control_plane.registry import running_registry
 
 
 async def test_server_reports_cluster_log_and_disk_status(tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ import dns.flags
 import dns.message
 import pytest
 
-from tests.support.registry import Client
+from tests.support.control_plane.registry import Client
 
 
 def asked(name: str, kind: str = "A", **how: Any) -> str:

@@ -10,10 +10,10 @@ import pytest
 from registry.catalog.command import Stamp
 from registry.catalog.cross_table.registrations import register
 from registry.processes.settings import AclSettings
-from tests.support.acl_registry import bootstrap, make
-from tests.support.catalog import check, node
-from tests.support.dev import Dev, running_dev
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.catalog import check, node
+from tests.support.control_plane.registry import Client, running_registry
+from tests.support.real_processes.dev import Dev, running_dev
 
 
 @pytest.fixture(scope="module")

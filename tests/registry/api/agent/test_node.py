@@ -6,7 +6,7 @@ import json
 import pytest
 
 from registry.processes.settings import AclSettings
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.registry import Client, running_registry
 
 WEB = {"Name": "web", "ID": "web-1", "Port": 80, "Check": {"TTL": "1h", "Status": "passing"}}
 HEALTH = "/v1/agent/health/service/"

@@ -8,9 +8,9 @@ import pytest
 from registry.api.catalog.imports import AGE_HEADER
 from registry.catalog.tables.peer_health import health_of
 from registry.measurements.tally import Edge, Tally
-from tests.support.acl_registry import MANAGEMENT, guarded_registry
-from tests.support.peering import export, imported, imports, join, peered
-from tests.support.registry import running_registry
+from tests.support.control_plane.acl_registry import MANAGEMENT, guarded_registry
+from tests.support.control_plane.peering import export, imported, imports, join, peered
+from tests.support.control_plane.registry import running_registry
 from tests.support.waiting import until
 from weft_cli.views.graph import tree_lines
 

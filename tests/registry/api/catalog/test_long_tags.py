@@ -16,9 +16,9 @@ from registry.local_services.service_definition import NodeRef
 from registry.peering import limits
 from registry.peering.outbox import Outbox
 from registry.replica.etcd.limits import REQUEST_BYTES_MAX
-from tests.support.catalog import MemoryCatalog, check, node, service, stamp
-from tests.support.peering import export, imported, peered
-from tests.support.registry import registration
+from tests.support.control_plane.catalog import MemoryCatalog, check, node, service, stamp
+from tests.support.control_plane.peering import export, imported, peered
+from tests.support.control_plane.registry import registration
 from weft.pb.peering.v1.exports_pb2 import ExportedService
 from weft.pb.peering.v1.peering_pb2 import Inventory
 from weft.pb.registration.v1.registration_pb2 import RegisterRequest

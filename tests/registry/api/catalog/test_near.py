@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from tests.support.registry import SERVER_BEHIND, Client, running_registry
+from tests.support.control_plane.registry import SERVER_BEHIND, Client, running_registry
 
 PLACES = {"far": 0.3, "near": 0.01, "unknown": None}
 

@@ -8,7 +8,7 @@ import consul
 import pytest
 
 from registry.processes.settings import AclSettings
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.registry import Client, running_registry
 
 
 async def create(client: Client, body: object, **headers: str) -> str:

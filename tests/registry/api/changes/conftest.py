@@ -3,7 +3,7 @@
 import pytest
 
 from registry.observe import seen_calls, watches
-from tests.support.changes import running_shop
+from tests.support.control_plane.changes import running_shop
 
 
 @pytest.fixture

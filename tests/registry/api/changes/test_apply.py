@@ -7,7 +7,7 @@ from itertools import permutations
 
 import pytest
 
-from tests.support.changes import entry, intentions, router
+from tests.support.control_plane.changes import entry, intentions, router
 from weft.protocol.change_limits import BYTES_MAX, ENTRIES_MAX
 
 RESOLVER = entry("resolver", Subsets={"v2": {}})

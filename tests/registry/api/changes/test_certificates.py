@@ -11,8 +11,8 @@ from registry.catalog.tables.changes import REVISIONS
 from registry.catalog.tables.config_entries import get_config
 from registry.changes.undo import is_irreversible
 from registry.config_entries.fields import DAY_MS
-from tests.support.catalog import stamp
-from tests.support.ingress import SHOP, certificate, gateway, listener, route, rule
+from tests.support.control_plane.catalog import stamp
+from tests.support.data_plane.ingress import SHOP, certificate, gateway, listener, route, rule
 
 SITE = gateway(listener(443, "shop")), route(rule("/", "orders"), Hostnames=["shop.test"])
 GIT = {"Owner": "git", "Prune": True}

@@ -25,8 +25,8 @@ from registry.mesh.compile import ProxyCompiler, Settings
 from tests.guards.samples import LISTENER, OBJECTS, SUBSETS, leaves, values_for
 from tests.registry.mesh.cluster_catalogs import joined
 from tests.sidecar.gateways.jwt_rules import PROVIDER, asks
-from tests.support.catalog import proxy, service, stamp
-from tests.support.ingress import SHOP
+from tests.support.control_plane.catalog import proxy, service, stamp
+from tests.support.data_plane.ingress import SHOP
 from weft.formats.json_fields import canonical_key
 from weft_cli.folders.files import read_folder, write_folder
 

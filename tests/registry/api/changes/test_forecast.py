@@ -3,7 +3,7 @@
 import pytest
 
 from registry.observe.proxies import ConnectedProxy, ProxyStatus
-from tests.support.changes import GETS, default, entry, intentions, router
+from tests.support.control_plane.changes import GETS, default, entry, intentions, router
 from weft.pb.mesh.v1.mesh_pb2 import DataPlane
 
 EMPTY = entry("resolver", Subsets={"v2": {"Filter": "Service.Meta.version == v2"}})

@@ -10,8 +10,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from registry.catalog.tables.changes import REVISIONS
 from registry.catalog.tables.config_entries import get_config
-from tests.support.canaries import CANARY, RESOLVER
-from tests.support.changes import intentions, router
+from tests.support.control_plane.canaries import CANARY, RESOLVER
+from tests.support.control_plane.changes import intentions, router
 
 EXACT = "/v1/connect/intentions/exact?source=web&destination=orders"
 

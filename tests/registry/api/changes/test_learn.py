@@ -8,7 +8,7 @@ from structlog.testing import capture_logs
 from registry.errors import OutcomeUnknown
 from registry.mesh.compile import ProxyCompiler, Settings
 from registry.observe import seen_calls
-from tests.support.changes import default, entry, intentions
+from tests.support.control_plane.changes import default, entry, intentions
 
 
 async def may_call(shop, source, destination="orders"):

@@ -10,8 +10,17 @@ from registry.changes.methods.record import REFLECTION
 from registry.errors import OutcomeUnknown
 from registry.levels import FeatureLevel
 from registry.observe import seen_calls, seen_methods
-from tests.support.changes import default, entry, intentions
-from tests.support.seen_methods import CHECK, EMPTY, GET, WATCH, allow, called, permissions, with_old_sidecar
+from tests.registry.api.changes.seen_methods import (
+    CHECK,
+    EMPTY,
+    GET,
+    WATCH,
+    allow,
+    called,
+    permissions,
+    with_old_sidecar,
+)
+from tests.support.control_plane.changes import default, entry, intentions
 
 LEARN = "learned-intentions?methods"
 

@@ -5,9 +5,7 @@ import pytest
 from sidecar.control_plane.measurements import LoadMeter
 from sidecar.telemetry.counters import INJECTED
 from sidecar.telemetry.stats import Telemetry
-from tests.support.acl_registry import MANAGEMENT
-from tests.support.changes import entry, router
-from tests.support.seen_methods import (
+from tests.registry.api.changes.seen_methods import (
     CHECK,
     EMPTY,
     GET,
@@ -18,6 +16,8 @@ from tests.support.seen_methods import (
     permissions,
     with_old_sidecar,
 )
+from tests.support.control_plane.acl_registry import MANAGEMENT
+from tests.support.control_plane.changes import entry, router
 from weft.protocol.warning_header import WARNINGS
 
 REST = {"Action": "allow", "HTTP": {"PathPrefix": "/"}}

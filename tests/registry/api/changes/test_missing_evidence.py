@@ -7,8 +7,8 @@ import pytest
 
 from registry.catalog.cross_table.peerings import peering_command
 from tests.registry.api.changes.test_watch import ANY, BAD, GOOD, LIMIT, outcome, watched
-from tests.support.acl_registry import MANAGEMENT
-from tests.support.changes import entry, intentions
+from tests.support.control_plane.acl_registry import MANAGEMENT
+from tests.support.control_plane.changes import entry, intentions
 from weft.pb.catalog.v1.peering_pb2 import InvitePeer, RedeemPeeringToken
 from weft.pb.server.v1.server_pb2 import ReportRequest
 from weft.protocol.change_risks import Risk

@@ -4,7 +4,7 @@ import orjson
 import pytest
 
 from registry.changes.offline import validate_offline
-from tests.support.changes import default, entry, router
+from tests.support.control_plane.changes import default, entry, router
 from weft_cli.folders.files import write_folder
 
 OWN, WEST = {"Peer": "dc1"}, {"Peer": "west"}

@@ -5,8 +5,8 @@ import orjson
 from registry.catalog.steps import run_steps
 from registry.changes.plan import build_plan, read_entries
 from registry.changes.scope import compute_scope
-from tests.support.changes import entry
-from tests.support.registry import service
+from tests.support.control_plane.changes import entry
+from tests.support.control_plane.registry import service
 
 
 async def test_plan_scope_includes_service_whose_named_port_is_on_one_instance(shop):

@@ -22,9 +22,9 @@ from registry.mesh.compile import ProxyCompiler, Settings
 from sidecar.policy.compile import compile_snapshot
 from tests.guards.samples import leaves, pairs
 from tests.registry.mesh.cluster_catalogs import joined
-from tests.support.catalog import proxy, service
-from tests.support.changes import entry
-from tests.support.proxy_world import KEY
+from tests.support.control_plane.catalog import proxy, service
+from tests.support.control_plane.changes import entry
+from tests.support.control_plane.proxy_world import KEY
 
 LOCAL, TO_PEER, FROM_PEER = ("web", "orders"), ("web", "orders@west"), ("web@west", "orders")
 TO_WEB = "audit", "web"

@@ -4,8 +4,8 @@ import pytest
 
 from registry.catalog.cross_table import history
 from registry.observe.proxies import ConnectedProxy, ProxyStatus
-from tests.support.acl_registry import MANAGEMENT
-from tests.support.changes import default, entry, intentions, router
+from tests.support.control_plane.acl_registry import MANAGEMENT
+from tests.support.control_plane.changes import default, entry, intentions, router
 from weft.pb.mesh.v1.mesh_pb2 import DataPlane
 
 ONCE, TWICE, THRICE = (router(NumRetries=it) for it in (1, 2, 3))

@@ -9,7 +9,7 @@ from registry.measurements.tally import Edge, Tally
 from registry.measurements.wire import encode_report
 from sidecar.telemetry.stats import Direction
 from tests.registry.canary.simulation import timed
-from tests.support.changes import GETS, default, entry, intentions, router
+from tests.support.control_plane.changes import GETS, default, entry, intentions, router
 from weft.kernel.outcomes import OUTSIDE
 
 GOOD, BAD = {200: 10}, {503: 10}

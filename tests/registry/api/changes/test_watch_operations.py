@@ -6,7 +6,7 @@ from bisect import bisect_left
 import pytest
 
 from tests.registry.api.mesh.reporting import Sidecar, by, follower_of, to, told
-from tests.support.changes import GETS, entry, router
+from tests.support.control_plane.changes import GETS, entry, router
 from weft.pb.mesh.v1.observe_pb2 import Ended, Measurement
 from weft.telemetry.histogram import FINE_BOUNDS_S
 

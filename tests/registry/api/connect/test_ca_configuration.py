@@ -6,7 +6,7 @@ import pytest
 
 from ca.rotation import Phase
 from registry.catalog.tables.authority import read_authority
-from tests.support.registry import Client
+from tests.support.control_plane.registry import Client
 from tests.support.waiting import until
 
 PATH = "/v1/connect/ca/configuration"

@@ -10,7 +10,7 @@ import pytest
 
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.config_entries.kinds import encode_entry, parse
-from tests.support.registry import Client
+from tests.support.control_plane.registry import Client
 
 RESOLVER = {
     "kind": "service-resolver",

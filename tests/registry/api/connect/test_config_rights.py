@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.acl_registry import Guarded, guarded_registry
+from tests.support.control_plane.acl_registry import Guarded, guarded_registry
 
 WEB = 'service "web" { policy = "write" }'
 

@@ -13,10 +13,10 @@ from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.identity.certificate_keys import CertificateKeys
 from registry.mesh.compile import Settings
 from registry.replica.writer import Writer
-from tests.support.acl_registry import guarded_registry
-from tests.support.catalog import compile_proxy
-from tests.support.ingress import SHOP, certificate, gateway, listener, route, rule, tcp_route
-from tests.support.registry import running_registry
+from tests.support.control_plane.acl_registry import guarded_registry
+from tests.support.control_plane.catalog import compile_proxy
+from tests.support.control_plane.registry import running_registry
+from tests.support.data_plane.ingress import SHOP, certificate, gateway, listener, route, rule, tcp_route
 from weft.kernel.clock import SystemClock
 
 SECRET = SHOP["PrivateKey"].splitlines()[2].encode()

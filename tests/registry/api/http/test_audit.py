@@ -16,8 +16,8 @@ from registry.api.routes import ROUTES
 from registry.audit.log import AuditLog
 from registry.audit.settings import AuditSettings
 from registry.processes.settings import AclSettings
-from tests.support.logs import json_lines
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.registry import Client, running_registry
+from tests.support.real_processes.logs import json_lines
 from tests.support.waiting import until
 
 

@@ -10,7 +10,7 @@ from registry.api.http.query import Consistency
 from registry.catalog.state import State
 from registry.replica.port import Status
 from tests.registry.api.parking import parked
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.registry import Client, running_registry
 from tests.support.waiting import until
 
 HEALTH = "/v1/health/service/web"

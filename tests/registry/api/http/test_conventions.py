@@ -11,7 +11,7 @@ import zlib
 import aiohttp
 import pytest
 
-from tests.support.registry import Client
+from tests.support.control_plane.registry import Client
 
 SERVICE = {"Name": "web", "Port": 8080}
 

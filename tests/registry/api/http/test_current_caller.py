@@ -16,8 +16,8 @@ from registry.errors import NoServers
 from registry.limits.guard import Limits
 from registry.processes.agent import AgentProcess, AgentSettings
 from registry.processes.settings import AclSettings
-from tests.support.acl_registry import bootstrap, make
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.registry import Client, running_registry
 from weft.kernel.aio import Tasks
 
 RULES = 'agent_prefix "" { policy = "read" } service_prefix "" { policy = "write" }'

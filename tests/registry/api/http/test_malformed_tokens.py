@@ -6,7 +6,7 @@ import pytest
 
 from registry.identity.management import ManagementToken
 from registry.processes.settings import AclSettings
-from tests.support.registry import running_registry
+from tests.support.control_plane.registry import running_registry
 
 GIVEN = {
     "header": (b"/v1/acl/tokens", b"X-Consul-Token: \xff\xfe\r\n"),

@@ -16,8 +16,8 @@ from registry.api.routes import ROUTES
 from registry.catalog.health import read_service_nodes
 from registry.catalog.state import State
 from registry.processes.settings import AclSettings
-from tests.support.catalog import MemoryCatalog, service
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.catalog import MemoryCatalog, service
+from tests.support.control_plane.registry import Client, running_registry
 
 PATH = "/v1/health/service/:service"
 

@@ -16,7 +16,7 @@ from registry.api.server import FILE_BLOCK_BYTES, _stream_while_authorized
 from registry.identity.errors import TokenUnknown
 from registry.identity.service_leaves import CachedLeaf, ServiceLeaves
 from registry.limits.guard import Limits
-from tests.support.acl_registry import MANAGEMENT, Guarded, guarded_registry
+from tests.support.control_plane.acl_registry import MANAGEMENT, Guarded, guarded_registry
 
 RULES = """
 key_prefix "" { policy = "read" }

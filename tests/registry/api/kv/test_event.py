@@ -9,7 +9,7 @@ import pytest
 
 from registry.processes.settings import AclSettings
 from tests.registry.api.parking import parked
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.registry import Client, running_registry
 
 
 async def fire(client: Client, name: str, body: bytes = b"", query: str = "") -> dict[str, Any]:

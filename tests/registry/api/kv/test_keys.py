@@ -10,8 +10,8 @@ import pytest
 
 from registry.processes.settings import AclSettings
 from tests.registry.api.parking import parked
-from tests.support.acl_registry import bootstrap, make
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.registry import Client, running_registry
 
 MIB_HALF = 512 * 1024
 

@@ -10,7 +10,7 @@ import pytest
 from registry.catalog.tables.sessions import read_session
 from registry.processes.settings import AclSettings
 from tests.registry.api.parking import parked
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.registry import Client, running_registry
 from tests.support.waiting import until
 
 

@@ -9,7 +9,7 @@ import consul
 import pytest
 
 from registry.processes.settings import AclSettings
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.registry import Client, running_registry
 
 
 async def txn(client: Client, ops: object, query: str = "", **headers: str) -> tuple[int, Any]:

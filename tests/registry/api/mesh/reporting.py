@@ -12,7 +12,7 @@ from registry.measurements.gauges import build_sample
 from registry.measurements.reporter import Reporter
 from registry.measurements.tally import Edge
 from registry.observe.aggregator import Aggregator
-from tests.support.tallies import tally
+from tests.support.control_plane.tallies import tally
 from weft.kernel.outcomes import CANCELLED, GIVEN_UP_S, NO_GRPC_STATUS
 from weft.pb.mesh.v1.observe_pb2 import Ended, InstanceTrouble, Measurement, Measurements
 from weft.telemetry.histogram import BOUNDS_S, FINE_BOUNDS_S

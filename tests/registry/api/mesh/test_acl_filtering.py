@@ -19,9 +19,9 @@ from registry.catalog.tables.experiments import WATCH_EXPERIMENTS
 from registry.measurements.tally import Edge, Tally
 from registry.processes.settings import AclSettings
 from sidecar.policy.compile import compile_snapshot
-from tests.support.acl_registry import bootstrap, make
-from tests.support.peering import join
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.peering import join
+from tests.support.control_plane.registry import Client, running_registry
 from weft.pb.mesh.v1 import mesh_pb2
 
 RULES = """

@@ -14,8 +14,8 @@ from registry.measurements.tally import Tally
 from registry.processes.settings import AclSettings
 from registry.replica.audit_context import AUDIT_TRAIL
 from registry.replica.writer import Writer
-from tests.support.acl_registry import bootstrap, make
-from tests.support.canaries import (
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.canaries import (
     CANARY,
     RESOLVER,
     SPLITTER,
@@ -27,7 +27,7 @@ from tests.support.canaries import (
     prepared,
     write,
 )
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.registry import Client, running_registry
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 

@@ -14,9 +14,9 @@ from registry.measurements.gauges import STALL_S, build_sample
 from registry.measurements.reporter import Report
 from registry.measurements.tally import INSTANCE, Part, Tally
 from registry.processes.settings import AclSettings
-from tests.support.acl_registry import bootstrap, make
-from tests.support.experiments import ABORT, INBOUND, body, one, start
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.experiments import ABORT, INBOUND, body, one, start
+from tests.support.control_plane.registry import Client, running_registry
 from tests.support.waiting import until
 
 

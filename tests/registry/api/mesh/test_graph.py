@@ -7,8 +7,8 @@ import pytest
 
 from registry.measurements.tally import Edge, Tally
 from registry.processes.settings import AclSettings
-from tests.support.acl_registry import bootstrap, make
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.registry import Client, running_registry
 
 V2 = "v2.orders.default.default.dc1"
 

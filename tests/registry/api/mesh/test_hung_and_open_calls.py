@@ -16,7 +16,7 @@ from tests.registry.api.mesh.reporting import (
     told,
     trouble,
 )
-from tests.support.mesh_streams import WEB, begun
+from tests.support.control_plane.mesh_streams import WEB, begun
 from tests.support.waiting import until
 from weft.pb.mesh.v1.observe_pb2 import Observation
 

@@ -20,8 +20,8 @@ from tests.registry.api.mesh.reporting import (
     told,
     trouble,
 )
-from tests.support.acl_registry import bootstrap, make
-from tests.support.registry import running_registry
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.registry import running_registry
 from weft.protocol.instance_states import State
 
 WELL, SICK = {"ok": 10}, {"ok": 6, "failed": 4}

@@ -11,9 +11,9 @@ import pytest
 
 from registry.observe.taps import QUEUE_MAX, READERS_MAX, Reader
 from registry.processes.settings import AclSettings
-from tests.support.acl_registry import bootstrap, make
-from tests.support.mesh_streams import ORDERS, begun, ended
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.mesh_streams import ORDERS, begun, ended
+from tests.support.control_plane.registry import Client, running_registry
 from tests.support.waiting import until
 from weft.pb.mesh.v1.observe_pb2 import Observation, ObservationRequest, Tapped
 from weft.pb.server.v1.server_pb2 import TapResponse

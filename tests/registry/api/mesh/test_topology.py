@@ -4,8 +4,8 @@ import asyncio
 import json
 
 from registry.processes.settings import AclSettings
-from tests.support.acl_registry import bootstrap, make
-from tests.support.registry import Client, running_registry, service
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.registry import Client, running_registry, service
 
 PATH = "/v1/internal/ui/service-topology"
 

@@ -14,14 +14,14 @@ from registry.observe import traffic
 from registry.observe.experiments import Experiments, evaluate_stop_condition
 from registry.processes.settings import AclSettings
 from tests.registry.api.mesh.reporting import ReportingSidecars, by, follower_of, to, told
-from tests.support.acl_registry import bootstrap, make
-from tests.support.canaries import V2
-from tests.support.canary_steps import step_of
-from tests.support.dev_mesh import in_thread
-from tests.support.experiments import INBOUND, one, start
-from tests.support.mesh_streams import ORDERS, WEB, begun
-from tests.support.registry import running_registry
-from tests.support.tallies import message, tally
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.canaries import V2
+from tests.support.control_plane.canary_steps import step_of
+from tests.support.control_plane.experiments import INBOUND, one, start
+from tests.support.control_plane.mesh_streams import ORDERS, WEB, begun
+from tests.support.control_plane.registry import running_registry
+from tests.support.control_plane.tallies import message, tally
+from tests.support.real_processes.dev_mesh import in_thread
 from tests.support.waiting import until
 from weft.pb.mesh.v1.observe_pb2 import Observation
 from weft.pb.server.v1.server_pb2 import ReportRequest

@@ -15,8 +15,8 @@ from registry.catalog.snapshot import encode
 from registry.identity.join_text import JoinText, root_pins
 from registry.identity.management import ManagementToken
 from registry.processes.settings import AclSettings
-from tests.support.enrolment import join_text, joined
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.enrolment import join_text, joined
+from tests.support.control_plane.registry import Client, running_registry
 
 MANAGEMENT = "c5d8b7c0-5f0e-4a5c-9b8e-6f2a3d4e5f60"
 HEADERS = {"X_Consul_Token": MANAGEMENT}

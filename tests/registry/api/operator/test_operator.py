@@ -10,7 +10,7 @@ import pytest
 
 from ca import operator_key
 from registry.backup.archive import read_archive
-from tests.support.registry import Client, running_registry
+from tests.support.control_plane.registry import Client, running_registry
 from tests.support.waiting import until
 
 AUTOPILOT = "/v1/operator/autopilot/configuration"

@@ -5,7 +5,7 @@ from yarl import URL
 
 from registry.ui.files import FOLDER
 from registry.ui.settings import UiSettings, parse_public_address
-from tests.support.registry import running_registry
+from tests.support.control_plane.registry import running_registry
 from weft.kernel.errors import ConfigError
 
 LINK = {"Sec_Fetch_Site": "cross-site", "Sec_Fetch_Mode": "navigate", "Sec_Fetch_Dest": "document"}

@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 
 from registry.ui.prometheus import QUERIES_MAX, RETRY_S, Prometheus, PrometheusUnavailable
 from registry.ui.settings import UiSettings
-from tests.support.registry import running_registry
+from tests.support.control_plane.registry import running_registry
 from tests.support.waiting import until
 
 PROXY = "/v1/internal/ui/metrics-proxy"

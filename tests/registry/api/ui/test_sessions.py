@@ -13,10 +13,10 @@ from registry.catalog.tables.ui_sessions import SIGN_OUTS, SIGN_OUTS_MAX
 from registry.identity.management import ManagementToken
 from registry.processes.settings import AclSettings
 from registry.ui.settings import UiSettings, parse_public_address
-from tests.support import tokens
-from tests.support.logs import json_lines
-from tests.support.registry import running_registry
-from tests.support.servers import TOKEN
+from tests.support.control_plane.registry import running_registry
+from tests.support.identity import tokens
+from tests.support.real_processes.logs import json_lines
+from tests.support.real_processes.servers import TOKEN
 
 PATH = "/v1/ui-session"
 

@@ -12,7 +12,7 @@ from registry.catalog.tables.intentions import set_intention
 from registry.catalog.tables.seen_calls import SEEN_CALLS, record_calls
 from registry.config_entries.fields import DAY_MS
 from registry.errors import Conflict, InvalidCommand
-from tests.support.catalog import MemoryCatalog, intention, node, server, stamp
+from tests.support.control_plane.catalog import MemoryCatalog, intention, node, server, stamp
 from weft.pb.catalog.v1.change_pb2 import ApplyEntries, Author, ChangeWatch, EntryWrite, NoteCalls
 
 

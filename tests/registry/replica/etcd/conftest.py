@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from registry.replica.etcd.engine import EtcdLog, open_etcd
-from tests.support import etcd
-from tests.support.etcd import ADDRESS, OUTAGE_S, Opener
+from tests.support.other_programs import etcd
+from tests.support.other_programs.etcd import ADDRESS, OUTAGE_S, Opener
 
 
 @pytest.fixture

@@ -14,10 +14,10 @@ from registry.catalog.tables.services import read_service_names, watch_service
 from registry.errors import NotReady
 from registry.replica.etcd.engine import EtcdLog, open_etcd
 from registry.replica.etcd.errors import EtcdDenied, EtcdUnreachable
-from tests.support import external_programs
-from tests.support.catalog import node, service, stamp
-from tests.support.cluster import peer_tls
-from tests.support.etcd import EtcdCluster, running_etcd
+from tests.support.control_plane.catalog import node, service, stamp
+from tests.support.control_plane.cluster import peer_tls
+from tests.support.other_programs.etcd import EtcdCluster, running_etcd
+from tests.support.plugins import external_programs
 
 pytestmark = [pytest.mark.peer("etcd"), pytest.mark.peer("etcdctl"), pytest.mark.usefixtures("each_etcd")]
 USERS = {"root": "root", "weft": "weft", "other": "other"}  # user -> role

@@ -9,8 +9,8 @@ from structlog.testing import capture_logs
 from registry.catalog.cross_table.registrations import register
 from registry.replica.etcd.engine import EtcdLog
 from registry.replica.etcd.errors import EtcdDenied
-from tests.support.catalog import node, service, stamp
-from tests.support.etcd import EtcdCluster, Opener, running_etcd
+from tests.support.control_plane.catalog import node, service, stamp
+from tests.support.other_programs.etcd import EtcdCluster, Opener, running_etcd
 
 pytestmark = [pytest.mark.peer("etcd"), pytest.mark.usefixtures("each_etcd")]
 

@@ -22,8 +22,8 @@ from registry.replica.etcd.engine import EtcdLog, open_etcd
 from registry.replica.etcd.errors import EtcdDenied, EtcdRolledBack, EtcdUnreachable, HistoryCompacted
 from registry.replica.etcd.layout import Keys, encode_batch, prefix_end
 from registry.replica.etcd.order import Batch
-from tests.support.catalog import intention, node, service, stamp
-from tests.support.etcd import ADDRESS, OUTAGE_S, EtcdCluster, Opener, running_etcd
+from tests.support.control_plane.catalog import intention, node, service, stamp
+from tests.support.other_programs.etcd import ADDRESS, OUTAGE_S, EtcdCluster, Opener, running_etcd
 from tests.support.waiting import until
 from weft.pb.catalog.v1.command_pb2 import Command
 

@@ -16,8 +16,8 @@ from registry.replica.etcd import client, limits
 from registry.replica.etcd.address import parse
 from registry.replica.etcd.engine import EtcdLog
 from registry.replica.etcd.errors import EtcdUnreachable
-from tests.support.catalog import node, service, stamp
-from tests.support.etcd import ADDRESS, Opener, running_etcd
+from tests.support.control_plane.catalog import node, service, stamp
+from tests.support.other_programs.etcd import ADDRESS, Opener, running_etcd
 from tests.support.waiting import until
 from weft.pb.catalog.v1.command_pb2 import Command
 

@@ -4,8 +4,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from tests.support.link import Link
-from tests.support.proxy_engines import EngineMesh
+from tests.sidecar.h2.conformance.link import Link
+from tests.support.data_plane.proxy_engines import EngineMesh
 
 
 async def _link(request: pytest.FixtureRequest) -> AsyncIterator[Link]:

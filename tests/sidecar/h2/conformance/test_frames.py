@@ -6,9 +6,8 @@ A key begins with its section; the error is what that section names.
 import asyncio
 
 from sidecar.h2.errors import ErrorCode
-from tests.support.link import Link
-from tests.support.waiting import until
-from tests.support.wire import (
+from tests.sidecar.h2.conformance.link import Link
+from tests.support.protocols.wire import (
     CONTINUATION,
     DATA,
     END_HEADERS,
@@ -30,6 +29,7 @@ from tests.support.wire import (
     settings,
     u32,
 )
+from tests.support.waiting import until
 
 P, F, S = ErrorCode.PROTOCOL_ERROR, ErrorCode.FRAME_SIZE_ERROR, ErrorCode.STREAM_CLOSED
 FC, C = ErrorCode.FLOW_CONTROL_ERROR, ErrorCode.COMPRESSION_ERROR

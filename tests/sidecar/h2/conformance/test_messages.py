@@ -6,9 +6,19 @@ A key begins with its section. A malformed message ends its stream, goes no furt
 import asyncio
 
 from sidecar.h2.errors import ErrorCode
-from tests.support.link import Link
+from tests.sidecar.h2.conformance.link import Link
+from tests.support.protocols.wire import (
+    END_HEADERS,
+    GRPC,
+    HEAD_OK,
+    HEADERS,
+    TRAILERS_OK,
+    Header,
+    Wire,
+    frame,
+    settings,
+)
 from tests.support.waiting import until
-from tests.support.wire import END_HEADERS, GRPC, HEAD_OK, HEADERS, TRAILERS_OK, Header, Wire, frame, settings
 
 P = ErrorCode.PROTOCOL_ERROR
 

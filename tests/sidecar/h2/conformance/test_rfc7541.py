@@ -13,9 +13,9 @@ from sidecar.h2.decoder import Decoder
 from sidecar.h2.errors import ConnectionFault, ErrorCode
 from sidecar.h2.primitives import decode_integer, encode_integer
 from sidecar.h2.static import STATIC_TABLE
-from tests.support.hpack_peer import integer, literal, string
-from tests.support.link import Link
-from tests.support.wire import END_HEADERS, GRPC, HEAD_OK, HEADERS, frame
+from tests.sidecar.h2.conformance.link import Link
+from tests.support.protocols.hpack_peer import integer, literal, string
+from tests.support.protocols.wire import END_HEADERS, GRPC, HEAD_OK, HEADERS, frame
 
 # A request that says nothing but what it must: POST, http, /, authority "a".
 HEAD = b"\x83\x86\x84\x01\x01a"

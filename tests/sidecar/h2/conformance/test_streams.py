@@ -7,9 +7,8 @@ from typing import NamedTuple
 from sidecar.h2.errors import ErrorCode
 from sidecar.h2.settings import APP_CALLER_STREAMS_MAX, SIDECAR, STREAMS_MAX, TAKES_BACK, VERSIONS
 from sidecar.proxy.connector import BLOCKED_CONNECTIONS_MAX
-from tests.support.link import Link
-from tests.support.waiting import until
-from tests.support.wire import (
+from tests.sidecar.h2.conformance.link import Link
+from tests.support.protocols.wire import (
     CONTINUATION,
     DATA,
     END_HEADERS,
@@ -31,6 +30,7 @@ from tests.support.wire import (
     settings,
     u32,
 )
+from tests.support.waiting import until
 
 
 class Error(NamedTuple):

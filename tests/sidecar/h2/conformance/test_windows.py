@@ -2,9 +2,19 @@
 
 from sidecar.h2.errors import ErrorCode
 from sidecar.h2.settings import STREAM_WINDOW_BYTES
-from tests.support.link import Link
+from tests.sidecar.h2.conformance.link import Link
+from tests.support.protocols.wire import (
+    DATA,
+    HEAD_OK,
+    PADDED,
+    TRAILERS_OK,
+    WINDOW_UPDATE,
+    Wire,
+    frame,
+    settings,
+    u32,
+)
 from tests.support.waiting import until
-from tests.support.wire import DATA, HEAD_OK, PADDED, TRAILERS_OK, WINDOW_UPDATE, Wire, frame, settings, u32
 
 CHUNK = bytes(16_384)
 

@@ -1,8 +1,8 @@
 import pytest
 
-from tests.support.forward_proxy import ForwardProxy
-from tests.support.key_server import OUTSIDE_NAME, KeyServer, answer
-from tests.support.multi_address_hosts import LIVE, resolve
+from tests.support.faults.multi_address_hosts import LIVE, resolve
+from tests.support.identity.key_server import OUTSIDE_NAME, KeyServer, answer
+from tests.support.other_programs.forward_proxy import ForwardProxy
 
 
 @pytest.fixture

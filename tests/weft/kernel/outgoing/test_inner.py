@@ -5,7 +5,7 @@ import asyncio
 import grpc
 import pytest
 
-from tests.support.key_server import OUTSIDE_NAME
+from tests.support.identity.key_server import OUTSIDE_NAME
 from weft.kernel.outgoing.blocking_sessions import inner_session
 from weft.kernel.outgoing.channels import open_channel
 from weft.kernel.outgoing.sessions import open_session

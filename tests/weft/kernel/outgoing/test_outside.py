@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.key_server import KeyServer, answer, chunked
-from tests.support.multi_address_hosts import CLOSED, LIVE, SILENT, resolve, silent
+from tests.support.faults.multi_address_hosts import CLOSED, LIVE, SILENT, resolve, silent
+from tests.support.identity.key_server import KeyServer, answer, chunked
 from weft.kernel.outgoing.http1 import HEAD_BYTES_MAX
 from weft.kernel.outgoing.outside import FetchFailed, get, request
 

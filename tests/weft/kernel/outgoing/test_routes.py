@@ -9,9 +9,9 @@ import pytest
 import uvloop
 from structlog.testing import capture_logs
 
-from tests.support.forward_proxy import ForwardProxy
-from tests.support.key_server import OUTSIDE_NAME, answer
-from tests.support.multi_address_hosts import resolve
+from tests.support.faults.multi_address_hosts import resolve
+from tests.support.identity.key_server import OUTSIDE_NAME, answer
+from tests.support.other_programs.forward_proxy import ForwardProxy
 from tests.support.processes import free_port
 from weft.kernel.outgoing import outside, routes
 from weft.kernel.outgoing.blocking_sessions import outside_session

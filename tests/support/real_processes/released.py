@@ -1,0 +1,59 @@
+"""The released versions of Weft, from the project's history: their source with the libraries of today."""
+
+import subprocess
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+import pytest
+
+from tests.support.plugins.external_programs import missing
+from tests.support.sources import PROJECT
+
+READ_SNAPSHOTS = """
+import sys, msgspec
+from registry.catalog import snapshot
+for records in msgspec.msgpack.decode(sys.stdin.buffer.read()):
+    try:
+        snapshot.decode(records)
+        print("read")
+    except Exception as error:
+        print(error)
+"""
+
+# The first two call themselves 0.1.0.
+FIRST_RELEASE = "52a86642133b3f88929e6740f65b429f7f1a3aa6"
+SECOND_RELEASE = "9ff5510fd12b367b823861df45ffb78a7f374b06"
+THIRD_RELEASE = "db217b375903224da1d413a9da5c3e85a6a15924"  # an early 0.3.0
+FOURTH_RELEASE = "c371018b4878d23f5e824e71a28a8373ba67752a"  # 0.3.0
+FIFTH_RELEASE = "bb4b59b59b358dea4e251c7688fbf8367bfb187a"  # 0.4.0
+RELEASES = (FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE, FIFTH_RELEASE)
+# The system tier has the oldest release and the newest, so that a new one does not make CI slower.
+EACH_RELEASE = [
+    pytest.param(it, id=it[:7], marks=[pytest.mark.long] if it in RELEASES[1:-1] else []) for it in RELEASES
+]
+VERSION_0_2 = "abaa7955e2c42859da8e9d0c28d93356083b4ad0"  # CHANGELOG.md has steps for it
+ROOTS = ("weft*", "registry", "sidecar", "ca")
+_LINES = (PROJECT / "tests/weft_cli/options/released_commands.txt").read_text().splitlines()
+RELEASED_COMMANDS = dict(line.split(":") for line in _LINES if not line.startswith("#"))
+
+
+def released_source(folder: Path, commit: str = FIRST_RELEASE, paths: Sequence[str] = ROOTS) -> Path:
+    """Its `paths`, or all files, below `folder`."""
+    done = subprocess.run(["git", "-C", PROJECT, "archive", commit, *paths], capture_output=True)
+    if done.returncode:
+        said = done.stderr.decode().strip()
+        missing(f"the released commit {commit[:8]} is not in this clone (git fetch --unshallow): {said}")
+    source = folder / f"released-{commit[:7]}"
+    source.mkdir(exist_ok=True)
+    # A process of this release may run already. Its import would fail while tar replaces the file.
+    # Debian's Python 3.11.2 lacks tarfile's `filter`, and Python 3.12 warns without it.
+    subprocess.run(["tar", "-x", "--skip-old-files", "-C", source], input=done.stdout, check=True)
+    return source
+
+
+def released_weft(folder: Path, commit: str = FIRST_RELEASE) -> tuple[str, ...]:
+    """What runs its `weft` command."""
+    source = released_source(folder, commit)
+    begin = f"import sys; sys.path[0] = {str(source)!r}; from weft.cli import main; sys.exit(main())"
+    return sys.executable, "-c", begin
