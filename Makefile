@@ -70,7 +70,8 @@ test-long:       ## soaks, random chains, and every Python, library and form; ta
 check: $(STAMP)  ## lint and types only
 	@$(PY) -m ruff check . && $(PY) -m ruff format --check . && $(PY) -m mypy
 
-check-scripts:   ## lint the forge's workflow and the package's scripts; needs micromamba
+# Lint the forge's workflow and the package's scripts; needs micromamba.
+check-scripts:
 	@tools=$$(.ci/install-tools actionlint=1.7 shellcheck) && "$$tools/actionlint" && "$$tools/shellcheck" release/debian/p*
 
 fmt: setup       ## format and fix what can be fixed
@@ -82,7 +83,8 @@ proto: setup     ## regenerate weft/pb from proto/
 pages: setup     ## regenerate the reference pages
 	@$(PY) -m tools.pages
 
-lock: setup      ## regenerate the hashes in release/ from constraints.txt
+# Regenerate the hashes in release/ from constraints.txt.
+lock: setup
 	@$(INSTALL) '.[lock]'
 	@$(PY) -m release.lock
 
@@ -99,26 +101,32 @@ docs: setup      ## build the manual into site/; a broken link fails
 clean:           ## remove .venv and caches
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache dist site sidecar/compiled/builds
 
-##@ Parts of the long tier
+##@ Search for faults (the Makefile also describes the parts of the long tier)
 
-matrix: lowest latest python-3.12 newest plain  ## `make test` with each Python, the oldest and the latest libraries, and plain on Debian 12
+# `make test` with each Python, the oldest and the latest libraries, and plain on Debian 12.
+matrix: lowest latest python-3.12 newest plain
 	@$(MAKE) --no-print-directory python-3.13 ARGS='tests/sidecar tests/fuzz' # CI has the rest, but plain
 	@DEBIAN=12 .ci/minimal
 
-simulations:     ## the simulations of consensus, of watched changes and of traffic, and two minutes of each fuzzer
+# The simulations of consensus, of watched changes and of traffic, and two minutes of each fuzzer.
+simulations:
 	@$(MAKE) --no-print-directory --keep-going sim sim-tests sim-changes sim-traffic fuzz MINUTES=2
 
-scenes: faults lost-agents grpc-differential states chains proving-agents proving-members proving-figures proving-changes proving-ingress proving-company  ## the scripted runs on machines of their own; needs root
+# The scripted runs on machines of their own; needs root.
+scenes: faults lost-agents grpc-differential states chains proving-agents proving-members proving-figures proving-changes proving-ingress proving-company
 
-soak:            ## an hour of the proving ground; needs root (MINUTES=n)
+# An hour of the proving ground; needs root (MINUTES=n).
+soak:
 	@$(MAKE) --no-print-directory proving MINUTES=$(or $(MINUTES),60)
 
 DATA_PATH := tests/e2e/rows tests/e2e/test_clients.py tests/e2e/test_matrix.py tests/e2e/test_traffic_invariants.py tests/sidecar
-plain: $(BENCH)  ## the data path's system tests, its soak and its abuse, without the compiled hot path
+# The data path's system tests, its soak and its abuse, without the compiled hot path.
+plain: $(BENCH)
 	@WEFT_PLAIN=1 $(SYSTEM) $(BY_FILE) $(DATA_PATH)
 	@WEFT_PLAIN=1 $(PY) -m pytest tests/e2e/test_soak.py tests/e2e/test_abuse.py
 
-lowest: setup    ## quick tests with the oldest libraries that pyproject.toml allows
+# Quick tests with the oldest libraries that pyproject.toml allows.
+lowest: setup
 	@$(PY) -m tools.lowest > $(VENV)/lowest.txt
 	@$(PYTHON) -m venv $(VENV)/lowest
 	@$(VENV)/lowest/bin/python -m pip install --quiet --disable-pip-version-check -c $(VENV)/lowest.txt -e '.[dev]'
@@ -128,13 +136,15 @@ lowest: setup    ## quick tests with the oldest libraries that pyproject.toml al
 # pytest makes warnings errors only in its own process.
 LATEST := PYTHONWARNINGS=error::DeprecationWarning $(VENV)/latest/bin/python -m pytest
 WITH_GRPC_GO := tests/interop/test_grpc_go.py tests/e2e/connect/test_grpc.py tests/e2e/data_planes/test_matrix.py
-latest: setup    ## quick tests with the latest libraries, and those of grpc-go with its latest; a deprecation is an error
+# Quick tests with the latest libraries, and those of grpc-go with its latest; a deprecation is an error.
+latest: setup
 	@$(PYTHON) -m venv --clear $(VENV)/latest
 	@$(VENV)/latest/bin/python -m pip install --quiet --disable-pip-version-check -e '.[dev,bench]'
 	@$(LATEST) $(QUICK) --ignore tests/tidy $(ARGS)
 	@go=$$(tests/interop/build-latest-grpc-go) && PATH="$$go:$$PATH" $(LATEST) $(WITH_GRPC_GO)
 
-newest: python-3.14  ## quick tests with the newest Python that Weft supports; needs micromamba
+# Quick tests with the newest Python that Weft supports; needs micromamba.
+newest: python-3.14
 python-%: setup
 	@tools=$$(.ci/install-tools python=$*) && $(MAKE) --no-print-directory VENV=$(VENV)/$@ PYTHON="$$tools/python" setup
 	@$(VENV)/$@/bin/python -m pytest $(QUICK) $(ARGS)
@@ -143,7 +153,8 @@ sim: setup       ## simulate Raft under faults, and servers under an operator (S
 	@$(PY) -m tests.simulation --seeds $(SEEDS) $(ARGS)
 	@$(PY) -m tests.simulation --seeds $(SEEDS) --servers $(ARGS)
 
-sim-mutants: setup  ## plant each known bug of consensus: the simulator has to find it
+# Plant each known bug of consensus: the simulator has to find it.
+sim-mutants: setup
 	@$(PY) -m tests.simulation --mutants $(ARGS)
 
 sim-changes: setup  ## apply generated changes under `--watch`, and let the clients judge (ARGS=7: one seed)
@@ -151,10 +162,12 @@ sim-changes: setup  ## apply generated changes under `--watch`, and let the clie
 
 # Their long tests need only CPU time, so they can run side by side.
 SIMULATED := tests/changes tests/guards/test_model.py tests/registry/access tests/registry/api tests/registry/canary tests/simulation tests/traffic
-sim-tests: setup  ## the tests with the mark `long` that run within one process, and the planted bugs of consensus
+# The tests with the mark `long` that run within one process, and the planted bugs of consensus.
+sim-tests: setup
 	@$(PY) -m pytest --tier long -n 3 $(SIMULATED) $(ARGS)
 
-proving-tests: $(BENCH)  ## the other tests with the mark `long`, such as the package's upgrade; needs root
+# The other tests with the mark `long`, such as the package's upgrade; needs root.
+proving-tests: $(BENCH)
 ifeq ($(ARGS),)
 	-@tests/interop/build-etcd >/dev/null && tests/interop/build-prometheus >/dev/null
 endif
@@ -163,14 +176,16 @@ endif
 faults: setup    ## strike each kind of process with each fault, and print the cost (ARGS=leader-hung-disk, ARGS='agent-*')
 	@set -f; $(PY) -m tests.faults $(ARGS)
 
-lost-agents: setup  ## kill all agents for ten minutes: no call may fail (ARGS=--seconds=60)
+# Kill all agents for ten minutes: no call may fail (ARGS=--seconds=60).
+lost-agents: setup
 	@$(PY) -m tests.faults agents-killed $(ARGS)
 
 grpc-differential: setup  ## four gRPC libraries, directly and through the mesh, which must never be worse (ARGS='--scenes stop')
 	@tests/interop/build-grpc-programs differential-go differential-java differential-node >/dev/null
 	@$(PY) -m tests.interop.grpc_differential $(ARGS)
 
-company-ca: $(BENCH)  ## move a mesh to a company's root and back under load, with every data plane: no call may fail
+# Move a mesh to a company's root and back under load, with every data plane: no call may fail.
+company-ca: $(BENCH)
 	@GRPC_VERBOSITY=NONE $(PY) -m pytest tests/e2e/company_ca/test_under_load.py -s $(ARGS)
 
 states: setup    ## break hosts in each known way: doctor has to name and mend it; needs root (STATES=words)
@@ -180,44 +195,49 @@ chains: setup    ## twenty chains of the manual's procedures and faults; needs r
 	@$(PY) -m tests.proving.chains $(if $(SEED),--seed $(SEED)) $(if $(JOBS),--jobs $(JOBS)) \
 	  --chains '$(CHAINS)' --steps '$(STEPS)'
 
-proving: setup   ## real programs on booted hosts under faults; needs root (SEED=n MINUTES=n SCENES=a,b STEPS=a,b)
+APPLICATION_FAULTS := applications-hang,applications-crash,routes-have-typos,restart-applications,restart-postgres
+RESTARTS := restart-called-sidecars,restart-calling-sidecar,restart-followers,restart-leader
+SERVER_FAULTS := follower-dies,leader-dies,follower-loses-power,leader-loses-power,follower-is-cut-off,leader-is-cut-off
+HOLDER_FAULTS := holders-lose-power,holders-are-cut-off,holders-are-cut-off-with-a-server
+
+# `make proving RUN=agents` takes a fixed chain of steps. tests/proving/README.md describes each run.
+RUNS := agents changes figures ingress
+agents.scenes  := patroni,vault,lock,traefik,nomad
+agents.steps   := change-long-tag,$(SERVER_FAULTS),dead-server-is-removed,switch-over,$(HOLDER_FAULTS)
+changes.scenes := changes
+changes.steps  := bad-changes,bad-change-and-leader-dies,harmless-changes,learn-default-deny
+figures.scenes := figures
+figures.steps  := $(APPLICATION_FAULTS),$(RESTARTS)
+ingress.scenes := public
+ingress.steps  := renew-certificate,kill-leader,renew-certificate,restart-gateways,serve-port-80
+
+ifdef RUN
+proving: override MINUTES = 0.01
+proving: override SCENES = $(or $($(RUN).scenes),$(error RUN must be one of: $(RUNS)))
+proving: STEPS ?= $($(RUN).steps)
+endif
+proving: setup   ## real programs on booted hosts under faults; needs root (SEED=n MINUTES=n, or RUN=agents)
 	@$(PY) -m tests.proving $(if $(SEED),--seed $(SEED)) $(if $(MINUTES),--minutes $(MINUTES)) \
 	  --scenes '$(SCENES)' --steps '$(STEPS)' --late-steps '$(LATE_STEPS)' --keep-going '$(KEEP_GOING)'
 
-##@ Other runs of the proving ground (tests/proving/README.md)
+$(RUNS:%=proving-%): proving-%:
+	@$(MAKE) --no-print-directory proving RUN=$*
 
-APPLICATION_FAULTS := applications-hang,applications-crash,routes-have-typos,restart-applications,restart-postgres
-RESTARTS := restart-called-sidecars,restart-calling-sidecar,restart-followers,restart-leader
-FIGURE_STEPS := $(APPLICATION_FAULTS),$(RESTARTS)
-proving-figures: ## the service graph beside the clients' own logs, through hangs, crashes, typos and restarts; needs root
-	@$(MAKE) --no-print-directory proving MINUTES=0.01 SCENES=figures \
-	  STEPS=$(or $(STEPS),$(FIGURE_STEPS))
-
-CHANGE_STEPS := bad-changes,bad-change-and-leader-dies,harmless-changes,learn-default-deny
-proving-changes: ## bad and harmless changes under `weft apply --watch`, and default deny by `learn`; needs root
-	@$(MAKE) --no-print-directory proving MINUTES=0.01 SCENES=changes STEPS=$(or $(STEPS),$(CHANGE_STEPS))
-
-SERVER_FAULTS := follower-dies,leader-dies,follower-loses-power,leader-loses-power,follower-is-cut-off,leader-is-cut-off
-proving-agents:  ## Patroni, Vault, consul lock, Traefik and Nomad at their agents, while machines fail; needs root
-	@$(MAKE) --no-print-directory proving MINUTES=0.01 SCENES=patroni,vault,lock,traefik,nomad \
-	  STEPS=change-long-tag,$(SERVER_FAULTS),dead-server-is-removed,switch-over,holders-lose-power,holders-are-cut-off,holders-are-cut-off-with-a-server
-
-INGRESS_STEPS := renew-certificate,kill-leader,renew-certificate,restart-gateways,serve-port-80
 MEMBER_STEPS := $$it-starts-cold,$$it-stops-1,$$it-stops-2,$$it-stops-3,$$it-is-killed,$$it-freezes
-proving-members: ## etcd and Redis with Sentinel, with and without Weft under the same faults
+# etcd and Redis with Sentinel, with and without Weft under the same faults.
+proving-members:
 	@for it in $(or $(SCENES),etcd sentinel); do \
 	  $(MAKE) -s proving MINUTES=0.1 SCENES=$$it STEPS=$(MEMBER_STEPS) || exit; done
 
-proving-ingress: ## the tutorial's public site with HAProxy, Pebble, oauth2-proxy and Chromium; needs root
-	@$(MAKE) --no-print-directory proving MINUTES=0.01 SCENES=public STEPS=$(or $(STEPS),$(INGRESS_STEPS))
-
-proving-sites: $(BENCH)  ## three peered sites behind NAT, under faults of the network; needs root (SEED=n STEPS=a,b)
+# Three peered sites behind NAT, under faults of the network; needs root (SEED=n STEPS=a,b).
+proving-sites: $(BENCH)
 	@$(PY) -m tests.proving.sites $(if $(SEED),--seed $(SEED)) --steps '$(STEPS)'
 
-proving-company: setup  ## a site whose only way out is tinyproxy, with a private root; needs root (ARGS='-k acme')
+# A site whose only way out is tinyproxy, with a private root; needs root (ARGS='-k acme').
+proving-company: setup
 	@$(PY) -m pytest tests/proving/company $(ARGS)
 
-##@ Measure and search
+##@ Measure and fuzz
 
 bench: $(BENCH)  ## measure beside Envoy, etcd and others for half an hour, and write the benchmarks page (ONLY=rest, ONLY=fleet, ONLY=load: print one part)
 	@$(PY) -m bench $(if $(ONLY),--only $(ONLY)) $(ARGS)

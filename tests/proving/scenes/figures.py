@@ -1,4 +1,4 @@
-"""Faults that the service graph must count as the clients do. `make proving-figures` takes them all."""
+"""Faults that the service graph must count as the clients do. `make proving RUN=figures` takes them all."""
 
 import time
 
