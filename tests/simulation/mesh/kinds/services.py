@@ -66,9 +66,17 @@ def _take_out(world: World, instance: Instance, command: str) -> bool:
     """Runs a command that begins maintenance, which ends before the mesh must heal."""
 
     def end_maintenance() -> None:
-        if instance in instance.cluster.instances:
-            command = f"weft maint --disable --service {instance}"
-            world.require(lambda: not instance.host.run(command).exit_code, f"`{command}` succeeds", 120, 5)
+        """An instance that has stopped in maintenance stays registered until then."""
+        command = f"weft maint --disable --service {instance}"
+
+        def has_ended() -> bool:
+            if instance.host.is_retired:
+                return True
+            done = instance.host.run(command)
+            is_gone = instance not in instance.cluster.instances and "(404)" in done.errors
+            return not done.exit_code or is_gone
+
+        world.require(has_ended, f"`{command}` succeeds", 120, 5)
         instance.is_in_maintenance = False
 
     _before_leaving(world, instance)
