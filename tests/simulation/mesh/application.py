@@ -97,9 +97,8 @@ class Application:
                     connection = socket.create_connection(
                         ("127.0.0.1", instance.upstreams[service]), TIMEOUT_S
                     )
-                connection.sendall(
-                    b"GET /work HTTP/1.1\r\nhost: %s\r\nx-call: %s\r\n\r\n" % (service.encode(), number)
-                )
+                host = service.partition("@")[0].encode()
+                connection.sendall(b"GET /work HTTP/1.1\r\nhost: %s\r\nx-call: %s\r\n\r\n" % (host, number))
                 if not (head := _read_head(connection)):
                     raise ConnectionResetError("closed without an answer")
                 call.status, call.problem = int(head[9:12]), _field(head, b"x-weft-reason").decode()

@@ -32,6 +32,8 @@ class Cluster:
         self.servers: list[Unit] = []
         self.agents: list[Unit] = []
         self.instances: list[Instance] = []
+        self.gateways: list[Unit] = []
+        self.upstreams = UPSTREAMS  # of each of its services
         self.keys: dict[str, bytes] = {}  # the operator's copies of the files in the servers' keys/
 
     @property
@@ -40,6 +42,12 @@ class Cluster:
 
     def instances_of(self, service: str) -> list[Instance]:
         return [it for it in self.instances if it.service == service]
+
+    def instances_behind(self, upstream: str) -> list[Instance]:
+        """Those that serve an upstream such as `orders`, or a peer's `orders@dc1`."""
+        service, _, peer = upstream.partition("@")
+        owner = next(it for it in self.world.clusters if it.name == (peer or self.name))
+        return [it for it in owner.instances_of(service) if not it.is_in_maintenance]
 
     def instances_on(self, host: Host) -> list[Instance]:
         return [it for it in self.instances if it.host is host]
@@ -123,7 +131,7 @@ class Cluster:
         world = self.world
         taken = {it.port for it in self.instances_on(host)}
         slot = next(number for number in range(1, 100) if 9000 + number not in taken)
-        upstreams = {name: 7000 + 10 * slot + at for at, name in enumerate(UPSTREAMS[service])}
+        upstreams = {name: 7000 + 10 * slot + at for at, name in enumerate(self.upstreams[service])}
         instance = Instance(self, service, world.new_name(f"{service}-"), 9000 + slot, upstreams, version)
         world.application.instances[instance.id] = instance
         flags = "".join(f" --upstream {name}={port}" for name, port in upstreams.items())

@@ -87,6 +87,6 @@ class Promises:
         def is_sound(subject: object) -> bool:
             return self._sound.get(subject, math.inf) < call.began
 
-        serving = [it for it in call.caller.cluster.instances_of(call.service) if not it.is_in_maintenance]
-        is_excused = self._excused.get(call.service, 0.0) > call.began
+        serving = call.caller.cluster.instances_behind(call.service)
+        is_excused = self._excused.get(call.service.partition("@")[0], 0.0) > call.began
         return is_sound(call.caller) and is_sound(edge) and any(map(is_sound, serving)) and not is_excused

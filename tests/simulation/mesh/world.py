@@ -9,7 +9,7 @@ from typing import Any
 
 from ..system import processes, product
 from ..system.kernel import KERNEL, Process, sleep, wait
-from .application import Application, Call
+from .application import Application, Call, Instance
 from .cluster import EDGES, Cluster
 from .hosts import Host, Unit
 from .journal import Journal
@@ -33,6 +33,7 @@ class World:
         self.notes: dict[str, Any] = {}  # what one step leaves for later ones, such as a backup
         # Steps add to these: what the operator does before the mesh must heal, and what must hold by then.
         self.chores: list[Callable[[], None]] = []
+        self.routines: list[Callable[[], None]] = []  # chores that return each time, after the others
         self.healing_checks: list[Callable[[Cluster], Iterator[str]]] = []
         self.before_restore: list[Callable[[], None]] = []  # each forgets what a restore may undo
         self.steps = 0
@@ -47,6 +48,10 @@ class World:
     def cluster(self) -> Cluster:
         """The first one. Only peering adds another."""
         return self.clusters[0]
+
+    @property
+    def callers_of_peers(self) -> list[Instance]:
+        return [it for cluster in self.clusters[1:] for it in cluster.instances]
 
     def build(self, draw: random.Random) -> None:
         """The smallest layouts are as likely as the usual ones."""
@@ -110,6 +115,8 @@ class World:
             self._mends.pop(0)()
         while self.chores:
             self.chores.pop(0)()
+        for routine in self.routines:
+            routine()
 
     def on_healed(self) -> None:
         self.is_calm = True
@@ -148,7 +155,7 @@ class World:
         caller = call.caller
         self.promises.on_call(call)
         is_allowed = self.promises.is_allowed.get((caller.cluster, caller.service, call.service))
-        is_served = any(not it.is_in_maintenance for it in caller.cluster.instances_of(call.service))
+        is_served = bool(caller.cluster.instances_behind(call.service))
         is_wrong = call.status != 200 and is_served if is_allowed else is_allowed is False and call.reached
         if is_wrong and caller in caller.cluster.instances:
             self.wrong_calls.append(call)

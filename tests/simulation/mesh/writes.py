@@ -22,17 +22,17 @@ class Counter:
         self.acknowledged = 0
         self.seen: dict[object, int] = {}  # by the machine of each watcher
         self.is_paused = False
-        self._history = 0
+        self.history = 0  # changes whenever a restore may have lost writes
         self._may_go_back = False
 
     def before_going_back(self) -> None:
         """A restore is about to replace the state, which loses writes by design."""
-        self._history += 1
+        self.history += 1
         self._may_go_back = True
         self.acknowledged = 0
 
     def on_healed(self) -> None:
-        self._history += self._may_go_back
+        self.history += self._may_go_back
         self._may_go_back = False
 
     def keep_writing(self) -> None:
@@ -42,21 +42,21 @@ class Counter:
                 self._count_up()
 
     def _count_up(self) -> None:
-        history, least = self._history, self.acknowledged
+        history, least = self.history, self.acknowledged
         read = self._cluster.call("GET", f"{KEY}?raw&consistent")
         if read.status not in (200, 404):
             return
         value = int(read.body) if read.status == 200 else 0
-        self._check(history, value >= least, f"a consistent read gave {value} after {least} was acknowledged")
+        self.check(history, value >= least, f"a consistent read gave {value} after {least} was acknowledged")
         written = self._cluster.call("PUT", f"{KEY}?cas={read.index if value else 0}", b"%d" % (value + 1))
-        if written.body is True and history == self._history:
-            self._check(
+        if written.body is True and history == self.history:
+            self.check(
                 history, value + 1 != self.acknowledged, f"two writes of {value + 1} were acknowledged"
             )
             self.acknowledged = value + 1 if self._may_go_back else max(self.acknowledged, value + 1)
 
     def keep_watching(self) -> None:
-        index, value, history = 0, 0, self._history
+        index, value, history = 0, 0, self.history
         host = KERNEL.process.machine
         while True:
             answer = self._cluster.call("GET", f"{KEY}?raw&index={index}&wait=5m", timeout_s=330)
@@ -65,9 +65,10 @@ class Counter:
                 time.sleep(1)
                 continue
             before, value = value, int(answer.body)
-            self._check(history, value >= before, f"a blocking query at {host} gave {value} after {before}")
-            index, history = answer.index if answer.index >= index else 0, self._history
+            self.check(history, value >= before, f"a blocking query at {host} gave {value} after {before}")
+            index, history = answer.index if answer.index >= index else 0, self.history
             self.seen[host] = value
 
-    def _check(self, history: int, holds: bool, text: str) -> None:
-        self._world.check(holds or self._may_go_back or history != self._history, "writes", text)
+    def check(self, history: int, holds: bool, text: str) -> None:
+        """Judges by something that a client learned during this `history`."""
+        self._world.check(holds or self._may_go_back or history != self.history, "writes", text)

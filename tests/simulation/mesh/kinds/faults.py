@@ -23,7 +23,10 @@ def any_host(world: World, draw: random.Random) -> Host:
 
 
 def instances_on(world: World, host: Host) -> list:
-    return [it for cluster in world.clusters for it in cluster.instances_on(host)]
+    """With the callers across the border, if a gateway on this machine may carry their calls."""
+    has_gateway = any(unit.host is host for cluster in world.clusters for unit in cluster.gateways)
+    here = [it for cluster in world.clusters for it in cluster.instances_on(host)]
+    return here + (world.callers_of_peers if has_gateway else [])
 
 
 def any_process(world: World, draw: random.Random, *, applications: bool = True) -> tuple[Process, str]:
