@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from ..system.kernel import KERNEL
 from .hosts import Unit
@@ -15,7 +15,22 @@ if TYPE_CHECKING:
     from .cluster import Cluster
 
 PAUSE_S = 0.5  # between two calls to one upstream, on average
+BUSY_RATE = 10  # calls a second from one service to a busy one
 TIMEOUT_S = 5.0
+
+
+class Flaw(NamedTuple):
+    """How an application answers a share of its calls. Its health check passes all the same."""
+
+    status: int = 200
+    delay_s: float = 0.0
+    share: float = 1.0
+
+    def __str__(self) -> str:
+        return f"answers {self.share:.0%} of its calls with {self.status}, after {self.delay_s:g} s"
+
+
+NO_FLAW = Flaw()
 
 
 @dataclass(eq=False)
@@ -30,9 +45,7 @@ class Instance:
     sidecar: Unit = field(init=False, repr=False)  # with its supervisor
     application: Unit = field(init=False, repr=False)
     version: str = "v1"
-    status: int = 200  # of each answer but the health check's
-    delay_s: float = 0.0
-    pause_s: float = PAUSE_S
+    flaw: Flaw = NO_FLAW
     is_in_maintenance: bool = False  # or it may be, after a command that failed
 
     def __str__(self) -> str:
@@ -64,6 +77,7 @@ class Application:
 
     def __init__(self, on_call: Callable[[Call], None]) -> None:
         self.instances: dict[str, Instance] = {}
+        self.busy: list[str] = []  # services that get more calls, which do not wait for each other
         self._on_call = on_call
         self._open: dict[bytes, Call] = {}
         self._count = 0
@@ -82,33 +96,42 @@ class Application:
                 status = 200
                 if call := self._open.get(_field(head, b"x-call")):
                     call.reached = instance
-                    status = instance.status
-                    time.sleep(instance.delay_s + 0.002)
+                    flaw = instance.flaw if KERNEL.draw.random() < instance.flaw.share else NO_FLAW
+                    status = flaw.status
+                    time.sleep(flaw.delay_s + 0.002)
                 connection.sendall(b"HTTP/1.1 %d X\r\ncontent-length: 0\r\n\r\n" % status)
 
     def _keep_calling(self, instance: Instance, service: str) -> None:
-        connection = None
+        idle: list[socket.socket] = []
         while True:
-            time.sleep(KERNEL.draw.uniform(0, 2 * instance.pause_s))
-            self._count += 1
-            self._open[number := b"%d" % self._count] = call = Call(instance, service, KERNEL.now)
-            try:
-                if connection is None or _is_closed(connection):
-                    connection = socket.create_connection(
-                        ("127.0.0.1", instance.upstreams[service]), TIMEOUT_S
-                    )
-                host = service.partition("@")[0].encode()
-                connection.sendall(b"GET /work HTTP/1.1\r\nhost: %s\r\nx-call: %s\r\n\r\n" % (host, number))
-                if not (head := _read_head(connection)):
-                    raise ConnectionResetError("closed without an answer")
-                call.status, call.problem = int(head[9:12]), _field(head, b"x-weft-reason").decode()
-            except OSError as error:
-                call.problem = str(error)
-            if call.status != 200 and connection:
-                connection.close()  # it may hold the rest of a body
-                connection = None
-            call.ended = KERNEL.now
-            self._on_call(self._open.pop(number))
+            if service in self.busy:
+                replicas = len(instance.cluster.instances_of(instance.service)) or 1
+                time.sleep(KERNEL.draw.uniform(0, 2 * replicas / BUSY_RATE))
+                threading.Thread(target=self._call, args=(instance, service, idle)).start()
+            else:
+                time.sleep(KERNEL.draw.uniform(0, 2 * PAUSE_S))
+                self._call(instance, service, idle)
+
+    def _call(self, instance: Instance, service: str, idle: list[socket.socket]) -> None:
+        self._count += 1
+        self._open[number := b"%d" % self._count] = call = Call(instance, service, KERNEL.now)
+        connection = idle.pop() if idle else None
+        try:
+            if connection is None or _is_closed(connection):
+                connection = socket.create_connection(("127.0.0.1", instance.upstreams[service]), TIMEOUT_S)
+            host = service.partition("@")[0].encode()
+            connection.sendall(b"GET /work HTTP/1.1\r\nhost: %s\r\nx-call: %s\r\n\r\n" % (host, number))
+            if not (head := _read_head(connection)):
+                raise ConnectionResetError("closed without an answer")
+            call.status, call.problem = int(head[9:12]), _field(head, b"x-weft-reason").decode()
+        except OSError as error:
+            call.problem = str(error)
+        if call.status == 200:
+            idle.append(connection)
+        elif connection:
+            connection.close()  # it may hold the rest of a body
+        call.ended = KERNEL.now
+        self._on_call(self._open.pop(number))
 
 
 def _read_head(connection: socket.socket) -> bytes:

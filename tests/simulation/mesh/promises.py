@@ -10,6 +10,7 @@ disturbs it. A fault of a server, an agent or a disk disturbs neither, and so ex
 """
 
 import math
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from ..system.kernel import KERNEL
@@ -27,6 +28,8 @@ class Promises:
         self._world = world
         self.is_allowed: dict[Edge, bool | None] = {}  # as acknowledged; None after a write without an answer
         self.last_calls: dict[tuple[Instance, str], Call] = {}
+        self.calls: list[Call] = []  # all that have ended
+        self.exceptions: list[Callable[[Call], bool]] = []  # which calls may fail until the mesh has healed
         self.judged = 0  # calls that had to succeed, or to be refused
         self._sound: dict[object, float] = {}  # since when
         self._removed: dict[object, float] = {}  # an edge or a caller, and when its removal was reported
@@ -34,14 +37,26 @@ class Promises:
 
     def on_healed(self) -> None:
         self._excused.clear()
+        self.exceptions.clear()
         for cluster in self._world.clusters:
             for instance in cluster.instances:
-                self._sound.setdefault(instance, KERNEL.now)
+                self._sound[instance] = min(self._sound.get(instance, math.inf), KERNEL.now)
         for edge, is_allowed in self.is_allowed.items():
             if is_allowed:
                 self._sound.setdefault(edge, KERNEL.now)
             elif is_allowed is not None:
                 self._removed.setdefault(edge, KERNEL.now)
+
+    def on_deployed(self, instance: Instance) -> None:
+        self._sound[instance] = math.inf
+
+    def on_in_service(self, instance: Instance) -> None:
+        """A new instance is sound once the operator has seen it pass, unless a step has disturbed it."""
+        if instance in self._sound:
+            self._sound[instance] = KERNEL.now
+
+    def is_sound(self, subject: Instance | Edge, since: float) -> bool:
+        return self._sound.get(subject, math.inf) < since
 
     def disturb(self, *subjects: Instance | Edge) -> None:
         """Nothing more is expected of these instances or edges until the mesh has healed."""
@@ -72,6 +87,7 @@ class Promises:
         caller = call.caller
         edge = (caller.cluster, caller.service, call.service)
         self.last_calls[caller, call.service] = call
+        self.calls.append(call)
         if call.status != 200:
             self._world.journal.detail(str(call))
         if any(self._removed.get(subject, math.inf) < call.began for subject in (edge, caller)):
@@ -79,13 +95,13 @@ class Promises:
             self._world.check(
                 not call.reached, "access", f"a call passed after its access was removed: {call}"
             )
-        elif self._is_promised(call, edge):
+        elif self._is_promised(call, edge) and not any(covers(call) for covers in self.exceptions):
             self.judged += 1
             self._world.check(call.status == 200, "calls", f"an allowed call failed: {call}")
 
     def _is_promised(self, call: Call, edge: Edge) -> bool:
         def is_sound(subject: object) -> bool:
-            return self._sound.get(subject, math.inf) < call.began
+            return self.is_sound(subject, call.began)
 
         serving = call.caller.cluster.instances_behind(call.service)
         is_excused = self._excused.get(call.service.partition("@")[0], 0.0) > call.began

@@ -18,7 +18,7 @@ def any_instance(world: World, draw: random.Random) -> Instance:
     return draw.choice(instances)
 
 
-def _before_leaving(world: World, instance: Instance) -> None:
+def before_leaving(world: World, instance: Instance) -> None:
     """Only in a calm mesh do the callers learn in time that an instance leaves."""
     (world.promises.disturb if world.is_calm else world.promises.strike)(instance)
 
@@ -29,7 +29,7 @@ def scale(world: World, draw: random.Random) -> None:
     service = draw.choice(sorted(UPSTREAMS))
     instances = [it for it in cluster.instances_of(service) if it.host.boot]
     if len(instances) > 1 and (draw.random() < 0.5 or len(cluster.instances) >= INSTANCES_MAX):
-        _before_leaving(world, instance := draw.choice(instances))
+        before_leaving(world, instance := draw.choice(instances))
         cluster.retire(instance)
     elif len(cluster.instances) < INSTANCES_MAX:
         cluster.deploy(cluster.shell(draw), service)
@@ -41,7 +41,7 @@ def scale(world: World, draw: random.Random) -> None:
 def deploy(world: World, draw: random.Random) -> None:
     """Replaces an instance by a new one, which may take its ports."""
     old = any_instance(world, draw)
-    _before_leaving(world, old)
+    before_leaving(world, old)
     old.cluster.retire(old)
     host = old.host if old.host.boot and draw.random() < 0.5 else old.cluster.shell(draw)
     old.cluster.deploy(host, old.service, old.version)
@@ -50,7 +50,7 @@ def deploy(world: World, draw: random.Random) -> None:
 @operation()
 def restart_sidecar(world: World, draw: random.Random) -> None:
     instance = any_instance(world, draw)
-    _before_leaving(world, instance)
+    before_leaving(world, instance)
     instance.sidecar.restart()
 
 
@@ -79,7 +79,7 @@ def _take_out(world: World, instance: Instance, command: str) -> bool:
         world.require(has_ended, f"`{command}` succeeds", 120, 5)
         instance.is_in_maintenance = False
 
-    _before_leaving(world, instance)
+    before_leaving(world, instance)
     instance.is_in_maintenance = True
     world.chores.append(end_maintenance)
     return not instance.host.run(command).exit_code
