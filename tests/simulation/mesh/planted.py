@@ -30,3 +30,88 @@ def stop_condition_misses_timeouts() -> None:
     from registry.observe import experiments
 
     experiments.callers_view = lambda *_, **__: Tally()
+
+
+@planted
+def unguarded_removal() -> None:
+    """The operator removed the wrong server while another was dead, and the quorum was gone."""
+    from registry.replica import member_rules
+
+    member_rules._require_live_majority = lambda _cluster, _leaving: None
+
+
+@planted
+def dropped_for_good() -> None:
+    """One of five servers was away for 35 s, and then exited at every start."""
+    from registry.raft.config import Change, ChangeKind
+    from registry.replica import member_rules
+
+    member_rules._drop = lambda _cluster, server: Change(ChangeKind.REMOVE, server.id)
+
+
+@planted
+def dead_voters_pile_up() -> None:
+    """New servers were added and old ones stopped, until half of the voters were dead."""
+    from registry.replica import member_rules
+
+    member_rules._may_demote = lambda *_arguments: False
+    member_rules._stabilization_s = lambda _cluster: 0.0
+
+
+@planted
+def only_old_addresses() -> None:
+    """All servers started at new addresses, with the right --retry-join, and never had a leader."""
+    from registry.replica.transport import Transport
+
+    Transport.locate = lambda _self, _servers: None
+
+
+@planted
+def clone_takes_over() -> None:
+    """A clone of a server's disk kept running, and cut the original off."""
+    from registry.replica.transport import Transport
+
+    async def overlook(_self: Transport, _address: str) -> None:
+        pass
+
+    def accept(self: Transport, peer) -> None:
+        self._callers[peer.id] = peer
+        self._update_links()
+
+    Transport.check_for_twin = overlook
+    Transport.on_peer_connected = accept
+
+
+@planted
+def older_disk_stays_behind() -> None:
+    """A follower was restored from a VM's snapshot, never caught up, and counted as healthy."""
+    from registry.raft.progress import Progress
+
+    def trust(self: Progress, index: int, hint: int, *rest: int, real=Progress.on_append_rejected) -> None:
+        real(self, index, max(hint, self.match), *rest)
+
+    Progress.on_append_rejected = trust
+
+
+@planted
+def only_the_first_servers() -> None:
+    """After all servers were replaced, a sidecar with --credential missed every deny."""
+    from weft.mesh_client.session import Session
+
+    Session._on_announcement = lambda _self, _announced: None
+
+
+@planted
+def loops_die() -> None:
+    """A few seconds without descriptors ended a background loop for good."""
+    from weft.kernel import aio
+
+    aio._Loop.run = aio._Loop._run_once
+
+
+@planted
+def shortage_fails_checks() -> None:
+    """An agent without descriptors marked healthy services critical, and their calls failed."""
+    from registry.local_services import probes
+
+    probes.is_shortage = lambda _error: False

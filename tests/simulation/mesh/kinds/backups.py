@@ -9,6 +9,7 @@ from ..procedures import Procedure, until
 from ..promises import Edge
 from ..steps import operation
 from ..world import World
+from .credentials import renew_credential
 
 FOLDER = "/var/tmp/backup"
 SNAPSHOT = f"{FOLDER}/backup.snap"
@@ -41,6 +42,7 @@ def _restore(world: World, draw: random.Random, backup: Backup) -> None:
     if backup.root_rotations != world.notes.get("root rotations", 0):  # nothing is kept
         world.is_calm = False
         promises.strike(*cluster.instances)
+        renew_credential(world)
     world.counters[cluster].before_going_back()
     for forget in world.before_restore:
         forget()

@@ -12,6 +12,7 @@ from ..hosts import Host, Unit
 from ..procedures import Procedure, succeed, until
 from ..steps import fault, operation
 from ..world import World
+from .credentials import renew_credential
 
 SERVERS_MAX = 5
 MIN_QUORUM = 3
@@ -63,6 +64,7 @@ def _point_agents_to_servers(world: World) -> None:
     for agent in world.cluster.agents:
         agent.command = re.sub(r"( --server \S+)+", servers, agent.command)
         agent.restart()
+    renew_credential(world)
 
 
 def _mind_the_agents(world: World) -> None:
@@ -117,6 +119,7 @@ def add_server(world: World, draw: random.Random) -> None:
     procedures.finish(world)
     if len(world.cluster.servers) >= SERVERS_MAX:
         raise NotPossible
+    _mind_the_agents(world)
     procedures.begin(world, draw, _add(world, draw))
 
 

@@ -1,0 +1,67 @@
+"""A sidecar without a supervisor, which has only its credential: docs/guides/services.md#definition-files.
+
+Its service has no callers. The judges see whether it is passing, and what doctor says about it.
+"""
+
+import random
+from collections.abc import Iterator
+
+from .. import procedures
+from ..application import Instance
+from ..cluster import Cluster, NotPossible
+from ..hosts import Host
+from ..procedures import Procedure, until
+from ..steps import operation
+from ..world import World
+
+SERVICE = "ledger"
+PORT = 9500
+DEFINITION = (
+    f'service {{ name = "{SERVICE}" port = {PORT} connect {{ sidecar_service {{}} }} '
+    f'check {{ http = "http://127.0.0.1:{PORT}/health" interval = "5s" }} }}'
+)
+
+
+def _register(host: Host) -> Procedure:
+    command = f"weft services register {SERVICE}.hcl --credential {SERVICE}.credential"
+    return until(lambda: host.boot and not host.run(command).exit_code, f"`{command}` succeeds")
+
+
+def renew_credential(world: World) -> None:
+    """The manual asks for this once the servers that the sidecar knows are gone, or lack its credential."""
+
+    def renew() -> None:
+        procedures.carry_out(world, _register(instance.host))
+        instance.sidecar.restart()
+        instance.sidecar.may_fail = False
+
+    if instance := world.notes.get(SERVICE):
+        instance.sidecar.may_fail = True
+        world.chores.append(renew)
+
+
+@operation()
+def run_with_credential(world: World, draw: random.Random) -> None:
+    """Starts that sidecar, or restarts it."""
+    if instance := world.notes.get(SERVICE):
+        instance.sidecar.restart()
+        return
+    host = draw.choice(world.cluster.agents).host
+    if not host.boot:
+        raise NotPossible
+    instance = Instance(world.cluster, SERVICE, SERVICE, PORT, {})
+    world.notes[SERVICE] = world.application.instances[SERVICE] = instance
+    instance.application = world.start_unit(host, SERVICE, f"application {SERVICE}")
+    host.write_and_tell(f"{SERVICE}.hcl", DEFINITION)
+    procedures.carry_out(world, _register(host))
+    command = f"weft sidecar --credential {SERVICE}.credential --state-dir {SERVICE}.state"
+    instance.sidecar = world.start_unit(host, f"{SERVICE}-sidecar", command)
+
+    def problems(cluster: Cluster) -> Iterator[str]:
+        if any(agent.host is host for agent in cluster.agents):
+            path = f"/v1/health/connect/{SERVICE}?passing"
+            answer = cluster.ask(host, "GET", path, is_told=False)
+            if answer.status != 200 or not answer.body:
+                yield f"{SERVICE} is not passing"
+
+    world.healing_checks.append(problems)
