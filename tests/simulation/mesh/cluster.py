@@ -62,12 +62,16 @@ class Cluster:
     def run(self, draw: random.Random, command: str, **options: Any) -> Process:
         return self.shell(draw).run(command, **options)
 
-    def call(self, method: str, path: str, body: Any = None, *, timeout_s: float = 15.0) -> Answer:
+    def call(
+        self, method: str, path: str, body: Any = None, *, timeout_s: float = 15.0, token: str = ""
+    ) -> Answer:
         """Calls the HTTP API of the machine on which the calling thread runs."""
         data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
         connection = http.client.HTTPConnection("127.0.0.1", 8500, timeout_s)
         try:
-            connection.request(method, path, data, {"X-Consul-Token": self.keys["management.token"].strip()})
+            connection.request(
+                method, path, data, {"X-Consul-Token": token or self.keys["management.token"].strip()}
+            )
             response = connection.getresponse()
             text = response.read()
         except (OSError, http.client.HTTPException):
@@ -126,20 +130,23 @@ class Cluster:
         self.agents.append(unit := self.world.start_unit(host, "weft-agent", f"{command} {flags}".strip()))
         return unit
 
-    def deploy(self, host: Host, service: str, version: str = "v1") -> Instance:
+    def deploy(
+        self, host: Host, service: str, version: str = "v1", token_file: str = SERVICES_TOKEN
+    ) -> Instance:
         """Starts an instance in its own unit, and its sidecar in another. It takes the lowest free ports."""
         world = self.world
-        taken = {it.port for it in self.instances_on(host)}
+        taken = {it.port for it in world.application.instances.values() if it.sidecar in host.units}
         slot = next(number for number in range(1, 100) if 9000 + number not in taken)
         upstreams = {name: 7000 + 10 * slot + at for at, name in enumerate(self.upstreams[service])}
         instance = Instance(self, service, world.new_name(f"{service}-"), 9000 + slot, upstreams, version)
+        instance.is_in_maintenance = host.is_in_maintenance
         world.application.instances[instance.id] = instance
         flags = "".join(f" --upstream {name}={port}" for name, port in upstreams.items())
         instance.sidecar = world.start_unit(
             host,
             f"weft-service@{instance}",
             f"weft sidecar --service {service} --id {instance} --port {instance.port}{flags}"
-            f" --meta version={version} --check-http /health --token-file {SERVICES_TOKEN}"
+            f" --meta version={version} --check-http /health --token-file {token_file}"
             f" --state-dir /var/lib/weft-service/{instance}",
         )
         instance.application = world.start_unit(host, instance.id, f"application {instance}")

@@ -81,6 +81,7 @@ class Host(Machine):
         self.journal = journal
         self.units: list[Unit] = []
         self.is_retired = False  # it stays off
+        self.is_in_maintenance = False  # or it may be, after a command that failed
         processes.switch_on(self)
 
     def switch_on(self) -> None:

@@ -1,19 +1,17 @@
 """What Weft has promised about calls. It knows only what the operator did, and what he was told.
 
-Two invariants:
-
-- `access`: a call that begins after its access was reported as removed reaches no application.
-- `calls`: an allowed call from a sound instance succeeds while its service has a sound instance.
+The invariant `calls`: an allowed call from a sound instance succeeds while its service has a sound instance.
 
 An instance or an allow is *sound* from the moment at which the mesh was last found healed until a step
 disturbs it. A fault of a server, an agent or a disk disturbs neither, and so excuses no call.
 """
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING
 
 from ..system.kernel import KERNEL
+from .access import Access, Removal
 from .application import Call, Instance
 
 if TYPE_CHECKING:
@@ -32,7 +30,7 @@ class Promises:
         self.exceptions: list[Callable[[Call], bool]] = []  # which calls may fail until the mesh has healed
         self.judged = 0  # calls that had to succeed, or to be refused
         self._sound: dict[object, float] = {}  # since when
-        self._removed: dict[object, float] = {}  # an edge or a caller, and when its removal was reported
+        self.access = Access(world)
         self._excused: dict[str, float] = {}  # by service, until when
 
     def on_healed(self) -> None:
@@ -45,7 +43,7 @@ class Promises:
             if is_allowed:
                 self._sound.setdefault(edge, KERNEL.now)
             elif is_allowed is not None:
-                self._removed.setdefault(edge, KERNEL.now)
+                self.on_access_removed(edge)
 
     def on_deployed(self, instance: Instance) -> None:
         self._sound[instance] = math.inf
@@ -75,13 +73,13 @@ class Promises:
     def before_access_changes(self, edge: Edge, *, may_allow: bool) -> None:
         self.is_allowed[edge] = None
         if may_allow:
-            self._removed.pop(edge, None)
+            self.access.removals.pop(edge, None)
         else:
             self.disturb(edge)
 
-    def on_access_removed(self, subject: Edge | Instance) -> None:
-        """A command has said that all who must enforce this removal do so."""
-        self._removed.setdefault(subject, KERNEL.now)
+    def on_access_removed(self, subject: Edge | Instance, unconfirmed: Collection[str] | None = ()) -> None:
+        """A command has denied an edge or revoked an instance, and has named who may not know of it."""
+        self.access.removals[subject] = Removal(KERNEL.now, unconfirmed)
 
     def on_call(self, call: Call) -> None:
         caller = call.caller
@@ -90,11 +88,9 @@ class Promises:
         self.calls.append(call)
         if call.status != 200:
             self._world.journal.detail(str(call))
-        if any(self._removed.get(subject, math.inf) < call.began for subject in (edge, caller)):
+        self.access.judge(call, edge, is_caller_sound=self.is_sound(caller, call.began))
+        if edge in self.access.removals or caller in self.access.removals:
             self.judged += 1
-            self._world.check(
-                not call.reached, "access", f"a call passed after its access was removed: {call}"
-            )
         elif self._is_promised(call, edge) and not any(covers(call) for covers in self.exceptions):
             self.judged += 1
             self._world.check(call.status == 200, "calls", f"an allowed call failed: {call}")

@@ -72,6 +72,7 @@ def _run_here(seed: int, plan: list[Step], disks: Path, journal: Journal) -> Res
     world.director = world.spawn(desk, "operator", lambda: _direct(world, seed, plan, taken))
     KERNEL.on_crash = world.on_crash
     NETWORK.run_timers()
+    world.contact.keep_looking()
     KERNEL.run_until_exit(world.director)
     invariant, text = world.violation or ("", "")
     figures = (world.steps, world.promises.judged)

@@ -11,6 +11,7 @@ from ..system import processes, product
 from ..system.kernel import KERNEL, Process, sleep, wait
 from .application import Application, Call, Instance
 from .cluster import EDGES, Cluster
+from .contact import Contact
 from .hosts import Host, Unit
 from .journal import Journal
 from .promises import Promises
@@ -26,6 +27,7 @@ class World:
         self.clusters: list[Cluster] = []
         self.counters: dict[Cluster, Counter] = {}
         self.promises = Promises(self)
+        self.contact = Contact(self)
         self.application = Application(self._on_call)
         self.violation: tuple[str, str] | None = None  # the invariant, and what was seen
         self.wrong_calls: list[Call] = []  # whose result the intentions do not ask for, excused or not
@@ -36,6 +38,7 @@ class World:
         self.routines: list[Callable[[], None]] = []  # chores that return each time, after the others
         self.healing_checks: list[Callable[[Cluster], Iterator[str]]] = []
         self.before_restore: list[Callable[[], None]] = []  # each forgets what a restore may undo
+        self.before_restore: list[Callable[[Cluster], None]] = []  # it brings back what they have removed
         self.steps = 0
         self.director: Process  # it takes the steps
         self._mends: list[Callable[[], None]] = []
@@ -121,6 +124,7 @@ class World:
     def on_healed(self) -> None:
         self.is_calm = True
         self.promises.on_healed()
+        self.contact.on_healed()
         for counter in self.counters.values():
             counter.on_healed()
         product.collect_garbage()

@@ -67,6 +67,7 @@ def _take_out(world: World, instance: Instance, command: str) -> bool:
 
     def end_maintenance() -> None:
         """An instance that has stopped in maintenance stays registered until then."""
+        world.promises.access.before_putting_back(instance)
         command = f"weft maint --disable --service {instance}"
 
         def has_ended() -> bool:
@@ -82,7 +83,14 @@ def _take_out(world: World, instance: Instance, command: str) -> bool:
     before_leaving(world, instance)
     instance.is_in_maintenance = True
     world.chores.append(end_maintenance)
-    return not instance.host.run(command).exit_code
+    supervisor, was_steady = instance.sidecar.process, world.contact.is_steady(instance.host)
+    done = instance.host.run(command)
+    if not done.exit_code and "warning" not in done.errors:
+        if "drain" in command and "timed out" not in done.output:  # the next start ends a drain
+            world.promises.access.on_taken_out(instance, lambda: instance.sidecar.process is supervisor)
+        elif "maint" in command and was_steady:  # else the agent may not have told the servers
+            world.promises.access.on_taken_out(instance)
+    return not done.exit_code
 
 
 @operation()

@@ -1,0 +1,237 @@
+"""Machines that join, leave, die, move and are copied: docs/operating/joining.md."""
+
+import copy
+import random
+import shutil
+
+from ...system.kernel import sleep
+from ...system.network import NETWORK
+from ..access import unconfirmed_by
+from ..application import Instance
+from ..cluster import UPSTREAMS, Cluster, NotPossible
+from ..hosts import Host, Unit
+from ..steps import fault, operation
+from ..world import World
+from .services import INSTANCES_MAX, _before_leaving
+
+AGENTS_MAX = 4
+
+
+def _any_agent(world: World, draw: random.Random) -> Unit:
+    agents = [unit for unit in world.cluster.agents if unit.host.boot]
+    if not agents:
+        raise NotPossible
+    return draw.choice(agents)
+
+
+def _add_machine(world: World, draw: random.Random, ip: str = "") -> Host:
+    """Joins with a token for this node, or else with the reusable one."""
+    cluster, token = world.cluster, world.cluster.keys["agents.join"]
+    name = world.new_name("vm")
+    if draw.random() < 0.5 and any(unit.host.boot for unit in cluster.nodes):
+        made = cluster.run(draw, f"weft join-token create --node {name}")
+        token = token if made.exit_code else made.output.encode()
+    host = world.new_host("vm", name=name, ip=ip)
+    cluster.add_agent(host, token, draw.choice(("", "", "--ephemeral")))
+    # "Leave a reusable token in place, so that the agent can return by itself."
+    world.chores.append(lambda: host.write("/etc/weft/agents.join", cluster.keys["agents.join"]))
+    return host
+
+
+def _give_up(world: World, agent: Unit) -> list[Instance]:
+    """Takes the machine off the operator's list, and returns its instances. Later he removes its node."""
+    cluster, host = world.cluster, agent.host
+    instances = cluster.instances_on(host)
+    cluster.agents.remove(agent)
+    cluster.instances[:] = [it for it in cluster.instances if it not in instances]
+    for unit in host.units:
+        unit.may_fail = True
+
+    def is_removed() -> bool:
+        done = cluster.servers[0].host.run(f"weft operator remove-agent {host}")
+        return not done.exit_code or "no agent had joined" in done.errors
+
+    def remove_node() -> None:
+        _scrap(host)
+        world.require(is_removed, f"the agent of {host} is removed", 120, 5)
+
+    def remove_again(restored: Cluster) -> None:
+        if restored is cluster:
+            world.chores.append(remove_node)
+
+    world.chores.append(remove_node)
+    world.before_restore.append(remove_again)
+    return instances
+
+
+def _scrap(host: Host) -> None:
+    host.is_retired = True
+    host.switch_off()
+
+
+def _take_over(world: World, old: Host, new: Host, instances: list[Instance]) -> None:
+    """Runs the clients and services of a machine on another."""
+    for unit in old.units:
+        if unit.name in ("writer", "watcher"):
+            world.start_unit(new, unit.name, unit.command)
+    for instance in instances:
+        world.cluster.deploy(new, instance.service, instance.version)
+
+
+def _other_machine(world: World, draw: random.Random) -> Host:
+    is_up = any(unit.host.boot for unit in world.cluster.agents)
+    return _any_agent(world, draw).host if is_up and draw.random() < 0.5 else _add_machine(world, draw)
+
+
+@operation()
+def join_machine(world: World, draw: random.Random) -> None:
+    cluster = world.cluster
+    if len(cluster.agents) >= AGENTS_MAX:
+        raise NotPossible
+    host = _add_machine(world, draw)
+    if len(cluster.instances) < INSTANCES_MAX:
+        cluster.deploy(host, draw.choice(sorted(UPSTREAMS)))
+
+
+@operation()
+def leave(world: World, draw: random.Random) -> None:
+    """Does what `weft leave` does under systemd."""
+    cluster, agent = world.cluster, _any_agent(world, draw)
+    instances = cluster.instances_on(host := agent.host)
+    for instance in instances:
+        _before_leaving(world, instance)
+        cluster.retire(instance)
+    _give_up(world, agent)
+    if "--ephemeral" not in agent.command and host.boot:
+        cluster.ask(host, "PUT", "/v1/agent/leave")
+    agent.stop()
+    _scrap(host)
+    _take_over(world, host, _other_machine(world, draw), instances)
+
+
+@operation()
+def remove_machine(world: World, draw: random.Random) -> None:
+    """The machine is compromised, so all on it keeps running."""
+    cluster, agent = world.cluster, _any_agent(world, draw)
+    if not any(unit.host.boot for unit in cluster.nodes if unit is not agent):
+        raise NotPossible
+    world.promises.strike(*(instances := _give_up(world, agent)))
+    done = cluster.run(draw, f"weft operator remove-agent {agent.host}")
+    if not done.exit_code:
+        for instance in instances:
+            world.promises.on_access_removed(instance, unconfirmed_by(done))
+        # A restore brings the agent back, which can then get new certificates.
+        world.before_restore.append(
+            lambda _: [world.promises.access.removals.pop(it, None) for it in instances]
+        )
+    _take_over(world, agent.host, _other_machine(world, draw), instances)
+
+
+def _begin_maintenance(world: World, host: Host) -> bool:
+    """Returns whether the agent has stored it. It ends before the mesh must heal."""
+    cluster, command = world.cluster, "weft maint --disable"
+
+    def end_maintenance() -> None:
+        for instance in cluster.instances_on(host):
+            world.promises.access.before_putting_back(instance)
+            instance.is_in_maintenance = False
+        host.is_in_maintenance = False
+        if any(unit.host is host for unit in cluster.nodes):
+            world.require(lambda: not host.run(command).exit_code, f"`{command}` succeeds", 120, 5)
+
+    for instance in cluster.instances_on(host):
+        _before_leaving(world, instance)
+        instance.is_in_maintenance = True
+    host.is_in_maintenance = True
+    world.chores.append(end_maintenance)
+    done = host.run("weft maint --enable")
+    return not done.exit_code and "warning" not in done.errors
+
+
+@operation()
+def maintain_node(world: World, draw: random.Random) -> None:
+    host = world.cluster.shell(draw)
+    if _begin_maintenance(world, host) and world.contact.is_steady(host):
+        for instance in world.cluster.instances_on(host):
+            world.promises.access.on_taken_out(instance)
+
+
+@fault()
+def reused_address(world: World, draw: random.Random) -> None:
+    """A machine dies for good. A new one gets its address, and runs its services in any order."""
+    cluster, agent = world.cluster, _any_agent(world, draw)
+    world.is_calm = False
+    world.promises.strike(*(instances := _give_up(world, agent)))
+    _scrap(old := agent.host)
+    sleep(draw.choice((0, 1, 5)))
+    new = _add_machine(world, draw, old.ip)
+    sleep(2)
+    is_held_back = draw.random() < 0.5 and _begin_maintenance(world, new)
+    _take_over(world, old, new, draw.sample(instances, len(instances)))
+    for instance in cluster.instances_on(new) if is_held_back else ():
+        world.promises.access.on_taken_out(instance)
+    sleep(5)
+
+
+@fault()
+def new_address(world: World, draw: random.Random) -> None:
+    host = _any_agent(world, draw).host
+    world.is_calm = False
+    world.promises.strike(*world.cluster.instances_on(host))
+    host.switch_off()
+    host.ip = world.new_ip()
+    sleep(draw.choice((0, 1, 8)))
+    host.switch_on()
+
+
+@fault()
+def lost_machine(world: World, draw: random.Random) -> None:
+    """A machine loses its route to the servers, and keeps all others. The operator notices after a while."""
+    cluster, host = world.cluster, world.cluster.shell(draw)
+    servers = [unit.host for unit in cluster.servers if unit.host is not host]
+    if not servers:
+        raise NotPossible
+    cut_off_from(world, host, servers)
+    sleep(5)
+
+
+def cut_off_from(world: World, host: Host, servers: list[Host]) -> None:
+    pairs = [pair for server in servers for pair in ((host, server), (server, host))]
+
+    def mend() -> None:
+        world.say(f"# {host} reaches the servers again")
+        for pair in pairs:
+            NETWORK.cuts.remove(pair)
+
+    here, there = (
+        [it for end in ends for it in world.cluster.instances_on(end)] for ends in ([host], servers)
+    )
+    if here and there:  # calls may cross these links
+        world.promises.strike(*here, *there)
+    world.say(f"# no packet passes between {host} and the servers")
+    world.strike(60, mend)
+    NETWORK.cuts += pairs
+
+
+@fault()
+def cloned_machine(world: World, draw: random.Random) -> None:
+    """A copy of an agent's machine starts at another address, until the operator switches it off."""
+    cluster, original = world.cluster, _any_agent(world, draw).host
+    if not world.contact.is_steady(original):  # the copy may then take over the node
+        world.promises.strike(*cluster.instances_on(original))
+    world.is_calm = False
+    clone = world.new_host("vm", name=original.name)
+    clone.switch_off()
+    world.say(f"# the disk of {original} is copied to the machine at {clone.ip}")
+    shutil.copytree(original.disk, clone.disk, dirs_exist_ok=True, symlinks=True)
+    for unit in original.units:
+        if unit.is_enabled and unit.command.startswith("weft "):
+            clone.units.append(Unit(clone, unit.name, unit.command, is_enabled=True))
+    for instance in cluster.instances_on(original):
+        twin = copy.copy(instance)
+        twin.sidecar = next(unit for unit in clone.units if unit.name == instance.sidecar.name)
+        world.application.instances[key := world.new_name("clone-")] = twin
+        clone.units.append(Unit(clone, key, f"application {key}", is_enabled=True))
+    clone.switch_on()
+    sleep(draw.choice((3, 8, 15)))
+    _scrap(clone)
