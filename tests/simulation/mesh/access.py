@@ -39,6 +39,7 @@ class Access:
     def __init__(self, world: "World") -> None:
         self._world = world
         self.removals: dict[Edge | Instance, Removal] = {}
+        self.outcasts: list[Instance] = []  # compromised or given up, so they need enforce nothing
         # Since when an instance is out of use, and whether it still must be.
         self._out_of_use: dict[Instance, tuple[float, Callable[[], bool]]] = {}
 
@@ -73,4 +74,5 @@ class Access:
 
     def _must_refuse(self, enforcer: Instance, subject: "Edge | Instance", call: Call) -> bool:
         at, unconfirmed = self.removals.get(subject, (math.inf, None))
-        return at < call.began and unconfirmed is not None and enforcer.id not in unconfirmed
+        has_confirmed = unconfirmed is not None and enforcer.id not in unconfirmed
+        return at < call.began and has_confirmed and enforcer not in self.outcasts

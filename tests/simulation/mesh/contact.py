@@ -1,4 +1,4 @@
-"""Which machines reach the servers, judged by the faults alone. Many of the manual's promises depend on that."""
+"""Which machines reach the servers, judged by the faults alone. Many promises depend on that."""
 
 from typing import TYPE_CHECKING
 

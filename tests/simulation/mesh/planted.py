@@ -115,3 +115,35 @@ def shortage_fails_checks() -> None:
     from registry.local_services import probes
 
     probes.is_shortage = lambda _error: False
+
+
+@planted
+def lost_agent_beats_deny() -> None:
+    """Denied calls went on succeeding at a machine that was cut off from the servers."""
+    from registry.push.lost_instances import LostInstances
+
+    LostInstances.withhold = lambda _self, _state, resources: resources
+
+
+@planted
+def unconfirmed_deny() -> None:
+    """A deny reported success at the write, while a proxy still let the calls pass."""
+    from weft_cli.client import enforcement
+
+    enforcement._ask = lambda *_, **__: ([], [], False)
+
+
+@planted
+def restore_revives_leaf() -> None:
+    """After a restore, a revoked instance could call again."""
+    from registry.catalog import restore
+
+    restore.keep_revocations = lambda _draft, _before: iter(())
+
+
+@planted
+def unchecked_instance() -> None:
+    """A dead machine's entry sent calls to its successor at the same address, which was in maintenance."""
+    from sidecar.proxy.connector import Connector
+
+    Connector.has_reached_another_instance = lambda _self, _upstream: False

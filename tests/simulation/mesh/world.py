@@ -38,7 +38,6 @@ class World:
         self.routines: list[Callable[[], None]] = []  # chores that return each time, after the others
         self.healing_checks: list[Callable[[Cluster], Iterator[str]]] = []
         self.before_restore: list[Callable[[], None]] = []  # each forgets what a restore may undo
-        self.before_restore: list[Callable[[Cluster], None]] = []  # it brings back what they have removed
         self.steps = 0
         self.director: Process  # it takes the steps
         self._mends: list[Callable[[], None]] = []

@@ -4,15 +4,16 @@ import copy
 import random
 import shutil
 
+from ...system import processes
 from ...system.kernel import sleep
 from ...system.network import NETWORK
 from ..access import unconfirmed_by
 from ..application import Instance
-from ..cluster import UPSTREAMS, Cluster, NotPossible
+from ..cluster import UPSTREAMS, NotPossible
 from ..hosts import Host, Unit
 from ..steps import fault, operation
 from ..world import World
-from .services import INSTANCES_MAX, _before_leaving
+from .services import INSTANCES_MAX, before_leaving
 
 AGENTS_MAX = 4
 
@@ -44,6 +45,7 @@ def _give_up(world: World, agent: Unit) -> list[Instance]:
     instances = cluster.instances_on(host)
     cluster.agents.remove(agent)
     cluster.instances[:] = [it for it in cluster.instances if it not in instances]
+    world.promises.access.outcasts += instances
     for unit in host.units:
         unit.may_fail = True
 
@@ -55,12 +57,8 @@ def _give_up(world: World, agent: Unit) -> list[Instance]:
         _scrap(host)
         world.require(is_removed, f"the agent of {host} is removed", 120, 5)
 
-    def remove_again(restored: Cluster) -> None:
-        if restored is cluster:
-            world.chores.append(remove_node)
-
     world.chores.append(remove_node)
-    world.before_restore.append(remove_again)
+    world.before_restore.append(lambda: world.chores.append(remove_node))
     return instances
 
 
@@ -99,7 +97,7 @@ def leave(world: World, draw: random.Random) -> None:
     cluster, agent = world.cluster, _any_agent(world, draw)
     instances = cluster.instances_on(host := agent.host)
     for instance in instances:
-        _before_leaving(world, instance)
+        before_leaving(world, instance)
         cluster.retire(instance)
     _give_up(world, agent)
     if "--ephemeral" not in agent.command and host.boot:
@@ -122,7 +120,7 @@ def remove_machine(world: World, draw: random.Random) -> None:
             world.promises.on_access_removed(instance, unconfirmed_by(done))
         # A restore brings the agent back, which can then get new certificates.
         world.before_restore.append(
-            lambda _: [world.promises.access.removals.pop(it, None) for it in instances]
+            lambda: [world.promises.access.removals.pop(it, None) for it in instances]
         )
     _take_over(world, agent.host, _other_machine(world, draw), instances)
 
@@ -140,7 +138,7 @@ def _begin_maintenance(world: World, host: Host) -> bool:
             world.require(lambda: not host.run(command).exit_code, f"`{command}` succeeds", 120, 5)
 
     for instance in cluster.instances_on(host):
-        _before_leaving(world, instance)
+        before_leaving(world, instance)
         instance.is_in_maintenance = True
     host.is_in_maintenance = True
     world.chores.append(end_maintenance)
@@ -221,9 +219,9 @@ def cloned_machine(world: World, draw: random.Random) -> None:
         world.promises.strike(*cluster.instances_on(original))
     world.is_calm = False
     clone = world.new_host("vm", name=original.name)
-    clone.switch_off()
+    processes.switch_off(clone)
     world.say(f"# the disk of {original} is copied to the machine at {clone.ip}")
-    shutil.copytree(original.disk, clone.disk, dirs_exist_ok=True, symlinks=True)
+    shutil.copytree(original.disk, clone.disk, dirs_exist_ok=True, ignore=shutil.ignore_patterns("*.sock"))
     for unit in original.units:
         if unit.is_enabled and unit.command.startswith("weft "):
             clone.units.append(Unit(clone, unit.name, unit.command, is_enabled=True))

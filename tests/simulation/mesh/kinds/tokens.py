@@ -67,21 +67,16 @@ def grant_and_withdraw(world: World, draw: random.Random) -> None:
     sleep(CACHED_S)
     informed = [unit.host for unit in cluster.nodes if world.contact.is_steady(unit.host)]
     informed += [unit.host for unit in cluster.agents if is_required]
-    _require_closed(world, token, informed)
-
-    def stays_closed(healed: Cluster) -> Iterator[str]:
-        """No backup can hold the rights, so they outlast no restore either."""
-        if healed is cluster and world.notes["withdrawn token"] is token:
-            _require_closed(world, token, [])
-        yield from ()
-
-    world.notes["withdrawn token"] = token
-    world.healing_checks.append(stays_closed)
-
-
-def _require_closed(world: World, token: Token, informed: list[Host]) -> None:
     opened = ", ".join(_opened_by(world, token, informed))
     world.check(not opened, "access", f"the token {token.accessor} has lost its rights, but opens {opened}")
+    unchecked = [token]
+
+    def closes_everywhere(_cluster: Cluster) -> Iterator[str]:
+        for request in _opened_by(world, token, [unit.host for unit in cluster.nodes]) if unchecked else ():
+            yield f"the token {token.accessor} still opens {request}"
+        unchecked.clear()
+
+    world.healing_checks.append(closes_everywhere)
 
 
 @operation()
@@ -96,6 +91,7 @@ def revoke(world: World, draw: random.Random) -> None:
     cluster.instances.remove(instance)
     instance.sidecar.may_fail = True
     world.promises.strike(instance)
+    world.promises.access.outcasts.append(instance)
     sleep(4)
 
     def is_deregistered() -> bool:
