@@ -43,13 +43,15 @@ def any_process(world: World, draw: random.Random, *, applications: bool = True)
     return process, unit.name if process is unit.process else f"the sidecar of {instance}"
 
 
-def _lasting(world: World, draw: random.Random, text: str, switch: Callable[[bool], None]) -> None:
+def _lasting(
+    world: World, draw: random.Random, text: str, switch: Callable[[bool], None], for_s: float = 0.0
+) -> None:
     def mend() -> None:
         world.say(f"# no longer: {text}")
         switch(False)
 
     world.say(f"# {text}")
-    world.strike(duration_s(draw), mend)
+    world.strike(for_s or duration_s(draw), mend)
     switch(True)
 
 
@@ -83,7 +85,9 @@ def power_cut(world: World, draw: random.Random) -> None:
     host.switch_off()
 
 
-def _cut(world: World, draw: random.Random, text: str, pairs: list[tuple[Host, Host]]) -> None:
+def _cut(
+    world: World, draw: random.Random, text: str, pairs: list[tuple[Host, Host]], for_s: float = 0.0
+) -> None:
     def switch(is_on: bool) -> None:
         for pair in pairs:
             (NETWORK.cuts.append if is_on else NETWORK.cuts.remove)(pair)
@@ -92,7 +96,7 @@ def _cut(world: World, draw: random.Random, text: str, pairs: list[tuple[Host, H
         ends = [instances_on(world, host) for host in pair]
         if all(ends):  # calls may cross this link
             world.promises.strike(*ends[0], *ends[1])
-    _lasting(world, draw, text, switch)
+    _lasting(world, draw, text, switch, for_s)
 
 
 def _sides(world: World, draw: random.Random) -> tuple[list[Host], list[Host]]:
@@ -118,6 +122,21 @@ def partition(world: World, draw: random.Random) -> None:
     one, others = _sides(world, draw)
     pairs = [pair for a in one for b in others for pair in ((a, b), (b, a))]
     _cut(world, draw, f"no packet passes between {_names(one)} and {_names(others)}", pairs)
+
+
+def cut_off(world: World, draw: random.Random, host: Host) -> None:
+    servers = [unit.host for unit in world.cluster.servers if unit.host is not host]
+    if not servers:
+        raise NotPossible
+    pairs = [pair for server in servers for pair in ((host, server), (server, host))]
+    _cut(world, draw, f"no packet passes between {host} and the servers", pairs, for_s=60)
+
+
+@fault()
+def lost_machine(world: World, draw: random.Random) -> None:
+    """A machine loses only its route to the servers, and the operator goes on once its node is critical."""
+    cut_off(world, draw, world.cluster.shell(draw))
+    sleep(5)
 
 
 @fault()

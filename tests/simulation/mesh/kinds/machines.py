@@ -6,20 +6,22 @@ import shutil
 
 from ...system import processes
 from ...system.kernel import sleep
-from ...system.network import NETWORK
 from ..access import unconfirmed_by
 from ..application import Instance
 from ..cluster import UPSTREAMS, NotPossible
 from ..hosts import Host, Unit
 from ..steps import fault, operation
 from ..world import World
+from .faults import instances_on
 from .services import INSTANCES_MAX, before_leaving
 
 AGENTS_MAX = 4
 
 
 def _any_agent(world: World, draw: random.Random) -> Unit:
-    agents = [unit for unit in world.cluster.agents if unit.host.boot]
+    """Not the one beside a gateway, whose address a peer knows."""
+    gateways = [unit.host for unit in world.cluster.gateways]
+    agents = [unit for unit in world.cluster.agents if unit.host.boot and unit.host not in gateways]
     if not agents:
         raise NotPossible
     return draw.choice(agents)
@@ -44,6 +46,7 @@ def _give_up(world: World, agent: Unit) -> list[Instance]:
     cluster, host = world.cluster, agent.host
     instances = cluster.instances_on(host)
     cluster.agents.remove(agent)
+    host.is_retired = True
     cluster.instances[:] = [it for it in cluster.instances if it not in instances]
     world.promises.access.outcasts += instances
     for unit in host.units:
@@ -77,8 +80,8 @@ def _take_over(world: World, old: Host, new: Host, instances: list[Instance]) ->
 
 
 def _other_machine(world: World, draw: random.Random) -> Host:
-    is_up = any(unit.host.boot for unit in world.cluster.agents)
-    return _any_agent(world, draw).host if is_up and draw.random() < 0.5 else _add_machine(world, draw)
+    hosts = [unit.host for unit in world.cluster.agents if unit.host.boot]
+    return draw.choice(hosts) if hosts and draw.random() < 0.5 else _add_machine(world, draw)
 
 
 @operation()
@@ -140,6 +143,7 @@ def _begin_maintenance(world: World, host: Host) -> bool:
     for instance in cluster.instances_on(host):
         before_leaving(world, instance)
         instance.is_in_maintenance = True
+    world.promises.disturb(*instances_on(world, host))
     host.is_in_maintenance = True
     world.chores.append(end_maintenance)
     done = host.run("weft maint --enable")
@@ -180,35 +184,6 @@ def new_address(world: World, draw: random.Random) -> None:
     host.ip = world.new_ip()
     sleep(draw.choice((0, 1, 8)))
     host.switch_on()
-
-
-@fault()
-def lost_machine(world: World, draw: random.Random) -> None:
-    """A machine loses its route to the servers, and keeps all others. The operator notices after a while."""
-    cluster, host = world.cluster, world.cluster.shell(draw)
-    servers = [unit.host for unit in cluster.servers if unit.host is not host]
-    if not servers:
-        raise NotPossible
-    cut_off_from(world, host, servers)
-    sleep(5)
-
-
-def cut_off_from(world: World, host: Host, servers: list[Host]) -> None:
-    pairs = [pair for server in servers for pair in ((host, server), (server, host))]
-
-    def mend() -> None:
-        world.say(f"# {host} reaches the servers again")
-        for pair in pairs:
-            NETWORK.cuts.remove(pair)
-
-    here, there = (
-        [it for end in ends for it in world.cluster.instances_on(end)] for ends in ([host], servers)
-    )
-    if here and there:  # calls may cross these links
-        world.promises.strike(*here, *there)
-    world.say(f"# no packet passes between {host} and the servers")
-    world.strike(60, mend)
-    NETWORK.cuts += pairs
 
 
 @fault()

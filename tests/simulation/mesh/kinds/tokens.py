@@ -11,7 +11,7 @@ from ..cluster import UPSTREAMS, Cluster, NotPossible
 from ..hosts import Host
 from ..steps import operation
 from ..world import World
-from .machines import cut_off_from
+from .faults import cut_off
 
 RULES = 'key_prefix "team/" { policy = "write" } agent_prefix "" { policy = "read" }'
 CACHED_S = 0.1  # an agent caches the rights for reads for 50 ms
@@ -105,9 +105,8 @@ def revoke(world: World, draw: random.Random) -> None:
             world.require(is_deregistered, f"{instance} is deregistered", 120, 5)
 
     world.chores.append(clean_up)
-    servers = [unit.host for unit in cluster.servers]
-    if host not in servers and draw.random() < 0.5:
-        cut_off_from(world, host, servers)
+    if any(unit.host is host for unit in cluster.agents) and draw.random() < 0.7:
+        cut_off(world, draw, host)
     shells = [unit.host for unit in cluster.nodes if unit.host.boot and unit.host is not host] or [host]
     if not (shell := draw.choice(shells)).boot:
         raise NotPossible
