@@ -135,7 +135,8 @@ def cut_off(world: World, draw: random.Random, host: Host) -> None:
 @fault()
 def lost_machine(world: World, draw: random.Random) -> None:
     """A machine loses only its route to the servers, and the operator goes on once its node is critical."""
-    cut_off(world, draw, world.cluster.shell(draw))
+    called = [it.host for it in world.cluster.instances if it.service != "web"]
+    cut_off(world, draw, draw.choice(called) if called else world.cluster.shell(draw))
     sleep(5)
 
 

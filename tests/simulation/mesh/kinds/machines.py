@@ -24,7 +24,7 @@ def _any_agent(world: World, draw: random.Random) -> Unit:
     agents = [unit for unit in world.cluster.agents if unit.host.boot and unit.host not in gateways]
     if not agents:
         raise NotPossible
-    return draw.choice(agents)
+    return draw.choices(agents, [0.2 + len(instances_on(world, unit.host)) for unit in agents])[0]
 
 
 def _add_machine(world: World, draw: random.Random, ip: str = "") -> Host:

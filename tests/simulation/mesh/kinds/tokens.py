@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from ...system.kernel import sleep
 from ..access import unconfirmed_by
-from ..cluster import UPSTREAMS, Cluster, NotPossible
+from ..cluster import Cluster, NotPossible
 from ..hosts import Host
 from ..steps import operation
 from ..world import World
@@ -82,7 +82,7 @@ def grant_and_withdraw(world: World, draw: random.Random) -> None:
 @operation()
 def revoke(world: World, draw: random.Random) -> None:
     """An instance with a token of its own is compromised. It runs on, and may keep the servers out."""
-    cluster, service = world.cluster, draw.choice(sorted(UPSTREAMS))
+    cluster, service = world.cluster, draw.choice(("web", "web", "orders", "stock"))
     if not (token := _create_token(world, draw, f"--service-identity {service}")):
         return
     host, path = cluster.shell(draw), f"/etc/weft/{token.accessor}.token"
