@@ -61,10 +61,10 @@ class Promises:
         for subject in subjects:
             self._sound.pop(subject, None)
 
-    def strike(self, *instances: Instance) -> None:
-        """These fail without a warning, so calls to their services may fail until the mesh has healed."""
+    def strike(self, *instances: Instance, for_s: float = math.inf) -> None:
+        """These fail without a warning, so calls to their services may fail, at most until the mesh heals."""
         self.disturb(*instances)
-        self.excuse(*(it.service for it in instances))
+        self.excuse(*(it.service for it in instances), for_s=for_s)
 
     def excuse(self, *services: str, for_s: float = math.inf) -> None:
         for service in services:

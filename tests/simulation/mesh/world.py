@@ -31,6 +31,7 @@ class World:
         self.application = Application(self._on_call)
         self.violation: tuple[str, str] | None = None  # the invariant, and what was seen
         self.wrong_calls: list[Call] = []  # whose result the intentions do not ask for, excused or not
+        self.last_right_calls: dict[tuple[object, str], float] = {}  # by caller and service, when it began
         self.is_calm = True  # no fault has struck since the mesh last healed
         self.notes: dict[str, Any] = {}  # what one step leaves for later ones, such as a backup
         # Steps add to these: what the operator does before the mesh must heal, and what must hold by then.
@@ -162,6 +163,8 @@ class World:
         is_wrong = call.status != 200 and is_served if is_allowed else is_allowed is False and call.reached
         if is_wrong and caller in caller.cluster.instances:
             self.wrong_calls.append(call)
+        else:
+            self.last_right_calls[caller, call.service] = call.began
 
     def _on_log(self, process: Process, _level: str, event: dict[str, Any]) -> None:
         if trace := event.get("exception"):

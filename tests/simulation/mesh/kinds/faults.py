@@ -12,6 +12,7 @@ from ..steps import fault
 from ..world import World
 
 HOUR_S = 3600
+NOTICE_S = 10.0  # callers get this long to stop using an instance that has failed without a warning
 
 
 def duration_s(draw: random.Random) -> float:
@@ -39,7 +40,7 @@ def any_process(world: World, draw: random.Random, *, applications: bool = True)
         raise NotPossible
     process, unit = draw.choice(running)
     if instance:
-        world.promises.strike(instance)
+        world.promises.strike(instance, for_s=NOTICE_S)
     return process, unit.name if process is unit.process else f"the sidecar of {instance}"
 
 
@@ -80,7 +81,7 @@ def no_descriptors(world: World, draw: random.Random) -> None:
 @fault()
 def power_cut(world: World, draw: random.Random) -> None:
     host = any_host(world, draw)
-    world.promises.strike(*instances_on(world, host))
+    world.promises.strike(*instances_on(world, host), for_s=NOTICE_S)
     world.strike(duration_s(draw), lambda: host.is_retired or host.switch_on())
     host.switch_off()
 
@@ -95,7 +96,7 @@ def _cut(
     for pair in pairs:
         ends = [instances_on(world, host) for host in pair]
         if all(ends):  # calls may cross this link
-            world.promises.strike(*ends[0], *ends[1])
+            world.promises.strike(*ends[0], *ends[1], for_s=NOTICE_S)
     _lasting(world, draw, text, switch, for_s)
 
 
