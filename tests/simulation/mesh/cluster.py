@@ -44,10 +44,9 @@ class Cluster:
         return [it for it in self.instances if it.service == service]
 
     def instances_behind(self, upstream: str) -> list[Instance]:
-        """Those that serve an upstream such as `orders`, or a peer's `orders@dc1`."""
-        service, _, peer = upstream.partition("@")
-        owner = next(it for it in self.world.clusters if it.name == (peer or self.name))
-        return [it for it in owner.instances_of(service) if not it.is_in_maintenance]
+        """Those that serve an upstream such as `orders` or `orders@dc1`. Only the first cluster has any."""
+        serving = self.world.cluster.instances_of(upstream.partition("@")[0])
+        return [it for it in serving if not it.is_in_maintenance]
 
     def instances_on(self, host: Host) -> list[Instance]:
         return [it for it in self.instances if it.host is host]

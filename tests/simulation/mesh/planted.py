@@ -147,3 +147,11 @@ def unchecked_instance() -> None:
     from sidecar.proxy.connector import Connector
 
     Connector.has_reached_another_instance = lambda _self, _upstream: False
+
+
+@planted
+def unconfirmed_unpeering() -> None:
+    """The deletion of a peering reported success at the write, while calls still crossed the border."""
+    from weft_cli.commands import peering
+
+    peering.confirm_enforced = lambda _api, _loss: []

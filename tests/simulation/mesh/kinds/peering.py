@@ -1,4 +1,4 @@
-"""A second cluster whose `web` calls services of the first: docs/operating/peering.md and gateways.md.
+"""A second cluster whose `web` calls services of the first: docs/operating/peering.md, guides/failover.md.
 
 Whichever of these steps comes first builds that cluster, peers with it, and exports and allows everything.
 Doctor rightly objects to an upstream that leads nowhere, so the operator peers and exports again before the
@@ -11,13 +11,14 @@ import signal
 from collections.abc import Callable, Collection
 from functools import partial
 
-from ...system.kernel import KERNEL, Process, sleep
-from ..cluster import UPSTREAMS, Cluster, NotPossible
+from ...system.kernel import KERNEL, sleep
+from ..access import unconfirmed_by
+from ..cluster import Cluster, NotPossible
 from ..promises import Edge
 from ..steps import operation
 from ..world import World
 
-SERVICES = UPSTREAMS["web"]
+SERVICES = {"orders": "orders@dc1", "stock": "stock"}  # with their upstreams; a resolver leads to the second
 GATEWAY_TOKEN = "/etc/weft/mesh.token"
 CLOSED_S = 2.0  # long enough for a few calls
 
@@ -97,7 +98,9 @@ class Border:
         if done.exit_code:
             return False
         self.is_peered = False
-        return self._after(SERVICES, removal=done)
+        if "not confirmed" in done.errors or "cannot tell" in done.errors:
+            return self._after(SERVICES)
+        return self._after(SERVICES, unconfirmed=())  # its other warnings say what each side loses
 
     def export(self, services: Collection[str]) -> bool:
         """Exports these services, and no others."""
@@ -112,7 +115,7 @@ class Border:
         if (done := host.run("weft config write exports.json")).exit_code:
             return False
         self.is_exported = {name: name in services for name in SERVICES}
-        return self._after(added) and self._after(removed, removal=done)
+        return self._after(added) and self._after(removed, unconfirmed_by(done))
 
     def set_intention(self, service: str, *, allows: bool) -> bool:
         self.is_allowed[service] = None
@@ -121,34 +124,40 @@ class Border:
         if (done := self.home.run(KERNEL.draw, command if allows else f"{command} --deny")).exit_code:
             return False
         self.is_allowed[service] = allows
-        return self._after([service], removal=None if allows else done)
+        return self._after([service], None if allows else unconfirmed_by(done))
 
     def _edge(self, service: str) -> Edge:
-        return self.abroad, "web", f"{service}@{self.home.name}"
+        return self.abroad, "web", SERVICES[service]
 
     def _before(self, services: Collection[str], *, may_allow: bool) -> None:
         for service in services:
             self._world.promises.before_access_changes(self._edge(service), may_allow=may_allow)
 
-    def _after(self, services: Collection[str], removal: Process | None = None) -> bool:
+    def _after(self, services: Collection[str], unconfirmed: Collection[str] | None = None) -> bool:
+        """`unconfirmed` is what a command that took access away has named, if it could tell."""
         promises = self._world.promises
         for service in services:
             needs = (self.is_peered, self.is_exported[service], self.is_allowed[service])
             promises.is_allowed[self._edge(service)] = False if False in needs else all(needs) or None
-            if removal and not any(doubt in removal.errors for doubt in ("not confirmed", "cannot tell")):
-                promises.on_access_removed(self._edge(service))
+            if unconfirmed is not None:
+                promises.on_access_removed(self._edge(service), unconfirmed)
         return True
 
 
 def _found_second_cluster(world: World, draw: random.Random) -> Cluster:
     cluster = Cluster(world, "dc2")
-    cluster.upstreams = {"web": tuple(f"{name}@{world.cluster.name}" for name in SERVICES)}
+    cluster.upstreams = {"web": tuple(SERVICES.values())}
     cluster.found(servers=1, agents=1)
-    defaults = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
-    if mode := draw.choice(("", "", "local", "remote", "none")):
-        defaults["MeshGateway"] = {"Mode": mode}
-    cluster.servers[0].host.write_and_tell("http.json", json.dumps(defaults))
-    cluster.insist("weft config write http.json")
+    peer = {"Peer": world.cluster.name}
+    way = draw.choice(({"Redirect": peer}, {"Failover": {"*": {"Targets": [peer]}}}))
+    gateway = {"Mode": draw.choice(("", "", "local", "remote", "none"))}
+    for entry in (
+        {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}, "MeshGateway": gateway},
+        {"Kind": "service-resolver", "Name": "stock", **way},
+        {"Kind": "mesh", "Peering": {"PeerThroughMeshGateways": draw.random() < 0.3}},
+    ):
+        cluster.servers[0].host.write_and_tell("entry.json", json.dumps(entry))
+        cluster.insist("weft config write entry.json")
     cluster.deploy(cluster.agents[0].host, "web")
     sleep(1)  # the agent joins
     world.clusters.append(cluster)
@@ -184,8 +193,9 @@ def _on_the_border(step: Callable[[World, random.Random, Border], None]) -> Call
             step(world, draw, world.notes["border"])
             return
         world.notes["border"] = border = Border(world, draw)
-        border.see_to("the peering", border.peer)
         border.open(border.see_to)
+        sleep(1)  # the gateways register
+        border.see_to("the peering", border.peer)
 
     action.__name__ = step.__name__
     return action
@@ -214,7 +224,7 @@ def export_or_unexport(_world: World, draw: random.Random, border: Border) -> No
 @operation(weight=0.6)
 @_on_the_border
 def allow_or_deny_peer(_world: World, draw: random.Random, border: Border) -> None:
-    service = draw.choice(SERVICES)
+    service = draw.choice(list(SERVICES))
     attempt = partial(border.set_intention, service, allows=not border.is_allowed[service])
     border.see_to(f"the access to {service}", attempt)
 
