@@ -78,6 +78,7 @@ class Application:
     def __init__(self, on_call: Callable[[Call], None]) -> None:
         self.instances: dict[str, Instance] = {}
         self.busy: list[str] = []  # services that get more calls, which do not wait for each other
+        self.timeouts_s: dict[str, float] = {}  # of the calls to some services, instead of TIMEOUT_S
         self._on_call = on_call
         self._open: dict[bytes, Call] = {}
         self._count = 0
@@ -119,6 +120,7 @@ class Application:
         try:
             if connection is None or _is_closed(connection):
                 connection = socket.create_connection(("127.0.0.1", instance.upstreams[service]), TIMEOUT_S)
+            connection.settimeout(self.timeouts_s.get(service, TIMEOUT_S))
             host = service.partition("@")[0].encode()
             connection.sendall(b"GET /work HTTP/1.1\r\nhost: %s\r\nx-call: %s\r\n\r\n" % (host, number))
             if not (head := _read_head(connection)):

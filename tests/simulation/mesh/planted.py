@@ -25,7 +25,7 @@ def blind_step_back() -> None:
 
 @planted
 def stop_condition_misses_timeouts() -> None:
-    """An injected delay made half of the calls time out, and the experiment saw no error and ran on."""
+    """An injected delay made half of the calls time out quickly, and the experiment ran on."""
     from registry.measurements.tally import Tally
     from registry.observe import experiments
 

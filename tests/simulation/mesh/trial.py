@@ -31,7 +31,7 @@ class Seen(NamedTuple):
     slow: int
 
     def __str__(self) -> str:
-        return f"{self.failed} of {self.calls} calls failed and {self.slow} were slow"
+        return f"{self.failed} of {self.calls} calls failed, and {self.slow} took long"
 
     @property
     def failed_share(self) -> float:
@@ -126,13 +126,16 @@ class Trial:
 
     def _keep_probing(self) -> None:
         while self.is_running and self.is_steady:
-            callers = [it for it in self.parties if it.service != self.service]
-            is_well = all(self.world.promises.is_sound(it, KERNEL.now) for it in callers)
-            hosts = dict.fromkeys(it.host for it in callers + self.witnesses)
-            if not (is_well and (self.world.is_calm or all(map(self._has_same_leader, hosts)))):
+            if not (self.world.is_calm or self._is_in_touch()):
                 self.is_steady = False
             sleep(0.5)
         self.world.journal.detail(f"the trial of {self.service} is {'over' if self.is_steady else 'upset'}")
+
+    def _is_in_touch(self) -> bool:
+        callers = [it for it in self.parties if it.service != self.service]
+        hosts = dict.fromkeys(it.host for it in callers + self.witnesses)
+        are_sound = all(self.world.promises.is_sound(it, KERNEL.now) for it in callers)
+        return are_sound and all(map(self._has_same_leader, hosts))
 
     def _has_same_leader(self, host: Host) -> bool:
         if not host.boot or host.is_disk_hung:
@@ -150,7 +153,7 @@ class Trial:
 
     def seen(self, since: float, until: float = math.inf) -> Seen:
         calls = self.calls(since, until)
-        slow = sum(it.status == 200 and it.ended - it.began > SLOW_S for it in calls)
+        slow = sum(it.ended - it.began > SLOW_S or it.problem == "timed out" for it in calls)
         return Seen(len(calls), sum(it.status != 200 for it in calls), slow)
 
     @property

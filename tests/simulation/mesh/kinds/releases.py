@@ -36,7 +36,7 @@ class Release(Trial):
         super().__init__(world, draw, draw.choice(free))
         self._releasing.add(self.service)
         self.version = world.new_name("r")
-        self.flaw = any_flaw(draw) if draw.random() < 0.6 else NO_FLAW
+        self.flaw = any_flaw(draw) if draw.random() < 0.7 else NO_FLAW
         self.is_routed = False  # the new version may get calls
         self.new: list[Instance] = []
 
@@ -102,8 +102,9 @@ class Release(Trial):
                 set_flaw(self.world, self.new[0], self.flaw)
 
         def lose_old_version() -> None:
+            sleep(self.draw.uniform(0, 2))
             is_stopped = self.draw.random() < 0.7
-            for instance in self.side("old"):
+            for instance in self.side("old") if self.is_running else ():
                 self.world.promises.strike(instance)
                 if is_stopped:
                     instance.application.stop()
@@ -113,7 +114,7 @@ class Release(Trial):
         self.switched = KERNEL.now
         if self.flaw != NO_FLAW:
             self.beside(show_flaw)
-        if self.draw.random() < 0.3:
+        if self.draw.random() < (0.2 if self.flaw == NO_FLAW else 0.5):
             self.beside(lose_old_version)
 
     def clean_up(self) -> None:
