@@ -190,9 +190,14 @@ def new_address(world: World, draw: random.Random) -> None:
 def cloned_machine(world: World, draw: random.Random) -> None:
     """A copy of an agent's machine starts at another address, until the operator switches it off."""
     cluster, original = world.cluster, _any_agent(world, draw).host
-    if not world.contact.is_steady(original):  # the copy may then take over the node
-        world.promises.strike(*cluster.instances_on(original))
-    world.is_calm = False
+
+    def watch_original() -> None:
+        """The copy may take over the node while the original is out of touch."""
+        while clone.boot and world.contact.is_steady(original):
+            sleep(0.5)
+        if clone.boot:
+            world.promises.strike(*cluster.instances_on(original))
+
     clone = world.new_host("vm", name=original.name)
     processes.switch_off(clone)
     world.say(f"# the disk of {original} is copied to the machine at {clone.ip}")
@@ -202,9 +207,11 @@ def cloned_machine(world: World, draw: random.Random) -> None:
             clone.units.append(Unit(clone, unit.name, unit.command, is_enabled=True))
     for instance in cluster.instances_on(original):
         twin = copy.copy(instance)
+        world.promises.access.outcasts.append(twin)
         twin.sidecar = next(unit for unit in clone.units if unit.name == instance.sidecar.name)
         world.application.instances[key := world.new_name("clone-")] = twin
         clone.units.append(Unit(clone, key, f"application {key}", is_enabled=True))
     clone.switch_on()
-    sleep(draw.choice((3, 8, 15)))
-    _scrap(clone)
+    world.strike(draw.choice((5, 15, 30)), lambda: _scrap(clone))
+    world.spawn(world.director.machine, "fault", watch_original)
+    sleep(3)
