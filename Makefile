@@ -14,7 +14,7 @@ export WEFT_BUILD_CACHE ?= $(abspath $(VENV))/extensions
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix simulations scenes soak plain sim-tests pages lowest latest newest check-scripts fuzz sim sim-mutants sim-canary sim-traffic sim-changes proving proving-tests proving-figures proving-changes proving-members proving-agents proving-ingress proving-sites proving-company chains states faults lost-agents grpc-differential company-ca ci-long bench check fmt proto lock dist docs clean
+.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix simulations scenes soak plain sim-tests pages lowest latest newest check-scripts fuzz sim sim-mesh sim-mutants sim-canary sim-traffic sim-changes proving proving-tests proving-figures proving-changes proving-members proving-agents proving-ingress proving-sites proving-company chains states faults lost-agents grpc-differential company-ca ci-long bench check fmt proto lock dist docs clean
 
 help:
 	@sed -nE 's/^##@ (.*)/\n\1/p; s/^([a-z-]+):[^#]*## (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
@@ -115,9 +115,9 @@ simulations:
 # The scripted runs on machines of their own; needs root.
 scenes: faults lost-agents grpc-differential states chains proving-agents proving-members proving-figures proving-changes proving-ingress proving-company
 
-# An hour of the proving ground; needs root (MINUTES=n).
-soak:
-	@$(MAKE) --no-print-directory proving MINUTES=$(or $(MINUTES),60)
+# An hour of the simulated mesh, and 20 minutes of the proving ground, which needs root (MINUTES=n for each).
+soak: sim-mesh
+	@$(MAKE) --no-print-directory proving MINUTES=$(or $(MINUTES),20)
 
 DATA_PATH := tests/e2e/rows tests/e2e/test_clients.py tests/e2e/test_matrix.py tests/e2e/test_traffic_invariants.py tests/sidecar
 # The data path's system tests, its soak and its abuse, without the compiled hot path.
@@ -154,6 +154,9 @@ sim: setup       ## simulate Raft under faults, and servers under an operator (S
 	@$(PY) -m tests.simulation --seeds $(SEEDS) --servers $(ARGS)
 
 # Plant each known bug of consensus: the simulator has to find it.
+sim-mesh: setup  ## run the whole mesh under drawn operations and faults, from fresh seeds (MINUTES=n, ARGS='--seed 7 --logs')
+	@$(PY) -m tests.simulation.mesh --minutes $(or $(MINUTES),60) $(ARGS)
+
 sim-mutants: setup
 	@$(PY) -m tests.simulation --mutants $(ARGS)
 

@@ -1,14 +1,17 @@
 """Removes steps from a plan for as long as the same invariant breaks."""
 
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
-from .run import Result
 from .steps import Step
 
-RUNS_MAX = 30
+if TYPE_CHECKING:
+    from .run import Result
+
+RUNS_MAX = 40
 
 
-def shrink(failure: Result, run: Callable[[list[Step]], Result]) -> Result:
+def shrink(failure: "Result", run: Callable[[list[Step]], "Result"]) -> "Result":
     """Tries without the first half, then without ever smaller parts."""
     runs, size = 0, len(failure.taken) // 2
     while size and runs < RUNS_MAX:

@@ -1,0 +1,30 @@
+"""The simulator takes over its process, so each test starts it as a command."""
+
+import re
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.sources import PROJECT
+
+
+def simulate(*flags: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", "tests.simulation.mesh", *flags]
+    return subprocess.run(command, cwd=PROJECT, capture_output=True, text=True, check=False)
+
+
+def test_mesh_keeps_its_invariants_under_drawn_steps():
+    done = simulate("--first=1", "--seeds=2", "--keep-going")
+    assert done.returncode == 0, done.stdout + done.stderr
+    steps, calls = re.search(r"(\d+) steps in .* ([\d,]+) calls judged", done.stdout).groups()
+    assert int(steps) >= 30
+    assert int(calls.replace(",", "")) >= 100
+
+
+@pytest.mark.system
+def test_seed_replays_exactly():
+    flags = ("--seed=5", "--steps=partition:1,deploy:2,crash:3,allow-or-deny:4", "--logs")
+    first, second = (re.sub(r"[\d.]+ s, trace", "", simulate(*flags).stdout) for _ in range(2))
+    assert "no packet passes" in first
+    assert first == second
