@@ -238,7 +238,12 @@ def wait(timeout_s: float | None = None) -> None:
     """Lets other threads run until something wakes this one. Check the awaited condition again afterwards."""
     if timeout_s is not None:
         KERNEL.thread.wake(timeout_s)
-    KERNEL.hub.switch()
+    if sys.version_info < (3, 14) or not (loop := asyncio._get_running_loop()):
+        KERNEL.hub.switch()
+    else:  # this Python also keeps the current task for each real thread
+        task = asyncio.tasks._swap_current_task(loop, None)
+        KERNEL.hub.switch()
+        asyncio.tasks._swap_current_task(loop, task)
 
 
 def wait_until(condition: Callable[[], object], timeout_s: float | None = None) -> bool:

@@ -134,6 +134,6 @@ def install() -> None:
     os.getppid = lambda: KERNEL.process.parent.pid if KERNEL.process.parent else 1
     os.kill = os.killpg = _kill
     os.waitid = _wait_for_stop
-    os.pidfd_open = lambda pid: open_descriptor(_Exit(pid))
+    os.pidfd_open = lambda pid, _flags=0: open_descriptor(_Exit(pid))
     signal.signal = _set_handler
     signal.getsignal = _get_handler
