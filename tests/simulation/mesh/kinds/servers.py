@@ -16,6 +16,7 @@ from .credentials import renew_credential
 
 SERVERS_MAX = 5
 MIN_QUORUM = 3
+BACKUP = "/var/tmp/last-backup"
 CLONE_S = 20.0  # a clone must have exited by then
 
 
@@ -276,3 +277,42 @@ def older_disk(world: World, draw: random.Random) -> None:
     sleep(draw.uniform(0, 3))
     host.switch_on()
     sleep(3)  # until the leader has noticed, a second fault could make a majority of the old state
+
+
+def _refill(world: World, draw: random.Random, count: int) -> Procedure:
+    while len(world.cluster.servers) < count:
+        yield from _add(world, draw)
+
+
+@fault(weight=0.3)
+def lose_the_majority(world: World, draw: random.Random) -> None:
+    """The operator recovers from one survivor, or restores a fresh backup into a new server."""
+    cluster, survivor = world.cluster, _undisturbed_server(world, draw)
+    count, is_recovered = len(cluster.servers), len(cluster.servers) > 1 and draw.random() < 0.5
+    sleep(1)  # each server then has the operator's last command
+    if not is_recovered and survivor.host.run(f"weft backup {BACKUP}").exit_code:
+        raise NotPossible
+    world.is_calm = False
+    world.counters[cluster].before_going_back()
+    for unit in [it for it in cluster.servers if it is not survivor or not is_recovered]:
+        _scrap(world, draw, unit)
+    if is_recovered:
+        survivor.stop()
+        survivor.host.run(f"weft operator raft recover --data-dir {SERVER_DATA} --yes")
+        survivor.start()
+    else:
+        _restore_into_new_server(world, survivor.host.file(BACKUP))
+    procedures.begin(world, draw, _refill(world, draw, count))
+
+
+def _restore_into_new_server(world: World, backup: Path) -> None:
+    cluster, host = world.cluster, world.new_host("s")
+    world.promises.strike(*cluster.instances)
+    for forget in world.before_restore:
+        forget()
+    _copy(backup, host.file(BACKUP))
+    cluster.hand_out_keys(host)
+    command = f"weft server --data-dir {SERVER_DATA} --bind {host.ip} --init --join-file {BACKUP}/backup.keys"
+    cluster.servers.append(world.start_unit(host, "weft-server", command))
+    cluster.insist(f"weft snapshot restore {BACKUP}/backup.snap")
+    _point_agents_to_servers(world)
