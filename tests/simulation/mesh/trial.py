@@ -19,7 +19,6 @@ from .world import World
 SERVICES = sorted({called for _, called in EDGES})
 SLOW_S = 0.3  # a healthy call takes a few milliseconds
 PUSH_S = 2.0  # a change reaches the sidecars in this time
-RECENT_S = 30.0
 END_S = 240.0  # a trial ends in this time after the last fault
 
 
@@ -157,16 +156,22 @@ class Trial:
         return Seen(len(calls), sum(it.status != 200 for it in calls), slow)
 
     @property
+    def was_well(self) -> bool:
+        """Whether all calls were good in the minute before the switch, with which the leader compares."""
+        before = self.seen(self.switched - 60, self.switched)
+        return before.calls > 20 and before.failed + before.slow == 0
+
+    @property
     def is_undisturbed(self) -> bool:
         """Whether nothing else has happened to the service or to its callers."""
         edges = [(self.cluster, *edge) for edge in EDGES if edge[1] == self.service]
         are_sound = all(self.world.promises.is_sound(it, self.switched) for it in edges + self.parties)
-        return self.is_steady and self.world.is_calm and are_sound and self.is_alone
+        return self.is_steady and self.world.is_calm and are_sound and self.is_alone and self.was_well
 
     @property
     def is_alone(self) -> bool:
-        """Whether no other trial of the service is recent enough to show in the figures of this one."""
-        return all(it is self or it.cleaned < self.began - RECENT_S for it in self._trials)
+        """Whether no other trial of the service overlaps with this one."""
+        return all(it is self or it.cleaned < self.began for it in self._trials)
 
     def check(self, holds: object, text: str) -> None:
         self.world.check(holds, "harm", text)

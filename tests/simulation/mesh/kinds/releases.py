@@ -161,18 +161,17 @@ class Release(Trial):
         """`outcome` is what the operator has just been told of the leader's decision."""
         now = KERNEL.now
         self.world.say(f"# the release of {self.service} is {outcome}")
-        before, during = self.seen(self.switched - 60, self.switched), self.seen(self.switched, now - 3)
-        was_well = before.calls > 20 and before.failed + before.slow == 0
+        during = self.seen(self.switched, now - 3)
         is_back = outcome in ("undone", "rolled-back")
         if (
             outcome in ("good", "promoted")
-            and was_well
+            and self.was_well
             and self.is_alone
             and self.is_sound("old", self.began)
         ):
             is_harmful = during.failed + during.slow > max(20, during.calls / 10)
             self.check(not is_harmful, f"the release of {self.service} is {outcome}, though {during}")
-        if was_well and self.is_undisturbed:
+        if self.is_undisturbed:
             self._judge_speed(is_back)
             since = self.seen(self.switched)
             is_harmless = self.is_sound("new", self.switched) and since.failed + since.slow == 0
