@@ -135,7 +135,9 @@ class Release(Trial):
 
     def _delete_routing(self) -> None:
         for kind in ENTRIES:
-            if self.read(f"/v1/config/{kind}/{self.service}"):
+            if row := self.read(f"/v1/config/{kind}/{self.service}"):
+                if row.get("Status", {}).get("Phase") in ("running", "paused"):
+                    self.cluster.run(self.draw, f"weft canary abort {self.service}")
                 carry_out(
                     self.world, succeed(self.world, self.draw, f"weft config delete {kind} {self.service}")
                 )
