@@ -43,6 +43,7 @@ class StateDir:
         self.config = path / "config"
         self.svid = path / "svid.pem"
         self.servers = path / SERVERS_FILE
+        self.rules: dict[str, str] = {}  # of the newest configuration that was loaded or queued
         self._instance_key = instance_key
         try:
             path.mkdir(mode=MODE_DIRECTORY, parents=True, exist_ok=True)
@@ -104,6 +105,7 @@ class StateDir:
             raise DataDirProblem(
                 f"{self.config} belongs to instance {owner!r}; each instance needs its own --state-dir"
             )
+        self.rules = _rule_versions(resources)
         return resources, delta.index
 
     def _has_own_credential(self) -> bool:
@@ -118,6 +120,11 @@ class StateDir:
 def encode_config(resources: Mapping[str, mesh_pb2.Resource], index: int) -> bytes:
     body = mesh_pb2.Delta(index=index, upserts=resources.values()).SerializeToString()
     return b"".join((MAGIC, _format_version(resources), b"\n", hashlib.sha256(body).digest(), body))
+
+
+def _rule_versions(resources: Mapping[str, mesh_pb2.Resource]) -> dict[str, str]:
+    """The versions of all resources that may decide on access. Lists of instances do not."""
+    return {name: it.version for name, it in resources.items() if not it.HasField("endpoints")}
 
 
 def _format_version(resources: Mapping[str, mesh_pb2.Resource]) -> bytes:
@@ -149,7 +156,10 @@ class StateWriter:
         return saver_of(self._directory.config.parent)
 
     def queue_config(self, resources: Mapping[str, mesh_pb2.Resource], index: int) -> None:
-        self._saver.save(self._directory.config, partial(encode_config, dict(resources), index))
+        """If new rules cannot be saved, the old ones are deleted: a restart with them would undo a deny."""
+        before, self._directory.rules = self._directory.rules, _rule_versions(resources)
+        content = partial(encode_config, dict(resources), index)
+        self._saver.save(self._directory.config, content, is_old_unsafe=before != self._directory.rules)
 
     def queue_svid(self, svid: Svid) -> None:
         self._saver.save(self._directory.svid, svid.chain_pem + svid.key_pem)

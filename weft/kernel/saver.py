@@ -6,6 +6,7 @@ newest content waits, which bounds the memory.
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from weakref import WeakKeyDictionary
 
@@ -34,14 +35,20 @@ class Saver:
         self._thread = Threads(1)
         self._waiting: dict[Path, Content] = {}
         self._batch: dict[Path, Content] = {}  # the thread removes each file that it has saved
+        self._unsafe: set[Path] = set()  # files whose old content must not outlast a failed write
         self._writing: asyncio.Future[None] | None = None
         self._began = 0.0
         self._timer: asyncio.Handle | None = None
         self.error: BaseException | None = None  # of the last attempt
 
-    def save(self, path: Path, content: Content) -> None:
-        """Queues `content` to be written to `path`, or None to delete the file. Never blocks or raises."""
+    def save(self, path: Path, content: Content, *, is_old_unsafe: bool = False) -> None:
+        """Queues `content` to be written to `path`, or None to delete the file. Never blocks or raises.
+
+        With `is_old_unsafe`, a failed write deletes the file, which needs no space and no descriptor.
+        """
         self._waiting[path] = content
+        if is_old_unsafe:
+            self._unsafe.add(path)
         if self._timer is None and self._writing is None:
             self._timer = asyncio.get_running_loop().call_soon(self._start)  # one batch for this turn's files
 
@@ -61,6 +68,7 @@ class Saver:
         """Drops what is unsaved, because another process may own the directory from now on."""
         self._waiting.clear()
         self._batch.clear()
+        self._unsafe.clear()
 
     def _start(self) -> None:
         if self._timer:
@@ -89,6 +97,9 @@ class Saver:
                 batch.pop(path, None)
             except EnvironmentProblem as error:
                 errors.append(error)
+                if path in self._unsafe:
+                    with suppress(OSError):
+                        path.unlink()
         with TROUBLES.watch(Part.DISK, str(self._directory)):  # full, even if a small file did fit
             if errors:
                 raise errors[0]
@@ -116,6 +127,7 @@ class Saver:
         self.error = error
         self._waiting = self._batch | self._waiting
         self._batch = {}
+        self._unsafe &= self._waiting.keys()
         if error:
             self._timer = asyncio.get_running_loop().call_later(RETRY_S, self._start)
         else:

@@ -10,6 +10,7 @@ from sidecar.config.state_dir import MAGIC, StateDir, StateWriter, encode_config
 from sidecar.telemetry.stats import Telemetry
 from tests.support.data_plane import resources as make
 from tests.support.data_plane.fake_registry import FakeRegistry
+from tests.support.faults.sick_disk import sick_disk
 from weft.identity.credential import Credential
 from weft.kernel.clock import SystemClock
 from weft.kernel.errors import DataDirProblem
@@ -156,6 +157,25 @@ async def test_writer_saves_latest_state_and_clear_removes_files(
     await writer.clear()
     await writer.flush()
     assert not files(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("changed", "is_kept"),
+    [(make.intentions(), False), (make.revocations(7), False), (make.endpoints(), True)],
+)
+async def test_a_full_disk_leaves_no_outdated_rules_for_a_restart(state, changed, is_kept) -> None:
+    old = make.all_resources()
+    write_private(state.config, encode_config(old, 1))
+    state.load_config()
+    changed.version = "2"
+    writer, new = StateWriter(state), old | {changed.name: changed}
+    with sick_disk("full"):
+        writer.queue_config(new, 2)
+        writer.queue_config(new, 3)  # it replaces the change in the queue
+        await writer.flush()
+        assert state.config.exists() is is_kept
+    await writer.flush()
+    assert state.load_config() == (new, 3)
 
 
 def test_a_supervised_instance_with_a_new_id_starts_without_the_old_state(state, tmp_path) -> None:
