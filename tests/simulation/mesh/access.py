@@ -39,9 +39,12 @@ class Access:
     def __init__(self, world: "World") -> None:
         self._world = world
         self.removals: dict[Edge | Instance, Removal] = {}
-        self.outcasts: list[Instance] = []  # compromised or given up, so they need enforce nothing
+        self.outcasts: list[Instance] = []  # compromised, replaced or given up, so they need enforce nothing
         # Since when an instance is out of use, and whether it still must be.
         self._out_of_use: dict[Instance, tuple[float, Callable[[], bool]]] = {}
+
+    def on_healed(self) -> None:
+        self.outcasts = [it for it in self.outcasts if it not in it.cluster.instances]
 
     def on_taken_out(self, instance: Instance, lasts: Callable[[], bool] = lambda: True) -> None:
         self._out_of_use[instance] = KERNEL.now, lasts

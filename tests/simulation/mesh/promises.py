@@ -35,6 +35,7 @@ class Promises:
 
     def on_healed(self) -> None:
         self._excused.clear()
+        self.access.on_healed()
         self.exceptions.clear()
         for cluster in self._world.clusters:
             for instance in cluster.instances:

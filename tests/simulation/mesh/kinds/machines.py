@@ -192,11 +192,12 @@ def cloned_machine(world: World, draw: random.Random) -> None:
     cluster, original = world.cluster, _any_agent(world, draw).host
 
     def watch_original() -> None:
-        """The copy may take over the node while the original is out of touch."""
+        """The copy may take over the node while the original is out of touch, and then confirms for it."""
         while clone.boot and world.contact.is_steady(original):
             sleep(0.5)
         if clone.boot:
             world.promises.strike(*cluster.instances_on(original))
+            world.promises.access.outcasts += cluster.instances_on(original)
 
     clone = world.new_host("vm", name=original.name)
     processes.switch_off(clone)
