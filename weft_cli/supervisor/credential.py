@@ -32,6 +32,7 @@ class CredentialFile:
         self._registration = registration
         self._current = _load(path) if path else None
         self._copy: Path | None = None
+        self._copied_addresses: tuple[str, ...] = ()  # older than the current ones after a failed write
         self._problem = ""  # the problem that was logged last
         self.path = path
         self.instance_key = ""  # empty until there is a credential
@@ -82,9 +83,11 @@ class CredentialFile:
 
     async def copy_into(self, folder: Path) -> Path:
         """Writes the sidecar's copy of the credential, and returns its path. Raises EnvironmentProblem."""
-        assert self._current is not None
+        current = self._current
+        assert current is not None
         self._copy = copy = folder / SUPERVISED_FILE
-        await on_disk(folder, write_scratch, copy, self._current.to_json())
+        await on_disk(folder, write_scratch, copy, current.to_json())
+        self._copied_addresses = current.registry_addresses
         return copy
 
     async def refresh_server_addresses(self) -> None:
@@ -95,9 +98,9 @@ class CredentialFile:
             saved = self._current
             if saved and addresses and set(addresses) != set(saved.registry_addresses):
                 await self._keep(replace(saved, registry_addresses=addresses))
-                if self._copy:
-                    await self.copy_into(self._copy.parent)
                 log.info("server addresses changed", addresses=addresses)
+            if self._copy and self._current and self._current.registry_addresses != self._copied_addresses:
+                await self.copy_into(self._copy.parent)
 
     async def deregister(self, *, is_outage: bool) -> None:
         """Deregisters the instance and deletes its credential file. During an outage the file is kept. The

@@ -123,6 +123,17 @@ async def test_server_address_update_keeps_secret(kept, registry, told, written)
     assert load(kept.path) == load(copy) == replace(OLD, registry_addresses=written)
 
 
+async def test_sidecar_gets_new_addresses_after_its_copy_could_not_be_written(kept, registry, tmp_path):
+    registry.addresses = ("10.0.0.9:8502",)
+    (scratch := tmp_path / "scratch").mkdir()
+    copy = await kept.copy_into(scratch)
+    scratch.rename(away := tmp_path / "away")
+    await kept.refresh_server_addresses()
+    away.rename(scratch)
+    await kept.refresh_server_addresses()
+    assert load(copy).registry_addresses == registry.addresses
+
+
 def test_two_instances_do_not_share_a_state_directory(registry, tmp_path):
     with closing(Claim(registry)) as first, closing(Claim(registry)) as second:
         first.lock_directory(tmp_path / "state")
