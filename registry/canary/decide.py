@@ -16,7 +16,7 @@ from weft.kernel.durations import format_duration
 from weft.protocol.findings import Doubt
 
 from ..config_entries.canary import PAUSED, ServiceCanary
-from ..measurements.comparison import CERTAIN, LIKELY, SUSPECT, Share, excess_over_expected, tolerated_share
+from ..measurements.comparison import CERTAIN, LIKELY, SUSPECT, Share, excess_over_expected, is_far_worse
 from ..measurements.evidence import Calls
 from ..measurements.harm import ERRORS
 from ..measurements.meter import RECENT_S
@@ -43,7 +43,6 @@ WAITING_MIN = 0.1  # the lowest "normal" number of waiting calls; a rollback the
 OPEN_MIN = 1.0  # the lowest "normal" number of open calls; a rollback then needs at least 10 open
 LOST_MIN = 3  # a version with no healthy instance is rolled back once this many calls have failed or wait
 BROKEN_SHARE = 0.01  # an instance that fails no more than this share of its calls is not broken
-FAR_MARGIN = 0.05  # wide enough for an old share that is too low by chance
 PERHAPS = "perhaps worse: "
 DOUBT = "in doubt, as one side alone says so: "
 OLD_VERSION = "for the old version"
@@ -289,14 +288,12 @@ def _evaluate_step(canary: ServiceCanary, observed: Observation) -> Decision:
 def _find_far_worse(canary: ServiceCanary, step: StepStats) -> str:
     """Describes a share of bad calls that is far above the old version's, or returns "".
 
-    It takes the old share as exact. With few old calls, no comparison could prove the new version worse, and
-    that must not count in its favour. Latency is left out, because few calls give too low a p99.
+    Latency is left out, because few calls give too low a p99.
     """
     for compared in compared_measures(canary, step.baseline):
         new = step.new.count(compared.measure.axis).confirmed
         old = compared.old.calls.confirmed
-        excess = excess_over_expected(new.bad, new.calls * tolerated_share(old.value, FAR_MARGIN))
-        if not compared.old.seconds and excess.neg_log_p > LIKELY:
+        if not compared.old.seconds and is_far_worse(new, old):
             return PERHAPS + describe_regression(compared, new, old, step.statuses)
     return ""
 

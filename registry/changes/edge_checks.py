@@ -11,7 +11,7 @@ from weft.protocol.stop_conditions import REQUESTS_MIN
 from ..canary.decide import WAITING_FACTOR, WAITING_MIN
 from ..catalog.tables.change_watches import Baseline, Exposure, Profile
 from ..config_entries.canary import ERROR_PERCENT
-from ..measurements.comparison import LIKELY, Comparison, Share, excess_over_expected, weigh
+from ..measurements.comparison import LIKELY, Comparison, Share, excess_over_expected, is_far_worse, weigh
 from ..measurements.evidence import Calls, Trust
 from ..measurements.harm import CLIENT_ERRORS, ERRORS, Measure, Slowdown, latency_measure
 from ..measurements.meter import Meter
@@ -64,6 +64,9 @@ class EdgeChecks:
             # So few old calls make any result look like chance. A canary has the same default limit.
             surprise = excess_over_expected(bad, calls * ERROR_PERCENT / 100).neg_log_p
             doubt = Doubt.CHANCE if surprise > LIKELY + math.log(self.edges) else None
+        is_flawless = old.calls >= REQUESTS_MIN and not old.bad
+        if doubt is None and is_flawless and is_far_worse(comparison.new, old, self.edges):
+            doubt = Doubt.CHANCE
         return None if doubt is None else comparison.finding(measure, doubt, self.meter.statuses)
 
     def _find_outage(self, measure: Measure, old: Share) -> Finding | None:

@@ -24,6 +24,7 @@ CERTAIN = math.log(1_000_000)
 """The surprise at which a test that runs every second is significant: p < 0.000001."""
 
 RELATIVE_MARGIN = 0.1  # the new version's share of bad calls may be this fraction above the old version's
+FAR_MARGIN = 0.05  # wide enough for an old share that is too low by chance
 
 
 class Excess(NamedTuple):
@@ -102,6 +103,15 @@ class Comparison(NamedTuple):
     def finding(self, measure: Measure, doubt: Doubt = Doubt.NONE, statuses: int = 0) -> Finding:
         slow_above_us = round(measure.slow_above_s * 1e6)
         return Finding(measure.kind, *self.new, *self.old, doubt, "", statuses, slow_above_us)
+
+
+def is_far_worse(new: Share, old: Share, tests: int = 1) -> bool:
+    """Takes the old share as exact.
+
+    With few old calls, no comparison could prove the new ones worse, and that must not count in their favour.
+    """
+    excess = excess_over_expected(new.bad, new.calls * tolerated_share(old.value, FAR_MARGIN))
+    return excess.neg_log_p > LIKELY + math.log(tests)
 
 
 def weigh(confirmed: float, reported: float, tests: int = 1) -> Doubt | None:

@@ -160,3 +160,19 @@ async def test_new_leader_does_not_pass_the_end_of_an_export_that_the_log_knows_
     number = await shop.apply(exports("stock"), Watch="5s", Strict=strict, Accept=list(Risk))
     await shop.run(17)
     assert await outcome(shop, number) == "in-doubt"
+
+
+@pytest.mark.parametrize(
+    ("calls", "strict", "expected"),
+    [
+        ({200: 17, 500: 3}, True, "undone"),
+        ({200: 17, 500: 3}, False, "in-doubt"),
+        ({200: 17, 404: 3}, False, "in-doubt"),
+        ({200: 39, 500: 1}, True, "good"),
+    ],
+)
+async def test_few_earlier_calls_do_not_let_a_far_worse_change_pass(shop, calls, strict, expected):
+    await shop.run(30, lambda: shop.both({200: 1}))
+    number = await shop.apply(ANY, Watch="15s", Strict=strict)
+    await shop.run(17, lambda: shop.both(calls))
+    assert await outcome(shop, number) == expected
