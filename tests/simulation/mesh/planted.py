@@ -88,7 +88,8 @@ def older_disk_stays_behind() -> None:
     from registry.raft.progress import Progress
 
     def trust(self: Progress, index: int, hint: int, *rest: int, real=Progress.on_append_rejected) -> None:
-        real(self, index, max(hint, self.match), *rest)
+        if hint >= self.match:
+            real(self, index, hint, *rest)
 
     Progress.on_append_rejected = trust
 
