@@ -136,8 +136,16 @@ def cut_off(world: World, draw: random.Random, host: Host) -> None:
 @fault()
 def lost_machine(world: World, draw: random.Random) -> None:
     """A machine loses only its route to the servers, and the operator goes on once its node is critical."""
-    called = [it.host for it in world.cluster.instances if it.service != "web"]
-    cut_off(world, draw, draw.choice(called) if called else world.cluster.shell(draw))
+    cluster = world.cluster
+    if any(world.contact.cut_off_s(unit.host) for unit in cluster.nodes):  # soon nobody would reach them
+        raise NotPossible
+    called = [
+        it.host
+        for caller in cluster.instances
+        for it in cluster.instances
+        if it.service in caller.upstreams and it.host is not caller.host
+    ]
+    cut_off(world, draw, draw.choice(called) if called else cluster.shell(draw))
     sleep(5)
 
 
