@@ -24,7 +24,9 @@ DEFINITION = (
 
 def _register(host: Host) -> Procedure:
     command = f"weft services register {SERVICE}.hcl --credential {SERVICE}.credential"
-    return until(lambda: host.boot and not host.run(command).exit_code, f"`{command}` succeeds")
+    return until(
+        lambda: host.is_retired or (host.boot and not host.run(command).exit_code), f"`{command}` succeeds"
+    )
 
 
 def renew_credential(world: World) -> None:
@@ -43,7 +45,7 @@ def renew_credential(world: World) -> None:
 @operation()
 def run_with_credential(world: World, draw: random.Random) -> None:
     """Starts that sidecar, or restarts it."""
-    if instance := world.notes.get(SERVICE):
+    if (instance := world.notes.get(SERVICE)) and not instance.host.is_retired:
         instance.sidecar.restart()
         return
     host = draw.choice(world.cluster.agents).host
