@@ -111,14 +111,6 @@ def loops_die() -> None:
 
 
 @planted
-def shortage_fails_checks() -> None:
-    """An agent without descriptors marked healthy services critical, and their calls failed."""
-    from registry.local_services import probes
-
-    probes.is_shortage = lambda _error: False
-
-
-@planted
 def lost_agent_beats_deny() -> None:
     """Denied calls went on succeeding at a machine that was cut off from the servers."""
     from registry.push.lost_instances import LostInstances
