@@ -17,6 +17,7 @@ from . import kinds  # noqa: F401 - registers the kinds
 from .cluster import NotPossible
 from .healing import heal
 from .journal import Journal
+from .routes import declared_by, watch_writes
 from .steps import HEAL, KINDS, Step
 from .world import World
 
@@ -34,6 +35,7 @@ class Result:
     digest: str = ""
     steps: int = 0  # that were possible
     judged_calls: int = 0
+    routes: set[str] = field(default_factory=set)  # the writing ones that were used
     cpu_s: float = 0.0
 
 
@@ -70,13 +72,27 @@ def _run_here(seed: int, plan: list[Step], disks: Path, journal: Journal) -> Res
     world, taken = World(disks, journal), list[Step]()
     desk = world.new_host("desk", name="desk", ip="10.0.1.1")
     world.director = world.spawn(desk, "operator", lambda: _direct(world, seed, plan, taken))
+    routes = _check_routes(world, taken)
     KERNEL.on_crash = world.on_crash
     NETWORK.run_timers()
     world.contact.keep_looking()
     KERNEL.run_until_exit(world.director)
     invariant, text = world.violation or ("", "")
-    figures = (world.steps, world.promises.judged)
+    figures = (world.steps, world.promises.judged, routes)
     return Result(invariant, text, taken, journal.lines, journal.digest.hexdigest(), *figures)
+
+
+def _check_routes(world: World, taken: list[Step]) -> set[str]:
+    """Returns a set that gathers the writing routes as they are used."""
+    used = set[str]()
+
+    def on_write(route: str) -> None:
+        is_declared = route in used or route in declared_by(step.kind for step in taken)
+        world.check(is_declared, "simulator", f"no step so far declares {route} in routes.py")
+        used.add(route)
+
+    watch_writes(on_write)
+    return used
 
 
 def _direct(world: World, seed: int, plan: list[Step], taken: list[Step]) -> None:

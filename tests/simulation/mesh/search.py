@@ -5,6 +5,7 @@ from functools import partial
 
 from .journal import Journal
 from .planted import plant
+from .routes import declared_by
 from .run import Result, run
 from .shrink import shrink
 from .steps import draw_plan, parse_plan
@@ -38,6 +39,9 @@ def search(options: argparse.Namespace) -> int:
         f"{failed} of {len(results)} seeds failed; {steps} steps in {cpu_s / 60:.1f} minutes of CPU,"
         f" {steps / cpu_s * 3600:,.0f} an hour; {sum(it.judged_calls for it in results):,} calls judged"
     )
+    declared = declared_by(step.kind for it in results for step in it.taken)
+    if unused := declared.difference(*(it.routes for it in results)):
+        print(f"routes that these steps declare, but have not sent: {', '.join(sorted(unused))}")
     return bool(failed)
 
 
