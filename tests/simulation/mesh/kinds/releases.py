@@ -11,7 +11,7 @@ from typing import Any
 from ...system.kernel import KERNEL, Process, sleep
 from ..application import NO_FLAW, Call, Flaw, Instance
 from ..cluster import NotPossible
-from ..procedures import carry_out, succeed
+from ..procedures import carry_out, until
 from ..steps import operation
 from ..trial import PUSH_S, SERVICES, Trial
 from ..world import World
@@ -134,13 +134,16 @@ class Release(Trial):
         self.world.chores.append(self._delete_routing)
 
     def _delete_routing(self) -> None:
-        for kind in ENTRIES:
-            if row := self.read(f"/v1/config/{kind}/{self.service}"):
-                if row.get("Status", {}).get("Phase") in ("running", "paused"):
-                    self.cluster.run(self.draw, f"weft canary abort {self.service}")
-                carry_out(
-                    self.world, succeed(self.world, self.draw, f"weft config delete {kind} {self.service}")
-                )
+        def is_deleted() -> bool:
+            for kind in ENTRIES:
+                if row := self.read(f"/v1/config/{kind}/{self.service}"):
+                    if row.get("Status", {}).get("Phase") in ("running", "paused"):
+                        self.cluster.run(self.draw, f"weft canary rollback {self.service} --force")
+                    if self.cluster.run(self.draw, f"weft config delete {kind} {self.service}").exit_code:
+                        return False
+            return True
+
+        carry_out(self.world, until(is_deleted, f"the routing of {self.service} is deleted"))
 
     # --- judging ---
 
