@@ -10,7 +10,7 @@ from weft.kernel.escape import printable
 from ..client.api import ApiClient, api_options
 from ..client.impact import write_after_warning, yes_option
 from ..options.aliases import command_alias
-from ..options.basic import read_file_or_stdin
+from ..options.basic import input_label, read_file_or_stdin
 from ..views.output import show, show_result, takes_format
 
 CONFIGURATION = "/v1/connect/ca/configuration"
@@ -144,7 +144,7 @@ def _read_as_pem(name: str) -> str:
     try:
         certificates = read_certificates(read_file_or_stdin(name, "", FILE_BYTES_MAX))
     except ChainRefused as error:
-        raise ChainRefused(f"{name}: {error}") from error
+        raise ChainRefused(f"{input_label(name)}: {error}") from error
     return "".join(certificate.public_bytes(Encoding.PEM).decode() for certificate in certificates)
 
 

@@ -13,7 +13,7 @@ from ..doctor.dead_ends import warn_of_dead_ends
 from ..folders.files import entry_key
 from ..folders.own_cluster import ineffective_denials
 from ..options.aliases import flag_alias
-from ..options.basic import read_text_or_stdin
+from ..options.basic import input_label, read_text_or_stdin
 from ..options.changes import modify_index_option, note_option, note_query
 from ..views.output import prints_json, say, show, show_json, show_result, takes_format
 from . import config_history
@@ -50,7 +50,7 @@ def write(api: ApiClient, form: str, files: tuple[str, ...], cas: bool, modify_i
         try:
             written = api.write("PUT", "/v1/config", query | note_query(note) | {"gaps": ""}, entry)
         except ApiError as refusal:
-            raise click.ClickException(f"{file}: {refusal.text or refusal}") from None
+            raise click.ClickException(f"{input_label(file)}: {refusal.text or refusal}") from None
         kind, name = entry_key(entry)
         named = "/".join(filter(None, (kind, name)))
         if not written:
@@ -72,9 +72,9 @@ def _read_entry(file: str) -> dict[str, Any]:
         text = read_text_or_stdin(file, "", ENTRY_BYTES_MAX)
     except ConfigError as error:
         raise click.ClickException(str(error)) from None
-    entry = loads(text, file, bytes_max=ENTRY_BYTES_MAX)
+    entry = loads(text, input_label(file), bytes_max=ENTRY_BYTES_MAX)
     if not entry_key(entry)[0]:
-        raise UsageError(f'{file}: has no Kind; add one, such as Kind = "service-defaults"')
+        raise UsageError(f'{input_label(file)}: has no Kind; add one, such as Kind = "service-defaults"')
     return entry
 
 

@@ -12,7 +12,7 @@ from weft.kernel.text import decode, decode_base64
 from ..client import kv_import
 from ..client.api import ApiClient, ApiError, api_options
 from ..options.aliases import command_alias
-from ..options.basic import read_file_or_stdin
+from ..options.basic import input_label, read_file_or_stdin
 from ..options.changes import modify_index_option
 from ..views.output import (
     prints_json,
@@ -177,7 +177,7 @@ def export(api: ApiClient, prefix: str) -> None:
 @takes_format
 def import_(api: ApiClient, form: str, data: str, prefix: str) -> None:
     """Import keys from an export. DATA is "-" for standard input, or @FILE."""
-    label = data[1:] if data.startswith("@") else "DATA"
+    label = input_label(data.removeprefix("@")) if data == "-" or data.startswith("@") else "DATA"
     pairs = kv_import.read_export(decode(_read(data, IMPORT_BYTES_MAX), label), label, prefix)
     done = 0
     for batch in kv_import.split_batches(pairs):

@@ -11,7 +11,7 @@ from weft.kernel.errors import UsageError
 
 from ..migrate.apply import Migration, plan_options
 from ..migrate.consul import PARTS, connect, consul_options, read_dump
-from ..options.basic import GroupedCommand, parse_pair, read_text_or_stdin
+from ..options.basic import GroupedCommand, input_label, parse_pair, read_text_or_stdin
 from .migrate_bridge import bridge
 
 if TYPE_CHECKING:
@@ -158,7 +158,9 @@ def _read_documents(paths: Sequence[str]) -> "list[Document]":
 
     names = map(str, _expand_paths(paths, EXPORT_SUFFIXES))
     return [
-        document for name in names for document in parse(read_text_or_stdin(name, "", FILE_BYTES_MAX), name)
+        document
+        for name in names
+        for document in parse(read_text_or_stdin(name, "", FILE_BYTES_MAX), input_label(name))
     ]
 
 

@@ -113,15 +113,22 @@ def percent(text: str) -> float:
     raise click.BadParameter(f"{text[:40]!r}: must be a percentage, such as 1% or 0.5%")
 
 
+def input_label(name: str, option: str = "") -> str:
+    """Names a file argument in messages: with its `option`, or else by its path or as standard input."""
+    if option:
+        return f"{option} {name}"
+    return "standard input" if name == "-" else name
+
+
 def read_file_or_stdin(name: str, option: str, bytes_max: int) -> bytes:
     """Reads a file, or standard input for `-`. `option` labels errors, and may be "". Raises ConfigError."""
     source = sys.stdin.buffer if name == "-" else Path(name)
-    return read_bounded(source, f"{option} {name}".strip(), bytes_max)
+    return read_bounded(source, input_label(name, option), bytes_max)
 
 
 def read_text_or_stdin(name: str, option: str, bytes_max: int, *, is_secret: bool = False) -> str:
     data = read_file_or_stdin(name, option, bytes_max)
-    return decode(data, f"{option} {name}".strip(), is_secret=is_secret)
+    return decode(data, input_label(name, option), is_secret=is_secret)
 
 
 def host_option(flag: str, what: str) -> Callable[[FC], FC]:
