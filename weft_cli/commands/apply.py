@@ -66,7 +66,7 @@ def command(connect: Callable[[], list[ApiClient]], form: str, directory: Path, 
     clients = connect()
     if len(clients) > 1 and options["since"] is not None:
         raise click.UsageError("--since works with only one cluster; pass one, or use --strict")
-    folder = Folder(directory, form, options["owner"], options["prune"])
+    folder = Folder(directory, form, options["owner"], options["prune"], options["strict"])
     options["resumes"] = options["strict"] or len(clients) > 1  # or else a repeat would skip a failed watch
     roll_out(clients, form, lambda progress: _apply(progress, folder, form, options))
 

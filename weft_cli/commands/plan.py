@@ -32,7 +32,7 @@ def command(
     Each .hcl or .json file below DIR holds one entry. The exit code is 0 if nothing would change, 3 if
     something would, 2 if the files are invalid, and 1 for any other error.
     """
-    folder = Folder(directory, form, options["owner"], options["prune"])
+    folder = Folder(directory, form, options["owner"], options["prune"], options["strict"])
     if offline:
         checked = folder.check()
         warnings = section("Warnings", map(format_finding, checked["Warnings"]))

@@ -15,7 +15,7 @@ from weft.formats.hcl_lines import find_duplicate_line, find_line
 from weft.formats.json_fields import canonical_key
 from weft.kernel.errors import ConfigError, EnvironmentProblem, UsageError
 from weft.kernel.files import read_text
-from weft.kernel.text import YAML_SUFFIXES
+from weft.kernel.text import BOM, YAML_SUFFIXES, describe_yaml, detect_encoding, normalize_newlines
 from weft.protocol.change_limits import BYTES_MAX, ENTRIES_MAX
 
 from ..views.output import say
@@ -23,7 +23,11 @@ from ..views.output import say
 FILE_BYTES_MAX = 1024 * 1024  # an entry of 256 KiB, indented or in UTF-16
 _SUFFIXES = (".hcl", ".json")
 _ALMOST = re.compile(r"[^.].*\.(ya?ml|hcl\.txt|json\.txt)", re.IGNORECASE)
-_IS_YAML = "looks like YAML; write it in HCL or JSON, or translate Istio's files with `weft migrate istio`"
+# Both match only at the top level, so that an entry inside a compose file or a CI script does not count.
+_YAML_KIND = re.compile(r"""^(?:- +|\{\s*)?"?[Kk]ind"?: +["']?([\w-]+)""", re.MULTILINE)
+_MESH_RESOURCE = re.compile(
+    r"""^(- +)?apiVersion: +["']?(\w+\.istio\.io|consul\.hashicorp\.com)/""", re.MULTILINE
+)
 
 
 class EntryFile(NamedTuple):
@@ -36,22 +40,42 @@ class EntryFile(NamedTuple):
         return f"{self.path}:{find_line(self.text, field)}"
 
 
-def read_folder(folder: Path) -> tuple[list[EntryFile], list[str]]:
-    """Reads a folder's config entries. Returns them, and an error line for each bad or duplicate file.
+class FolderContents(NamedTuple):
+    files: list[EntryFile]
+    errors: list[str]  # a line for each bad or duplicate file
+    unread: list[Path]  # the skipped files that hold a mesh's configuration in YAML
+
+
+class _MigrationReport(UsageError):
+    """Expected. A file is the report of `weft migrate --out`, and no config entry."""
+
+
+def read_folder(folder: Path) -> FolderContents:
+    """Reads a folder's config entries, and warns of each skipped file that may be meant as one.
 
     Raises UsageError if the folder has too many entries or too many bytes.
     """
-    paths = list(islice(_entry_paths(folder), ENTRIES_MAX + 1))
+    unread = []
+
+    def skip(path: Path) -> None:
+        if advice := _describe_yaml_entry(path):
+            unread.append(path)
+        say(f"warning: {path} is skipped, because it {advice or 'ends in neither .hcl nor .json'}", err=True)
+
+    paths = list(islice(_entry_paths(folder, skip), ENTRIES_MAX + 1))
     if len(paths) > ENTRIES_MAX:
         raise UsageError(
             f"{folder} has more than {ENTRIES_MAX:,} entries; split it, with one owner for each part"
         )
     files = dict[tuple[str, str], EntryFile]()
-    errors = []
+    errors, reports = [], []
     size = 0
     for path in paths:
         try:
             file = _read_entry_file(path)
+        except _MigrationReport as error:
+            reports.append(str(error))
+            continue
         except UsageError as error:
             errors.append(str(error))
             continue
@@ -59,13 +83,32 @@ def read_folder(folder: Path) -> tuple[list[EntryFile], list[str]]:
             errors.append(f"{file.locate('Name')}: Name: {first.path} has the same entry; keep one")
         if (size := size + len(file.body)) > BYTES_MAX:
             raise UsageError(f"{folder} has more than {BYTES_MAX:,} bytes of entries; split it")
-    return list(files.values()), errors
+    # A migration also writes definitions of services, whose errors would bury the advice.
+    return FolderContents(list(files.values()), reports or errors, unread)
 
 
-def _entry_paths(folder: Path) -> Iterator[Path]:
+def _describe_yaml_entry(path: Path) -> str:
+    """Says what to do about a config entry or an Istio resource in YAML. Is empty for any other file."""
+    from registry.config_entries.kinds import KINDS
+
+    try:
+        if path.suffix.lower() not in YAML_SUFFIXES or not path.is_file():
+            return ""
+        with path.open("rb") as file:
+            data = file.read(FILE_BYTES_MAX)
+    except OSError:
+        return ""
+    text = normalize_newlines(data.decode(detect_encoding(data), "replace")).lstrip(BOM)
+    if _MESH_RESOURCE.search(text) or KINDS.keys() & _YAML_KIND.findall(text):
+        return describe_yaml(text, "HCL or JSON") or "looks like YAML; write it in HCL or JSON"
+    return ""
+
+
+def _entry_paths(folder: Path, skip: Callable[[Path], None]) -> Iterator[Path]:
     """Yields the .hcl and .json files below `folder`, except hidden ones, or `folder` if it is a file.
 
-    Skips hidden folders too. Raises ConfigError for an unreadable folder, whose entries --prune would delete.
+    Skips hidden folders too. Calls `skip` with each file whose name is almost that of an entry.
+    Raises ConfigError for an unreadable folder, whose entries --prune would delete.
     """
 
     def refuse(error: OSError) -> NoReturn:
@@ -81,8 +124,7 @@ def _entry_paths(folder: Path) -> Iterator[Path]:
             continue
         visited.add(real)
         for name in sorted(filter(_ALMOST.fullmatch, names)):
-            why = _IS_YAML if name.lower().endswith(YAML_SUFFIXES) else "ends in neither .hcl nor .json"
-            say(f"warning: {Path(parent, name)} is skipped, because it {why}", err=True)
+            skip(Path(parent, name))
         folders[:] = sorted(name for name in folders if not name.startswith("."))
         yield from (
             Path(parent, name)
@@ -103,6 +145,10 @@ def _read_entry_file(path: Path) -> EntryFile:
         raise ConfigError(f"{path} is not a regular file; remove it")
     text = read_text(path, str(path), FILE_BYTES_MAX)
     entry = hcl.loads(text, str(path), bytes_max=FILE_BYTES_MAX, repeated=reject_duplicate)
+    if path.name == "report.json" and entry.keys() == {"Read", "Notes"}:
+        raise _MigrationReport(
+            f"{path} is the report of `weft migrate`; pass {path.with_name('config')}, which has the entries"
+        )
     if not (key := entry_key(entry))[0]:
         raise UsageError(
             f'{path}:1: Kind: is missing; add one, such as Kind = "service-defaults", or remove the file'
@@ -127,7 +173,7 @@ def write_folder(
     that changed. Without `force`, a file that differs raises EnvironmentProblem before any write.
     `amend` may return a new text for such a file that loses nothing of it. A file may name the
     entries' `datacenter` as a peer."""
-    known = {entry_file.key: entry_file for entry_file in read_folder(folder)[0]} if folder.is_dir() else {}
+    known = {found.key: found for found in read_folder(folder).files} if folder.is_dir() else {}
     taken = {str(entry_file.path).lower() for entry_file in known.values()}
     texts = {}
     safe: dict[Path, str] = {}

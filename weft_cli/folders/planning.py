@@ -37,18 +37,24 @@ class Folder:
 
     If the entries are invalid, it prints each error in the format `form` and raises InvalidFolder. Only
     `plan` leaves JSON output to its caller, which may join the results of several clusters.
+
+    A folder with an entry in YAML is not read whole. It prunes nothing, and is invalid if `strict`.
     """
 
-    def __init__(self, path: Path, form: str, owner: str, prune: bool) -> None:
+    def __init__(self, path: Path, form: str, owner: str, prune: bool, strict: bool) -> None:
         if prune and not owner:
             raise UsageError("--prune needs --owner, because it removes only that owner's entries")
         self._path = path
         self._form = form
-        self._options = {"Owner": owner, "Prune": prune}
         self._by_cluster: dict[ApiClient, LocalFolder] = {}
-        self.files, errors = read_folder(path)
+        self.files, errors, unread = read_folder(path)
+        self._options = {"Owner": owner, "Prune": prune and not unread}
+        if strict:
+            errors += (f"{file}: --strict refuses to skip it; convert it or move it away" for file in unread)
         if errors:
             self._raise_invalid([{"Text": error} for error in errors])
+        if prune and unread:
+            say(f"warning: --prune deletes nothing, because {unread[0]} was not read", err=True)
         if not self.files:
             say(f"warning: {path} has no .hcl or .json file", err=True)
 

@@ -1,5 +1,6 @@
 """`weft plan`, `apply` and the history, against a real registry."""
 
+import io
 import json
 from contextlib import closing
 from http.client import HTTPConnection
@@ -116,6 +117,57 @@ def test_istio_file_gets_one_line_that_points_to_migrate(weft, command, code):
     Path("mesh/a.yaml").write_text("apiVersion: networking.istio.io/v1\nkind: VirtualService\n")
     (line,) = (it for it in weft(command, code=code).splitlines() if "looks like YAML" in it)
     assert "a.yaml" in line and "`weft migrate istio`" in line
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "Kind: service-router\nName: orders\n",
+        "# orders\n---\nname: orders\nkind: 'service-router'\n",
+        "{Kind: service-router, Name: orders}",
+        "apiVersion: consul.hashicorp.com/v1alpha1\nkind: ServiceRouter\n",
+        "apiVersion: v1\nitems:\n- apiVersion: networking.istio.io/v1\n  kind: VirtualService\n",
+    ],
+)
+def test_entry_in_yaml_fails_strict_and_prevents_pruning(weft, dev, tmp_path, text):
+    owner = f"--owner {tmp_path.name}"  # a new one, which has no drift from other tests
+    Path("mesh/a.hcl").write_text(ROUTER)
+    weft(f"apply mesh {owner}")
+    Path("mesh/a.hcl").unlink()
+    Path("mesh/b.hcl").write_text(ROUTER.replace("orders", "web"))
+    for spell in SPELLINGS.values():
+        Path("mesh/a.yaml").write_bytes(spell(text))
+        for command in "plan --offline", "plan", "apply", f"apply {owner} --prune":
+            assert "mesh/a.yaml: --strict refuses" in weft(f"{command} mesh --strict", code=2)
+    assert [entry["Name"] for entry in dev.ok("GET", "/v1/mesh/entries")] == ["orders"]
+    assert "--prune deletes nothing" in weft(f"apply mesh {owner} --prune")
+    assert [entry["Name"] for entry in dev.ok("GET", "/v1/mesh/entries")] == ["orders", "web"]
+
+
+def test_unrelated_yaml_allows_strict_and_pruning(weft, dev):
+    Path("mesh/a.hcl").write_text(ROUTER)
+    weft("apply mesh --owner ci")
+    Path("mesh/a.hcl").write_text(ROUTER.replace("orders", "web"))
+    Path("mesh/.gitlab-ci.yml").write_text("stages: [plan]\n")
+    Path("mesh/compose.yaml").write_text("configs:\n  a:\n    content: |\n      Kind: service-router\n")
+    Path("mesh/pod.yaml").write_bytes(b"kind: Pod\nmetadata:\n  labels:\n    sidecar.istio.io/inject: \xff\n")
+    Path("mesh/gone.yaml").symlink_to("nowhere")
+    said = weft("apply mesh --owner ci --strict --prune")
+    assert "compose.yaml is skipped, because it ends in neither .hcl nor .json" in said
+    assert [entry["Name"] for entry in dev.ok("GET", "/v1/mesh/entries")] == ["web"]
+
+
+def test_plan_of_migration_output_points_to_its_config_folder(weft):
+    weft("migrate istio --offline --out moved", str(PROJECT / "tests/samples/migration/istio.yaml"))
+    said = weft("plan moved --offline", code=2)
+    assert "pass moved/config," in said and "Kind" not in said
+    assert "Valid" in weft("plan moved/config --offline")
+
+
+@pytest.mark.parametrize("command", ["config write -", "kv import -"])
+def test_error_calls_standard_input_by_name(weft, monkeypatch, command):
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"Kind: service-router\n")))
+    assert "weft: standard input looks like YAML" in weft(command, code=2)
 
 
 def test_offline_plan_tolerates_reference_outside_folder(weft):

@@ -165,7 +165,7 @@ def compiled(state):
 def through_folder(documents, folder):
     """What a folder holds after `weft config export`. The operator adds the private key."""
     write_folder(folder, documents, force=False)
-    files, errors = read_folder(folder)
+    files, errors, _ = read_folder(folder)
     assert not errors
     found = [orjson.loads(it.body) for it in files]
     return [it | {"PrivateKey": SHOP["PrivateKey"]} if "PrivateKey" in it else it for it in found]
