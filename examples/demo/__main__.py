@@ -1,4 +1,4 @@
-"""`python -m examples.demo [--once]`: exit 0 when every step was verified, else 1; 130 on Ctrl-C."""
+"""`python -m examples.demo [--once]`: exit 0 when every step was verified, else 1; 130 if cut short."""
 
 import argparse
 import asyncio
@@ -7,6 +7,7 @@ import signal
 import sys
 import tempfile
 import time
+from contextlib import suppress
 from pathlib import Path
 
 from weft.aio import Tasks
@@ -41,12 +42,14 @@ async def stay(story: Story, mesh: DemoMesh, narrator: Narrator) -> None:
     address = "" if http == f"{HOST}:{HTTP_PORT}" else f" --http-addr {http}"
     narrator.title(f"\nThe shop goes on running. Find the fault in the web UI: http://{http}/ui/")
     narrator.say("Three services fail, but only one instance is to blame. Which one, and since when?")
-    narrator.say("One caller is denied. Which one? Its edge has a button that allows it.")
+    narrator.say('One caller is denied. Which one? Select its edge, and allow it with "Edit intention".')
     narrator.title("In another terminal, you can ask too, and take that instance out of service:")
     narrator.say(f"{WEFT} top{address}")
+    narrator.say(f"{WEFT} top{address} SERVICE")
     narrator.say(f"{WEFT} maint{address} --enable --service INSTANCE")
     narrator.title("Ctrl-C ends it.")
-    await story.go_on()
+    with suppress(asyncio.CancelledError):  # Ctrl-C is the regular end
+        await story.go_on()
 
 
 async def run(once: bool, narrator: Narrator, processes: Processes, folder: Path) -> bool:
@@ -87,7 +90,8 @@ def main() -> int:
         narrator.failed(f"did not end as asked: {', '.join(unclean)}")
         return 1
     if verified:
-        narrator.title(f"\nEvery step was verified, in {time.monotonic() - start:.0f} s. No process is left.")
+        took = f", in {time.monotonic() - start:.0f} s" if once else ""
+        narrator.title(f"\nEvery step was verified{took}. No process is left.")
     return 0 if verified else 1
 
 

@@ -46,16 +46,16 @@ async def test_demo_once_passes_with_default_ports_taken_and_cleans_up() -> None
 
 
 @pytest.mark.parametrize(
-    ("number", "when"),
+    ("number", "when", "code"),
     [
-        (signal.SIGINT, "1. "),
-        (signal.SIGKILL, "2. "),
-        pytest.param(signal.SIGTERM, "3. ", marks=pytest.mark.long),
-        pytest.param(signal.SIGINT, "Ctrl-C ends it", marks=pytest.mark.long),
+        (signal.SIGINT, "1. ", 130),
+        (signal.SIGKILL, "2. ", -signal.SIGKILL),
+        pytest.param(signal.SIGTERM, "3. ", 130, marks=pytest.mark.long),
+        pytest.param(signal.SIGINT, "Ctrl-C ends it", 0, marks=pytest.mark.long),
     ],
     ids=["SIGINT early", "SIGKILL", "SIGTERM", "SIGINT at the end"],
 )
-async def test_interrupted_demo_leaks_no_process(number: signal.Signals, when: str) -> None:
+async def test_interrupted_demo_leaks_no_process(number: signal.Signals, when: str, code: int) -> None:
     with demo() as running:
         process = running.process
         await until(
@@ -65,4 +65,4 @@ async def test_interrupted_demo_leaks_no_process(number: signal.Signals, when: s
         process.signal(number)
         await until(lambda: process.exit_code is not None, "it ends")
         await until(lambda: running.family() == [], "all have ended")
-        assert process.exit_code == (-number if number == signal.SIGKILL else 130)
+        assert process.exit_code == code
