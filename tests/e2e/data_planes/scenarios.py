@@ -302,7 +302,7 @@ def application_down(mesh):
     yield from stop_application(mesh)
 
 
-@scenario("The same, with a retry policy", {"a"})
+@scenario("Retry past a dead application with a retry policy", {"a"})
 def application_down_with_policy(mesh):
     mesh.route(NumRetries=2, RetryOn=["unavailable", "gateway-error"])
     yield from stop_application(mesh)
