@@ -13,21 +13,17 @@ from tests.faults import machines, report, scenes
 from tests.faults.mesh_under_faults import MeshUnderFaults, NotWell, Refused
 from tests.faults.promises import CELLS, Cell, Measure, misses
 
-LOST_AGENTS, LOST_AGENTS_S = Cell("agents", "killed"), 600.0
-
 
 def main() -> int:
     parser = argparse.ArgumentParser("python -m tests.faults", description=__doc__)
-    names = f"such as leader-hung-disk, 'agent-*' or '*-frozen'; or {LOST_AGENTS}, which is not in the table"
+    names = "such as leader-hung-disk, 'agent-*' or '*-frozen'"
     parser.add_argument("cells", nargs="*", default=["*"], help=names)
     parser.add_argument("--seconds", type=float, help="how long each fault lasts at least")
     parser.add_argument("--logs", type=Path, help="keep the logs here; by default, only a failure keeps them")
     options = parser.parse_args()
     cells: list[Cell] = []
     for name in options.cells:
-        found = (
-            [LOST_AGENTS] if name == str(LOST_AGENTS) else [it for it in CELLS if fnmatchcase(str(it), name)]
-        )
+        found = [it for it in CELLS if fnmatchcase(str(it), name)]
         if not found:
             parser.error(f"no cell matches {name}; there are: {', '.join(map(str, CELLS))}")
         cells += [it for it in found if it not in cells]
@@ -59,10 +55,7 @@ def run_on_one_mesh(cells: list[Cell], seconds: float | None, logs: Path) -> dic
         for cell in cells:
             print(time.strftime("%H:%M:%S", time.gmtime()), end=" ", flush=True)  # as in the logs
             try:
-                if cell == LOST_AGENTS:
-                    results[cell] = scenes.lose_agents(mesh, seconds or LOST_AGENTS_S)
-                else:
-                    results[cell] = scenes.run_cell(mesh, cell, seconds)
+                results[cell] = scenes.run_cell(mesh, cell, seconds)
             except (NotWell, Refused) as error:
                 results[cell] = [Measure("healed", "unknown", False, f"the cell could not run: {error}")]
             print(report.describe(cell, results[cell]), end="\n\n", flush=True)

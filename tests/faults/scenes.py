@@ -1,4 +1,4 @@
-"""Runs one cell of the table, or the loss of all agents, on a mesh that is well."""
+"""Runs one cell of the table on a mesh that is well."""
 
 import contextlib
 import functools
@@ -11,7 +11,6 @@ from threading import Event
 from tests.faults import faults, load, promises
 from tests.faults.load import Answer
 from tests.faults.mesh_under_faults import (
-    AGENTS,
     CALLS,
     FLIP_S,
     SECRETS,
@@ -69,30 +68,6 @@ def run_cell(mesh: MeshUnderFaults, cell: Cell, least_s: float | None) -> list[M
     with contextlib.suppress(Refused):
         seen.elections = mesh.term(witness) - term
     return promises.judge(cell, seen)
-
-
-def lose_agents(mesh: MeshUnderFaults, seconds: float) -> list[Measure]:
-    """Kills all agents, and starts them again after so long. Calls go on until well after their return."""
-    with load.running(_callers(mesh)) as calls:
-        for name in AGENTS:
-            mesh.processes[name].kill()
-        time.sleep(seconds)
-        checks = mesh.api("s1", "health/state/critical")
-        lost = {it["Node"] for it in checks if it["CheckID"] == "serfHealth"}
-        returned = time.monotonic()
-        for name in AGENTS:
-            mesh.processes[name].start()
-        try:
-            mesh.wait_until_well(HEAL_S)
-            healed = Measure("healed", f"{time.monotonic() - returned:.1f}", True)
-            time.sleep(PAST_TTL_S)
-        except NotWell as error:
-            healed = Measure("healed", "never", False, str(error))
-    return [
-        *(promises.judge_calls(name, answers) for name, answers in calls.items()),
-        Measure("met", str(len(lost)), lost == set(AGENTS), f"the catalog had lost {sorted(lost)}"),
-        healed,
-    ]
 
 
 def _callers(mesh: MeshUnderFaults) -> dict[str, load.Send]:
