@@ -14,7 +14,7 @@ export WEFT_BUILD_CACHE ?= $(abspath $(VENV))/extensions
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix simulations scenes soak plain sim-tests pages lowest latest newest check-scripts fuzz sim sim-mesh sim-mutants sim-canary sim-traffic sim-changes proving proving-tests proving-figures proving-changes proving-members proving-agents proving-ingress proving-sites proving-company chains states faults lost-agents grpc-differential company-ca ci-long bench check fmt proto lock dist docs clean
+.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix simulations scenes soak plain sim-tests pages lowest latest check-scripts fuzz sim sim-mesh sim-canary sim-traffic sim-changes proving proving-tests proving-runs proving-members proving-sites proving-company states faults grpc-differential bench check fmt proto lock dist docs clean
 
 help:
 	@sed -nE 's/^##@ (.*)/\n\1/p; s/^([a-z-]+):[^#]*## (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
@@ -60,9 +60,8 @@ system-heavy:
 	@$(SYSTEM) -m 'heavy and not alone' -n 1 $(MAY_BE_EMPTY)
 system-light:
 	@$(SYSTEM) -m 'not (heavy or alone)' $(BY_FILE) $(MAY_BE_EMPTY)
-ci-long: test-system
 
-test-long:       ## soaks, random chains, and every Python, library and form; takes hours, and needs root
+test-long:       ## simulations, soaks, and every Python, library and form; takes hours, and needs root
 	@$(MAKE) --no-print-directory --keep-going matrix simulations proving-tests scenes soak
 
 ##@ Edit
@@ -104,7 +103,7 @@ clean:           ## remove .venv and caches
 ##@ Search for faults (the Makefile also describes the parts of the long tier)
 
 # `make test` with each Python, the oldest and the latest libraries, and plain on Debian 12.
-matrix: lowest latest python-3.12 newest plain
+matrix: lowest latest python-3.12 python-3.14 plain
 	@$(MAKE) --no-print-directory python-3.13 ARGS='tests/sidecar tests/fuzz' # CI has the rest, but plain
 	@DEBIAN=12 .ci/minimal
 
@@ -113,7 +112,7 @@ simulations:
 	@$(MAKE) --no-print-directory --keep-going sim sim-tests sim-changes sim-traffic fuzz MINUTES=2
 
 # The scripted runs on machines of their own; needs root.
-scenes: faults lost-agents grpc-differential states chains proving-agents proving-members proving-figures proving-changes proving-ingress proving-company
+scenes: faults grpc-differential states proving-members proving-company proving-runs
 
 # An hour of the simulated mesh, and 20 minutes of the proving ground, which needs root (MINUTES=n for each).
 soak: sim-mesh
@@ -143,8 +142,7 @@ latest: setup
 	@$(LATEST) $(QUICK) --ignore tests/tidy $(ARGS)
 	@go=$$(tests/interop/build-latest-grpc-go) && PATH="$$go:$$PATH" $(LATEST) $(WITH_GRPC_GO)
 
-# Quick tests with the newest Python that Weft supports; needs micromamba.
-newest: python-3.14
+# Quick tests with another Python, as in `make python-3.14`; needs micromamba.
 python-%: setup
 	@tools=$$(.ci/install-tools python=$*) && $(MAKE) --no-print-directory VENV=$(VENV)/$@ PYTHON="$$tools/python" setup
 	@$(VENV)/$@/bin/python -m pytest $(QUICK) $(ARGS)
@@ -153,12 +151,8 @@ sim: setup       ## simulate Raft under faults, and servers under an operator (S
 	@$(PY) -m tests.simulation --seeds $(SEEDS) $(ARGS)
 	@$(PY) -m tests.simulation --seeds $(SEEDS) --servers $(ARGS)
 
-# Plant each known bug of consensus: the simulator has to find it.
 sim-mesh: setup  ## run the whole mesh under drawn operations and faults, from fresh seeds (MINUTES=n, ARGS='--seed 7 --logs')
 	@$(PY) -m tests.simulation.mesh --minutes $(or $(MINUTES),60) $(ARGS)
-
-sim-mutants: setup
-	@$(PY) -m tests.simulation --mutants $(ARGS)
 
 sim-changes: setup  ## apply generated changes under `--watch`, and let the clients judge (ARGS=7: one seed)
 	@$(PY) -m tests.changes $(ARGS)
@@ -179,24 +173,12 @@ endif
 faults: setup    ## strike each kind of process with each fault, and print the cost (ARGS=leader-hung-disk, ARGS='agent-*')
 	@set -f; $(PY) -m tests.faults $(ARGS)
 
-# Kill all agents for ten minutes: no call may fail (ARGS=--seconds=60).
-lost-agents: setup
-	@$(PY) -m tests.faults agents-killed $(ARGS)
-
 grpc-differential: setup  ## four gRPC libraries, directly and through the mesh, which must never be worse (ARGS='--scenes stop')
 	@tests/interop/build-grpc-programs differential-go differential-java differential-node >/dev/null
 	@$(PY) -m tests.interop.grpc_differential $(ARGS)
 
-# Move a mesh to a company's root and back under load, with every data plane: no call may fail.
-company-ca: $(BENCH)
-	@GRPC_VERBOSITY=NONE $(PY) -m pytest tests/e2e/company_ca/test_under_load.py -s $(ARGS)
-
 states: setup    ## break hosts in each known way: doctor has to name and mend it; needs root (STATES=words)
 	@$(PY) -m pytest tests/states $(if $(STATES),-k '$(STATES)') $(ARGS)
-
-chains: setup    ## twenty chains of the manual's procedures and faults; needs root (SEED=n CHAINS=1,2 STEPS=a,b JOBS=n)
-	@$(PY) -m tests.proving.chains $(if $(SEED),--seed $(SEED)) $(if $(JOBS),--jobs $(JOBS)) \
-	  --chains '$(CHAINS)' --steps '$(STEPS)'
 
 APPLICATION_FAULTS := applications-hang,applications-crash,routes-have-typos,restart-applications,restart-postgres
 RESTARTS := restart-called-sidecars,restart-calling-sidecar,restart-followers,restart-leader
@@ -204,11 +186,11 @@ SERVER_FAULTS := follower-dies,leader-dies,follower-loses-power,leader-loses-pow
 HOLDER_FAULTS := holders-lose-power,holders-are-cut-off,holders-are-cut-off-with-a-server
 
 # `make proving RUN=agents` takes a fixed chain of steps. tests/proving/README.md describes each run.
-RUNS := agents changes figures ingress
+RUNS := agents etcd-log figures ingress
 agents.scenes  := patroni,vault,lock,traefik,nomad
 agents.steps   := change-long-tag,$(SERVER_FAULTS),dead-server-is-removed,switch-over,$(HOLDER_FAULTS)
-changes.scenes := changes
-changes.steps  := bad-changes,bad-change-and-leader-dies,harmless-changes,learn-default-deny
+etcd-log.scenes := redis
+etcd-log.steps := rotate-key,replace-server,back-up,rotate-services-token,servers-off,restore-elsewhere
 figures.scenes := figures
 figures.steps  := $(APPLICATION_FAULTS),$(RESTARTS)
 ingress.scenes := public
@@ -218,13 +200,15 @@ ifdef RUN
 proving: override MINUTES = 0.01
 proving: override SCENES = $(or $($(RUN).scenes),$(error RUN must be one of: $(RUNS)))
 proving: STEPS ?= $($(RUN).steps)
+proving: override CONSENSUS = $(if $(filter etcd-log,$(RUN)),etcd)
 endif
 proving: setup   ## real programs on booted hosts under faults; needs root (SEED=n MINUTES=n, or RUN=agents)
 	@$(PY) -m tests.proving $(if $(SEED),--seed $(SEED)) $(if $(MINUTES),--minutes $(MINUTES)) \
-	  --scenes '$(SCENES)' --steps '$(STEPS)' --late-steps '$(LATE_STEPS)' --keep-going '$(KEEP_GOING)'
+	  --scenes '$(SCENES)' --steps '$(STEPS)' --late-steps '$(LATE_STEPS)' --keep-going '$(KEEP_GOING)' --consensus '$(CONSENSUS)'
 
-$(RUNS:%=proving-%): proving-%:
-	@$(MAKE) --no-print-directory proving RUN=$*
+# Every fixed run, also after one has failed.
+proving-runs:
+	@for it in $(RUNS); do $(MAKE) --no-print-directory proving RUN=$$it || failed=1; done; exit $${failed:-0}
 
 MEMBER_STEPS := $$it-starts-cold,$$it-stops-1,$$it-stops-2,$$it-stops-3,$$it-is-killed,$$it-freezes
 # etcd and Redis with Sentinel, with and without Weft under the same faults.

@@ -20,7 +20,7 @@ from tests.support.machines.hosts import Lan
 
 
 def main() -> int:
-    scenes = {it.name: it for it in load_all() if it.by_name or not it.on_request}
+    scenes = {it.name: it for it in load_all()}
     parser = argparse.ArgumentParser("python -m tests.proving", description=__doc__)
     parser.add_argument("--seed", type=int, default=random.randrange(1_000_000))
     parser.add_argument("--minutes", type=float, default=10)
@@ -30,6 +30,7 @@ def main() -> int:
     parser.add_argument("--steps", default="", help="a fixed chain, joined by commas; or `all`")
     parser.add_argument("--late-steps", default="", help="the second half draws only these steps")
     parser.add_argument("--keep-going", default="", help="`1`: a finding does not end the run")
+    parser.add_argument("--consensus", default="", choices=("", "etcd"), help="default: Raft")
     options = parser.parse_args()
     names = options.scenes.split(",") if options.scenes else [it for it in scenes if not scenes[it].by_name]
     names = [it for it in scenes if not scenes[it].on_request] if names == ["all"] else names
@@ -74,6 +75,8 @@ def prove(
         image.make(folder / "tree", scenes=scenes)
         machines = [name for it in scenes for name in it.machines]
         mesh = BootedMesh(lan, folder / "tree", vms=("back", *machines, "front"))
+        if options.consensus:
+            mesh.start_etcd()
         run = chain.Run(mesh, scenes, options.seed)
         steps = chain.draw(options.seed, drawn)
         if late:

@@ -51,7 +51,7 @@ class BootedMesh:
         self.back, self.front = self.vms[0], self.vms[-1]
         self.chance = Random()  # the chain seeds it before each step
         self.others: list[Host] = []  # machines outside of the cluster
-        self.etcd: Host | None = None  # has the log, if it is set before `form`
+        self.etcd: Host | None = None  # has the log, instead of Raft
         self.tree = tree  # of machines that are set up from now on
         self.secrets: dict[str, str] = {}  # the operator's current ones, by the names of their files
         self.revoked: set[str] = set()
@@ -59,7 +59,6 @@ class BootedMesh:
         self.founding_file_admits = True
         self.backup: tuple[float, dict[str, str], bool] | None = None  # the time and both of these, then
         self.restores: list[tuple[float, float]] = []
-        self.after_restore: list[Callable[[], None]] = []  # what scenes add to that procedure
         self.contests: list[Any] = []  # of scenes/holders.py
         self.has_restarted_services = False  # their sidecars then count from 0
         self.read_logs: dict[Any, tuple[int, list[Any]]] = {}  # of gauges.py: bytes and events by client
@@ -87,6 +86,8 @@ class BootedMesh:
         return self.others[-1]
 
     def start_etcd(self) -> None:
+        """Servers that are set up from now on keep their log there."""
+        self.etcd = self.etcd or self.add_host("log")
         url = f"http://{self.etcd.address}:2379"
         self.start(self.etcd, "log", f"etcd --listen-client-urls {url} --advertise-client-urls {url}")
         self.until(lambda: self.etcd.run(f"curl -sSf {url}/health"), "etcd answers")

@@ -30,12 +30,9 @@ def fail(why: object) -> None:
 
 
 class Run:
-    def __init__(
-        self, mesh: BootedMesh, scenes: list[Scene], seed: int | str, rest_s: float = REST_S
-    ) -> None:
+    def __init__(self, mesh: BootedMesh, scenes: list[Scene], seed: int) -> None:
         services = tuple(it.name for it in scenes if it.port)
         self.record = Record(began=time.monotonic(), services=services, restores=mesh.restores)
-        self._rest_s = rest_s
         self._halfway = 0.0
         self._mesh = mesh
         self._scenes = scenes
@@ -174,7 +171,7 @@ class Run:
         return found
 
     def _rest(self) -> list[str]:
-        time.sleep(self._rest_s)
+        time.sleep(REST_S)
         self._observe()
         for host in self._mesh.hosts:
             for key, amount in gauges.usage(host) if host.has_power else ():

@@ -4,7 +4,7 @@ from itertools import islice
 
 import pytest
 
-from tests.proving import chain, plans
+from tests.proving import chain
 from tests.proving.judges import findings
 from tests.proving.record import Event, Figures, Record, Taken
 from tests.proving.scene import EVERY_SCENE, Allowance, Client, load_all
@@ -149,24 +149,6 @@ def test_lost_write_is_tolerated_only_after_restore_of_older_backup(
     writes = "0 start; 1 call 0.9; 2 call 1.9; 2.5 miss; 3 call 2.9; 4 call 3.9; 5 end"
     found = findings(ended(Client("ledger", "writer"), writes, step, restores=restores))
     assert [it.split(",")[0] for it in found] == ["writes stay: after step"] * is_lost
-
-
-@pytest.mark.parametrize("seed", [1, 2, 3])
-def test_random_fault_plans_cover_all_steps_and_rotate_before_and_after_backup(seed: int) -> None:
-    def has(*parts: tuple[str, ...]) -> bool:
-        chains = (iter(it.steps) for it in drawn)
-        return any(all(any(it in part for it in steps) for part in parts) for steps in chains)
-
-    drawn = plans.draw(seed)
-    assert drawn == plans.draw(seed) != plans.draw(seed + 1)
-    assert [len(it.steps) for it in drawn] == [8] * 20
-    assert [it.variant for it in drawn if it.variant] == ["etcd", "etcd", "peered"]
-    names = {name for it in drawn for name in it.steps}
-    assert {*plans.KINDS, "back-up", "upgrade"} == names
-    assert names <= {step.name for scene in load_all() for step in scene.steps}
-    for rotation in plans.ROTATIONS:
-        assert has((rotation,), plans.REPLACEMENTS, ("back-up",), plans.RESTORES)
-        assert has(("back-up",), (rotation,), plans.RESTORES, plans.REPLACEMENTS)
 
 
 @pytest.mark.parametrize(

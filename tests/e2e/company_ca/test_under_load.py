@@ -1,4 +1,4 @@
-"""`make company-ca`: to the company's root, a renewal, and back, while every data plane carries calls."""
+"""To the company's root, a renewal, and back, while every data plane carries calls."""
 
 import json
 import os

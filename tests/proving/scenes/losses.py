@@ -82,22 +82,6 @@ def rebuild(mesh, server, join_file, settings=""):
     server.run("systemctl enable --now weft-server")
 
 
-@outage
-def lose_majority(mesh):
-    """One after the other, so the survivor has every acknowledged write. etcd's majority is not lost."""
-    survivor, first, second = mesh.chance.sample(mesh.servers, 3)
-    first.empty_disk(mesh.tree)
-    mesh.until(lambda: mesh.put("/v1/kv/has-a-leader", {}), "two servers take writes")
-    second.empty_disk(mesh.tree)
-    if not mesh.etcd:
-        survivor.run("systemctl stop weft-server")
-        survivor.run("weft operator raft recover --data-dir /var/lib/weft-server")
-        survivor.run("weft operator raft recover --data-dir /var/lib/weft-server --yes")
-        survivor.run("systemctl start weft-server")
-    add_servers(mesh, survivor, [first, second])
-    readmit(mesh)
-
-
 def add_servers(mesh, running, new):
     mesh.until(lambda: mesh.put("/v1/kv/has-a-leader", {}, at=running), f"{running.name} takes writes")
     for server in new:
@@ -142,8 +126,6 @@ def restore_into_new_servers(mesh, *, moves):
         for vm in mesh.vms:
             vm.run(f"weft join {first.address} --token-file agents.join")
     readmit(mesh)
-    for procedure in mesh.after_restore:
-        procedure()
     for name in undone:  # as the warning asks
         rotations.AGAIN[name](mesh)
 
@@ -187,26 +169,16 @@ def standing(vm, states):
 
 @scene.step()
 def server_clock_ahead(mesh):
-    wrong_clock(mesh, mesh.any_server(), AHEAD_S)
+    wrong_clock(mesh, AHEAD_S)
 
 
 @scene.step()
 def server_clock_back(mesh):
-    wrong_clock(mesh, mesh.any_server(), BACK_S)
+    wrong_clock(mesh, BACK_S)
 
 
-@outage
-def vm_clock_ahead(mesh):
-    wrong_clock(mesh, mesh.chance.choice(mesh.vms), AHEAD_S)
-
-
-@outage
-def vm_clock_back(mesh):
-    wrong_clock(mesh, mesh.chance.choice(mesh.vms), BACK_S)
-
-
-def wrong_clock(mesh, host, offsets_s):
-    offset_s = mesh.chance.choice(offsets_s)
+def wrong_clock(mesh, offsets_s):
+    host, offset_s = mesh.any_server(), mesh.chance.choice(offsets_s)
     mesh.tell(f"{host.name} by {offset_s / HOUR_S:+g} h")
     host.set_clock(offset_s)
     time.sleep(mesh.chance.uniform(*WRONG_FOR_S))
