@@ -120,7 +120,8 @@ def _may_run(state: State, row: Service) -> bool:
 
 def _judge_proxy(state: State, row: Service, status: ProxyStatus | None, gaps: Mapping[str, bool]) -> Place:
     if status and not status.has_left and not status.is_stale and not status.reason:
-        return _proxy_place(state, row, "it has not answered yet")._replace(may_answer=True)
+        reason = "it has not answered yet, or its disk hangs"
+        return _proxy_place(state, row, reason)._replace(may_answer=True)
     if status and not status.has_left:
         reason = "it refuses its configuration" if status.reason else "it or its server has stopped answering"
         return _proxy_place(state, row, reason)._replace(may_answer=status.waiting and not status.is_stale)

@@ -14,7 +14,7 @@ import structlog
 
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import WeftError
-from weft.kernel.troubles import Trouble
+from weft.kernel.troubles import Fault, Part, Trouble
 from weft.pb.mesh.v1.mesh_pb2 import DataPlane
 from weft.pb.server.v1.server_pb2 import ProxiesRequest, ProxiesResponse
 from weft.pb.server.v1.server_pb2 import ProxyStatus as ProxyMessage
@@ -58,7 +58,7 @@ class ProxyStatus:
     troubles: tuple[Trouble, ...] = ()  # only its own server knows these two
     row_key: str = ""  # of the proxy's own row in the catalog; only its own server knows it
     held_index: int = 0  # as of this index, the subscriber needs nothing that it has not accepted
-    confirmed_index: int = 0  # the same, but the xDS clients behind an agent have accepted it too
+    confirmed_index: int = 0  # the same, but its xDS clients have accepted it too, and its disk works
     has_left: bool = False  # the stream has ended; set only in the result of `find_confirmations`
 
     @property
@@ -89,8 +89,15 @@ class ProxyStatus:
     def on_current(self, index: int) -> None:
         """Records that the subscriber has accepted all that it needs as of the catalog's `index`."""
         self.held_index = max(self.held_index, index)
-        if not (self.data_plane and (self.data_plane.waiting or self.data_plane.refused)):
+        is_held_back = self.data_plane and (self.data_plane.waiting or self.data_plane.refused)
+        # A sidecar whose disk hangs would restart with the rules that it saved before.
+        is_unsaved = any(trouble[:2] == (Part.DISK, Fault.HUNG) for trouble in self.troubles)
+        if not (is_held_back or is_unsaved):
             self.confirmed_index = self.held_index
+
+    def set_troubles(self, troubles: tuple[Trouble, ...]) -> None:
+        self.troubles = troubles
+        self.on_current(self.held_index)
 
     def on_sent(self, index: int) -> None:
         self.sent_index = index

@@ -51,5 +51,5 @@ class Heartbeats:
         status = self._stream.status
         status.is_silent = False
         if status.data_plane is None:  # else the problems are those of the agent that subscribes for it
-            status.troubles = read_troubles(answer.troubles)
+            status.set_troubles(read_troubles(answer.troubles))
         self._answered.set()

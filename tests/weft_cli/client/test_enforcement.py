@@ -22,6 +22,7 @@ from tests.support.waiting import until
 from tests.weft_cli.fake_api import ENFORCED
 from weft.identity.credential import Credential
 from weft.kernel.aio import Tasks
+from weft.kernel.troubles import Trouble
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.protocol.supervised import APPLICATION_CHECK
 from weft_cli.client import enforcement
@@ -134,6 +135,16 @@ async def test_silence_is_named_and_does_not_undo_the_deny(weft, monkeypatch):
             code, lines = await weft(client, f"{DENY} --require-enforced")
             assert (code, len(lines), "proxy dc1/n1/orders" in lines[0]) == (1, 1, True)
         assert [it["Action"] for it in await client.get("/v1/connect/intentions")] == ["deny"]
+
+
+def test_a_proxy_confirms_nothing_while_its_disk_hangs():
+    status = ProxyStatus("dc1/n1/orders", "orders", "", 0)
+    status.on_current(3)
+    status.set_troubles((Trouble("disk", "hung", "/var/lib/weft-service/orders"),))
+    status.on_current(7)
+    assert status.confirmed_index == 3
+    status.set_troubles(())
+    assert status.confirmed_index == 7
 
 
 async def test_a_proxy_that_has_left_keeps_what_it_confirmed(weft):
