@@ -50,19 +50,20 @@ fault = _kind(is_fault=True)
 def draw_plan(seed: int, only: list[str] | None = None) -> list[Step]:
     """Draws a few operations and faults, and then steps of only those kinds, so that pairs meet often."""
     draw = random.Random(f"plan {seed}")
-    kinds = only or [
-        name
-        for is_fault, most in ((False, 4), (True, 3))
-        for name in draw.sample(
-            sorted(n for n, it in KINDS.items() if it.is_fault is is_fault), draw.randint(2, most)
-        )
-    ]
+    kinds = only or [*_draw_kinds(draw, 3, 5, are_faults=False), *_draw_kinds(draw, 2, 3, are_faults=True)]
     weights = [KINDS[name].weight for name in kinds]
     plan = []
     for _ in range(ROUNDS):
         names = draw.choices(kinds, weights, k=draw.randint(*STEPS_PER_ROUND))
         plan += [*(Step(name, draw.randrange(1000)) for name in names), Step(HEAL, 0)]
     return plan[:-1]
+
+
+def _draw_kinds(draw: random.Random, fewest: int, most: int, *, are_faults: bool) -> list[str]:
+    """A weight counts here only by its root, because it also counts for each step."""
+    names = sorted(name for name, kind in KINDS.items() if kind.is_fault is are_faults)
+    names.sort(key=lambda name: draw.expovariate(KINDS[name].weight ** 0.5))
+    return names[: draw.randint(fewest, most)]
 
 
 def parse_plan(text: str) -> list[Step]:

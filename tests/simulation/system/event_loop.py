@@ -45,6 +45,11 @@ class EventLoop(asyncio.SelectorEventLoop):
     def create_future(self) -> asyncio.Future[Any]:
         return _Future(loop=self)
 
+    def _start_serving(self, factory: Any, listener: Any, *rest: Any) -> None:
+        """asyncio tries to accept again a second after EMFILE, even if the server has closed since."""
+        if listener.fileno() >= 0:
+            super()._start_serving(factory, listener, *rest)
+
     def add_signal_handler(self, number: int, callback: Callable[..., object], *arguments: Any) -> None:
         call = partial(self.call_soon_threadsafe, callback, *arguments, context=contextvars.copy_context())
         self._process.handlers[number] = Handler(lambda: self.is_closed() or call(), callback)

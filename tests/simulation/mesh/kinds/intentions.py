@@ -8,7 +8,7 @@ from ..steps import operation
 from ..world import World
 
 
-@operation()
+@operation(weight=3)  # most faults of access need one
 def allow_or_deny(world: World, draw: random.Random) -> None:
     """Turns the access of an edge around."""
     caller, called = draw.choice(EDGES)
