@@ -22,6 +22,7 @@ include_patterns = [
     "tests/FEATURES.md",
     "tests/interop/grpc_differential/README.md",
     "tests/proving/README.md",
+    "tests/simulation/mesh/README.md",
 ]
 exclude_patterns = [".*", "dist", "site"]
 
