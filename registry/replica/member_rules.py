@@ -7,8 +7,8 @@
                  Silent voters first give up theirs, so that they cannot pile up.
     Odd number   A voter that stops or falls silent gives up its vote, if that leaves an odd number of voters
                  and MinQuorum live ones. An even number tolerates no more failures than one voter fewer.
-    Dropped      A server that is silent for DEAD_AFTER_S is dropped if MinQuorum voters remain. It may return
-                 unless its name is taken. Only an operator's removal is final.
+    Dropped      A server that is silent for DEAD_AFTER_S is dropped if MinQuorum voters remain, and no proxy
+                 runs beside it. It may return unless its name is taken. Only an operator's removal is final.
 
 The models are HashiCorp's raft-autopilot, and etcd's strict reconfiguration check.
 """
@@ -47,6 +47,7 @@ class Server:
     silent_s: float = 0.0
     is_storing: bool = False  # it has acknowledged entries of this leader, and its disk is sound
     stable_s: float | None = None  # how long a learner has been live and has kept up; None if it is not
+    has_proxies: bool = False  # on its node; they may still serve, and a drop would revoke their certificates
 
     @property
     def answers(self) -> bool:
@@ -229,7 +230,7 @@ def _stabilization_s(cluster: Cluster) -> float:
 def _may_drop(cluster: Cluster, server: Server) -> bool:
     """A learner that keeps up counts towards MinQuorum. If it runs an older release, it may be waiting for
     the dead server's name."""
-    if server.silent_s < DEAD_AFTER_S:
+    if server.silent_s < DEAD_AFTER_S or server.has_proxies:
         return False
     remaining = cluster.voters_without(server)
     learners = sum(other.stable_s is not None for other in cluster.servers)

@@ -9,6 +9,7 @@ from ..catalog.feature_level import ID_META, levels_by_server, server_rows
 from ..catalog.schema import COMMAND_VERSION
 from ..catalog.state import State
 from ..catalog.tables.autopilot import AUTOPILOT
+from ..catalog.tables.services import SERVICES
 from ..raft.config import Change, Member
 from ..raft.limits import LIMITS
 from ..raft.node import NodeStatus, PeerStatus
@@ -53,7 +54,9 @@ class Roster:
             peer = peers.get(member.id)
             server = self._peer(member, peer, status) if peer else _leader(member, status)
             level = server.level or levels.get(member.id) or (0 if member.voter else COMMAND_VERSION)
-            servers.append(replace(server, name=names.get(member.id, ""), level=level))
+            name = names.get(member.id, "")
+            has_proxies = any(row.kind for row in state[SERVICES].prefix((name,)))
+            servers.append(replace(server, name=name, level=level, has_proxies=has_proxies))
         stable = {server.id for server in servers if server.stable_s is not None}
         self._stable_since = {key: since for key, since in self._stable_since.items() if key in stable}
         return Cluster(servers, frozenset(member.id for member in status.config.dropped), state[AUTOPILOT])

@@ -45,6 +45,7 @@ def decide(*servers, request=None, dropped=(), **settings):
         (("abc", silent("d", 1.0)), ""),
         (("abcd", silent("e", DEAD_AFTER_S - 1)), ""),
         (("abcd", dead("e")), "drop e"),
+        (("abcd", dead("e", has_proxies=True)), ""),  # their calls would end with the node
         (("abc", dead("d"), silent("e", DEAD_AFTER_S + 1)), "drop e"),
         (("ab", dead("c"), dead("d"), dead("e")), ""),  # no majority
         (("abc", dead("n", voter=False)), "drop n"),

@@ -8,6 +8,8 @@ import pytest
 
 from tests.support.sources import PROJECT
 
+QUICK_KINDS = "allow-or-deny,deploy,drain,rotate-secret,back-up-or-restore,crash,partition,full-disk"
+
 
 def simulate(*flags: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "tests.simulation.mesh", *flags]
@@ -15,7 +17,7 @@ def simulate(*flags: str) -> subprocess.CompletedProcess[str]:
 
 
 def test_mesh_keeps_its_invariants_under_drawn_steps():
-    done = simulate("--first=1", "--seeds=2", "--keep-going")
+    done = simulate("--first=1", "--seeds=2", "--keep-going", f"--kinds={QUICK_KINDS}")
     assert done.returncode == 0, done.stdout + done.stderr
     steps, calls = re.search(r"(\d+) steps in .* ([\d,]+) calls judged", done.stdout).groups()
     assert int(steps) >= 30

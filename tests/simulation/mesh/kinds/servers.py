@@ -139,8 +139,10 @@ def replace_server(world: World, draw: random.Random) -> None:
 
     def replace() -> Procedure:
         yield from _add(world, draw)
-        if len(world.cluster.servers) > MIN_QUORUM and not world.notes.get("lost") and draw.random() < 0.5:
-            _evacuate(world, draw, old.host)
+        is_spare = len(world.cluster.servers) > MIN_QUORUM and not world.notes.get("lost")
+        # Autopilot drops no server that has a sidecar in the catalog.
+        had_sidecars = old.host.file("/var/lib/weft-service").exists()
+        if is_spare and not had_sidecars and draw.random() < 0.5:
             old.stop()
             _scrap(world, draw, old)
         else:
