@@ -202,6 +202,8 @@ class Release(Trial):
             if not (self.is_steady and self.is_sound("new", self.switched + 1)):
                 return False
             sleep(time + LOOK_S - KERNEL.now)
+            if any(call.reached in self.new for call in self.calls(time)):
+                return False  # the routing is as before the step; the old version may have broken just then
             after = self.seen(time)
             return min(before.calls, after.calls) > 10 and after.failed_share > before.failed_share + 0.3
 
