@@ -101,6 +101,7 @@ class Host(Machine):
         process = self.begin(command, is_told=is_told)
         if process.wait(within_s) is None:
             process.signal(signal.SIGKILL)
+        self.journal.on_command(process)
         said = (process.errors.strip().splitlines() or [""])[-1]
         if is_told and (process.exit_code or said):
             self.journal.say(f"    exit {process.exit_code}: {said}")

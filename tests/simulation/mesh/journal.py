@@ -1,6 +1,7 @@
 """What happened in a run: the operator's commands, which a person can follow, and the processes' logs."""
 
 import hashlib
+from collections.abc import Callable
 from typing import Any
 
 from ..system.kernel import KERNEL, Process
@@ -10,6 +11,7 @@ class Journal:
     def __init__(self, *, shows_logs: bool = False, is_printed: bool = False) -> None:
         self.lines: list[str] = []
         self.digest = hashlib.sha256()  # of all lines and logs with their exact times; a replay has the same
+        self.on_command: Callable[[Process], None] = lambda _: None  # gets each that has ended
         self._shows_logs = shows_logs
         self._is_printed = is_printed
 

@@ -1,6 +1,6 @@
 """Which steps send each writing route of the HTTP API, and why no step sends the others.
 
-A run fails if a server or an agent gets a write that no step so far declares here. A search ends by naming
+A run fails if a server or an agent gets a write that no step so far declares here. A long search names
 the declared routes that it never saw. test_routes.py compares these tables with the API.
 """
 

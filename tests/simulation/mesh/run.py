@@ -1,5 +1,6 @@
 """Runs one plan in a process of its own, which is a fork of the caller."""
 
+import _signal
 import os
 import pickle
 import random
@@ -48,6 +49,7 @@ def run(seed: int, plan: list[Step], journal: Journal | None = None) -> Result:
     try:
         if not (child := os.fork()):
             try:
+                _signal.signal(_signal.SIGINT, _signal.SIG_DFL)  # or a simulated command would catch Ctrl-C
                 resource.setrlimit(resource.RLIMIT_CPU, (CPU_MAX_S, CPU_MAX_S))
                 with open(writing, "wb") as pipe:  # noqa: PTH123
                     pickle.dump(_run_here(seed, plan, disks, journal or Journal()), pipe)
@@ -112,3 +114,4 @@ def _direct(world: World, seed: int, plan: list[Step], taken: list[Step]) -> Non
         world.steps += 1
         sleep(pause_s)
     heal(world)
+    world.check_commands()

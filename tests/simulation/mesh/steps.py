@@ -64,8 +64,3 @@ def _draw_kinds(draw: random.Random, fewest: int, most: int, *, are_faults: bool
     names = sorted(name for name, kind in KINDS.items() if kind.is_fault is are_faults)
     names.sort(key=lambda name: draw.expovariate(KINDS[name].weight ** 0.5))
     return names[: draw.randint(fewest, most)]
-
-
-def parse_plan(text: str) -> list[Step]:
-    words = (word.partition(":") for word in text.split(",") if word)
-    return [Step(kind, int(seed or 0)) for kind, _, seed in words]

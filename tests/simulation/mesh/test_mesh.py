@@ -30,3 +30,13 @@ def test_seed_replays_exactly():
     first, second = (re.sub(r"[\d.]+ s, trace", "", simulate(*flags).stdout) for _ in range(2))
     assert "no packet passes" in first
     assert first == second
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "flags", ["--kinds=nope", "--seed=1 --steps=scale:x", "--steps=scale:1", "--plant=nope"]
+)
+def test_wrong_flag_is_no_finding(flags):
+    done = simulate(*flags.split())
+    assert done.returncode == 2
+    assert "Traceback" not in done.stderr

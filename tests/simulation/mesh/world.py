@@ -2,8 +2,10 @@
 
 import itertools
 import random
+import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +20,8 @@ from .promises import Promises
 from .writes import Counter
 
 PROTOCOL = '{"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}'
+FAILURES_MAX = 3
+MAY_BE_REFUSED = ("weft operator raft", "weft canary abort", "weft canary promote", "weft canary rollback")
 
 
 class World:
@@ -45,6 +49,9 @@ class World:
         self._disks = disks
         self._numbers: dict[str, Iterator[int]] = defaultdict(lambda: itertools.count(1))
         processes.PROGRAMS["application"] = self.application.main
+        self._failures: dict[str, list[str]] = defaultdict(list)  # of each command, in a calm mesh
+        self._worked = set[str]()
+        journal.on_command = self._on_command
         product.log_readers += (journal.log, self._on_log)
 
     @property
@@ -165,6 +172,19 @@ class World:
             self.wrong_calls.append(call)
         else:
             self.last_right_calls[caller, call.service] = call.began
+
+    def _on_command(self, command: Process) -> None:
+        name = " ".join(takewhile(re.compile("[a-z][a-z-]*").fullmatch, command.words[:3]))
+        if not command.exit_code:
+            self._worked.add(name)
+        elif self.is_calm and name not in MAY_BE_REFUSED:
+            self._failures[name].append(command.errors.strip())
+
+    def check_commands(self) -> None:
+        """The invariant `commands`. A step would pass even if its command never worked."""
+        for name, failures in self._failures.items():
+            if len(failures) >= FAILURES_MAX and name not in self._worked:
+                self.check(False, "commands", f"`{name}` never works, even without a fault: {failures[-1]}")
 
     def _on_log(self, process: Process, _level: str, event: dict[str, Any]) -> None:
         if trace := event.get("exception"):

@@ -3,11 +3,12 @@
 import random
 
 from ...system.kernel import sleep
-from ..application import Instance
+from ..application import NO_FLAW, Flaw, Instance
 from ..cluster import UPSTREAMS, NotPossible
 from ..steps import operation
 from ..world import World
 
+LONG_CALLS = Flaw(delay_s=1.2)  # so that some are open when a drain begins
 INSTANCES_MAX = 6
 
 
@@ -103,7 +104,13 @@ def maintain(world: World, draw: random.Random) -> None:
 def drain(world: World, draw: random.Random) -> None:
     """Restarts an application as `weft drain --help` says."""
     instance = any_instance(world, draw)
-    if _take_out(world, instance, f"weft drain {instance} --drain-timeout 10s --keep"):
+    if instance.flaw == NO_FLAW and not world.notes.get(f"trials of {instance.service}"):
+        instance.flaw = LONG_CALLS
+        sleep(LONG_CALLS.delay_s)
+    is_drained = _take_out(world, instance, f"weft drain {instance} --drain-timeout 10s --keep")
+    if instance.flaw == LONG_CALLS:
+        instance.flaw = NO_FLAW
+    if is_drained:
         instance.application.stop()
         sleep(draw.uniform(0, 3))
         instance.application.start()
