@@ -4,6 +4,7 @@ The invariant `writes`: an acknowledged write stays. A blocking query misses no 
 """
 
 import time
+from base64 import b64decode, b64encode
 from typing import TYPE_CHECKING
 
 from ..system.kernel import KERNEL
@@ -43,12 +44,13 @@ class Counter:
 
     def _count_up(self) -> None:
         history, least = self.history, self.acknowledged
-        read = self._cluster.call("GET", f"{KEY}?raw&consistent")
+        read = self._cluster.call("GET", f"{KEY}?consistent")
         if read.status not in (200, 404):
             return
-        value = int(read.body) if read.status == 200 else 0
+        row = read.body[0] if read.status == 200 else {"Value": b64encode(b"0"), "ModifyIndex": 0}
+        value = int(b64decode(row["Value"]))
         self.check(history, value >= least, f"a consistent read gave {value} after {least} was acknowledged")
-        written = self._cluster.call("PUT", f"{KEY}?cas={read.index if value else 0}", b"%d" % (value + 1))
+        written = self._cluster.call("PUT", f"{KEY}?cas={row['ModifyIndex']}", b"%d" % (value + 1))
         if written.body is True and history == self.history:
             self.check(
                 history, value + 1 != self.acknowledged, f"two writes of {value + 1} were acknowledged"
