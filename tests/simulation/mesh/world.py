@@ -21,7 +21,11 @@ from .writes import Counter
 
 PROTOCOL = '{"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}'
 FAILURES_MAX = 3
-MAY_BE_REFUSED = ("weft operator raft", "weft canary abort", "weft canary promote", "weft canary rollback")
+MAY_BE_REFUSED = (
+    *("weft server", "weft agent"),  # a clone
+    "weft operator raft",  # a removal that would cost the quorum
+    *("weft canary abort", "weft canary promote", "weft canary rollback"),  # it has ended meanwhile
+)
 
 
 class World:

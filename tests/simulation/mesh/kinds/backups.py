@@ -4,7 +4,7 @@ import random
 from typing import NamedTuple
 
 from .. import procedures
-from ..hosts import TOKEN_FILE
+from ..hosts import TOKEN_FILE, Unit
 from ..procedures import Procedure, until
 from ..promises import Edge
 from ..steps import operation
@@ -19,6 +19,7 @@ class Backup(NamedTuple):
     snapshot: bytes
     is_allowed: dict[Edge, bool | None]
     root_rotations: int
+    agents: list[Unit]
 
 
 def _back_up(world: World, draw: random.Random) -> None:
@@ -27,7 +28,8 @@ def _back_up(world: World, draw: random.Random) -> None:
     done = host.run(draw.choice((f"weft backup {FOLDER}", f"weft snapshot save {SNAPSHOT}")))
     if not done.exit_code and not done.errors:  # a backup without a leader warns that it may lack writes
         is_allowed = {edge: it for edge, it in world.promises.is_allowed.items() if edge[0] is world.cluster}
-        backup = Backup(host.file(SNAPSHOT).read_bytes(), is_allowed, world.notes.get("root rotations", 0))
+        rotations, agents = world.notes.get("root rotations", 0), list(world.cluster.agents)
+        backup = Backup(host.file(SNAPSHOT).read_bytes(), is_allowed, rotations, agents)
         world.notes.setdefault("backups", []).append(backup)
 
 
@@ -43,6 +45,10 @@ def _restore(world: World, draw: random.Random, backup: Backup) -> None:
         world.is_calm = False
         promises.strike(*cluster.instances)
         renew_credential(world)
+    for agent in cluster.agents:
+        if agent not in backup.agents:  # the snapshot may lack its join token
+            world.is_calm = False
+            promises.strike(*cluster.instances_on(agent.host))
     world.counters[cluster].before_going_back()
     for forget in world.before_restore:
         forget()
