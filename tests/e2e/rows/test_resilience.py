@@ -226,7 +226,7 @@ SLOW_S = 20
 
 
 async def test_slow_start_limits_traffic_to_new_instance(shop: Shop) -> None:
-    """It gets less than half of what the others get, who were there before."""
+    """Its weight grows with its age. On an idle machine, it gets less than half of the others' share."""
     entry = resolver(DefaultSubset="", LoadBalancer={"Policy": "round_robin", "SlowStart": f"{SLOW_S}s"})
     async with shop.entries(entry):
 
@@ -237,11 +237,14 @@ async def test_slow_start_limits_traffic_to_new_instance(shop: Shop) -> None:
         with row_app(f"{STORE}-4") as app:
             new = shop.mesh.member(STORE, 4, app_port=app.port)
             await in_thread(shop.mesh.enrol, new, {})
+            born = time.monotonic()
             await in_thread(shop.mesh.start_sidecar, new)
             try:
                 await in_thread(shop.mesh.wait, new)
                 await until(lambda: new.id in shop.buyer.admin("/config").decode(), "it is known")
-                assert (await names(shop, 100))[new.id] < 100 / 4 / 2
+                calls = (await names(shop, 100))[new.id]
+                weight = max(0.3, (time.monotonic() - born) / SLOW_S)
+                assert calls <= 100 * weight / (3 + weight) + 3
             finally:
                 await in_thread(shop.mesh.registry.deregister, new.id)
                 await in_thread(shop.mesh.kill, new.sidecar)
