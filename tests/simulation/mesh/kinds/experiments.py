@@ -28,7 +28,7 @@ INJECTIONS = (
     Injection("--reset"),
     Injection("--delay 500ms"),
     Injection("--delay 500ms", "p90>200ms", is_harmful=True),
-    Injection("--delay 500ms", is_harmful=True, timeout_s=0.1),
+    Injection("--delay 500ms", is_harmful=True, timeout_s=0.2),  # under 150 ms, it counts as cancelled
     Injection("--delay 6s", is_harmful=True),
 )
 
