@@ -44,7 +44,7 @@ def test_nomad_joins_through_the_catalog_and_runs_a_job(tmp_path):
             host.start(nomad.AGENT)
         weft("kv put site/greeting hello")
         until(lambda: len(get("health/service/nomad?passing")) == 3, "the checks of Nomad's server pass")
-        nomad.submit(server, nomad.guide("site.nomad"))
+        nomad.submit(server, nomad.example("site.nomad"))
         site = until(lambda: get("health/service/site?passing"), "the job's checks pass")[0]
         assert sorted(it["Type"] for it in site["Checks"] if it["ServiceID"]) == ["http", "tcp", "ttl"]
         page = f"curl -sS {worker.address}:{site['Service']['Port']}"

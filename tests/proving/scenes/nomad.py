@@ -52,8 +52,6 @@ plugin "raw_exec" {
 }
 """,
 }
-# What the guide adds to the policy of a Nomad without workload identities.
-RULES = {"server": 'acl = "write"\n', "client": 'key_prefix "site/" { policy = "read" }\n'}
 AGENT = "env CHECKPOINT_DISABLE=1 nomad agent -config /etc/nomad"
 # Nomad looks for the kernel's bridge module, and a container does not see the list of modules.
 HAS_BRIDGE = "install -D /dev/stdin /lib/modules/$(uname -r)/modules.builtin <<< kernel/net/bridge/bridge.ko"
@@ -100,7 +98,7 @@ def start(mesh):
     worker.run(f"{HAS_BRIDGE} && ln -s /opt/nomad/bin/envoy /usr/local/bin/")
     worker.run("weft consul --install /usr/local/bin")
     for host, role in ((mesh.back, "server"), (worker, "client")):
-        configure(host, role, mesh.token(f"nomad-{role}", guide("nomad-agent.hcl") + RULES[role]))
+        configure(host, role, mesh.token(f"nomad-{role}", guide(f"nomad-{role}.hcl")))
         mesh.start(host, "nomad", AGENT)
     mesh.until(lambda: len(passing(mesh, "nomad")) == 3, "the checks of Nomad's server pass")
     mesh.until(lambda: passing(mesh, "nomad-client"), "Nomad's client finds its server")
