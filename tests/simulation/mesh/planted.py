@@ -13,14 +13,19 @@ def plant(name: str) -> None:
     PLANTED[name]()
 
 
+def _replace(owner: object, name: str, faulty: Callable) -> None:
+    getattr(owner, name)  # after a rename, the plant would do nothing, and seem hard to find
+    setattr(owner, name, faulty)
+
+
 @planted
 def blind_step_back() -> None:
     """A rollback or an undo sent all calls to an old version that had stopped, and left them there."""
     from registry.changes.destinations import Destination
     from registry.observe.step_check import StepCheck
 
-    Destination.can_serve = lambda *_: True
-    StepCheck.find_harm = lambda *_: None
+    _replace(Destination, "can_serve", lambda *_: True)
+    _replace(StepCheck, "find_harm", lambda *_: None)
 
 
 @planted
@@ -29,7 +34,7 @@ def stop_condition_misses_timeouts() -> None:
     from registry.measurements.tally import Tally
     from registry.observe import experiments
 
-    experiments.callers_view = lambda *_, **__: Tally()
+    _replace(experiments, "callers_view", lambda *_, **__: Tally())
 
 
 @planted
@@ -37,7 +42,7 @@ def unguarded_removal() -> None:
     """The operator removed the wrong server while another was dead, and the quorum was gone."""
     from registry.replica import member_rules
 
-    member_rules._require_live_majority = lambda _cluster, _leaving: None
+    _replace(member_rules, "_require_live_majority", lambda _cluster, _leaving: None)
 
 
 @planted
@@ -46,7 +51,7 @@ def dropped_for_good() -> None:
     from registry.raft.config import Change, ChangeKind
     from registry.replica import member_rules
 
-    member_rules._drop = lambda _cluster, server: Change(ChangeKind.REMOVE, server.id)
+    _replace(member_rules, "_drop", lambda _cluster, server: Change(ChangeKind.REMOVE, server.id))
 
 
 @planted
@@ -54,8 +59,8 @@ def dead_voters_pile_up() -> None:
     """New servers were added and old ones stopped, until half of the voters were dead."""
     from registry.replica import member_rules
 
-    member_rules._may_demote = lambda *_arguments: False
-    member_rules._stabilization_s = lambda _cluster: 0.0
+    _replace(member_rules, "_may_demote", lambda *_arguments: False)
+    _replace(member_rules, "_stabilization_s", lambda _cluster: 0.0)
 
 
 @planted
@@ -63,7 +68,7 @@ def only_old_addresses() -> None:
     """All servers started at new addresses, with the right --retry-join, and never had a leader."""
     from registry.replica.transport import Transport
 
-    Transport.locate = lambda _self, _servers: None
+    _replace(Transport, "locate", lambda _self, _servers: None)
 
 
 @planted
@@ -78,8 +83,8 @@ def clone_takes_over() -> None:
         self._callers[peer.id] = peer
         self._update_links()
 
-    Transport.check_for_twin = overlook
-    Transport.on_peer_connected = accept
+    _replace(Transport, "check_for_twin", overlook)
+    _replace(Transport, "on_peer_connected", accept)
 
 
 @planted
@@ -91,7 +96,7 @@ def older_disk_stays_behind() -> None:
         if hint >= self.match:
             real(self, index, hint, *rest)
 
-    Progress.on_append_rejected = trust
+    _replace(Progress, "on_append_rejected", trust)
 
 
 @planted
@@ -99,7 +104,7 @@ def only_the_first_servers() -> None:
     """After all servers were replaced, a sidecar with --credential missed every deny."""
     from weft.mesh_client.session import Session
 
-    Session._on_announcement = lambda _self, _announced: None
+    _replace(Session, "_on_announcement", lambda _self, _announced: None)
 
 
 @planted
@@ -107,7 +112,7 @@ def loops_die() -> None:
     """A few seconds without descriptors ended a background loop for good."""
     from weft.kernel import aio
 
-    aio._Loop.run = aio._Loop._run_once
+    _replace(aio._Loop, "run", aio._Loop._run_once)
 
 
 @planted
@@ -115,7 +120,7 @@ def lost_agent_beats_deny() -> None:
     """Denied calls went on succeeding at a machine that was cut off from the servers."""
     from registry.push.lost_instances import LostInstances
 
-    LostInstances.withhold = lambda _self, _state, resources: resources
+    _replace(LostInstances, "withhold", lambda _self, _state, resources: resources)
 
 
 @planted
@@ -123,7 +128,7 @@ def unconfirmed_deny() -> None:
     """A deny reported success at the write, while a proxy still let the calls pass."""
     from weft_cli.client import enforcement
 
-    enforcement._ask = lambda *_, **__: ([], [], False)
+    _replace(enforcement, "_ask", lambda *_, **__: ([], [], False))
 
 
 @planted
@@ -131,7 +136,7 @@ def restore_revives_leaf() -> None:
     """After a restore, a revoked instance could call again."""
     from registry.catalog import restore
 
-    restore.keep_revocations = lambda _draft, _before: iter(())
+    _replace(restore, "keep_revocations", lambda _draft, _before: iter(()))
 
 
 @planted
@@ -139,7 +144,7 @@ def unchecked_instance() -> None:
     """A dead machine's entry sent calls to its successor at the same address, which was in maintenance."""
     from sidecar.proxy.connector import Connector
 
-    Connector.has_reached_another_instance = lambda _self, _upstream: False
+    _replace(Connector, "has_reached_another_instance", lambda _self, _upstream: False)
 
 
 @planted
@@ -147,4 +152,4 @@ def unconfirmed_unpeering() -> None:
     """The deletion of a peering reported success at the write, while calls still crossed the border."""
     from weft_cli.commands import peering
 
-    peering.confirm_enforced = lambda _api, _loss: []
+    _replace(peering, "confirm_enforced", lambda _api, _loss: [])

@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from tests.simulation.mesh.planted import PLANTED
 from tests.support.sources import PROJECT
 
 QUICK_KINDS = "allow-or-deny,deploy,drain,rotate-secret,back-up-or-restore,crash,partition,full-disk"
@@ -40,3 +41,10 @@ def test_wrong_flag_is_no_finding(flags):
     done = simulate(*flags.split())
     assert done.returncode == 2
     assert "Traceback" not in done.stderr
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("fault", PLANTED)
+def test_planted_fault_replaces_code_that_exists(fault):
+    done = simulate(f"--plant={fault}", "--seed=1", "--steps=")
+    assert "seed 1 " in done.stdout, done.stderr
