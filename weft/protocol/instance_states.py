@@ -61,7 +61,7 @@ _REASONS = {
     State.EJECTED: "it fails calls that other instances serve",
     State.NOT_RESPONDING: "it does not respond",
     State.CHECK_FAILED: "it fails a sidecar's health check",
-    State.UNREACHABLE: "no gateway reaches it",
+    State.UNREACHABLE: "it is in a peer, and cannot be reached",
     State.UNKNOWN: "its agent is lost, and it has not answered",
     State.CRITICAL: "the registry lists it as critical, draining or in maintenance",
 }

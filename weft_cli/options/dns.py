@@ -105,7 +105,8 @@ _OPTIONS = (
         "--dns-token-file",
         type=click.Path(path_type=Path),
         metavar="FILE",
-        help="DNS answers contain only what this token may read.  [default: the anonymous token]",
+        help="DNS answers contain only what this token may read.  "
+        "[default: an agent's default token, or else the anonymous token]",
     ),
 )
 _CHOICES = (
