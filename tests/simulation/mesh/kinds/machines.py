@@ -186,6 +186,26 @@ def new_address(world: World, draw: random.Random) -> None:
     host.switch_on()
 
 
+def _give_node_back(world: World, original: Host) -> None:
+    """If the copy has taken over the node, the original counts as the clone until it gets a new token."""
+    cluster = world.cluster
+
+    def has_node() -> bool:
+        if not (agent := next((unit for unit in cluster.agents if unit.host is original), None)):
+            return True
+        answer = cluster.ask(original, "GET", "/v1/agent/membership", is_told=False)
+        state = answer.status == 200 and answer.body["State"]
+        if state == "clone":
+            made = cluster.servers[0].host.run(f"weft join-token create --node {original}")
+            if not made.exit_code:
+                original.write("/etc/weft/agents.join", made.output)
+                agent.restart()
+        return state == "joined"
+
+    world.require(has_node, f"{original} has its node again", 120, 5)
+    original.write("/etc/weft/agents.join", cluster.keys["agents.join"])
+
+
 @fault()
 def cloned_machine(world: World, draw: random.Random) -> None:
     """A copy of an agent's machine starts at another address, until the operator switches it off."""
@@ -198,6 +218,7 @@ def cloned_machine(world: World, draw: random.Random) -> None:
         if clone.boot:
             world.promises.strike(*cluster.instances_on(original))
             world.promises.access.outcasts += cluster.instances_on(original)
+            world.chores.append(lambda: _give_node_back(world, original))
 
     clone = world.new_host("vm", name=original.name)
     processes.switch_off(clone)
