@@ -109,7 +109,7 @@ class PassiveHealthCheck:
     """Outlier detection: sidecars eject an instance that fails calls which others serve."""
 
     interval_ms: int = duration(
-        "Interval", "Time between evaluations of success rate and failure percentage."
+        "Interval", "Time between evaluations of SuccessRateStdev and FailurePercent, which need it."
     )
     max_failures: int = integer(
         "MaxFailures", "Consecutive failures that eject an instance; 5 by default.", 0, 10_000
@@ -163,7 +163,10 @@ class PassiveHealthCheck:
         1_000_000,
     )
     panic_percent: int = integer(
-        "PanicPercent", "If a smaller share of instances is healthy, the sidecar uses all instances.", 0, 100
+        "PanicPercent",
+        "If a smaller share of instances is healthy, the sidecar also uses the unhealthy ones.",
+        0,
+        100,
     )
 
 
@@ -187,7 +190,7 @@ class ActiveHealthCheck:
     """A sidecar runs this check. Give exactly one of GRPC, HTTP and TCP."""
 
     interval_ms: int = duration("Interval", "Time between checks; 10s by default.")
-    timeout_ms: int = duration("Timeout", "Time limit for one check; 1s by default.")
+    timeout_ms: int = duration("Timeout", "Time limit for one check; 5s by default.")
     unhealthy: int = integer(
         "UnhealthyThreshold", "Consecutive failures that make an instance unhealthy; 3 by default.", 0, 100
     )
