@@ -62,6 +62,10 @@ def authorizer_settings(context: Context) -> list[core_pb2.TypedExtensionConfig]
     timeout = duration(check.timeout_ms)
     if sum(len(route.splits) for route in upstream.routes) > 1:
         context.add_gap(f"authoriser {check.upstream}", f"calls only {upstream.default_target}")
+    if check.failure_mode_allow:  # Envoy's filter cannot tell an outage from an error that a client provokes
+        example = "a missing intention or a full circuit breaker" if check.grpc else "a full circuit breaker"
+        gap = f"applies FailureModeAllow to every error, even {example}"
+        context.add_gap(f"authoriser {check.upstream}", gap)
     config = ext_authz_pb2.ExtAuthz(
         failure_mode_allow=check.failure_mode_allow,
         status_on_error=type_pb2.HttpStatus(code=check.status_on_error),

@@ -125,6 +125,16 @@ def test_permission_unsupported_by_data_plane_fails_closed(east, plane, match, w
     assert (gap.subject, gap.denies, words in gap.text) == ("intention audit -> web", True, True)
 
 
+@pytest.mark.parametrize("protocol", ["http", "grpc"])
+def test_envoy_reports_that_failure_mode_allow_covers_every_error(east, protocol):
+    check = {"Service": "auth", "Protocol": protocol}
+    east.put("service-defaults", "web", Protocol="http", ExtAuthz=check)
+    before = xds(east)
+    east.put("service-defaults", "web", Protocol="http", ExtAuthz={**check, "FailureModeAllow": True})
+    (gap,) = set(xds(east).gaps) - set(before.gaps)
+    assert (gap.subject, gap.denies, "FailureModeAllow" in gap.text) == ("authoriser auth", False, True)
+
+
 def test_default_allow_applies_only_to_local_trust_domain(east):
     view = compiled(east.world)
     view["intentions"].intentions.default_allow = True
