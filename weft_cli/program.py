@@ -220,7 +220,11 @@ def main() -> None:
     if _DAEMONS.intersection(sys.argv[1:2]):
         # Prevent the import of `rich`. structlog loads it (5 MB, 40 ms) for tracebacks that we never print.
         sys.modules.setdefault("rich", None)  # type: ignore[arg-type]  # None is how Python says "not here"
-    sys.exit(run(sys.argv[1:]))
+    try:
+        sys.exit(run(sys.argv[1:]))
+    except Exception as bug:  # Python itself would exit with 1, the code of an ordinary failure
+        sys.excepthook(type(bug), bug, bug.__traceback__)
+        sys.exit(InvariantBroken.exit_code)
 
 
 def _open_closed_streams() -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from sidecar.compiled import describe_mode
 from weft import __version__
-from weft.kernel.errors import ConfigError, InvariantBroken, PortTaken, Unavailable
+from weft.kernel.errors import ConfigError, PortTaken, Unavailable
 from weft_cli import program
 
 HEAVY = {"aiohttp", "asyncio", "cryptography", "grpc", "google.protobuf", "rich", "structlog", "uvloop"}
@@ -131,7 +131,15 @@ def test_expected_error_prints_one_line_and_sets_exit_code(
     one_line(capsys)
 
 
-def test_internal_error_propagates_with_traceback(failing: dict[str, BaseException]) -> None:
-    failing["error"] = InvariantBroken("cannot happen")
-    with pytest.raises(InvariantBroken):
-        run("fail")
+@pytest.mark.parametrize("error", ["InvariantBroken", "ValueError"])
+def test_bug_prints_its_traceback_and_exits_with_70(error: str) -> None:
+    script = f"""
+from weft.kernel.errors import InvariantBroken
+from weft_cli import program
+def fail(*_, **__): raise {error}("cannot happen")
+program.root.main = fail
+program.main()
+"""
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True)
+    assert done.stderr.startswith("Traceback") and done.stderr.endswith(f"{error}: cannot happen\n")
+    assert done.returncode == 70
