@@ -114,15 +114,14 @@ def render_drop_in(
 ) -> str:
     """Returns a drop-in for the agent's unit that sets up a network link for mesh names. A global DNS server
     would not work, because systemd-resolved keeps using the global server that answered last. The agent
-    starts even if one of the drop-in's commands fails. Raises BadParameter."""
+    starts even if one of the drop-in's commands fails. Warns of a plain alias. Raises BadParameter."""
     hosts = [alias.to_text(omit_final_dot=True) for alias in parse_aliases(aliases, "--dns-alias")]
     if plain := [host for host in hosts if "." not in host]:
-        raise click.BadParameter(
-            f"{plain[0]!r}: not a full host name; qualify it, or use --short", param_hint="--dns-alias"
-        )
+        say(f"warning: only --search or --short resolves a plain name such as {plain[0]}", err=True)
     if search and not any(host.lower().endswith(f".{search.lower()}") for host in hosts):
         raise click.BadParameter(f"no --dns-alias ends in {search[:80]!r}; add one", param_hint="--search")
-    domains = [f"~{domain}" for domain in ("consul", "weft", *hosts)]
+    # As a routing domain, a plain `dev` would take over that whole top-level domain.
+    domains = [f"~{domain}" for domain in ("consul", "weft", *(host for host in hosts if "." in host))]
     domains += filter(None, (search, "virtual.consul" if is_short else ""))
     steps = (
         f"ip link add {LINK} type dummy",

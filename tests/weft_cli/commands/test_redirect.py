@@ -40,13 +40,19 @@ def test_each_nftables_redirect_rule_matches_on_uid_and_destination():
         ("hold --service a --sidecar-user 0 --slice a-b.slice", "without dashes"),
         ("names --alias 'a b=c'", "must be HOST=SERVICE"),
         ("names --alias a..b=c", "label is empty"),
-        ("names --alias com=c", "full host name"),
         ("names --alias a.b=c --search 'x y'", "no --dns-alias ends in"),
     ],
 )
 def test_bad_input_is_refused(typed, problem):
     done = dry_run(typed)
     assert done.exit_code and problem in f"{done.output}{done.exception}"
+
+
+def test_plain_alias_of_a_migration_gets_a_warning_and_no_routing_domain():
+    done = dry_run("names --dns-alias dev=dev --dns-alias dev.default.svc=dev --search default.svc")
+    assert done.exit_code == 0
+    assert "weft0 ~consul ~weft ~dev.default.svc default.svc\n" in done.stdout
+    assert "warning: only --search or --short resolves a plain name such as dev" in done.stderr
 
 
 def test_custom_search_domain_precedes_virtual_consul_domain():
