@@ -21,7 +21,11 @@ def _translate_listener(plan: Plan, listener: nodes.Listener) -> Json:
     spec = listener.spec
     tls = listener.spec["tls"]
     if tls["validation"]:
-        plan.drop(spec, "The gateway cannot check client certificates, so this port stays closed.")
+        text = (
+            "The check of client certificates is not translated, so this port stays closed. "
+            "Write a listener with TLS.FrontendValidation."
+        )
+        plan.drop(spec, text)
         return {}
     plan.drop(spec["healthCheck"], "The gateway reports its own health, also at /ready on its admin port.")
     plan.drop(spec["connectionPool"], "Set MaxInboundConnections in the gateway's service-defaults.")
@@ -50,7 +54,8 @@ def translate_gateway_route(plan: Plan, parent: str, route: Route, to: Json) -> 
             # Match "/red/" before "/red". Otherwise, rewriting the prefix to "/" turns /red/x into //x.
             paths.insert(0, paths[0] + "/")
     if rewrite["path"] and kind != "Exact":
-        plan.drop(route.resource, "The gateway replaces a whole path only after an exact match.")
+        text = "A new path is translated only after an exact match. Write a rule with ReplaceFullPath."
+        plan.drop(route.resource, text)
         return
     new_path = rewrite["path"]["exact"].text(new_path)
     conditions = {
@@ -72,7 +77,7 @@ def translate_gateway_route(plan: Plan, parent: str, route: Route, to: Json) -> 
     )
     plan.drop(route.resource["spec"]["priority"], "The gateway picks the most specific rule.")
     if _is_enabled(rewrite["hostname"]["defaultTargetHostname"]):
-        text = "The service sees the client's Host header, not the virtual service's name."
+        text = "The service sees the client's Host header. For another name, set URLRewrite.Hostname."
         plan.note(Level.CHANGED, route.resource, text)
 
 

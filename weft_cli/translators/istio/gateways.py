@@ -64,7 +64,8 @@ def _add_listeners(mesh: Inventory, resource: Field, sections: dict[tuple[int, s
         has_tls = word in ("HTTPS", "TLS") or bool(tls["mode"])
         if tls["mode"].text() != "SIMPLE" if has_tls else tls["httpsRedirect"].flag():
             text = (
-                "The gateway has no redirects, passthrough or client certificates. This server stays closed."
+                "Redirects, passthrough and client certificates are not translated, so this server stays "
+                "closed. Write a listener with RedirectToHTTPS, TLS.Mode or TLS.FrontendValidation."
             )
             plan.drop(server, text)
             continue

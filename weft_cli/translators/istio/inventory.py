@@ -261,7 +261,7 @@ class Inventory:
             spec = resource["spec"]
             spec.skip("clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy")
             if spec["clusterIP"].value == "None":
-                text = "The name gets one virtual address. Callers cannot list or choose single pods."
+                text = "The name gets one virtual address. To call single pods, set DialedDirectly."
                 self.plan.drop(spec["clusterIP"], text)
             for key, usual in (
                 ("type", "ClusterIP"),

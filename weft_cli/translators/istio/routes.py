@@ -129,7 +129,11 @@ class Router:
     def _translate_destination(self, route: Field, splitter: str) -> Json:
         plan = self._plan
         if not route["route"]:
-            plan.drop(route, "Weft has no redirect, directResponse or delegate. These requests get 503.")
+            text = (
+                "A redirect, directResponse or delegate is not translated, so these requests get 503. "
+                "At an ingress gateway, write an http-route rule with RequestRedirect or DirectResponse."
+            )
+            plan.drop(route, text)
             return {"Service": NO_ROUTE}
         targets = [
             (
@@ -155,8 +159,10 @@ class Router:
             for mirror, percent in mirrors
             if mirror
         ]
-        plan.drop(route["corsPolicy"], "Weft does not answer CORS requests. The application must.")
-        plan.drop(route["rewrite"]["authority"], "Only an egress gateway rewrites the Host header.")
+        text = "It is not translated. Answer CORS in the application, or in the Filters of an http-route."
+        plan.drop(route["corsPolicy"], text)
+        text = "Only gateways rewrite the Host header. At an ingress gateway, set URLRewrite.Hostname."
+        plan.drop(route["rewrite"]["authority"], text)
         plan.drop(route["rewrite"]["uriRegexRewrite"], "A route can only replace a prefix.", Level.WIDER)
         to |= {
             "RequestTimeout": route["timeout"].text(),

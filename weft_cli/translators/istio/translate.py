@@ -133,7 +133,11 @@ def _translate_virtual_services(mesh: Inventory, outside: ExternalHosts) -> None
                 plan.drop(spec["gateways"], f"The plan has no listener of {name} for these routes.")
         own = _add_mesh_routers(mesh, outside, resource, spec, routed) if MESH in names else set()
         routed |= own
-        plan.drop(spec["tls"], "Weft does not route by SNI. Give each target a port of its own.")
+        text = (
+            "Routes by SNI are not translated. At an ingress gateway, write a listener with the TLS.Mode "
+            "Passthrough, and a tcp-route. Elsewhere, give each target a port of its own."
+        )
+        plan.drop(spec["tls"], text)
         if spec["exportTo"].texts() != ["*"]:
             plan.drop(spec["exportTo"], "A router applies to all callers.")
         if not is_used and not own:
