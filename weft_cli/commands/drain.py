@@ -65,10 +65,10 @@ def command(
 ) -> None:
     """Take the instance SERVICE_ID out of use, wait for its open requests, then deregister it.
 
-    Callers' sidecars send no new requests to the instance and let open ones finish. DNS and health queries
-    omit it. The command shows the number of open requests until that is 0 or --drain-timeout has passed. If
-    you interrupt the command, the instance stays in maintenance. A TCP connection or WebSocket counts as a
-    request unless it is idle.
+    Callers' sidecars send no new requests to the instance and let open ones finish. DNS omits it, and so do
+    health queries with ?passing. The command shows the number of open requests until that is 0 or
+    --drain-timeout has passed. If you interrupt the command, the instance stays in maintenance. A TCP
+    connection or WebSocket counts as a request unless it is idle.
 
     After a timeout, the last line says what was still open, and the exit code is still 0.
     """

@@ -79,8 +79,9 @@ def command(
     """Run the sidecar of the service NAME as a systemd unit. You start the program yourself.
 
     The command writes /etc/weft/services/NAME.env, stores the token beside it, and starts weft-service@NAME.
-    Run it again with all flags to change them: only a new default port, --id or --http-addr restarts the
-    sidecar. Your own lines in the file stay. If nothing differs, the command prints the line `unchanged`.
+    Run it again with all flags to change them: only a change of the default port, --id, --http-addr,
+    --mesh-discovery or --discovery-addr restarts the sidecar. Your own lines in the file stay. If nothing
+    differs, the command prints the line `unchanged`.
 
     A run with new values for two of --port, --id and --unit adds a further instance of NAME. Its files and
     its unit are called NAME@ID.
