@@ -14,6 +14,7 @@ _WORDING = {
     r": is another (query|session)'s": r": is used by another \1",
     r"(of (?:agent|instance) \S+) is not in force": r"\1 was revoked or replaced",
     r": must not hold '": ": must not contain '",
+    r"(DialedDirectly: is not supported); ": r"\1 in a registration; set it in service-defaults, or ",
     r"the snapshot's head does not decode": "failed to decode the snapshot's header",
     r"this is not the key in force": "this is not the current operator key",
     r"the cluster is not named yet": "the cluster is not initialised yet",
