@@ -15,7 +15,10 @@ TCP_BYTES = CounterSpec(
 )
 
 CUTS = CounterSpec(
-    "weft_cuts", "Connections and streams that the sidecar ended or refused, by reason.", ("reason",)
+    "weft_cuts",
+    "Connections and streams that the sidecar ended or refused, by reason. Ordinary denials and rate limits "
+    "do not count.",
+    ("reason",),
 )
 
 SPANS = CounterSpec("weft_spans", "Spans of sampled requests, by result.", ("result",))

@@ -329,7 +329,7 @@ OWN = Reason(
         Known(
             "DNS: metadata beside SRV; TXT or SOA of a service; AAAA of an IPv4 `addr` name",
             "records of other types than were asked for",
-            "only what was asked for; see [DNS](dns.md#differences-from-consul)",
+            "none of those records; see [DNS](dns.md#differences-from-consul)",
             (
                 r"^DNS \S+ SRV -> only Consul: additional .* TXT",
                 r"^DNS (web\.service\.consul (TXT|SOA)|\w+\.addr\.consul AAAA) -> ",
