@@ -12,7 +12,7 @@ from weft.answers import Json
 from weft.answers.acl import BindingRule, Policy, Role
 
 from ..client.api import ApiClient, ApiError
-from ..client.enforcement import Loss, confirm_enforced
+from ..client.enforcement import Loss, confirm_enforced, warn_unenforced
 from ..client.impact import write_after_warning
 from ..client.shared_roles import affected_peers, confirm_revocation, unconfirmed_peers
 from ..views.output import say, show_result
@@ -102,7 +102,7 @@ def update(
     key = old[_ID_FIELDS.get(kind, "ID")]
     new = api.write("PUT", f"/v1/acl/{kind}/{key}", None, body)
     for peer in unconfirmed_peers(api, affected_peers(api)):
-        say(f"warning: {peer} has not confirmed the change; see: weft acl peer list", err=True)
+        warn_unenforced(api, f"{peer} has not confirmed the change; see: weft acl peer list")
     confirm_enforced(api, Loss(tokens=kind in ("token", "policy", "role")))
     for rule in rules:
         _warn_of_lost_binding(rule, f"update {rule['ID']} --bind-name {changes['Name']}")

@@ -189,6 +189,19 @@ async def test_revocation_reports_failure_while_peer_may_still_have_token(
     await weft(pair.home, f"acl token delete {other['AccessorID']}")
 
 
+@pytest.mark.parametrize(
+    "words",
+    ["token update {} --role plain", "role update ops --policy plain", "policy update ops --rules="],
+)
+async def test_update_that_must_be_enforced_fails_while_peer_is_silent(pair, weft, monkeypatch, words):
+    await role(pair.home, "plain", WRITES_KEYS)
+    ada = await pair.token("ops")
+    pair.cable.is_silent = True
+    monkeypatch.setattr(shared_roles, "CONFIRM_S", 0.05)
+    command = f"acl {words.format(ada['AccessorID'])} --require-enforced"
+    assert "west has not confirmed" in await weft(pair.home, command, 1)
+
+
 async def test_logout_and_peering_deletion_warn_when_peer_is_unreachable(pair):
     async def warnings(method, path, secret=MANAGEMENT):
         headers = (await pair.home.client.call(method, f"/v1/{path}", X_Consul_Token=secret))[1]
