@@ -48,8 +48,8 @@ def command(
 ) -> None:
     """Back up the cluster's state and keys to DIR: backup.snap and backup.keys.
 
-    The command replaces the previous backup in DIR only after verifying the new one. It needs a management
-    token.
+    The command replaces the previous backup in DIR only after loading the new one. It needs a management
+    token. If no key decrypts some secret, it saves the backup and exits 1.
 
     `weft backup verify DIR` works offline. It verifies the checksums, loads the whole state, and decrypts
     the CA's key and every token.
@@ -57,6 +57,7 @@ def command(
     A newer server's backup is saved whole. Both commands name the parts of it that they cannot verify.
     """
     from registry.backup.files import BackupFiles
+    from registry.backup.verification import undecryptable_secrets
 
     *verb, directory = words
     if verb not in ([], [VERIFY]) or words == (VERIFY,) or not directory:
@@ -65,6 +66,7 @@ def command(
     if files.keys.resolve() in (files.snapshot.resolve(), files.directory.resolve()):
         raise click.UsageError("--keys-file must differ from the snapshot and its directory")
     saved, keys = _verify(files) if verb else _write(connect(), files)
+    undecrypted = [] if verb else undecryptable_secrets(saved, keys.keyring)
     meta = saved.meta
     unverified = [*saved.unverified, *["the servers' secrets"] * keys.is_newer]
     created = rfc3339(meta.created_ms / 1000, zone="+00:00")
@@ -74,7 +76,7 @@ def command(
         "Datacenter": meta.datacenter,
         "Index": meta.index,
         "Created": created,
-        "Unverified": unverified,
+        "Unverified": [*unverified, *undecrypted],
     }
     done = "Verified" if verb else "Saved and verified"
     if unverified:
@@ -84,8 +86,15 @@ def command(
             f"this one could not verify {printable(format_names(unverified))}; upgrade this command line",
             err=True,
         )
+    if undecrypted:
+        done = "Saved"
     message = f"{done}: {files.snapshot} and {files.keys}: {meta.datacenter}, index {meta.index}, {created}"
     show_result(form, document, message)
+    if undecrypted:  # only after saving, so that one lost secret does not stop all backups
+        raise EnvironmentProblem(
+            f"the backup is saved, but no cluster key decrypts {format_names(undecrypted)}; "
+            "delete them and back up again"
+        )
 
 
 def _verify(files: "BackupFiles") -> "tuple[LoadedSnapshot, BackupKeys]":
@@ -117,7 +126,6 @@ def _verify(files: "BackupFiles") -> "tuple[LoadedSnapshot, BackupKeys]":
 
 def _write(api: ApiClient, files: "BackupFiles") -> "tuple[LoadedSnapshot, BackupKeys]":
     from registry.backup.files import KEYS_FILE
-    from registry.backup.verification import undecryptable_secrets
 
     with files.locked():
         archive, saved, keys, is_stale = _fetch(api)
@@ -127,16 +135,13 @@ def _write(api: ApiClient, files: "BackupFiles") -> "tuple[LoadedSnapshot, Backu
         say(f"the operator key has changed; {old_keys} decrypts older snapshots", err=True)
     if (beside := files.directory / KEYS_FILE).exists() and not beside.samefile(files.keys):
         say(f"warning: the keys of an earlier backup are still in {beside}; move them away", err=True)
-    if undecrypted := undecryptable_secrets(saved, keys.keyring):
-        names = format_names(undecrypted)
-        say(f"warning: no cluster key decrypts {names}; delete them and back up again", err=True)
     if is_stale:
         say(snapshot.STALE_WARNING, err=True)
         return saved, keys
     try:
         api.call("PUT", NOTE_PATH, None, {"ClusterID": saved.meta.cluster_id, "Index": saved.meta.index})
     except (ApiError, Unavailable) as error:
-        say(f"warning: the backup is valid, but the cluster failed to record its time: {error}", err=True)
+        say(f"warning: the backup is saved, but the cluster failed to record its time: {error}", err=True)
     return saved, keys
 
 

@@ -111,8 +111,10 @@ async def test_verify_decrypts_every_token(registry: Guarded, tmp_path: Path, ca
     """As in the middle of a rotation, when the CA's key and a token have different keys."""
     lost = operator_key.ephemeral_keyring()
     await registry.client.registry.log.propose(token_sealed_by(lost, registry))
-    assert await back_up(registry, tmp_path) == 0
-    assert f"decrypts token {ACCESSOR}" in capsys.readouterr().err
+    assert await back_up(registry, tmp_path) == 1
+    said = capsys.readouterr()
+    assert f"decrypts token {ACCESSOR}" in said.err
+    assert ("Saved: " in said.out, "verified" in said.out) == (True, False)
     assert verify(tmp_path) == 1
     assert f"does not decrypt token {ACCESSOR}" in capsys.readouterr().err
     (tmp_path / "backup.keys").write_bytes(BackupKeys.read(tmp_path / "backup.keys").to_bytes(*lost.keys))
