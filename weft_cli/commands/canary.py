@@ -445,7 +445,8 @@ def _log_progress(rows: Iterator[ListedCanary], *, err: bool) -> ListedCanary:
 def rollback(api: ApiClient, form: str, service: str, reason: str, only: str, force: bool) -> None:
     """Return all calls of SERVICE to the old version, even after a promotion.
 
-    The command succeeds if the canary is rolled back or aborted already.
+    The command succeeds if the canary is rolled back or aborted already, unless a later change sends calls
+    to the new version.
     """
     rows: list[ListedCanary] = api.call("GET", "/v1/mesh/canaries", {"service": service})
     if only:

@@ -22,6 +22,7 @@ from ...catalog.tables.changes import CHANGES, REVISIONS_BY_ENTRY
 from ...catalog.tables.config_entries import ConfigEntry, read_config_entries, read_config_entry
 from ...changes.scope import chain_of
 from ...config_entries.canary import ABORTED, ENDED, PROMOTED, ROLLED_BACK, ServiceCanary, with_event
+from ...config_entries.routing import ServiceRouter
 from ...config_entries.schema import to_document
 from ...config_entries.shadows import is_catch_all
 from ...discovery_chain.chain import Chain, RouterNode, SplitterNode
@@ -73,8 +74,7 @@ def _end_if_rerouted(state: State, canary: ServiceCanary) -> ServiceCanary:
         return canary
     chain = chain_of(state, service)
     weight = round(_traffic_share(chain, chain.start, canary_versions(state, canary)[0].target), 2)
-    is_edited = status.phase == PROMOTED or modify_index(state, SPLITTER, service) != status.splitter_index
-    if not is_edited or math.isclose(weight, status.history[-1].weight):
+    if not _may_be_rerouted(state, canary) or math.isclose(weight, status.history[-1].weight):
         return canary
     revisions = (
         revision for kind in ROUTING for revision in state[REVISIONS_BY_ENTRY].prefix((kind, service))
@@ -83,6 +83,18 @@ def _end_if_rerouted(state: State, canary: ServiceCanary) -> ServiceCanary:
     reason = f"it was {status.phase}, but after a later change {canary.subset} gets {weight:g} % of the calls"
     ended = replace(canary, status=replace(status, phase=ENDED))
     return with_event(ended, change.time_ms if change else state.time_ms, ENDED, reason, weight)
+
+
+def _may_be_rerouted(state: State, canary: ServiceCanary) -> bool:
+    """Whether a later change can explain a finished canary's share of calls. An older route is none."""
+    service = canary.name
+    _, resolver = splitter_and_resolver(state, service)
+    return (
+        canary.state.phase == PROMOTED
+        or modify_index(state, SPLITTER, service) != canary.state.splitter_index
+        or modify_index(state, ServiceRouter.KIND, service) > modify_index(state, canary.KIND, service)
+        or (resolver is not None and resolver.default_subset == canary.subset)
+    )
 
 
 def _traffic_share(chain: Chain, name: str, target: str) -> float:
@@ -156,6 +168,10 @@ def _plan_rollback(
 ) -> Transition | None:
     service = canary.name
     if canary.state.phase in (ROLLED_BACK, ABORTED):
+        if (shown := _end_if_rerouted(state, canary).state).phase == ENDED:
+            raise Conflict(
+                f"the canary of {service!r} has ended: {shown.history[-1].reason}; undo that change"
+            )
         return None
     if canary.state.phase == ENDED or modify_index(state, SPLITTER, service) != canary.state.splitter_index:
         raise _splitter_conflict(service)

@@ -304,6 +304,37 @@ async def test_canary_rollback_does_not_overwrite_manual_splitter_edit(client: C
     assert await weights(client) == {"v2": 100}
 
 
+TO_V2 = {"Kind": "service-router", "Name": "orders", "Routes": [{"Destination": {"ServiceSubset": "v2"}}]}
+
+
+@pytest.mark.parametrize("action", ["rollback", "abort"])
+@pytest.mark.parametrize(
+    ("edit", "status"),
+    [
+        (SPLITTER | {"Splits": [{"Weight": 100, "ServiceSubset": "v2"}]}, 409),
+        (RESOLVER | {"DefaultSubset": "v2"}, 409),
+        (TO_V2, 409),
+        (SPLITTER | {"Splits": [{"Weight": 100, "ServiceSubset": "v1"}]}, 200),
+    ],
+)
+async def test_repeated_rollback_fails_if_later_change_sends_calls_to_new_version(
+    client: Client, action: str, edit: dict[str, Any], status: int
+) -> None:
+    await prepared(client, splitter=False)
+    await write(client, CANARY, Interval="1h")
+    await client.put(f"/v1/mesh/canary/{action}/orders")
+    await write(client, edit)
+    found, text = await rollback(client)
+    assert (found, "v2 gets 100 % of the calls" in text) == (status, status == 409)
+
+
+async def test_repeated_rollback_accepts_route_that_is_older_than_canary(client: Client) -> None:
+    await prepared(client)
+    await write(client, TO_V2)
+    await write(client, CANARY, Interval="1h")
+    assert [(await rollback(client))[0] for _ in range(2)] == [200, 200]
+
+
 async def test_canary_with_unknown_subset_is_rejected_with_hint(client: Client) -> None:
     status, _, body = await client.call("PUT", "/v1/config", CANARY)
     assert status == 400
