@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
@@ -10,7 +10,7 @@ from weft.answers.config import DeadEnd
 from weft.answers.config import Finding as IgnoredSetting
 from weft.answers.operator import CaConfiguration, Roots
 from weft.answers.traffic import Graph, Proxies
-from weft.kernel.errors import WeftError
+from weft.kernel.codes import Code
 from weft.protocol.check_outputs import EXPOSED_FILTER
 
 from ..client.api import ApiClient, ApiError
@@ -29,7 +29,7 @@ TIMEOUT_MIN_S = 0.1
 UNKNOWN_KIND = 400
 FORBIDDEN = 403
 NOT_FOUND = 404
-SERVER_ERRORS = (500, 503)
+UNKNOWN_QUERY = (400, 404, 405)  # how an older server refuses a parameter, a path or a method
 # A made-up service name. No intention names it, so an intention check on it reveals the default action.
 NOBODY = "weft-doctor"
 
@@ -57,8 +57,7 @@ class QueryClient:
             if refusal.status == FORBIDDEN:
                 self.forbidden[about] = refusal.text
             elif refusal.status != absent:  # the endpoint may be newer, or agent-only
-                self.failed.append(f"{about}: {refusal.text}")
-                self.has_server_error |= refusal.status in SERVER_ERRORS
+                self._record_failure(about, refusal)
             return None
         finally:
             self._left_s -= time.monotonic() - began
@@ -67,9 +66,27 @@ class QueryClient:
             self.acl_filter_hint = self._api.no_token
         return response
 
+    @contextmanager
+    def optional(self, about: str) -> Iterator[None]:
+        """Skips a check in silence if the token may not run it, or the registry does not offer it."""
+        try:
+            yield
+        except ApiError as refusal:
+            if _is_server_error(refusal):
+                self._record_failure(about, refusal)
+
+    def _record_failure(self, about: str, refusal: ApiError) -> None:
+        self.failed.append(f"{about}: {refusal.text}")
+        self.has_server_error |= _is_server_error(refusal)
+
     def if_whole(self, findings: Iterable[Finding]) -> Iterator[Finding]:
         """Returns the findings, without the "ok" ones if ACLs may have hidden rows that show a problem."""
         return (finding for finding in findings if finding.level != "ok" or not self.acl_filter_hint)
+
+
+def _is_server_error(refusal: ApiError) -> bool:
+    """Whether the registry, or a proxy before it, failed a query that it should have answered."""
+    return refusal.status not in (FORBIDDEN, *UNKNOWN_QUERY) and not refusal.has_code(Code.ACL_DISABLED)
 
 
 def run_mesh_checks(
@@ -84,7 +101,7 @@ def run_mesh_checks(
     response: Roots | None = client.get("/v1/connect/ca/roots", "the CA")
     if response:
         state: dict[str, str] = {}
-        with suppress(WeftError):  # it needs operator:read, and the roots tell the most without it
+        with client.optional("the CA's rotation"):  # it needs operator:read; the roots tell most without it
             settings: CaConfiguration = client.last_client.get("/v1/connect/ca/configuration")
             state = settings.get("State") or {}
         yield mesh.check_ca_root(response["Roots"], state, now, remedies)
@@ -114,10 +131,10 @@ def run_mesh_checks(
         yield from client.if_whole(dead_ends.check_routes(ends, registered or (), remedies))
         typos = dead_ends.check_upstream_typos(services.values(), registered or ())
         yield from limit_findings(typos, remedies.run_weft("graph"))
-    with suppress(WeftError):  # an older server does not know the kind
+    with client.optional("orders of certificates"):  # an older server does not know the kind
         ordered = certificates.check_acme_orders(client.last_client.get(certificates.PATH), now, remedies)
         yield from limit_findings(ordered, remedies.run_weft("config list acme-certificate"))
-    with suppress(WeftError):  # nor this route
+    with client.optional("the gateways' certificates"):  # nor this route
         served = certificates.check_hosts(client.last_client.get(certificates.HOSTS_PATH), remedies)
         yield from limit_findings(client.if_whole(served), remedies.run_weft("config list api-gateway"))
     canaries = client.get("/v1/config/service-canary", "canaries", UNKNOWN_KIND) or ()
@@ -201,7 +218,7 @@ def _check_peers(
     rows = client.get("/v1/peerings", "peerings") or []
     for row in rows:
         yield from peers.check_peering(row, remedies)
-    with suppress(WeftError):  # it needs ACLs, acl:read and a server that has the route
+    with client.optional("credentials"):  # it needs ACLs, acl:read and a server that has the route
         orphans = credentials.check_orphans(client.last_client.get(HOLDINGS_PATH, orphaned="true"), remedies)
         yield from limit_findings(orphans, remedies.run_as_operator("doctor"))
     callers = {

@@ -126,9 +126,28 @@ def test_list_that_acls_have_shortened_is_no_good_news(registry, capsys):
     assert not [it for it in ("critical", "sidecars are", "each route", "recent call", "ACLs") if it in good]
 
 
-def test_failed_query_is_a_problem(registry, capsys):
-    registry.answers(b"No cluster leader", "/v1/health/state/critical", status=500)
-    assert problems(capsys, "--token=t") == ["could not check checks: No cluster leader"]
+QUERIES = {
+    "/v1/health/state/critical": "checks",
+    "/v1/mesh/proxies": "sidecars",
+    "/v1/connect/ca/configuration": "the CA's rotation",
+    "/v1/config/acme-certificate": "orders of certificates",
+    "/v1/mesh/certificates": "the gateways' certificates",
+    "/v1/acl/holdings": "credentials",
+}
+
+
+@pytest.mark.parametrize("path", QUERIES)
+@pytest.mark.parametrize("code", [408, 429, 500, 502])
+def test_failed_query_is_a_problem(registry, capsys, path, code):
+    registry.answers(b"not now", path, status=code)
+    assert problems(capsys, "--token=t") == [f"could not check {QUERIES[path]}: not now"]
+
+
+@pytest.mark.parametrize("path", QUERIES)
+@pytest.mark.parametrize("code", [400, 404])
+def test_query_that_an_older_server_does_not_know_is_no_problem(registry, capsys, path, code):
+    registry.answers(b"unknown", path, status=code)
+    assert problems(capsys, "--token=t") == []
 
 
 async def doctor_beside(registry, capsys, current):
