@@ -11,7 +11,7 @@ from weft.kernel.errors import ConfigError, WeftError
 from weft.kernel.files import read_text
 
 from ..client import name_completion
-from ..client.api import ApiClient, api_options, errors_in_file
+from ..client.api import ApiClient, ApiError, api_options, errors_in_file
 from ..client.enforcement import Loss, confirm_enforced, enforced_option, warn_unenforced
 from ..options.basic import GroupedCommand
 from ..options.checks import (
@@ -96,7 +96,7 @@ def register(
     services, checks = _read_definitions(file, api) if file else ([definition], [])
     if credential and len(services) != 1:
         raise click.UsageError(f"--credential needs exactly one service, and {file} has {len(services)}")
-    revokes = bool(credential) and _is_registered(api, services[0])  # a new credential ends the old one
+    revokes = bool(credential) and _may_be_registered(api, services[0])  # a new credential ends the old one
     done: list[Body] = []
     try:
         for kind, body in [("Service", service) for service in services] + [
@@ -111,11 +111,11 @@ def register(
     confirm_enforced(api, Loss(revocations=revokes))
 
 
-def _is_registered(api: ApiClient, service: Body) -> bool:
+def _may_be_registered(api: ApiClient, service: Body) -> bool:
     try:
         return bool(api.get(f"/v1/agent/service/{_id_of(service)}"))
-    except WeftError:  # the registration reports what is wrong
-        return False
+    except WeftError as error:  # the registration may still succeed
+        return not (isinstance(error, ApiError) and error.status == 404)
 
 
 def _build_checks(
@@ -195,24 +195,25 @@ def _write_credential(path: Path, answer: Any) -> None:
 @takes_format
 def deregister(api: ApiClient, form: str, service_id: str) -> None:
     """Remove the instance SERVICE_ID and its sidecar; its certificates are revoked."""
-    is_supervised = _is_supervised(api, service_id)
+    warning = _supervisor_warning(api, service_id)
     api.call("PUT", f"/v1/agent/service/deregister/{service_id}")
     show_result(form, {"ID": service_id}, f"Deregistered: {service_id}")
-    if is_supervised:
-        warn_unenforced(
-            api, f"`weft run` registers {service_id} again if it still runs; stop it, or revoke its token"
-        )
+    if warning:
+        warn_unenforced(api, warning)
     confirm_enforced(api, Loss(revocations=True, deregistered=service_id))
 
 
-def _is_supervised(api: ApiClient, service_id: str) -> bool:
+def _supervisor_warning(api: ApiClient, service_id: str) -> str:
+    """Returns a warning if `weft run` may undo the deregistration, or ""."""
     from weft.protocol.supervised import APPLICATION_CHECK
 
     try:
         checks = api.get("/v1/agent/checks", filter=f"ServiceID == {orjson.dumps(service_id).decode()}") or {}
-    except WeftError:
-        return False  # the deregistration reports the same problem
-    return any(check["Name"] == APPLICATION_CHECK for check in checks.values())
+    except WeftError as error:  # the deregistration may still succeed
+        return f"cannot tell whether `weft run` registers {service_id} again: {error}"
+    if any(check["Name"] == APPLICATION_CHECK for check in checks.values()):
+        return f"`weft run` registers {service_id} again if it still runs; stop it, or revoke its token"
+    return ""
 
 
 @command.command("list")

@@ -232,6 +232,27 @@ def test_deregistration_says_that_weft_run_will_undo_it(fake, capsys, check, cod
     assert ("registers web again" in capsys.readouterr().err) == bool(code)
 
 
+@pytest.mark.parametrize(("status", "code"), [(404, 0), (429, 1), (500, 1)])
+async def test_a_new_credential_is_confirmed_unless_the_instance_is_surely_new(
+    fake, capsys, tmp_path, status, code
+):
+    async with running_registry() as client:
+        fake.answers((await client.call("PUT", "/v1/agent/service/register?credential", WEB))[2])
+    fake.answers(b"no", "/v1/agent/service/web", status=status)
+    fake.answers(ENFORCED | {"HasHidden": True}, "/v1/mesh/enforcement")
+    flags = ["--name=web", f"--credential={tmp_path / 'key'}", "--require-enforced"]
+    assert await in_thread(run, ["services", "register", *flags]) == code
+    assert ("not confirmed in places" in capsys.readouterr().err) == bool(code)
+
+
+def test_deregistration_says_that_it_cannot_tell_whether_weft_run_will_undo_it(fake, capsys):
+    fake.answers(None)
+    fake.answers(b"not now", "/v1/agent/checks", status=429)
+    fake.answers(ENFORCED, "/v1/mesh/enforcement")
+    assert run(["services", "deregister", "web", "--require-enforced"]) == 1
+    assert "cannot tell whether `weft run`" in capsys.readouterr().err
+
+
 def test_a_required_confirmation_waits_for_an_agent_to_show_as_cut_off(fake, capsys, monkeypatch):
     lost = {"Kind": "agent", "Name": "vm", "Reason": "it is cut off"}
     readings = itertools.count()
