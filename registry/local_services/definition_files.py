@@ -96,16 +96,21 @@ class Definitions:
             raise InvalidDefinition(self.errors[0] + more)
 
 
+def with_sidecar(spec: ServiceSpec) -> list[ServiceSpec]:
+    """Returns the service and its sidecar, if it has one. Raises InvalidDefinition.
+
+    The sidecar's port and address are placeholders, because only its registration chooses them.
+    """
+    return [spec, expand_sidecar(spec, SIDECAR_PORTS[0], LOOPBACK)] if spec.sidecar else [spec]
+
+
 def _parse_service(file: str, body: Body, home: NodeRef, permit: Permit) -> FileService:
     with _error_context(file, "service", body):
         token = get_field(body, "token") or ""
         if not isinstance(token, str):
             raise InvalidDefinition("token must be a string")
         spec = parse_service(orjson.dumps(body), home)
-        specs = [spec]
-        if spec.sidecar:
-            specs.append(expand_sidecar(spec, SIDECAR_PORTS[0], LOOPBACK))
-        for service_spec in specs:
+        for service_spec in with_sidecar(spec):
             validate_service(service_spec.service, is_wide=True)
             check_service(service_spec.service, LOOPBACK)
             for row in service_spec.checks:

@@ -23,12 +23,11 @@ from ..catalog.state import WATCH_EVERYTHING
 from ..errors import DiskFull, ServerTooOld
 from ..replica.port import Log
 from .defined_tags import DefinedTags
-from .definition_files import Definitions, FileService, Permit, allow_any_check
+from .definition_files import Definitions, FileService, Permit, allow_any_check, with_sidecar
 from .definition_shapes import FILE_BYTES_MAX, is_definition_file
 from .registrations import LocalServices
 from .runner import CheckRunner
 from .service_definition import NodeRef
-from .sidecar_service import sidecar_id
 
 log = structlog.get_logger(__name__)
 
@@ -234,10 +233,9 @@ def _list_files(where: DefinitionPaths) -> list[Path]:
 
 
 def _collect_ids(defined: Definitions) -> Ids:
-    specs = [service.spec for service in defined.services]
-    sidecars = {sidecar_id(spec.service.id) for spec in specs if spec.sidecar}
-    services = frozenset({spec.service.id for spec in specs} | sidecars)
-    of_services = {row.id for service in defined.services for row in service.spec.checks}
+    specs = [spec for service in defined.services for spec in with_sidecar(service.spec)]
+    services = frozenset(spec.service.id for spec in specs)
+    of_services = {row.id for spec in specs for row in spec.checks}
     return Ids(services, frozenset(of_services | {spec.id or spec.name for spec in defined.checks}))
 
 

@@ -11,9 +11,11 @@ from registry.acl.caller import UNRESTRICTED
 from registry.agent_sync.local_log import LocalLog
 from registry.agent_sync.store import Store
 from registry.catalog.command import Stamp
+from registry.catalog.tables.checks import CheckDefinition
 from registry.catalog.tables.nodes import Node
 from registry.errors import CommandRefused, ServerTooOld
 from registry.local_services.alias_permissions import permission_lookup
+from registry.local_services.check_definition import CheckSpec
 from registry.local_services.definition_files import FileService
 from registry.local_services.definitions import DefinitionFiles, DefinitionPaths
 from registry.local_services.errors import InvalidDefinition
@@ -100,6 +102,27 @@ async def test_removing_sidecar_block_deregisters_sidecar(machine: Machine) -> N
     await files.reload()
     assert machine.ids() == ["a"]
     assert not machine.checks()
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_sidecar_has_the_checks_of_its_file_and_of_the_api(machine: Machine, restarts: bool) -> None:
+    body = 'service {{ name = "a" connect {{ sidecar_service {{ {} }} }} }}'
+    defaults = {"service:a-sidecar-proxy:1", "service:a-sidecar-proxy:2"}
+    machine.write("a.hcl", body.format(""))
+    files = machine.files()
+    await files.reload()
+    by_api = CheckSpec("", "by-api", "", "", "a-sidecar-proxy", "ttl", CheckDefinition(ttl_ms=9000))
+    await machine.agent.register_check(by_api, UNRESTRICTED)
+    for checks, expected in (
+        ("", defaults),
+        ('check { ttl = "9s" }', {"service:a-sidecar-proxy"}),
+        ('check { id = "old" ttl = "9s" }', {"old"}),
+        ('check { id = "new" ttl = "9s" }', {"new"}),
+        ("", defaults),
+    ):
+        machine.write("a.hcl", body.format(checks))
+        await (machine.files() if restarts else files).reload()
+        assert set(machine.checks()) == expected | {"by-api"}
 
 
 async def test_service_stays_while_check_file_still_references_it(machine: Machine) -> None:
