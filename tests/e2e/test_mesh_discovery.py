@@ -209,6 +209,28 @@ def test_blocking_query_follows_a_service_into_the_mesh_and_out(dev, web):
             assert addresses(left.result()) == outside
 
 
+def test_catalog_route_chooses_by_the_health_that_its_rows_lack(dev, web):
+    ttl = {"TTL": "1h", "Status": "warning"}
+    sidecar = {"SidecarService": {"Port": free_port(), "Check": ttl | {"CheckID": "inside"}}}
+    dev.ok("PUT", REGISTER, {"Name": "mixed", "Port": 1, "Connect": sidecar})
+    dev.ok("PUT", REGISTER, {"Name": "mixed", "ID": "mixed-outside", "Check": ttl | {"CheckID": "outside"}})
+    path = "/v1/catalog/service/mixed?filter=ServiceName==mixed"
+    eventually(lambda: ask(web.view, path).status == 200, "the upstream listens")
+    seen = 0
+    for inside, outside, expected in (
+        ("warn", "fail", "mixed-mesh"),
+        ("warn", "pass", "mixed-outside"),
+        ("fail", "warn", "mixed-outside"),
+        ("fail", "fail", "mixed-mesh"),
+    ):
+        dev.ok("PUT", f"/v1/agent/check/{inside}/inside")
+        dev.ok("PUT", f"/v1/agent/check/{outside}/outside")
+        reply = ask(web.view, f"{path}&index={seen}&wait=10m")
+        assert [it["ServiceID"] for it in reply.json] == [expected]
+        assert reply.index_seen > seen
+        seen = reply.index_seen
+
+
 def test_leaving_instance_warns_if_one_outside_the_mesh_passes(dev):
     registration = Registration(ApiClient(dev.http), Instance("old", "old", 1, sidecar_port=free_port()))
     registration.register()

@@ -5,17 +5,21 @@ made only of such rows, so it tells nothing that the application's token may not
 """
 
 from collections.abc import Iterable, Mapping, Sequence
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
 Row = Mapping[str, Any]
 Sidecars = Mapping[tuple[str, str], str]
 """The status of each sidecar, by its node and its instance's id. The id is "" if the sidecar names none."""
+Statuses = Mapping[tuple[str, str], str]
+"""The status of each instance, by its node and its id."""
 
 PASSING = "passing"
 CRITICAL = "critical"
 NODE = "localhost"
 _BEST_FIRST = (PASSING, "warning", CRITICAL)
 _WEIGHTS = {"Passing": 1, "Warning": 1}
+_NO_STATUSES: Statuses = MappingProxyType({})
 
 
 class Listed(NamedTuple):
@@ -41,7 +45,8 @@ class Choice(NamedTuple):
     status: str = PASSING
 
 
-def read_row(row: Row) -> Listed:
+def read_row(row: Row, statuses: Statuses = _NO_STATUSES) -> Listed:
+    """A row of the catalog has no checks. It is critical unless `statuses` says otherwise."""
     if "Service" in row:
         node = row["Node"]
         service = row["Service"]
@@ -52,7 +57,7 @@ def read_row(row: Row) -> Listed:
             key.removeprefix("Service"): row[key] for key in ("ServiceID", "ServiceTags", "ServiceMeta")
         }
         service |= {key: row[key] for key in ("CreateIndex", "ModifyIndex")} | {"Service": row["ServiceName"]}
-        status = PASSING
+        status = statuses.get((row["Node"], row["ServiceID"]), CRITICAL)
     return Listed(
         node=node["Node"],
         id=service["ID"],
@@ -76,7 +81,14 @@ def read_sidecars(rows: Iterable[Row]) -> Sidecars:
     }
 
 
-def choose(rows: Sequence[Row], sidecars: Sidecars, *, only_passing: bool) -> Choice:
+def read_statuses(rows: Iterable[Row]) -> Statuses:
+    """Reads an answer of /v1/health/service."""
+    return {(listed.node, listed.id): listed.status for listed in map(read_row, rows)}
+
+
+def choose(
+    rows: Sequence[Row], sidecars: Sidecars, statuses: Statuses = _NO_STATUSES, *, only_passing: bool
+) -> Choice:
     """Chooses the instances in the mesh, unless one outside is healthier than all of them.
 
     So an instance that is still starting or already leaving never takes the calls from those outside.
@@ -84,14 +96,16 @@ def choose(rows: Sequence[Row], sidecars: Sidecars, *, only_passing: bool) -> Ch
     plain = []
     meshed = []
     for row in rows:
-        listed = read_row(row)
+        listed = read_row(row, statuses)
         of_sidecar = sidecars.get((listed.node, listed.id)) or sidecars.get((listed.node, ""))
         if of_sidecar and listed.is_local:
             meshed.append(listed._replace(status=max(listed.status, of_sidecar, key=_BEST_FIRST.index)))
         else:
             plain.append(row)
     status = min((listed.status for listed in meshed), key=_BEST_FIRST.index, default=CRITICAL)
-    is_outdone = any(_BEST_FIRST.index(read_row(row).status) < _BEST_FIRST.index(status) for row in plain)
+    is_outdone = any(
+        _BEST_FIRST.index(read_row(row, statuses).status) < _BEST_FIRST.index(status) for row in plain
+    )
     if not meshed or is_outdone or (only_passing and status != PASSING):
         return Choice(plain)
     return Choice((), meshed, status)

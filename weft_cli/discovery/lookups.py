@@ -3,6 +3,7 @@
 An answer depends on two reads: the instances, which the application's token reads with its own query, and
 their sidecars. The supervisor's token reads those, because an application that may not see a sidecar would
 otherwise be sent past it. Both indexes count the same log, so the answer's index is the greater one.
+The catalog's rows have no checks, so that route also reads the instances' health, which has their index.
 """
 
 import asyncio
@@ -72,10 +73,16 @@ class Lookups:
                     self.is_closing.wait(),
                 )
             reading = await self._read(request, name)
+            statuses: answers.Statuses = {}
+            if route == CATALOG and reading.sidecars:
+                health = await self._read_health(request, name)
+                statuses = answers.read_statuses(orjson.loads(health.body) or ())
+                if health.log_index < reading.instances.log_index:  # stale, so the next query must not block
+                    reading = reading._replace(log_index=health.log_index)
         except _Refused as refused:
             return refused.answer.to_response()
         only_passing = route == HEALTH and request.query.get("passing", "0").lower() not in _FALSE
-        choice = answers.choose(reading.rows, reading.sidecars, only_passing=only_passing)
+        choice = answers.choose(reading.rows, reading.sidecars, statuses, only_passing=only_passing)
         rows = choice.plain
         is_passing = bool(choice.meshed) and choice.status == answers.PASSING
         if not is_passing:
@@ -120,6 +127,14 @@ class Lookups:
 
     async def _read_instances(self, request: web.BaseRequest, query: Iterable[tuple[str, str]]) -> Answer:
         answer = await self._relay.ask(Sender.of(request), "GET", request.path, query)
+        if not answer.is_ok:
+            raise _Refused(answer)
+        return answer
+
+    async def _read_health(self, request: web.BaseRequest, name: str) -> Answer:
+        """Reads all instances, because a filter for the catalog's rows names other fields."""
+        query = [pair for pair in request.query.items() if pair[0] in _CONSISTENCY]
+        answer = await self._relay.ask(Sender.of(request), "GET", HEALTH + name, query)
         if not answer.is_ok:
             raise _Refused(answer)
         return answer
