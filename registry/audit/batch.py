@@ -17,7 +17,7 @@ class Batch:
     """Events to write together. During the write, the event loop may read only `count` and `suppressed`."""
 
     events: list[PendingEvent] = field(default_factory=list)  # emptied once encoded
-    suppressed: int = 0  # how many earlier denials were not logged; the first line reports this
+    suppressed: int = 0  # how many earlier events were not logged; the first line reports this
     lines: bytes = b""  # emptied once written
     head: Head = field(default_factory=Head)  # identifies the batch's last line
     count: int = field(init=False)

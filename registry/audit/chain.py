@@ -38,7 +38,7 @@ class Head(Struct, frozen=True):
 
 def encode_line(event: Event, at_s: float, suppressed: int, head: Head) -> tuple[bytes, Head]:
     """Encodes `event` as the line after `head`. Returns the line, with its newline, and the new head. `at_s`
-    is Unix time. `suppressed` counts the unlogged denials since the previous line."""
+    is Unix time. `suppressed` counts the unlogged events that no line has counted yet."""
     fields: dict[str, object] = {
         "seq": head.seq + 1,
         "prev": head.hash,

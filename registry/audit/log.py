@@ -108,13 +108,12 @@ class AuditLog:
         self._is_busy = False
         self._retry: asyncio.TimerHandle | None = None
         self._rate = RateLimit(DENIALS_PER_S, DENIALS_BURST)
-        self._suppressed = 0  # refusals that were counted but not logged
+        self._suppressed = 0  # events that were counted but not logged
         self._is_closing = False
         self._synced_at = monotonic()
         self._is_synced = True
         self.failure = ""  # the current disk error, if any
         self.lines = 0  # lines written since this process started
-        self.lost = 0  # lines lost since then
         self._record_startup(settings)
 
     def _record_startup(self, settings: AuditSettings) -> None:
@@ -135,11 +134,9 @@ class AuditLog:
         )
 
     def record(self, event: Event) -> None:
-        if event.is_refusal and event.source and not self._may_log_refusal(event):
+        is_flood = event.is_refusal and event.source and not self._may_log_refusal(event)
+        if is_flood or self._pending >= WAITING_MAX:
             self._suppressed += 1
-            return
-        if self._pending >= WAITING_MAX:
-            self.lost += 1
             return
         self._waiting.append(PendingEvent(self._wall(), event))
         if not self._is_busy:
@@ -224,7 +221,7 @@ class AuditLog:
             return
         if outcome is not None:
             log.error("audit lines were lost", exc_info=outcome, lines=self._batch.count)
-            self.lost += self._batch.count
+            self._suppressed += self._batch.count + self._batch.suppressed  # no line has reported either
         elif self.failure:
             log.warning("audit log writes resumed")
         self.failure = ""

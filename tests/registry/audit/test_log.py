@@ -232,13 +232,23 @@ async def test_backlog_is_bounded_while_disk_is_full(tmp_path: Path, monkeypatch
         for first in range(0, 24, 8):
             write(log, *range(first, first + 8))
             await disk.refuses(3)
-        assert log.lost == 14
         assert made <= 10, "lines are made once, not with each try"
         disk.room = None
         await until(lambda: not log.failure and log.lines == 11)
         write(log, 24)
     assert resources(path) == [f"/v1/kv/{number}" for number in (*range(10), 24)]
+    assert sum(it.get("suppressed", 0) for it in lines_of(path)) == 14
     assert checked(path).defect == ""
+
+
+async def test_events_that_cannot_be_encoded_are_counted(tmp_path: Path) -> None:
+    path = tmp_path / "audit.log"
+    async with running(AuditSettings(path)) as log:
+        await log.wait_written()
+        log.record(Event("PUT /v1/x", Outcome.DONE, detail={"no JSON": object()}))
+        write(log, 1)
+        await log.wait_written()
+    assert [it.get("suppressed", 0) for it in lines_of(path)] == [0, 2]
 
 
 async def test_in_flight_disk_write_counts_toward_backlog_limit(
