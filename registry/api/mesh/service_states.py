@@ -11,7 +11,7 @@ from weft.protocol.peers import split_qualified
 from ...acl.authorizer import Authorizer
 from ...acl.imports import may_read_imported
 from ...catalog.health import ServiceEntry
-from ...catalog.tables.checks import PASSING
+from ...catalog.tables.checks import CRITICAL, PASSING
 from ...catalog.tables.services import split_instance_key
 from ...measurements.culprits import does_worse, failing_operations
 from ...measurements.flows import UNKNOWN_SOURCE, Callers, Flow, Pair, Steps, merge_figures
@@ -139,7 +139,8 @@ def evaluate_health(
         services[name] = service
         # Checks count only for the present, because the traffic history does not record them.
         if view.is_live and service.passing < service.instances:
-            service.health = Health.DEGRADED if service.passing or unchecked else Health.DOWN
+            takes_calls = unchecked or any(entry.status != CRITICAL for entry in entries)
+            service.health = Health.DEGRADED if takes_calls else Health.DOWN
         yield
     for flow in flows:
         if (caller := services.get(flow.source)) and caller.health is Health.IDLE:

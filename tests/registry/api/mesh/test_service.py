@@ -204,6 +204,16 @@ async def test_instance_shows_the_states_that_callers_report(mesh, code, health,
     assert await caller_states(mesh) == {}
 
 
+@pytest.mark.parametrize(
+    ("statuses", "health"),
+    [(["warning"], "degraded"), (["warning", "critical"], "degraded"), (["critical"], "down")],
+)
+async def test_service_is_down_only_if_all_instances_are_critical(mesh, statuses, health):
+    for status in statuses:
+        await mesh.client.register({"Name": "orders", "ID": status, "Check": {"TTL": "1h", "Status": status}})
+    assert (await mesh.get("service/orders"))["State"] == health
+
+
 async def caller_states(mesh, source=""):
     return (await mesh.get(f"service/orders?source={source}"))["Instances"][0]["CallerStates"]
 
