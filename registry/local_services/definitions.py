@@ -53,6 +53,11 @@ NO_DEFINITIONS = DefinitionPaths()
 class Ids(NamedTuple):
     services: frozenset[str] = frozenset()
     checks: frozenset[str] = frozenset()
+    sidecar_checks: frozenset[str] = frozenset()  # 0.4.0 would deregister these if `checks` had them
+
+    @property
+    def all_checks(self) -> frozenset[str]:
+        return self.checks | self.sidecar_checks
 
 
 async def _noop_callback(_registered: Sequence[FileService]) -> None:
@@ -109,9 +114,9 @@ class DefinitionFiles:
             _drop_orphan_checks(defined, now.services | others)
             for fault in defined.errors:
                 log.error("failed to load a definition; keeping current registrations", error=fault)
-            both = Ids(self._defined.services | now.services, self._defined.checks | now.checks)
+            both = Ids(*(saved | read for saved, read in zip(self._defined, now, strict=True)))
             now = both if defined.errors else now
-            gone = Ids(both.services - now.services, both.checks - now.checks)
+            gone = Ids(both.services - now.services, both.all_checks - now.all_checks)
             await self._save_ids(both)
             specs = [service.spec for service in defined.services]
             await self._agent.register_from_files(specs, defined.checks, self._tags)
@@ -126,7 +131,7 @@ class DefinitionFiles:
 
     async def _save_ids(self, ids: Ids) -> None:
         if ids != self._defined and self._ids_file:
-            document = orjson.dumps({"services": sorted(ids.services), "checks": sorted(ids.checks)})
+            document = orjson.dumps({key: sorted(names) for key, names in ids._asdict().items()})
             saver = saver_of(self._ids_file.parent)
             saver.save(self._ids_file, document)
             await saver.flush()  # before the registrations, so that a crash leaves none without its id
@@ -235,8 +240,9 @@ def _list_files(where: DefinitionPaths) -> list[Path]:
 def _collect_ids(defined: Definitions) -> Ids:
     specs = [spec for service in defined.services for spec in with_sidecar(service.spec)]
     services = frozenset(spec.service.id for spec in specs)
-    of_services = {row.id for spec in specs for row in spec.checks}
-    return Ids(services, frozenset(of_services | {spec.id or spec.name for spec in defined.checks}))
+    of_services = {row.id for service in defined.services for row in service.spec.checks}
+    checks = frozenset(of_services | {spec.id or spec.name for spec in defined.checks})
+    return Ids(services, checks, frozenset(row.id for spec in specs for row in spec.checks) - checks)
 
 
 def _drop_orphan_checks(defined: Definitions, services: frozenset[str]) -> None:
@@ -261,7 +267,8 @@ def _load_ids(file: Path | None) -> Ids:
         return Ids()
     try:
         document = orjson.loads(read_private(file, "definition", FILE_BYTES_MAX * 8))
-        return Ids(frozenset(map(str, document["services"])), frozenset(map(str, document["checks"])))
+        lists = document["services"], document["checks"], document.get("sidecar_checks", ())
+        return Ids(*(frozenset(map(str, names)) for names in lists))
     except (orjson.JSONDecodeError, KeyError, TypeError):
         raise DataDirProblem(
             f"{file}: failed to parse; delete it, then deregister any removed definitions by hand"

@@ -1,6 +1,7 @@
 """Definition files over time: all or nothing, gone when they are gone, apart from what the API registered."""
 
 import asyncio
+import json
 import os
 from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
@@ -123,6 +124,14 @@ async def test_sidecar_has_the_checks_of_its_file_and_of_the_api(machine: Machin
         machine.write("a.hcl", body.format(checks))
         await (machine.files() if restarts else files).reload()
         assert set(machine.checks()) == expected | {"by-api"}
+
+
+async def test_saved_ids_keep_their_meaning_for_released_versions(machine: Machine) -> None:
+    (saved := machine.folder / "defined.json").write_text('{"services": [], "checks": []}')
+    saved.chmod(0o600)
+    machine.write("a.hcl", 'service { name = "a" check { ttl = "9s" } connect { sidecar_service {} } }')
+    await machine.files().reload()
+    assert json.loads(saved.read_text())["checks"] == ["service:a"]
 
 
 async def test_service_stays_while_check_file_still_references_it(machine: Machine) -> None:
