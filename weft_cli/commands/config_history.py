@@ -65,6 +65,7 @@ def undo(api: ApiClient, form: str, number: int, note: str) -> None:
         confirm_enforced(api, _loss_by_change(api, done["Number"]))
     elif not done["Kept"]:
         show_result(form, done, f"No change: the entries are as they were before change {number}.")
+        confirm_enforced(api, _loss_by_change(api, number))  # this may be a retry after a warning
     if kept := ", ".join(map(name_of, done["Kept"])):
         raise click.ClickException(
             f"failed to restore {kept}: old keys are kept for at most {KEY_KEPT_DAYS} days; write it again"

@@ -114,6 +114,16 @@ async def test_command_names_an_absent_proxy_and_fails_only_with_the_flag(weft, 
             assert (result, ABSENT in lines) == (code, is_named)
 
 
+async def test_repeated_undo_does_not_hide_an_absent_proxy(weft):
+    async with running_registry() as client:
+        await certified(client, ORDERS)
+        await client.put("/v1/connect/intentions/exact?source=web&destination=orders", {"Action": "allow"})
+        last = (await client.get("/v1/mesh/changes"))[0]["Number"]
+        for _ in range(2):
+            result, lines = await weft(client, f"config undo {last} --require-enforced")
+            assert (result, ABSENT in lines) == (1, True)
+
+
 async def test_deny_waits_for_the_acknowledgement_and_not_for_a_sidecar_that_never_ran(weft):
     async with running_registry() as client:
         await client.credential(ORDERS | {"ID": "spare"})
