@@ -462,7 +462,7 @@ def rollback(api: ApiClient, form: str, service: str, reason: str, only: str, fo
     done = f"Rolled back the canary of {service}"
     if rows and (phase := rows[0].get("Status", {}).get("Phase")) in ("rolled-back", "aborted"):
         done = f"The canary of {service} was already {phase.replace('-', ' ')}"
-    show_result(form, entry, f"{done}. {entry['ServiceSubset']} gets no calls.")
+    show_result(form, entry, f"{done}. It sends no calls to {entry['ServiceSubset']}.")
 
 
 def _add_subcommand(verb: str, done: str, help_text: str) -> None:

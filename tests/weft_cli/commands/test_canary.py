@@ -92,7 +92,7 @@ def test_start_flags_set_all_canary_limits(weft: Weft, dev: Dev) -> None:
     assert dev.ok("GET", "/v1/config/service-canary/orders")["Status"]["Phase"] == "promoted"
     assert (
         weft("canary", "rollback", "orders", "--only", "v2")
-        == "Rolled back the canary of orders. v2 gets no calls.\n"
+        == "Rolled back the canary of orders. It sends no calls to v2.\n"
     )
     assert weft("canary", "rollback", "orders").startswith("The canary of orders was already rolled back.")
     more = ("--max-error-rate", "1%", "--max-4xx-rate", "0", "--no-compare", "--stop-if", "web p99>1s")
