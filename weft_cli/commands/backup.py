@@ -49,7 +49,7 @@ def command(
     """Back up the cluster's state and keys to DIR: backup.snap and backup.keys.
 
     The command replaces the previous backup in DIR only after loading the new one. It needs a management
-    token. If no key decrypts some secret, it saves the backup and exits 1.
+    token.
 
     `weft backup verify DIR` works offline. It verifies the checksums, loads the whole state, and decrypts
     the CA's key and every token.
@@ -86,15 +86,12 @@ def command(
             f"this one could not verify {printable(format_names(unverified))}; upgrade this command line",
             err=True,
         )
-    if undecrypted:
+    if undecrypted:  # no error, because the cluster has lost them too, and a job must still copy the files
         done = "Saved"
+        names = format_names(undecrypted)
+        say(f"warning: no cluster key decrypts {names}; delete them and back up again", err=True)
     message = f"{done}: {files.snapshot} and {files.keys}: {meta.datacenter}, index {meta.index}, {created}"
     show_result(form, document, message)
-    if undecrypted:  # only after saving, so that one lost secret does not stop all backups
-        raise EnvironmentProblem(
-            f"the backup is saved, but no cluster key decrypts {format_names(undecrypted)}; "
-            "delete them and back up again"
-        )
 
 
 def _verify(files: "BackupFiles") -> "tuple[LoadedSnapshot, BackupKeys]":

@@ -111,7 +111,7 @@ async def test_verify_decrypts_every_token(registry: Guarded, tmp_path: Path, ca
     """As in the middle of a rotation, when the CA's key and a token have different keys."""
     lost = operator_key.ephemeral_keyring()
     await registry.client.registry.log.propose(token_sealed_by(lost, registry))
-    assert await back_up(registry, tmp_path) == 1
+    assert await back_up(registry, tmp_path) == 0
     said = capsys.readouterr()
     assert f"decrypts token {ACCESSOR}" in said.err
     assert ("Saved: " in said.out, "verified" in said.out) == (True, False)
