@@ -50,9 +50,9 @@ def command(context: click.Context, api: ApiClient, form: str, credential_path: 
     A remedy follows its finding, as lines "on MACHINE: COMMAND". Run them as root, in their order. Doctor
     itself changes nothing.
 
-    The command exits 1 if it finds a problem. An unreachable registry counts as a problem only if you gave
-    its address, or if this machine has Weft's units or instances. Without a token, it judges only this
-    machine, and exits 1 if that runs nothing of Weft's.
+    The command exits 1 if it finds a problem. A registry that does not answer is one, unless nothing listens
+    at the default address and this machine has none of Weft's units or instances. Without a token, it judges
+    only this machine, and exits 1 if that runs nothing of Weft's.
     """
     from ..doctor.machine import read_machine
 

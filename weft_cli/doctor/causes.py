@@ -51,6 +51,7 @@ class _Diagnosis:
         self._is_own = bool(machine.units) and api.registry == machine.registry
         self._leader: str | None = None
         self._connect_error = ""
+        self._is_absent = False  # nothing listens at the registry's address
         self._membership: Json = {}
         self._condition = cluster.no_condition()
         self._registry = Server(api.registry.partition("://")[2], "the registry")
@@ -133,7 +134,8 @@ class _Diagnosis:
         if self._leader:
             self._check_mesh()
         elif not (self._is_own or self._process or self._unresolved) or not has_problem(self.findings):
-            is_needed = is_given or (bool(self._proxies) and not has_problem(self.findings))
+            is_in_use = bool(self._proxies) or not self._is_absent
+            is_needed = is_given or (is_in_use and not has_problem(self.findings))
             self._add(self._report_no_registry(is_needed=is_needed))
         is_hidden = not self._leader or self._client.is_blind or self._client.acl_filter_hint
         if is_hidden and (is_led or not has_problem(self.findings)):
@@ -238,6 +240,7 @@ class _Diagnosis:
                 self._is_operator = self._has_management_token()
         except Unavailable as error:
             self._connect_error = str(error)
+            self._is_absent = isinstance(error.__cause__, ConnectionRefusedError)
 
     def _get_membership(self) -> Json:
         """Returns the response of /v1/agent/membership, or {} for an error status. Raises Unavailable.

@@ -1,6 +1,7 @@
 """`weft doctor`."""
 
 import json
+import socket
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ from weft.identity.credential import Credential, new_secret
 from weft_cli import program
 from weft_cli.client import api
 from weft_cli.commands.doctor import check_package_conflicts
+from weft_cli.doctor import causes
 
 
 @pytest.fixture(autouse=True)
@@ -22,6 +24,16 @@ def no_registry(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_healthy_machine_passes(capsys: pytest.CaptureFixture[str]) -> None:
     assert program.run(["doctor"]) == 0
     assert "problem" not in capsys.readouterr().out
+
+
+def test_registry_that_listens_but_never_answers_is_a_problem(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(causes, "QUERY_TIMEOUT_S", 0.05)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        monkeypatch.setattr(api, "ADDRESS_DEFAULT", f"127.0.0.1:{silent.getsockname()[1]}")
+        assert program.run(["doctor"]) == 1
+    assert "problem  no registry answers" in capsys.readouterr().out
 
 
 def test_json_format_lists_findings(capsys: pytest.CaptureFixture[str]) -> None:
