@@ -56,8 +56,8 @@ def _normalise_json(kind: Any, raw: Any, path: str, place: str = "") -> None:
                 ]
             elif spec.name == "JWKS" and isinstance(value, str):
                 item[key] = "".join(value.split())
-            elif type(field.default) in (int, float) and not spec.is_duration:
-                item[key] = as_number(value)
+            elif spec.is_numeric:
+                item[key] = [*map(as_number, value)] if isinstance(value, list) else as_number(value)
             elif spec.is_duration and type(value) in (int, float):
                 try:
                     check_unitless(value)

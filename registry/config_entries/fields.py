@@ -82,16 +82,12 @@ def integer(name: str, doc: str, minimum: int = 0, maximum: int = INTEGER_MAX, *
     def parse(value: object, path: str) -> int:
         return _parse_integer(value, path, minimum, maximum)
 
-    return field(Spec(name, f"{minimum} to {maximum}", doc, parse), default)
+    return field(Spec(name, f"{minimum} to {maximum}", doc, parse, is_numeric=True), default)
 
 
 def optional_integer(name: str, doc: str, minimum: int = 0, maximum: int = INTEGER_MAX) -> Any:
     """Declares an integer field from `minimum` to `maximum`, whose value is None if the field is absent."""
-
-    def parse(value: object, path: str) -> int:
-        return _parse_integer(value, path, minimum, maximum)
-
-    return field(Spec(name, f"{minimum} to {maximum}", doc, parse, is_shown_empty=False), None)
+    return field(spec_of(integer(name, doc, minimum, maximum)))
 
 
 def _parse_integer(value: object, path: str, minimum: int, maximum: int) -> int:
@@ -108,7 +104,9 @@ def number(name: str, doc: str, minimum: float, maximum: float, *, default: floa
     def parse(value: object, path: str) -> float:
         return _parse_number(value, path, minimum, maximum)
 
-    return field(Spec(name, f"{minimum:g} to {maximum:g}", doc, parse, _int_if_whole), default)
+    return field(
+        Spec(name, f"{minimum:g} to {maximum:g}", doc, parse, _int_if_whole, is_numeric=True), default
+    )
 
 
 def optional_number(name: str, doc: str, minimum: float, maximum: float) -> Any:
@@ -205,7 +203,7 @@ def integers(name: str, doc: str, minimum: int, maximum: int) -> Any:
         items = _parse_list(value, path, ITEMS_MAX)
         return tuple(_parse_integer(item, f"{path}[{at}]", minimum, maximum) for at, item in enumerate(items))
 
-    return field(Spec(name, f"list of {minimum} to {maximum}", doc, parse, list), ())
+    return field(Spec(name, f"list of {minimum} to {maximum}", doc, parse, list, is_numeric=True), ())
 
 
 def numbers(name: str, doc: str, minimum: float, maximum: float) -> Any:
@@ -217,7 +215,9 @@ def numbers(name: str, doc: str, minimum: float, maximum: float) -> Any:
     def serialise(value: tuple[float, ...]) -> list[object]:
         return [_int_if_whole(item) for item in value]
 
-    return field(Spec(name, f"list of {minimum:g} to {maximum:g}", doc, parse, serialise), ())
+    return field(
+        Spec(name, f"list of {minimum:g} to {maximum:g}", doc, parse, serialise, is_numeric=True), ()
+    )
 
 
 def _parse_list(value: object, path: str, maximum: int) -> list[Any]:

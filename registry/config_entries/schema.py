@@ -34,6 +34,7 @@ class Spec:
     is_shown_empty: bool = False
     is_supported: bool = True
     is_duration: bool = False
+    is_numeric: bool = False  # a number, or a list of numbers
     level: int = 0  # the feature level that the field needs, if it was added after its config entry kind
     affects: Affects | None = None  # from the field's annotation
 
