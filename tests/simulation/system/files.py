@@ -31,6 +31,7 @@ _SHARED = (
     *("/proc/self/fd/", "/dev/null"),
 )
 _IN_MEMORY = ("/run/", "/dev/shm/", "/proc/")
+_UNIX_SOCKETS = "/proc/net/unix"
 _WRITING = os.O_WRONLY | os.O_RDWR
 _READERS = ("lstat", "listdir", "scandir", "readlink", "access")
 _CHANGERS = ("unlink", "remove", "rmdir", "chmod", "chown", "lchown", "utime", "truncate")
@@ -90,11 +91,21 @@ def _need_descriptor() -> None:
         raise error(errno.EMFILE)
 
 
+def _list_abstract_sockets() -> None:
+    """Writes the table in which doctor finds the machine's supervisors and proxies."""
+    names = [key[1:] for key, ends in KERNEL.process.boot.bound.items() if ends and isinstance(key, str)]
+    table = Path(_UNIX_SOCKETS)
+    table.parent.mkdir(parents=True, exist_ok=True)
+    table.write_text("".join(f" @{name}\n" for name in names))
+
+
 def _os_open(real: Callable[..., int]) -> Callable[..., int]:
     def os_open(path: Any, flags: int, *rest: Any, **options: Any) -> int:
         _need_descriptor()
         if flags & _WRITING:
             _use_disk(path, needs_space=bool(flags & os.O_TRUNC) or not os.path.isfile(path))
+        elif KERNEL.thread and str(path) == _UNIX_SOCKETS:
+            _list_abstract_sockets()
         return _call(real, path, flags & ~os.O_DSYNC, *rest, **options)
 
     return os_open

@@ -25,7 +25,9 @@ def ask_doctor(world: World, draw: random.Random) -> None:
     world.wrong_calls.clear()
     since = KERNEL.now
     sleep(CALLS_S)
-    if host.run("weft doctor").exit_code:
+    units = (*cluster.nodes, *(it.sidecar for it in cluster.instances))
+    has_weft = any(unit.host is host and unit.is_running for unit in units)
+    if host.run("weft doctor").exit_code or not has_weft:
         return
     written = cluster.ask(host, "PUT", "/v1/kv/doctor", 1, is_told=False)
     world.check(
