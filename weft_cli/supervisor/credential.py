@@ -11,6 +11,7 @@ import structlog
 
 from weft.identity.credential import SUPERVISED_FILE, Credential, load
 from weft.kernel.blocking import on_disk
+from weft.kernel.codes import Code
 from weft.kernel.errors import ConfigError, Unavailable, WeftError
 from weft.kernel.saver import saver_of
 
@@ -132,7 +133,8 @@ class CredentialFile:
         except Unavailable as error:
             return error
         except ApiError as error:
-            if error.status >= 500 or (error.status == CLONE and await self._node() is None):
+            is_dropped = error.has_code(Code.NOT_FOUND)  # by a restore, before it got its credential
+            if error.status >= 500 or is_dropped or (error.status == CLONE and await self._node() is None):
                 return error
             if error.status != 403:
                 raise

@@ -9,6 +9,7 @@ import pytest
 from tests.support.faults.sick_disk import FAULTS, sick_disk
 from tests.support.waiting import until
 from weft.identity.credential import Credential, load
+from weft.kernel.codes import Code, Coded
 from weft.kernel.errors import DataDirProblem, Unavailable
 from weft_cli.client.api import ApiError
 from weft_cli.supervisor.claim import Claim
@@ -93,6 +94,16 @@ async def test_cloned_machine_retries_until_it_gets_its_own_credential(kept, reg
     registry.node_name, registry.answers = node, [refusal, refusal, NEW]
     await step(kept)
     assert load(kept.path) == NEW
+
+
+async def test_registration_that_a_restore_drops_is_repeated(registry):
+    registry.answers = [
+        ApiError(404, "instance 'dc1/vm1/orders' is not registered", Coded(Code.NOT_FOUND)),
+        NEW,
+    ]
+    credential = CredentialFile(registry, None)
+    await credential.obtain()
+    assert (credential.instance_key, registry.answers) == (NEW.instance_key, [])
 
 
 async def test_rejected_token_stops_instance_with_fix_hint(kept, registry):
