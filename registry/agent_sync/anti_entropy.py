@@ -160,13 +160,14 @@ class AntiEntropy:
     def _can_sync(self) -> bool:
         return not self._failures and self._ownership() is NodeOwnership.OWN
 
-    async def flush(self) -> None:
-        """Sends the pending changes at once. Returns when the servers have them, or the sync has failed."""
+    async def flush(self) -> bool:
+        """Sends the pending changes at once. Returns True when the servers have them, False on a failure."""
         index = self._local.changed_index
         while self._synced_index < index and self._can_sync:
             self._flush_requested.set()
             self._pass_ended.clear()
             await self._pass_ended.wait()
+        return self._synced_index >= index
 
     def request_full_sync(self) -> None:
         """Requests a full sync: the catalog may have lost this node's rows, or its ownership changed."""

@@ -21,26 +21,34 @@ from ..api.routes import ROUTES
 from .errors import ServerRefused
 from .events import PATH as EVENTS_PATH
 from .events import LocalEvents
+from .own_node import OwnNode
 from .server_client import ServerClient
 
 UNSAVED = "the change is in force but not saved yet, so the agent's restart may undo it"
 UNSYNCED = "no server answers this agent, so the catalog and callers learn of the change only when one does"
+UNCONFIRMED = "the servers have not confirmed the change, so callers may not know of it yet"
 
 
-def local_routes(servers: ServerClient, saver: Saver, is_cut_off: Callable[[], bool]) -> tuple[Route, ...]:
+def local_routes(
+    servers: ServerClient, node: OwnNode, saver: Saver, is_cut_off: Callable[[], bool]
+) -> tuple[Route, ...]:
     join = [replace(route, handler=partial(_join, servers)) for route in ROUTES if route.path == JOIN_PATH]
     own = [
-        _with_warnings(route, saver, is_cut_off) if route.method == "PUT" and not route.is_repeated else route
+        _with_warnings(route, node, saver, is_cut_off)
+        if route.method == "PUT" and not route.is_repeated
+        else route
         for route in LOCAL_ROUTES
     ]
     return *own, *join, get_route(EVENTS_PATH, LocalEvents(servers).list_all, PER_ROW)
 
 
-def _with_warnings(route: Route, saver: Saver, is_cut_off: Callable[[], bool]) -> Route:
+def _with_warnings(route: Route, node: OwnNode, saver: Saver, is_cut_off: Callable[[], bool]) -> Route:
     """Wraps a write route so that it responds only after it has tried to flush the write to disk.
 
     The response carries a warning if the write is not on disk, or if the servers are unreachable. An error
     instead would keep each instance that restarts on this machine out of service.
+
+    Maintenance also waits for the servers, because whoever begins it is about to stop the instance.
     """
     handler = cast(CallHandler, route.handler)
 
@@ -52,6 +60,8 @@ def _with_warnings(route: Route, saver: Saver, is_cut_off: Callable[[], bool]) -
             texts.append(f"{UNSAVED}: {problem}")
         if is_cut_off():
             texts.append(UNSYNCED)
+        elif "/maintenance" in route.path and not await node.wait_for_sync():
+            texts.append(UNCONFIRMED)
         if not texts:
             return reply
         warnings = warning_header([*texts, *json.loads(reply.headers.get(WARNINGS, "[]"))])

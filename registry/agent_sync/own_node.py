@@ -37,11 +37,13 @@ class OwnNode:
         because the holder of a lock must get its errors at once."""
         return self._sync.has_pending_changes and not self._servers.is_cut_off
 
-    async def wait_for_sync(self) -> None:
-        """Waits for the sync, because Consul's clients refer to a new check in their very next request."""
+    async def wait_for_sync(self) -> bool:
+        """Waits for the sync, because Consul's clients refer to a new check in their very next request.
+        Returns whether the servers have all local changes."""
         with suppress(TimeoutError):
             async with asyncio.timeout(SYNC_TIMEOUT_S):
-                await self._sync.flush()
+                return await self._sync.flush()
+        return False
 
     def add_node_name(
         self, method: str, path: str, target: str, body: bytes | None

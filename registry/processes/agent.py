@@ -467,7 +467,7 @@ class AgentProcess:
                 raise Forbidden(f"{agent_report.PATH} is available only from this machine")
             return web.json_response(self.membership_report())
 
-        routes = local_routes(self.servers, saver_of(self._data_dir.path), self._callers.is_cut_off)
+        routes = local_routes(self.servers, own, saver_of(self._data_dir.path), self._callers.is_cut_off)
         api = Api(parts, routes, elsewhere, self.settings.ui)
         self._closers += (api.close, self.listeners.close)
         self.http = await self.listeners.start(api, parts, LOOPBACK, self.settings.http_port)

@@ -142,3 +142,26 @@ async def test_cut_off_agent_warns_of_writes_and_keeps_instances_whose_tokens_it
                 assert status == 200 and "no server answers" in warning
     finally:
         await agent.close()
+
+
+async def test_maintenance_is_in_the_catalog_when_the_agent_answers_or_else_it_warns(server, tmp_path):
+    agent = await AgentProcess.start(settings_for(server, tmp_path / "data"))
+
+    async def lose_writes(method, *rest, send=agent.servers.request, **options):
+        return await (asyncio.Event().wait() if method == "PUT" else send(method, *rest, **options))
+
+    try:
+        async with aiohttp.ClientSession(f"http://{agent.http}") as http:
+
+            async def warnings(path, body=None):
+                async with http.put(f"/v1/agent/{path}", json=body) as response:
+                    assert response.status == 200
+                    return response.headers.get(WARNINGS, "")
+
+            await warnings("service/register?credential", {"Name": "web"})
+            assert not await warnings("service/maintenance/web?enable=true")
+            assert server.registry.log.view()[CHECKS].get((agent.node.name, "_service_maintenance:web"))
+            with patch.object(agent.servers, "request", lose_writes):
+                assert "not confirmed" in await warnings("maintenance?enable=true")
+    finally:
+        await agent.close()

@@ -129,7 +129,7 @@ def remove_machine(world: World, draw: random.Random) -> None:
 
 
 def _begin_maintenance(world: World, host: Host) -> bool:
-    """Returns whether the agent has stored it. It ends before the mesh must heal."""
+    """Returns whether it was confirmed. It ends before the mesh must heal."""
     cluster, command = world.cluster, "weft maint --disable"
 
     def end_maintenance() -> None:
@@ -153,7 +153,7 @@ def _begin_maintenance(world: World, host: Host) -> bool:
 @operation()
 def maintain_node(world: World, draw: random.Random) -> None:
     host = world.cluster.shell(draw)
-    if _begin_maintenance(world, host) and world.contact.is_steady(host):
+    if _begin_maintenance(world, host):
         for instance in world.cluster.instances_on(host):
             world.promises.access.on_taken_out(instance)
 

@@ -84,12 +84,12 @@ def _take_out(world: World, instance: Instance, command: str) -> bool:
     before_leaving(world, instance)
     instance.is_in_maintenance = True
     world.chores.append(end_maintenance)
-    supervisor, was_steady = instance.sidecar.process, world.contact.is_steady(instance.host)
+    supervisor = instance.sidecar.process
     done = instance.host.run(command)
     if not done.exit_code and "warning" not in done.errors:
         if "drain" in command and "timed out" not in done.output:  # the next start ends a drain
             world.promises.access.on_taken_out(instance, lambda: instance.sidecar.process is supervisor)
-        elif "maint" in command and was_steady:  # else the agent may not have told the servers
+        elif "maint" in command:
             world.promises.access.on_taken_out(instance)
     return not done.exit_code
 
