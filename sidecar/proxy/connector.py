@@ -7,7 +7,7 @@ A connector never chooses among instances, and never judges one. It tells its po
 import asyncio
 import contextlib
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from itertools import chain, islice
 from typing import TYPE_CHECKING, cast
 
@@ -20,6 +20,7 @@ from weft.kernel.errors import Unavailable
 from weft.proxy_rules.targets import PENDING_DEFAULT
 
 from .. import errors
+from ..config.traffic import Address
 from ..h2.connection import Connection
 from ..h2.errors import ErrorCode
 from ..h2.stream import RECV_DONE
@@ -405,6 +406,14 @@ class Connector:
             is_of_another_instance(peer.chain[0], endpoint.key, endpoint.service_id)
             for endpoint in chain((chosen,), sharing)
         )
+
+    def verify_again(self, addresses: Container[Address]) -> None:
+        """An instance at each address has stopped passing. Retires the connections on which it has answered
+        for another one."""
+        for endpoint in self.pool.endpoints.values():
+            if endpoint.address in addresses:
+                for upstream in filter(self.has_reached_another_instance, endpoint.all_conns()):
+                    upstream.retire()
 
     def on_retired(self, upstream: Upstream) -> None:
         group = upstream.group

@@ -52,6 +52,7 @@ class TargetPool(Pool):
         """Applies a new snapshot. Unchanged endpoints keep their connections. `here` is our locality."""
         now = self.outbox.clock()
         were_eligible = [endpoint.health.is_eligible for endpoint in self.endpoints.values()]
+        were_passing = [endpoint for endpoint in self.endpoints.values() if endpoint.health.is_passing]
         removed = self._replace_endpoints(wanted)
         for endpoint in wanted:
             self._update_endpoint(self.endpoints[endpoint.key], endpoint, now)
@@ -68,6 +69,9 @@ class TargetPool(Pool):
         are_eligible = [endpoint.health.is_eligible for endpoint in self.endpoints.values()]
         if _has_lost_all(were_eligible, are_eligible) and not self.live:
             self.picker.wait.expect_replacement(now)
+        self.connector.verify_again(
+            {it.address for it in were_passing if it.removed or not it.health.is_passing}
+        )
         self._resend_from(removed)
 
     def _update_endpoint(self, current: Endpoint, listed: Endpoint, now: float) -> None:

@@ -130,6 +130,16 @@ async def test_instances_behind_one_address_answer_for_each_other(world: EngineW
     assert not world.pool.series.connect_failures
 
 
+async def test_successor_that_is_taken_out_gets_no_call_through_a_dead_entry(world: EngineWithPeers) -> None:
+    calls = await world.calls(serves("well"))
+    successor = await Peer(world.mesh, serves("successor"), instance_key="dc1/n/orders-2").start()
+    world.peers.append(successor)
+    list_instances(world, world.peers[0].port, successor.port, successor.port)
+    assert {heard.data for heard in await calls.many(20)} == {b"well", b"successor"}
+    list_instances(world, world.peers[0].port, successor.port)
+    assert {heard.data for heard in await calls.many(20)} == {b"well"}
+
+
 async def test_call_waits_for_the_entry_of_a_successor_at_the_same_address(world: EngineWithPeers) -> None:
     calls = await world.calls(serves("old"))
     successor = await Peer(world.mesh, serves("successor"), instance_key="dc1/n/orders-1").start()
