@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 from .. import procedures
 from ..application import Instance
-from ..cluster import Cluster, NotPossible
+from ..cluster import SERVICES_TOKEN, Cluster, NotPossible
 from ..hosts import Host
 from ..procedures import Procedure, until
 from ..steps import operation
@@ -24,6 +24,7 @@ DEFINITION = (
 
 def _register(host: Host) -> Procedure:
     command = f"weft services register {SERVICE}.hcl --credential {SERVICE}.credential"
+    command += f" --token-file {SERVICES_TOKEN}"
     return until(
         lambda: host.is_retired or (host.boot and not host.run(command).exit_code), f"`{command}` succeeds"
     )
