@@ -50,7 +50,7 @@ def run_with_credential(world: World, draw: random.Random) -> None:
         instance.sidecar.restart()
         return
     host = draw.choice(world.cluster.agents).host
-    if not host.boot:
+    if not host.boot or host in world.notes.get("cloned", ()):  # its clone may hold the node
         raise NotPossible
     instance = Instance(world.cluster, SERVICE, SERVICE, PORT, {})
     world.notes[SERVICE] = world.application.instances[SERVICE] = instance

@@ -220,6 +220,7 @@ def cloned_machine(world: World, draw: random.Random) -> None:
             world.promises.access.outcasts += cluster.instances_on(original)
             world.chores.append(lambda: _give_node_back(world, original))
 
+    world.notes.setdefault("cloned", []).append(original)
     clone = world.new_host("vm", name=original.name)
     processes.switch_off(clone)
     world.say(f"# the disk of {original} is copied to the machine at {clone.ip}")
