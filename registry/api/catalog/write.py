@@ -30,7 +30,7 @@ from ...local_services.fields import Fields, decode_object
 from ...local_services.registrar import Registrar
 from ...local_services.service_definition import NodeRef
 from ...local_services.validation import check_node, check_rows
-from ..http.errors import BadRequest, NoSuchDatacenter
+from ..http.errors import BadRequest, Forbidden, NoSuchDatacenter
 from ..http.handling import Call
 from ..http.respond import JSON_TYPE, Reply
 from . import bodies, permission
@@ -65,10 +65,23 @@ async def register(call: Call) -> Reply:
     await call.parts.writer.propose(
         lambda stamp: registrations.register(stamp, row, services, bound, resumed_digest=digest)
     )
+    if (row.name,) in state[MEMBERS]:
+        await _undo_if_agent_was_removed(call, row.name)
     if not wants_credential:
         return call.json(True)
     credential = await call.parts.credentials.mint(services[0].instance_key, call.caller.accessor_id)
     return Reply(200, credential.to_json(), JSON_TYPE, {"Cache-Control": "no-store"})
+
+
+async def _undo_if_agent_was_removed(call: Call, node: str) -> None:
+    """A registration that was permitted just before its agent's removal may commit just after it. It would
+    bring the node back, with checks that nobody updates."""
+    state = call.parts.log.view()
+    if (node,) in state[MEMBERS] or is_server_node(state, node):
+        return
+    with suppress(RowNotFound):
+        await call.parts.writer.propose(lambda stamp: deregister_node(stamp, node))
+    raise Forbidden(f"the agent of {node} has been removed")
 
 
 def _with_codes(call: Call, checks: list[Check]) -> list[Check]:

@@ -7,6 +7,7 @@ import stat
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime
 from pathlib import Path
+from unittest.mock import patch
 
 import aiohttp
 import pytest
@@ -19,7 +20,9 @@ from registry.agent_join.errors import JoinRefused, MembershipDamaged, ServersUn
 from registry.agent_join.files import FILE, PENDING_KEY, MembershipFiles
 from registry.agent_join.joining import Joiner, pinned_endpoint
 from registry.agent_join.lookup import Endpoint, look_up_cluster
+from registry.catalog.tables.members import remove_agent
 from registry.identity.join_text import JoinText, public_key_pin
+from registry.replica.writer import Writer
 from tests.support.control_plane.enrolment import join_text, joined
 from tests.support.control_plane.registry import Client, running_registry
 from tests.support.identity.foreign_tls_server import Stranger
@@ -157,6 +160,20 @@ async def test_duplicate_node_name_error_suggests_remove_agent(tmp_path: Path) -
         (other := tmp_path / "other").mkdir()
         with pytest.raises(JoinRefused, match="weft operator remove-agent vm-1"):
             await joined(client, other, text=text)
+
+
+async def test_registration_that_commits_after_the_agents_removal_leaves_no_node(client, tmp_path) -> None:
+    await joined(client, tmp_path)
+    body = {"Node": "vm-1", "Address": "10.0.0.9", "Service": {"Service": "web"}}
+    await client.put("/v1/catalog/register", body)
+
+    async def remove_first(writer, build, propose=Writer.propose):
+        await propose(writer, lambda stamp: remove_agent(stamp, "vm-1"))
+        return await propose(writer, build)
+
+    with patch.object(Writer, "propose", remove_first):
+        assert (await client.call("PUT", "/v1/catalog/register", body))[0] == 403
+    assert await client.get("/v1/catalog/node/vm-1") is None
 
 
 async def test_malformed_address_counts_as_unreachable_server() -> None:
