@@ -205,7 +205,7 @@ class Release(Trial):
             if any(call.reached in self.new for call in self.calls(time)):
                 return False  # the routing is as before the step; the old version may have broken just then
             after = self.seen(time)
-            return min(before.calls, after.calls) > 10 and after.failed_share > before.failed_share + 0.3
+            return min(before.calls, after.calls) > 20 and after.failed_share > before.failed_share + 0.3
 
         if (
             self.is_alone
