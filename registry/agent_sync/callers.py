@@ -29,6 +29,7 @@ from .exchange import ServerResponse
 
 FRESH_S = 0.05  # how long a token lookup is reused: half the time within which a changed policy must apply
 RETRY_S = 1.0  # the pause between lookups while no server answers, so that most requests do not wait
+PATIENCE_S = 3.0  # for the lookup of a cached token; a supervisor gives up its health report after 5 s
 CACHED_MAX = 4096  # cached tokens; a full cache is cleared
 SELF = "/v1/acl/token/self?expanded"
 NEVER = float("inf")
@@ -98,6 +99,13 @@ class RemoteCallers:
         if secret in self._cache and self._down_policy is DownPolicy.ASYNC_CACHE:
             if secret not in self._locks:
                 self._tasks.spawn(self._refresh_locked(secret, since), "token")
+        elif secret in self._cache and self._down_policy is not DownPolicy.DENY:
+            lookup = self._tasks.spawn(self._refresh_locked(secret, since), "token")
+            await asyncio.wait((lookup,), timeout=PATIENCE_S)
+            if lookup.done():
+                lookup.result()
+            else:
+                self._is_cut_off = True
         else:
             await self._refresh_locked(secret, since)
 

@@ -156,3 +156,18 @@ async def test_async_cache_refreshes_known_token_in_background(clock: Clock, ser
     servers.gate.set()
     await until(lambda: not may_write(callers), "the background has asked")
     await callers.close()
+
+
+async def test_cached_token_works_while_its_lookup_hangs_and_the_late_answer_counts(
+    clock: Clock, servers: Servers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("registry.agent_sync.callers.PATIENCE_S", 0.01)
+    callers = RemoteCallers(servers, "dc1", clock)
+    await callers.refresh("s")
+    clock.now += 2 * FRESH_S
+    servers.rules, servers.gate = {"s": ""}, asyncio.Event()
+    await asyncio.wait_for(callers.refresh("s"), 10)
+    assert may_write(callers) and callers.is_cut_off()
+    servers.gate.set()
+    await until(lambda: not callers.is_cut_off())
+    assert not may_write(callers)
