@@ -85,7 +85,7 @@ class RemoteCallers:
         self._locks: dict[str, asyncio.Lock] = {}
 
     def is_cut_off(self) -> bool:
-        """Whether the last token lookup at the servers failed. Each API write begins with such a lookup."""
+        """Whether the last token lookup failed or is overdue. Each API write begins with such a lookup."""
         return self._is_cut_off
 
     async def close(self) -> None:
