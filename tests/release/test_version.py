@@ -9,7 +9,7 @@ import pytest
 from packaging.version import Version
 
 from release.version import PROJECT, VERSION_FILE, build_version, stamped
-from weft_cli.views.versions import version_key
+from weft.protocol.releases import version_key
 
 
 def git(project, *words, at="2026-01-31T13:00:00+01:00"):

@@ -1,21 +1,13 @@
 """Reports the processes that run an older version of Weft than the others."""
 
-import math
-import re
 from collections.abc import Sequence
 
 from weft import __version__
+from weft.protocol.releases import version_key
 
 from .output import say
 
 NAMES_MAX = 10  # the warning names at most this many processes
-_VERSION = re.compile(r"(\d{1,9})\.(\d{1,9})\.(\d{1,9})(?:\.dev(\d{1,20}))?")
-
-
-def version_key(version: str) -> tuple[float, ...]:
-    """Returns a sort key that orders Weft's versions as PEP 440 does. Any other text sorts first."""
-    match = _VERSION.match(version)
-    return tuple(math.inf if group is None else int(group) for group in match.groups()) if match else ()
 
 
 def warn_of_old_versions(versions: Sequence[tuple[str, str]]) -> None:
