@@ -24,7 +24,7 @@ import grpc
 
 from registry.catalog.command import REQUEST_ID_BYTES, Stamp
 from registry.catalog.cross_table.registrations import register
-from registry.catalog.schema import COMMAND_VERSION
+from registry.catalog.tables.cluster_version import COMMAND_VERSION
 from registry.catalog.tables.nodes import Node
 from registry.catalog.tables.services import Service
 from registry.replica import connection
@@ -137,7 +137,7 @@ def _opening(about: raft.Identity) -> Callable[[str], raft.Opening]:
         hello = raft.Hello(
             cluster_id=about.cluster_id, sender="bench", receiver=receiver, address="127.0.0.1:1"
         )
-        return raft.Opening(protocol=PROTOCOL, level=COMMAND_VERSION, hello=hello)
+        return raft.Opening(protocol=PROTOCOL, version=COMMAND_VERSION, hello=hello)
 
     return opening
 

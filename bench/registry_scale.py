@@ -24,15 +24,15 @@ from typing import Any
 from registry.api.http.handling import ReadResult, read_result
 from registry.catalog.command import REQUEST_ID_BYTES, Stamp
 from registry.catalog.cross_table.registrations import register
-from registry.catalog.feature_level import ID_META, LEVEL_META, SERVER_SERVICE
+from registry.catalog.feature_level import COMMAND_VERSION_META, ID_META, SERVER_SERVICE
 from registry.catalog.health import read_service_nodes
 from registry.catalog.render import render_health_entry
 from registry.catalog.restore import RESTORE_ID_BYTES, digest_of, restore_part
-from registry.catalog.schema import COMMAND_VERSION
 from registry.catalog.snapshot import batch_by_time, decode_steps, encode
 from registry.catalog.state import Cluster, State
 from registry.catalog.tables.checks import PASSING, Check, CheckDefinition
 from registry.catalog.tables.cluster import init_cluster
+from registry.catalog.tables.cluster_version import COMMAND_VERSION
 from registry.catalog.tables.nodes import Node
 from registry.catalog.tables.services import Service
 from registry.replica.limits import SNAPSHOT_AFTER_BYTES, SNAPSHOT_SLICE_S
@@ -130,7 +130,7 @@ class Scale:
 
     async def _say_what_it_knows(self) -> None:
         """Registers the server's command version. Without it, newer commands are refused."""
-        meta = {ID_META: self.log.status().server_id, LEVEL_META: str(COMMAND_VERSION)}
+        meta = {ID_META: self.log.status().server_id, COMMAND_VERSION_META: str(COMMAND_VERSION)}
         server = Service("server", SERVER_SERVICE, SERVER_SERVICE, "dc1", meta=meta)
         node = Node("server", "127.0.0.1", "dc1", _node_id(0xFFFF))
         await self.log.propose(register(self.stamp(), node, [server], []))

@@ -54,7 +54,7 @@ class MissingEntry(InvalidCommand):
 
 
 class ServerTooOld(InvalidCommand):
-    """Expected. A server lacks the command's feature level. The write works once that server is upgraded."""
+    """Expected. A server runs the previous release. The write works once that server is upgraded."""
 
 
 class NotFound(CommandRefused):

@@ -19,7 +19,6 @@ from weft.kernel.aio import Tasks
 from weft.kernel.errors import WeftError
 from weft.protocol.features import FILTERS
 
-from ..catalog.feature_level import all_servers_support
 from ..catalog.state import State
 from ..catalog.tables.acme_orders import (
     ACME_ORDERS,
@@ -33,7 +32,6 @@ from ..catalog.tables.spare_certificates import set_spare_key
 from ..config_entries.acme_certificate import AcmeCertificate
 from ..config_entries.ingress_parts import acme_label
 from ..identity.certificate_keys import ACCOUNT, CertificateKeys
-from ..levels import FeatureLevel
 from ..mesh.gateways.ingress_bindings import certificate_users
 from ..mesh.gateways.ingress_certificates import unused_spares
 from ..observe.proxies import Proxies
@@ -98,7 +96,6 @@ class Renewer:
             state = self._writer.view()
             row = get_order(state, entry.name)
             is_wanted = schedule.needs_renewal_info(entry, row, self._writer.now_ms())
-            is_wanted = is_wanted and self._is_cluster_upgraded()
             if not (is_wanted and acme_label(row.name) in certificate_users(state)):
                 continue
             advice = await _fetch_renewal_info(entry, row.chain)
@@ -127,7 +124,7 @@ class Renewer:
             if acme_label(row.name) not in users or (
                 has_key and not schedule.needs_order(entry, row, now_ms)
             ):
-                if row.error or (row.aside and self._is_cluster_upgraded()):  # the failing edit was reverted
+                if row.error or row.aside:  # the failing edit was reverted
                     await self._save_order(schedule.without_failures(row))
             elif hosts := schedule.hosts_to_order(entry, row, now_ms):
                 due.append((entry, row, hosts))
@@ -152,11 +149,7 @@ class Renewer:
         return ""
 
     async def _save_order(self, row: AcmeOrder) -> None:
-        level = FeatureLevel.RENEWAL if self._is_cluster_upgraded() else FeatureLevel.PUBLIC_INGRESS
-        await self._writer.propose(partial(set_acme_order, row=row, level=level))
-
-    def _is_cluster_upgraded(self) -> bool:
-        return all_servers_support(self._writer.view(), FeatureLevel.RENEWAL, self._log.status().member_ids)
+        await self._writer.propose(partial(set_acme_order, row=row))
 
     async def _order_certificate(
         self, state: State, entry: AcmeCertificate, row: AcmeOrder, hosts: list[str]
@@ -195,9 +188,7 @@ class Renewer:
             log.info("certificate issued", certificate=row.name)
             return
         error = outcome.error or "the new certificate has ended already; check the servers' clocks"
-        if self._is_cluster_upgraded() and (
-            suspects := schedule.hosts_to_exclude(entry, row, hosts, outcome.blamed)
-        ):
+        if suspects := schedule.hosts_to_exclude(entry, row, hosts, outcome.blamed):
             row = schedule.exclude_hosts(row, hosts, suspects, error, outcome.retry_after_ms, now_ms)
         else:
             row = schedule.mark_failed(row, error, outcome.retry_after_ms, now_ms)

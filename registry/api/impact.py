@@ -22,8 +22,7 @@ from ..catalog.tables.imported_acl import IMPORTED_ACL, TOKEN
 from ..catalog.tables.imported_services import IMPORTED_SERVICES
 from ..catalog.tables.members import MEMBERS
 from ..catalog.tables.peerings import established_peer
-from ..catalog.tables.shared_roles import FORMER_EXPORTS, ROLE_EXPORTS, ROLE_IMPORTS, TOKEN_BLOCKS
-from ..levels import FeatureLevel
+from ..catalog.tables.shared_roles import FORMER_EXPORTS, ROLE_EXPORTS, ROLE_IMPORTS
 from ..mesh.exports import exported_names
 from .http import can_read
 from .http.errors import BadRequest
@@ -50,10 +49,6 @@ def of_peering_deletion(call: Call, peer: str) -> Iterator[str]:
             f"our shared tokens stop working in {peer}, but the credentials that they obtained there do not; "
             "to list them, run there: weft doctor"
         )
-    if state[TOKEN_BLOCKS].has_prefix((peer,)) and not call.parts.writer.supports(
-        FeatureLevel.LASTING_BLOCKS
-    ):
-        yield f"the blocks of tokens from {peer} are lost, because a server is too old to keep them"
 
 
 def of_policy_deletion(call: Call, policy_id: str) -> Iterator[str]:

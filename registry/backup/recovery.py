@@ -19,12 +19,10 @@ from weft.kernel.errors import DataDirProblem, WeftError
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ..catalog.apply import apply
-from ..catalog.feature_level import all_servers_support
 from ..catalog.snapshot import decode, encode
 from ..catalog.state import State
 from ..catalog.tables.last_restore import with_recovery
 from ..errors import LogCorrupt
-from ..levels import FeatureLevel
 from ..raft.config import EMPTY_CONFIG, Config, Member
 from ..raft.messages import EntryKind, SnapshotMeta
 from ..replica.snapshots import write_meta
@@ -72,8 +70,7 @@ def recover(data_dir: Path, entropy: Callable[[int], bytes]) -> LogEnd:
         state = _replay_log(stored)
         config = Config((replace(member, voter=True),))
         home.save_cluster_id(str(uuid.UUID(bytes=entropy(16), version=4)))
-        if all_servers_support(state, FeatureLevel.LINEAGE):  # an older server could not join otherwise
-            state = with_recovery(state, home.server_id, home.cluster_id, int(utc_now().timestamp() * 1000))
+        state = with_recovery(state, home.server_id, home.cluster_id, int(utc_now().timestamp() * 1000))
         _write_snapshot(home, SnapshotMeta(stored.last.index, stored.last.term, config), state, stored)
         return LogEnd(home.server_id, home.cluster_id, stored.last.term, stored.last.index, config.members)
 

@@ -78,7 +78,7 @@ class Restorer:
         return (alive | {self._log.status().leader_id}) - {""}
 
     async def _wait_for_servers(self, servers: set[str]) -> None:
-        """Waits for the servers to register again. Until then, their ports and feature levels are unknown."""
+        """Waits for the servers to register again. Until then, their ports are unknown."""
         with suppress(TimeoutError):
             async with asyncio.timeout(REGISTER_TIMEOUT_S):
                 while servers - {row.server_id for row in registered_servers(self._log.view())}:

@@ -22,17 +22,14 @@ from weft.kernel.errors import EnvironmentProblem, WeftError
 from weft.kernel.files import atomic_write
 
 from ..catalog import snapshot
-from ..catalog.feature_level import all_servers_support
-from ..catalog.schema import COMMAND_VERSION
+from ..catalog.tables.cluster_version import COMMAND_VERSION
 from ..catalog.tables.last_backup import record_backup
 from ..cluster.servers import find_server
 from ..errors import RetryLater
-from ..levels import FeatureLevel
 from ..replica.limits import SNAPSHOT_SLICE_S
 from ..replica.port import Log
 from ..replica.writer import Writer
 from .archive import Meta, StateWriter, read_archive
-from .wrapping import wrap
 
 log = structlog.get_logger(__name__)
 
@@ -56,10 +53,8 @@ async def create_archive(replica: Log, now_ms: int) -> tuple[int, IO[bytes]]:
     for part in snapshot.batch_by_time(snapshot.encode(state), clock, SNAPSHOT_SLICE_S):
         records += part
         await asyncio.sleep(0)
-    # While a released server is a member, it must be able to restore the snapshot.
-    is_upgraded = all_servers_support(state, FeatureLevel.LINEAGE)
     with closing(StateWriter()) as writer:
-        await asyncio.to_thread(writer.write, wrap(state, records) if is_upgraded else records)
+        await asyncio.to_thread(writer.write, records)
         meta = Meta(
             index=state.index,
             term=term,
@@ -143,12 +138,11 @@ class SnapshotSaver:
                 path = await asyncio.to_thread(self._write_file, packed)
             log.info("snapshot saved", file=str(path), index=index)
             await asyncio.to_thread(self._prune)
-            if all_servers_support(self._log.view(), FeatureLevel.BACKUPS):
-                try:
-                    writer = Writer(self._log, self._clock, os.urandom)
-                    await record_backup_time(self._log, writer, index, scheduled=True)
-                except WeftError as error:
-                    log.warning("failed to record the snapshot's time", error=str(error))
+            try:
+                writer = Writer(self._log, self._clock, os.urandom)
+                await record_backup_time(self._log, writer, index, scheduled=True)
+            except WeftError as error:
+                log.warning("failed to record the snapshot's time", error=str(error))
 
     def _write_file(self, packed: IO[bytes]) -> Path:
         """Writes the file, and verifies it before giving it its final name."""

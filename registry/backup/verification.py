@@ -12,12 +12,12 @@ from ca.sealing import Keyring
 
 from ..acl.secrets import HIDDEN, SecretBox
 from ..catalog import snapshot
-from ..catalog.schema import COMMAND_VERSION
 from ..catalog.state import State
 from ..catalog.tables.acl_auth_methods import AUTH_METHODS, OIDC
 from ..catalog.tables.acl_tokens import TOKENS
 from ..catalog.tables.acme_orders import ACME_ORDERS
 from ..catalog.tables.authority import read_authority
+from ..catalog.tables.cluster_version import COMMAND_VERSION
 from ..catalog.tables.config_entries import read_config_entries
 from ..catalog.tables.peer_links import PEER_LINKS
 from ..catalog.tables.spare_certificates import SPARES
@@ -55,7 +55,8 @@ def load(file: IO[bytes]) -> LoadedSnapshot:
         records = list(archive.records())
     try:
         subsets = [subset_of(record, snapshot.COLUMNS, lambda _: True) for record in records[1:]]
-        state = snapshot.decode([*records[:1], *(record for subset in subsets for record in subset.records)])
+        known = (record for subset in subsets for record in subset.records)
+        state = snapshot.decode([*records[:1], *known], max(meta.level, COMMAND_VERSION))
     except LogCorrupt as error:
         # The sums match, so these are the bytes that the server wrote.
         if meta.level > COMMAND_VERSION or meta.version > META_VERSION or snapshot.has_newer_head(records):

@@ -17,17 +17,16 @@ from . import limits
 from .command import REQUEST_ID_BYTES
 from .cross_table.history import record_change
 from .draft import Draft
-from .expiry import apply_expire
+from .handlers import run_handler
+from .old_logs import relations_as_then, run_as_then
 from .request_dedup import CommandResult
-from .restore import apply_restore
-from .schema import COMMAND_VERSION, HANDLERS, new_draft
-from .settling import apply_settle_time, apply_time_ms
+from .schema import new_draft
+from .settling import apply_time_ms
 from .state import State, WatchKey
 from .steps import run_steps
+from .tables.cluster_version import CLUSTER_VERSION, COMMAND_VERSION, ClusterVersion
 from .tables.makers import record_maker
 from .tables.spare_certificates import update_spares
-
-_RUN = {handler.kind: handler.run for handler in (*HANDLERS, apply_expire, apply_restore, apply_settle_time)}
 
 
 class Applied(Struct, frozen=True):
@@ -49,23 +48,22 @@ def apply_steps(state: State, command: Command, index: int) -> Generator[None, N
     A long command, such as a restore, yields about once a millisecond. Raises UnknownCommand.
     """
     check_supported(command)
+    if command.version > state[CLUSTER_VERSION].number:
+        state = state.replace(slots=state.slots | {CLUSTER_VERSION: ClusterVersion(command.version)})
     now_ms = max(state.time_ms, command.time_ms)
     if earlier := state.answers.get(command.request_id):
         return Applied(state.replace(index=index, time_ms=now_ms), earlier, frozenset())
-    draft = new_draft(state, index, apply_time_ms(state, command))
-    draft.level = command.version
     code = ResultCode.OK
     message = ""
     value = ""
     try:
         _check_request_id(command)
-        value = yield from _run_handler(draft, command)
-        if command.HasField("author"):
-            number = yield from record_change(draft, state, command)
-            value = number if command.HasField("apply_entries") else value
-        if command.HasField("maker"):
-            record_maker(draft, command)
-        update_spares(draft, state)
+        if command.version == COMMAND_VERSION:
+            draft = new_draft(state, index, apply_time_ms(state, command))
+            value = yield from _run(draft, state, command)
+        else:
+            draft = Draft(relations_as_then(command.version), state, index, apply_time_ms(state, command))
+            value = yield from run_as_then(draft, state, command)
     except CommandRefused as refusal:
         draft = new_draft(state, index, now_ms)
         code = _error_code(refusal)
@@ -77,17 +75,21 @@ def apply_steps(state: State, command: Command, index: int) -> Generator[None, N
     return Applied(next_state, answer, frozenset(draft.touched))
 
 
-def _run_handler(draft: Draft, command: Command) -> Generator[None, None, str]:
-    kind = str(command.WhichOneof("body"))
-    done = _RUN[kind](draft, getattr(command, kind))
-    return done if isinstance(done, str) else (yield from done)
+def _run(draft: Draft, before: State, command: Command) -> Generator[None, None, str]:
+    value = yield from run_handler(draft, command)
+    if command.HasField("author"):
+        number = yield from record_change(draft, before, command)
+        value = number if command.HasField("apply_entries") else value
+    if command.HasField("maker"):
+        record_maker(draft, command)
+    update_spares(draft, before)
+    return value
 
 
 def dry_run(state: State, command: Command) -> State:
     """Returns the state that the command would produce now. Raises CommandRefused."""
     draft = new_draft(state, state.index + 1, max(state.time_ms, command.time_ms))
-    draft.level = command.version
-    run_steps(_run_handler(draft, command))
+    run_steps(run_handler(draft, command))
     update_spares(draft, state)
     return draft.state
 

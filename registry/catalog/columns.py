@@ -4,9 +4,8 @@ A run is a batch of rows of one table. It is written column by column, so that `
 do the work per value in C. A column with repeated values stores the distinct values in order of appearance,
 and one index byte per row. Repeats are detected by equality, not identity, so equal states give equal bytes.
 
-A column that holds only the field's default is left out, so an older version can read the snapshot until a
-new field is used. It then refuses the unknown column. Nested values have no such guard: an older version
-silently drops a new field of `Proxy`. `tables/peering_marks.py` shows how to make it refuse the snapshot.
+A column that holds only the field's default is left out, so the previous release can read the snapshot until
+a new field is used. The cluster's version has risen by then, and that release refuses the snapshot for it.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping

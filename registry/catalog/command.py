@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 
 from weft.pb.catalog.v1.command_pb2 import Command
 
-from ..levels import FeatureLevel
 from .draft import Draft
+from .tables.cluster_version import COMMAND_VERSION
 
 REQUEST_ID_BYTES = 16
 
@@ -26,8 +26,8 @@ class Stamp(NamedTuple):
 Builder = Callable[[Stamp], Command]
 
 
-def new_command(stamp: Stamp, level: int = FeatureLevel.BASE) -> Command:
-    return Command(version=level, time_ms=stamp.time_ms, request_id=stamp.request_id)
+def new_command(stamp: Stamp) -> Command:
+    return Command(version=COMMAND_VERSION, time_ms=stamp.time_ms, request_id=stamp.request_id)
 
 
 Apply = Callable[[Draft, Any], str | Generator[None, None, str]]

@@ -66,23 +66,16 @@ class Relations:
 class Draft:
     """Collects one command's changes in `state`. `index` and `now_ms` are its log index and time."""
 
-    __slots__ = ("_created", "_relations", "_removes", "index", "level", "now_ms", "state", "touched")
+    __slots__ = ("_created", "_relations", "_removes", "index", "now_ms", "state", "touched")
 
     def __init__(self, relations: Relations, state: State, index: int, now_ms: int) -> None:
         self.state = state.mutable_copy()
         self.index = index
         self.now_ms = now_ms
         self.touched: set[WatchKey] = set()
-        # The command's feature level. None in a plan, which behaves like the newest level.
-        self.level: int | None = None
         self._relations = relations
         self._created = Indexes(index, index)  # shared by all new rows
         self._removes = False  # a row left an index, so a watch key may have lost its rows
-
-    def has_level(self, level: int) -> bool:
-        """Whether the command has at least this feature level. New behaviour must check this, because an
-        older command must replay with its original result."""
-        return self.level is None or self.level >= level
 
     def put(self, table: Table[R], row: R, *, force: bool = False) -> R:
         """Inserts or replaces a row, and returns it as stored. Skips an equal row unless `force` is set."""
@@ -103,6 +96,12 @@ class Draft:
         for run in self._relations.on_put.get(table, ()):
             run(self, old, row)
         return row
+
+    def amend(self, table: Table[R], row: R) -> None:
+        """Replaces a stored row as it is: no trigger runs, no reader wakes, and no log index changes."""
+        old = self.state[table].get(table.key(row))
+        for index in (table, *table.secondary):
+            self._reindex(index, old, row)
 
     def _reindex(self, index: Index[R], old: R | None, row: R | None) -> None:
         slots = self.state.slots

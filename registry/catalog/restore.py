@@ -14,9 +14,9 @@ from .cross_table.peerings import reconcile_after_restore
 from .cross_table.running import keep_running
 from .draft import Draft
 from .rules import refuse_unless
-from .schema import COMMAND_VERSION
 from .snapshot import decode_steps
 from .state import State
+from .tables.cluster_version import CLUSTER_VERSION, version_of
 from .tables.last_backup import LAST_BACKUP
 from .tables.last_restore import record_restore
 from .tables.restore_parts import RESTORE_PARTS, RestorePart
@@ -32,10 +32,10 @@ def restore_part(
 ) -> Command:
     """Builds the command for one piece of a snapshot. The last piece has the digest and replaces the state.
 
-    The command has the newest feature level, because a snapshot may hold rows of any level. It fails with
-    Conflict if another restore has begun, and with InvalidCommand if the pieces form no valid snapshot.
+    It fails with Conflict if another restore has begun, and with InvalidCommand if the pieces form no valid
+    snapshot.
     """
-    command = new_command(stamp, COMMAND_VERSION)
+    command = new_command(stamp)
     command.restore.CopyFrom(
         command_pb2.Restore(id=restore_id, part=part, records=list(records), digest=digest)
     )
@@ -44,10 +44,18 @@ def restore_part(
 
 @handles("restore")
 def apply_restore(draft: Draft, command: command_pb2.Restore) -> Steps:
-    """Stores one piece of a snapshot. After the last piece, decodes the snapshot and replaces the state.
+    """Raft's membership is not in the state, so a restore does not change it."""
+    if before := (yield from take_part(draft, command)):
+        record_restore(draft, before, command.id.hex())
+        yield from reconcile_after_restore(draft, before, command.id.hex())
+        yield from keep_running(draft, before)
+        yield from keep_revocations(draft, before)
+    return ""
 
-    Decoding yields every millisecond. Raft's membership is not in the state, so a restore does not change it.
-    """
+
+def take_part(draft: Draft, command: command_pb2.Restore) -> Generator[None, None, State | None]:
+    """Stores one piece of a snapshot. After the last piece, decodes the snapshot, replaces the state, and
+    returns the state before. Decoding yields every millisecond."""
     refuse_unless(len(command.id) == RESTORE_ID_BYTES, f"id: must have {RESTORE_ID_BYTES} bytes")
     earlier = () if command.part == 0 else tuple(draft.state[RESTORE_PARTS].values())
     if len(earlier) != command.part or any(row.id != command.id for row in earlier):
@@ -58,23 +66,20 @@ def apply_restore(draft: Draft, command: command_pb2.Restore) -> Steps:
             draft.delete(RESTORE_PARTS, *draft.state[RESTORE_PARTS].values())
         if command.records:
             draft.put(RESTORE_PARTS, parts[-1])
-        return ""
+        return None
     digest = hashlib.sha256()
     for row in parts:
         _hash_records(digest, row.records)
         yield
     refuse_unless(digest.digest() == command.digest, "digest: is not that of the parts")
+    records = (record for row in parts for record in row.records)
     try:
-        restored = yield from decode_steps(record for row in parts for record in row.records)
+        restored = yield from decode_steps(records, version_of(draft.state))
     except LogCorrupt as error:
         raise InvalidCommand(str(error)) from None
     before = draft.state
     draft.replace_state(_rebase_state(draft, restored))
-    record_restore(draft, before, command.id.hex())
-    yield from reconcile_after_restore(draft, before, command.id.hex())
-    yield from keep_running(draft, before)
-    yield from keep_revocations(draft, before)
-    return ""
+    return before
 
 
 def digest_of(records: Iterable[bytes]) -> bytes:
@@ -98,7 +103,7 @@ def _rebase_state(draft: Draft, restored: State) -> State:
             f"the snapshot is of {theirs}, this cluster of {here.datacenter if here else 'none'}; "
             "give one of this datacenter"
         )
-    slots = restored.slots | {RESTORE_PARTS: Tree()}
+    slots = restored.slots | {RESTORE_PARTS: Tree(), CLUSTER_VERSION: draft.state[CLUSTER_VERSION]}
     # Keep the current record of the last backup, because a restore deletes no backup.
     if restored.cluster == here and draft.state[LAST_BACKUP].time_ms:
         slots[LAST_BACKUP] = draft.state[LAST_BACKUP]

@@ -5,7 +5,6 @@ from operator import attrgetter
 from pkgutil import iter_modules
 from typing import Any, TypeVar
 
-from ..levels import FeatureLevel
 from . import cross_table, tables
 from .command import Handler
 from .draft import Draft, Relations, Trigger
@@ -33,10 +32,9 @@ TABLES: list[Table[Any] | Single[Any]] = [*_find_declarations(Table), *_find_dec
 TABLES.sort(key=attrgetter("place"))
 HANDLERS = _find_declarations(Handler)
 EXPIRIES = _find_declarations(Expiry)
-_RELATIONS = Relations(_find_declarations(Trigger), _find_declarations(Watch))
-
-COMMAND_VERSION = int(max(FeatureLevel))
-"""The newest feature level whose commands this version of Weft can apply."""
+TRIGGERS = _find_declarations(Trigger)
+WATCHES = _find_declarations(Watch)
+_RELATIONS = Relations(TRIGGERS, WATCHES)
 
 
 def new_draft(state: State, index: int, now_ms: int) -> Draft:

@@ -9,7 +9,6 @@ from dataclasses import replace
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
-from ..levels import FeatureLevel
 from .command import Stamp, handles, new_command
 from .cross_table.future_rows import clamp_timers, clamp_token_times
 from .draft import Draft
@@ -23,7 +22,7 @@ from .tables.log_time import LOG_TIME, LogTime, Settled, is_ahead
 def settle_time(stamp: Stamp, ran_ms: int, expected_index: int) -> Command:
     """Builds a SettleTime command. Its result is "more" if expired rows may remain. `ran_ms` is how long the
     servers have run since the LogTime row was written at `expected_index`."""
-    command = new_command(stamp, FeatureLevel.TIME)
+    command = new_command(stamp)
     command.settle_time.CopyFrom(command_pb2.SettleTime(ran_ms=ran_ms, expected_index=expected_index))
     return command
 
@@ -48,7 +47,7 @@ def apply_settle_time(draft: Draft, command: command_pb2.SettleTime) -> Generato
     ran_ms = max(0, command.ran_ms) if old and old.index == command.expected_index else 0
     row = replace(log_time_after(draft.state, ran_ms, now_ms), index=draft.index)
     # Correct future timestamps if the clock went back. Do so too if there is no LogTime row, because the
-    # state may then come from an older version's snapshot of unknown age.
+    # state may then come from an old snapshot of unknown age.
     if old is None or is_ahead(max(old.time_ms, draft.state.time_ms), now_ms):
         row = replace(row, void_until_ms=_future_leaf_expiry_ms(draft))
         yield from clamp_timers(draft)

@@ -22,6 +22,7 @@ from .schema import TABLES
 from .state import State
 from .steps import run_steps
 from .tables.cluster import cluster_from_pb, cluster_to_pb
+from .tables.cluster_version import CLUSTER_VERSION, COMMAND_VERSION
 from .tables.virtual_addresses import highest_address_number, rebuild_free_list
 from .tree import Tree
 
@@ -105,13 +106,14 @@ def batch_by_time(
         yield part
 
 
-def decode(records: Iterable[bytes]) -> State:
+def decode(records: Iterable[bytes], newest: int = COMMAND_VERSION) -> State:
     """Builds the state from the records of a snapshot. Raises LogCorrupt."""
-    return run_steps(decode_steps(records))
+    return run_steps(decode_steps(records, newest))
 
 
-def decode_steps(records: Iterable[bytes]) -> Generator[None, None, State]:
-    """Builds the state from the records of a snapshot, as a generator. Raises LogCorrupt.
+def decode_steps(records: Iterable[bytes], newest: int = COMMAND_VERSION) -> Generator[None, None, State]:
+    """Builds the state from the records of a snapshot, as a generator. Raises LogCorrupt, also if the
+    snapshot's cluster had a version above `newest`.
 
     It yields about once a millisecond, so that Raft's election timer does not fire.
     """
@@ -142,6 +144,8 @@ def decode_steps(records: Iterable[bytes]) -> Generator[None, None, State]:
         answers=(yield from ResultCache.load(answers)),
         tombstones=Tree[None].load((key, None) for key in sorted(watches.tombstones)),
     )
+    if state[CLUSTER_VERSION].number > newest:
+        raise LogCorrupt("the snapshot is of a newer Weft than a server here runs: upgrade all servers first")
     yield
     return rebuild_free_list(state, head.numbers)
 

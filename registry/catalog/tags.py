@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import orjson
 
 from ..errors import InvalidCommand
-from . import limits, rules
+from . import limits
 from .rules import refuse_unless
 
 TAGS_MAX = 16_384
@@ -16,7 +16,7 @@ TAGS_BYTES_MAX = 256 * 1024
 
 SHORT_TAGS_MAX = 64
 SHORT_TAG_CHARS_MAX = limits.LABEL_BYTES_MAX
-"""The tag limits of servers below FeatureLevel.LONG_TAGS. They also apply to imported services."""
+"""Tags beyond these bounds are long. An export that is too large for its peer leaves them out."""
 
 
 def are_long_tags(tags: Sequence[str]) -> bool:
@@ -24,7 +24,7 @@ def are_long_tags(tags: Sequence[str]) -> bool:
 
 
 def drop_long_tags(tags: Sequence[str]) -> list[str]:
-    """Returns only those tags that fit the limits of older Weft versions."""
+    """Returns only those tags that fit the bounds of short tags."""
     return [tag for tag in tags if len(tag) <= SHORT_TAG_CHARS_MAX][:SHORT_TAGS_MAX]
 
 
@@ -32,12 +32,9 @@ def json_size(tags: tuple[str, ...]) -> int:
     return len(orjson.dumps(tags))
 
 
-def validate_tags(tags: tuple[str, ...], *, may_be_long: bool) -> None:
+def validate_tags(tags: tuple[str, ...]) -> None:
     if not are_long_tags(tags):
         return
-    maximum = TAGS_MAX if may_be_long else SHORT_TAGS_MAX
-    refuse_unless(len(tags) <= maximum, f"Tags: more than {maximum}")
-    if not may_be_long:
-        rules.check_length("Tags", max(tags, key=len), SHORT_TAG_CHARS_MAX)
+    refuse_unless(len(tags) <= TAGS_MAX, f"Tags: more than {TAGS_MAX}")
     if (size := json_size(tags)) > TAGS_BYTES_MAX:
         raise InvalidCommand(f"Tags: have {size} bytes together; give at most {TAGS_BYTES_MAX}")

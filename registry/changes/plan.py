@@ -22,7 +22,6 @@ from ..config_entries.api_rules import parse_client_entry
 from ..config_entries.entry import Entry
 from ..config_entries.errors import InvalidEntry
 from ..config_entries.kinds import ENTRY_BYTES_MAX, encode_entry, entry_from_json
-from ..config_entries.levels import required_level
 from ..config_entries.own_cluster import rewrite_self_references, self_references
 from ..config_entries.service_intentions import ServiceIntentions
 from ..discovery_chain.chain import EntryKey
@@ -49,7 +48,6 @@ class Plan:
     writes: Mapping[EntryKey, Write]
     revisions: Sequence[Revision]
     refusals: Sequence[Refusal]
-    level: int
     touched: frozenset[WatchKey]
     unpruned: Sequence[EntryKey] = ()  # what the token may read, but not delete
 
@@ -138,11 +136,9 @@ def build_plan(state: State, writes: Sequence[Write], *, is_undo: bool = False) 
     An undo skips the rules for new input, which a stored entry may predate.
     """
     differing = []
-    level = 0
     for write in writes:
         if (write.body, write.owner) != (encode_version(state, write.key), owner_of(state, write.key)):
             differing.append(write)
-            level = max(level, required_level(write.entry) if write.entry else 0)
         yield
     draft = new_draft(state, state.index + 1, state.time_ms)
     refusals = yield from stage_writes(draft, differing)
@@ -163,7 +159,7 @@ def build_plan(state: State, writes: Sequence[Write], *, is_undo: bool = False) 
             f"a change may have at most {ENTRIES_MAX:,} entries and {BYTES_MAX:,} bytes; split it up"
         )
     by_key = {write.key: write for write in writes}
-    return Plan(state, draft.state, by_key, revisions, refusals, level, frozenset(draft.touched))
+    return Plan(state, draft.state, by_key, revisions, refusals, frozenset(draft.touched))
 
 
 def _check_for_proxies(before: State, after: State, writes: Sequence[Write]) -> Steps[list[Refusal]]:

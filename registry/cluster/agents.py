@@ -29,7 +29,6 @@ from ..catalog.tables.members import MEMBERS, Member, has_left
 from ..catalog.tables.nodes import NODES, Node
 from ..errors import NotReady
 from ..identity.server_proof import ServerProof
-from ..levels import FeatureLevel
 from ..liveness.detector import FailureDetector
 from ..liveness.leases import LeaseTable
 from ..liveness.limits import MISSING_MAX, RESTORED_S, AgentTimeouts
@@ -193,10 +192,7 @@ class AgentLiveness:
             detector.extend_grace_period(unheard, now)
         leased = detector.leased_nodes()
         timeouts = self._timeouts(detector, state, leased, now)
-        is_supported = self._writer.supports(FeatureLevel.EPHEMERAL)
-        self._update_machines(
-            detector.machines, state, leased, now, is_blind=lacks_reports or not is_supported
-        )
+        self._update_machines(detector.machines, state, leased, now, is_blind=lacks_reports)
         for members in _member_batches(state):
             now_ms = self._writer.now_ms()
             settled_ms = self._writer.settled_time_ms()
@@ -205,10 +201,9 @@ class AgentLiveness:
                     unheard_s = detector.silence_s(member.node, now)
                     status = _agent_status(state, member, unheard_s, now_ms, settled_ms)
                     hello = detector.get_hello(member.node)
-                    if is_supported and (member.is_ephemeral or (hello and hello.is_ephemeral)):
+                    if member.is_ephemeral or (hello and hello.is_ephemeral):
                         status = self._with_machine(status, member, hello, detector.machines, now)
-                    known = member if is_supported else replace(member, is_ephemeral=False)
-                    reports += self._status_changes(state, known, status, hello, timeouts)
+                    reports += self._status_changes(state, member, status, hello, timeouts)
             await asyncio.sleep(0)
         await self._propose_reports(reports)
         for report in reports:
@@ -278,8 +273,7 @@ class AgentLiveness:
                 yield liveness.reap_report(member)
             case Verdict.GONE:
                 log.warning("deregistering the node of a failed agent", node=member.node)
-                can_suspend = self._writer.supports(FeatureLevel.LONG_ABSENCE)
-                yield liveness.reap_report(member, suspends_credentials=can_suspend)
+                yield liveness.reap_report(member, suspends_credentials=True)
 
     async def _propose_reports(self, reports: list[AgentReport]) -> None:
         for at in range(0, len(reports), REPORTS_PER_COMMAND_MAX):

@@ -22,6 +22,7 @@ from ..identity.cluster_secrets import STALE_JOIN_FILE
 from ..raft.config import Member
 from ..raft.errors import NameTaken
 from ..replica.errors import Twin
+from ..replica.handshake import server_too_old
 from ..replica.server_file import derive_cluster_id
 from .errors import BootstrapFailed
 
@@ -109,6 +110,9 @@ class Bootstrap:
     async def _attempt(self) -> None:
         self._callers |= self._replica.pop_foreign_callers()
         others = await self._identify_servers({*self._addresses, *self._callers})
+        if old := next((server for server in others if server.is_too_old and server.leader), None):
+            raise BootstrapFailed(server_too_old(old.address))
+        others = [server for server in others if not server.is_too_old]
         begun = [server for server in others if server.cluster_id]
         # Prefer servers that have a leader, because a stray server of an earlier cluster may answer too.
         begun = [server for server in begun if server.leader] or begun
@@ -161,8 +165,7 @@ class Bootstrap:
                 "majority is lost for good, run `weft operator raft recover` on a survivor",
                 survivors=[server.address for server in begun],
             )
-        # Prefer the leader. If it is an older release, only it replaces a dead server at our address.
-        address = begun[0].leader if begun[0].leader not in ("", self._replica.address) else begun[0].address
+        address = begun[0].address
         await self._replica.join(address, self._name)
         log.info("joined a cluster", server=address, cluster=begun[0].cluster_id)
 

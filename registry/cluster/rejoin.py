@@ -16,6 +16,7 @@ from weft.pb.raft.v1 import raft_pb2 as pb
 
 from ..raft.errors import NameTaken
 from ..replica.errors import Diverged
+from ..replica.handshake import server_too_old
 from ..replica.link import Peer
 from .errors import BootstrapFailed, Removed
 
@@ -65,7 +66,7 @@ class Rejoiner:
                     await self._replica.mark_diverged()
                 raise reason
 
-    async def _look_for_cluster(self) -> Removed | Diverged | None:
+    async def _look_for_cluster(self) -> Removed | Diverged | BootstrapFailed | None:
         """Connects to the cluster, and joins it again if necessary. Returns a reason to stop, if any."""
         own = self._replica.identity()
         addresses = {*self._addresses, *(member.address for member in own.members)}
@@ -92,8 +93,10 @@ class Rejoiner:
 
         return [answer for answer in await asyncio.gather(*map(ask, sorted(addresses))) if answer]
 
-    async def _check_standing(self, leader: pb.Identity) -> Removed | Diverged | None:
+    async def _check_standing(self, leader: pb.Identity) -> Removed | Diverged | BootstrapFailed | None:
         own = self._replica.identity()
+        if leader.is_too_old:
+            return None if own.leader else BootstrapFailed(server_too_old(leader.address))
         member = next((member for member in leader.members if member.id == own.server_id), None)
         is_dropped = any(dropped.id == own.server_id for dropped in leader.dropped)
         # A server that has gone back to a time when the cluster was smaller may have a leader of its own.

@@ -13,7 +13,6 @@ from weft.kernel.codes import Code
 from weft.kernel.errors import ConfigError
 
 from ..catalog.cross_table.cluster_secrets import SERVER_TOKEN_REFUSED, redeem_server_token, set_secrets
-from ..catalog.feature_level import all_servers_support
 from ..catalog.state import State
 from ..catalog.tables.acl_auth_methods import AUTH_METHODS
 from ..catalog.tables.acl_tokens import TOKENS
@@ -33,7 +32,6 @@ from ..identity.cluster_secrets import REVOKED_MAX, ClusterSecrets, RotatingSecr
 from ..identity.current_secrets import CurrentSecrets, first_generation
 from ..identity.join_text import ServerJoinText
 from ..identity.management import ManagementToken
-from ..levels import FeatureLevel
 from ..replica.port import Log
 from ..replica.writer import Writer
 from .operator_token import OperatorToken
@@ -41,7 +39,6 @@ from .servers import HTTPS_META, SECRETS_META, addresses, registered_servers
 
 log = structlog.get_logger(__name__)
 
-# Released versions of the command line match this text.
 WAS_REVOKED = "this management token was revoked, and stays so; make a new one"
 _BY_HAND = 'rotate {0} by hand, as "Rotate {0}" in docs/operating/cluster.md says'
 
@@ -124,8 +121,6 @@ class SecretsManager:
         keys = self.held.keyring.keys
         if ca_key is None or all(key.fingerprint != ca_key.sealed_by for key in keys):
             return None  # our keys are another cluster's, so they must not enter this log
-        if not all_servers_support(state, FeatureLevel.SECRETS):
-            return None
         if current := self.held.rotating_secrets():
             wanted = self._desired_secrets(state, current)
             return partial(self._write, wanted) if wanted and not self.held.is_replicated(wanted) else None
@@ -226,8 +221,6 @@ class SecretsManager:
         if self.held.rotating_secrets() is None:
             raise InvalidCommand(f"this server did not get its keys from --init or --join-file: {remedy}")
         await self.sync_to_log()
-        if not all_servers_support(self._log.view(), FeatureLevel.SECRETS):
-            raise InvalidCommand(f"a server runs an older Weft version: upgrade all servers, or {remedy}")
 
     # New servers
 

@@ -12,12 +12,12 @@ from weft.kernel.errors import ConfigError, EnvironmentProblem, Unavailable, Wef
 
 from .. import CONSUL_VERSION
 from ..catalog.cross_table.registrations import register
-from ..catalog.feature_level import ID_META, LEVEL_META, SERVER_SERVICE
+from ..catalog.feature_level import COMMAND_VERSION_META, ID_META, SERVER_SERVICE, versions_by_server
 from ..catalog.rows import NO_INDEXES
-from ..catalog.schema import COMMAND_VERSION
 from ..catalog.state import State
 from ..catalog.tables.checks import NODE_ALIVE_ID, NODE_ALIVE_NAME, NODE_ALIVE_OUTPUT, PASSING, Check
 from ..catalog.tables.cluster_secrets import WATCH_SECRETS
+from ..catalog.tables.cluster_version import COMMAND_VERSION, PREVIOUS_VERSION
 from ..catalog.tables.nodes import NODES, Node, watch_node
 from ..catalog.tables.services import SERVICES, Service
 from ..errors import CommandRefused, NotReady
@@ -65,7 +65,7 @@ class SelfRegistration:
             AGENT_META: str(agent_port or ""),
             API_VERSION_META: CONSUL_VERSION,
             VERSION_META: __version__,
-            LEVEL_META: str(COMMAND_VERSION),
+            COMMAND_VERSION_META: str(COMMAND_VERSION),
         }
 
     @property
@@ -80,7 +80,12 @@ class SelfRegistration:
         has the name, and the errors of `Log.propose` and `Log.read_index`."""
         await self._check_name(self._log.view())
         alive = Check(self._node.name, NODE_ALIVE_ID, NODE_ALIVE_NAME, PASSING, output=NODE_ALIVE_OUTPUT)
-        await self._writer.propose(lambda stamp: register(stamp, self._node, [self._service], [alive]))
+        command = self._writer.build_command(
+            lambda stamp: register(stamp, self._node, [self._service], [alive])
+        )
+        if min(versions_by_server(self._log.view()).values(), default=PREVIOUS_VERSION) < PREVIOUS_VERSION:
+            command.version = 1  # a leader of 0.5.0 takes no other until this write has renewed an old row
+        await self._writer.propose_stamped(command)
         await self._log.read_index()  # wait until this server has applied the write; a follower may lag
         for old in server_node_names(self._log.view(), self._service.meta.get(ID_META, "")):
             if old != self._node.name:
@@ -153,7 +158,7 @@ class SelfRegistration:
                 log.info("re-registered this server in the catalog", node=self._node.name)
                 if state[NODES].get((self._node.name,)) is None:
                     on_node_restored()
-                # An older server on a copy of this data directory would overwrite the registration again and
+                # A server on a copy of this data directory would overwrite the registration again and
                 # again. The pause slows that loop.
                 await asyncio.sleep(RETRY_S)
             await self._log.wait((watch_node(self._node.name), WATCH_SECRETS), state.index, RECHECK_S)

@@ -7,13 +7,9 @@ import structlog
 
 from weft.kernel.errors import WeftError
 
-from ..catalog.expiry import expire, is_expiry_due
-from ..catalog.feature_level import all_servers_support, server_rows
+from ..catalog.expiry import is_expiry_due
 from ..catalog.settling import log_time_after, settle_time
-from ..catalog.state import State
-from ..catalog.tables.authority import read_authority
-from ..catalog.tables.log_time import LOG_TIME, SKEW_MS, Settled, is_ahead
-from ..levels import FeatureLevel
+from ..catalog.tables.log_time import LOG_TIME, SKEW_MS, is_ahead
 from ..replica.port import Log
 from ..replica.writer import Writer
 
@@ -32,11 +28,7 @@ class Timekeeper:
     def __init__(self, replica: Log, writer: Writer) -> None:
         self._log = replica
         self._writer = writer
-        self._is_ahead = False
         self._is_skewed = False
-        # A local estimate of the log's time, used while some servers are too old for the LOG_TIME table.
-        self._settled = Settled(replica.view().time_ms or writer.now_ms())
-        self._settled_at_s = asyncio.get_running_loop().time()
 
     async def run(self) -> None:
         while True:
@@ -54,21 +46,10 @@ class Timekeeper:
         self._log_skew()
         if not self._log.status().is_leader:
             return
-        if not self._can_settle_time(self._log.view()):
-            self._log_if_ahead()
-            if expire_rows:
-                await self._expire_during_upgrade()
-            return
         if self._has_clock_jumped() or (expire_rows and self._is_stale()):
             await self._commit_time()
         while expire_rows and self._is_expiry_due():
             await self._commit_time()
-
-    def _can_settle_time(self, state: State) -> bool:
-        """Whether all servers support `settle_time`. They must all have registered, because with etcd only
-        the catalog shows their feature level."""
-        all_registered = len(server_rows(state)) >= len(self._log.status().peers)
-        return all_registered and all_servers_support(state, FeatureLevel.TIME)
 
     def _has_clock_jumped(self) -> bool:
         state = self._log.view()
@@ -104,19 +85,6 @@ class Timekeeper:
                 ahead_s=(state.time_ms - now_ms) // 1000,
             )
 
-    async def _expire_during_upgrade(self) -> None:
-        """Deletes expired rows with the older `expire` command. That command trusts the log's time, so it is
-        not sent while a recent clock jump may still prove wrong."""
-        state = self._log.view()
-        now_ms = self._writer.now_ms()
-        at_s = asyncio.get_running_loop().time()
-        doubt_ms = read_authority(state).rows.settings.leaf_ttl_ms + SKEW_MS
-        self._settled = self._settled.advance(int((at_s - self._settled_at_s) * 1000), now_ms, doubt_ms)
-        self._settled_at_s = at_s
-        if not self._settled.jump_ms and not is_ahead(state.time_ms, now_ms):
-            while is_expiry_due(self._log.view(), self._writer.now_ms()):
-                await self._writer.propose(expire)
-
     def _log_skew(self) -> None:
         skew_s = self._log.status().clock_skew_s
         was_skewed, self._is_skewed = self._is_skewed, bool(skew_s)
@@ -128,14 +96,3 @@ class Timekeeper:
             )
         elif was_skewed and not skew_s:
             log.info("this server's clock is in sync with the cluster again")
-
-    def _log_if_ahead(self) -> None:
-        state = self._log.view()
-        now_ms = self._writer.now_ms()
-        was_ahead, self._is_ahead = self._is_ahead, is_ahead(state.time_ms, now_ms)
-        if self._is_ahead and not was_ahead:
-            log.error(
-                "cluster time is ahead of this server's clock",
-                ahead_s=(state.time_ms - now_ms) // 1000,
-                remedy="upgrade all servers; the leader then sets it back",
-            )

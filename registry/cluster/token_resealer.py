@@ -14,13 +14,11 @@ from ca.sealing import NONCE_BYTES
 from ..acl.secrets import SecretBox
 from ..catalog.acl_rules import Mode
 from ..catalog.cross_table.acl import set_acl
-from ..catalog.feature_level import all_servers_support
 from ..catalog.state import State
 from ..catalog.tables.acl_auth_methods import AUTH_METHODS
 from ..catalog.tables.acl_tokens import TOKENS, TOKENS_BY_CODE, Token, reseal_tokens
 from ..errors import CommandRefused
 from ..identity.authenticator import Authenticator
-from ..levels import FeatureLevel
 from ..replica.port import Log
 from ..replica.writer import Entropy, Writer
 
@@ -52,7 +50,7 @@ class TokenResealer:
             self._done = None
         if older:
             await self._reseal_methods(state, older)
-        if not older or state[TOKENS] is self._done or not all_servers_support(state, FeatureLevel.RESEAL):
+        if not older or state[TOKENS] is self._done:
             return
         await self._log.read_index()
         state = self._log.view()

@@ -4,7 +4,6 @@ import re
 from dataclasses import dataclass
 from typing import Annotated, ClassVar
 
-from ..levels import FeatureLevel
 from .affects import AT_INGRESS, NO_PROXY
 from .entry import Entry
 from .errors import InvalidEntry
@@ -31,7 +30,6 @@ class AcmeCertificate(Entry):
     """Has the servers order and renew a certificate by ACME, for the gateways whose listeners name it."""
 
     KIND: ClassVar[str] = ACME_CERTIFICATE
-    LEVEL: ClassVar[int] = FeatureLevel.PUBLIC_INGRESS
 
     hostnames: Annotated[tuple[str, ...], AT_INGRESS] = texts(
         "Hostnames", "The certificate's hosts. Port 80 of each must reach the gateway.", check=_check_hostname

@@ -10,12 +10,10 @@ from typing import Annotated, ClassVar
 from weft.kernel.timestamps import rfc3339
 from weft.protocol.automatic_steps import STUCK
 
-from ..levels import FeatureLevel
 from . import checks
 from .affects import NO_PROXY
 from .entry import Entry
 from .fields import (
-    at_metrics_level,
     duration,
     flag,
     integer,
@@ -43,7 +41,7 @@ INDEX_MAX = 2**63 - 1
 PATIENCE_INTERVALS = 10
 MIN_REQUESTS = 100  # with fewer, a single failure would exceed an error limit of 1 %
 ERROR_PERCENT = 1.0
-"""The default error limit of a canary with NoCompare. Servers below feature level 27 do not store it."""
+"""The default error limit of a canary with NoCompare."""
 
 CONDITIONS_MAX = 8
 RUNNING = "running"
@@ -91,8 +89,8 @@ class CanaryStatus:
     history: tuple[CanaryEvent, ...] = objects(
         "History", CanaryEvent, "Events, oldest first.", maximum=HISTORY_MAX
     )
-    baseline: tuple[CanaryBaseline, ...] = at_metrics_level(
-        objects("Baseline", CanaryBaseline, "The old version's last window, for the next leader.")
+    baseline: tuple[CanaryBaseline, ...] = objects(
+        "Baseline", CanaryBaseline, "The old version's last window, for the next leader."
     )
 
 
@@ -108,7 +106,6 @@ class ServiceCanary(Entry):
     KIND: ClassVar[str] = "service-canary"
     IS_OF_SERVICE: ClassVar[bool] = True
     IS_TASK: ClassVar[bool] = True
-    LEVEL: ClassVar[int] = FeatureLevel.CANARIES
 
     subset: Annotated[str, NO_PROXY] = text("ServiceSubset", "The new version.", check=checks.subset_name)
     stable: Annotated[str, NO_PROXY] = text(
@@ -126,17 +123,17 @@ class ServiceCanary(Entry):
     max_error_percent: Annotated[float | None, NO_PROXY] = optional_number(
         "MaxErrorPercent", "Highest error rate allowed. Replaces the comparison of failures.", 0, 100
     )
-    max_4xx_percent: Annotated[float | None, NO_PROXY] = at_metrics_level(
-        optional_number("Max4xxPercent", "Highest share of 4xx allowed. Replaces their comparison.", 0, 100)
+    max_4xx_percent: Annotated[float | None, NO_PROXY] = optional_number(
+        "Max4xxPercent", "Highest share of 4xx allowed. Replaces their comparison.", 0, 100
     )
     max_p99_ms: Annotated[int, NO_PROXY] = duration(
         "MaxP99", "Highest p99 latency allowed. Replaces the comparison of latency.", P99_MS_MAX
     )
-    no_compare: Annotated[bool, NO_PROXY] = at_metrics_level(
-        flag("NoCompare", "Do not compare with the old version. MaxErrorPercent then defaults to 1.")
+    no_compare: Annotated[bool, NO_PROXY] = flag(
+        "NoCompare", "Do not compare with the old version. MaxErrorPercent then defaults to 1."
     )
-    stop_if: Annotated[tuple[str, ...], NO_PROXY] = at_metrics_level(
-        texts("StopIf", "Conditions that roll back, such as `web error-rate>1%`.", maximum=CONDITIONS_MAX)
+    stop_if: Annotated[tuple[str, ...], NO_PROXY] = texts(
+        "StopIf", "Conditions that roll back, such as `web error-rate>1%`.", maximum=CONDITIONS_MAX
     )
     min_requests: Annotated[int, NO_PROXY] = integer(
         "MinRequests",

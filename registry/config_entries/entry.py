@@ -4,7 +4,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Annotated, ClassVar
 
-from ..levels import FeatureLevel
 from .affects import NO_PROXY
 from .errors import InvalidEntry
 from .fields import read_only, tenancy, text, text_map
@@ -25,9 +24,6 @@ class Entry:
     ONLY_NAME: ClassVar[str] = ""  # the fixed name, if the kind has one entry for the whole mesh
     IS_OF_SERVICE: ClassVar[bool] = False  # whether Name is the service whose proxies or callers it affects
     IS_TASK: ClassVar[bool] = False  # each write starts it again, so no folder or export holds it
-    LEVEL: ClassVar[int] = FeatureLevel.ENTRIES
-    """The feature level that introduced the kind. A new kind takes a new level, so that the leader
-    refuses such entries until every server is upgraded."""
 
     kind: Annotated[str, NO_PROXY] = text("Kind", "The kind.")
     name: Annotated[str, NO_PROXY] = text("Name", "The service's name, or the kind's fixed name.")

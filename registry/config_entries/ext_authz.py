@@ -9,7 +9,7 @@ from weft.protocol.ports import with_port
 
 from . import checks
 from .fields import (
-    at_public_level_if_set,
+    absent_if_empty,
     duration,
     flag,
     integer,
@@ -68,7 +68,7 @@ class ExtAuthz:
 
 
 def ext_authz(doc: str) -> Any:
-    return at_public_level_if_set(nested("ExtAuthz", ExtAuthz, doc))
+    return absent_if_empty(nested("ExtAuthz", ExtAuthz, doc))
 
 
 def effective_authorizer(own: ExtAuthz | None, general: ExtAuthz | None) -> ExtAuthz | None:

@@ -9,7 +9,6 @@ from weft.formats.regex import InvalidPattern, compile_pattern
 from weft.kernel.durations import InvalidDuration, format_duration, parse_duration_ns
 from weft.protocol.ports import ANY_PORT, NAME_HINT, is_port_name
 
-from ..levels import FeatureLevel
 from .errors import InvalidEntry, UnreadableEntry
 from .schema import Spec, field, read, spec_of, to_document
 
@@ -49,7 +48,8 @@ def text(
             check(value, path)
         return value
 
-    return field(Spec(name, " \\| ".join(f"`{choice}`" for choice in choices) or what, doc, parse), "")
+    what = " \\| ".join(f"`{choice}`" for choice in choices) or what
+    return field(Spec(name, what, doc, parse, choices=choices), "")
 
 
 def pattern(name: str, doc: str) -> Any:
@@ -183,7 +183,7 @@ def texts(
         if choices
         else "list of text"
     )
-    return field(Spec(name, what, doc, parse, list), ())
+    return field(Spec(name, what, doc, parse, list, choices=choices), ())
 
 
 def _check_text(item: object, path: str, choices: tuple[str, ...], check: Check | None) -> None:
@@ -325,66 +325,19 @@ def unsupported(name: str, why: str) -> Any:
     return field(Spec(name, "", why, parse, is_supported=False), None)
 
 
-def at_peering_level(declared: Any) -> Any:
-    """Marks a field as needing FeatureLevel.PEERING. An empty value counts as absent, as on older servers."""
-    return _require_level_if_set(declared, FeatureLevel.PEERING)
-
-
-def at_sites_level(declared: Any) -> Any:
-    return _require_level_if_set(declared, FeatureLevel.SITES)
-
-
-def at_direct_level(declared: Any) -> Any:
-    return _require_level_if_set(declared, FeatureLevel.DIRECT)
-
-
-def at_permissive_level(declared: Any) -> Any:
-    return _require_level_if_set(declared, FeatureLevel.PERMISSIVE)
-
-
-def at_public_level_if_set(declared: Any) -> Any:
-    return _require_level_if_set(declared, FeatureLevel.PUBLIC_INGRESS)
-
-
-def _require_level_if_set(declared: Any, level: int) -> Any:
+def absent_if_empty(declared: Any) -> Any:
+    """Lets an empty value count as absent. Consul's clients send such values for what they do not use."""
     spec = spec_of(declared)
 
     def parse(value: object, path: str) -> Any:
         return declared.default if _is_empty(value) else spec.read(value, path)
 
-    return field(replace(spec, read=parse, level=level), declared.default)
+    return field(replace(spec, read=parse), declared.default)
 
 
-def at_stream_level(declared: Any) -> Any:
-    return field(replace(spec_of(declared), level=FeatureLevel.STREAMS), declared.default)
-
-
-def at_port_level(declared: Any) -> Any:
-    return field(replace(spec_of(declared), level=FeatureLevel.VIRTUAL_PORT), declared.default)
-
-
-def at_metrics_level(declared: Any) -> Any:
-    return field(replace(spec_of(declared), level=FeatureLevel.METRICS), declared.default)
-
-
-def at_public_level(declared: Any) -> Any:
-    return field(replace(spec_of(declared), level=FeatureLevel.PUBLIC_INGRESS), declared.default)
-
-
-def at_buffering_level(declared: Any) -> Any:
-    return field(replace(spec_of(declared), level=FeatureLevel.BUFFERING), declared.default)
-
-
-def at_overload_level(declared: Any) -> Any:
-    return field(replace(spec_of(declared), level=FeatureLevel.OVERLOAD), declared.default)
-
-
-def at_grpc_level(declared: Any) -> Any:
-    return field(replace(spec_of(declared), level=FeatureLevel.GRPC_MESSAGE), declared.default)
-
-
-def at_claims_level(declared: Any) -> Any:
-    return field(replace(spec_of(declared), level=FeatureLevel.CLAIMS), declared.default)
+def only_in_entries(declared: Any) -> Any:
+    """Marks a field that a registration's opaque `Config` ignores. Stored ones may hold anything there."""
+    return field(replace(spec_of(declared), is_only_in_entries=True), declared.default)
 
 
 def port_name(doc: str, *, name: str = "Port", may_be_any: bool = False) -> Any:
@@ -397,7 +350,7 @@ def port_name(doc: str, *, name: str = "Port", may_be_any: bool = False) -> Any:
             )
         return value
 
-    return field(Spec(name, "text", doc, parse, level=FeatureLevel.NAMED_PORTS), "")
+    return field(Spec(name, "text", doc, parse), "")
 
 
 def _is_empty(value: object) -> bool:

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from . import checks
 from .errors import InvalidEntry
-from .fields import at_buffering_level, flag, integer, nested, text, texts
+from .fields import flag, integer, nested, text, texts
 from .ingress_parts import ANY, check_host, normalise_host
 from .matching import port
 from .schema import refuse_unless
@@ -63,13 +63,11 @@ class RequestRedirect:
     hostname: str = text("Hostname", "The request's host by default.", check=check_exact_host)
     port: int = port("Port", "Defaults to the standard port of a new Scheme, else the request's port.")
     path: PathModifier | None = nested("Path", PathModifier, "The request's path by default.")
-    query: str = at_buffering_level(
-        text(
-            "Query",
-            "Such as `a=1&b=2`, or `?` for none. The request's by default.",
-            maximum=1024,
-            check=_check_query,
-        )
+    query: str = text(
+        "Query",
+        "Such as `a=1&b=2`, or `?` for none. The request's by default.",
+        maximum=1024,
+        check=_check_query,
     )
     status: int = integer("StatusCode", "301, 302, 303, 307 or 308; 302 by default.", 301, 308)
 

@@ -5,14 +5,11 @@ from typing import Annotated, ClassVar, NamedTuple
 
 from weft.protocol.ports import with_port
 
-from ..levels import FeatureLevel
 from . import checks
 from .affects import AT_INGRESS, LISTENERS, Affects, Calls, Proxies
 from .entry import Entry
 from .ext_authz import ExtAuthz, ext_authz
 from .fields import (
-    at_buffering_level,
-    at_public_level,
     flag,
     integer,
     nested,
@@ -71,12 +68,10 @@ class GatewayTls(ListenerTls):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ApiListenerTls(ListenerTls):
-    mode: str = at_public_level(
-        text(
-            "Mode",
-            "With `Passthrough`, a `tcp` listener forwards TLS undecrypted if the SNI matches its Hostname.",
-            choices=("Terminate", PASSTHROUGH),
-        )
+    mode: str = text(
+        "Mode",
+        "With `Passthrough`, a `tcp` listener forwards TLS undecrypted if the SNI matches its Hostname.",
+        choices=("Terminate", PASSTHROUGH),
     )
 
 
@@ -199,7 +194,6 @@ class IngressGateway(Entry):
     """Opens ports of an ingress gateway, and maps host names to services. Name is the gateway's service."""
 
     KIND: ClassVar[str] = "ingress-gateway"
-    LEVEL: ClassVar[int] = FeatureLevel.GATEWAYS
 
     listeners: Annotated[tuple[IngressListener, ...], LISTENERS] = objects(
         "Listeners", IngressListener, "One item per port.", maximum=LISTENERS_MAX
@@ -283,7 +277,6 @@ class ApiGateway(Entry):
     """Opens ports of an API gateway, to which routes attach. Name is the gateway's service."""
 
     KIND: ClassVar[str] = API_GATEWAY
-    LEVEL: ClassVar[int] = FeatureLevel.GATEWAYS
 
     listeners: Annotated[tuple[ApiListener, ...], LISTENERS] = objects(
         "Listeners", ApiListener, "Listeners.", maximum=LISTENERS_MAX
@@ -297,13 +290,11 @@ class ApiGateway(Entry):
     trusted_proxies: Annotated[tuple[str, ...], LISTENERS] = trusted_proxies()
     proxy_protocol_from: Annotated[tuple[str, ...], LISTENERS] = proxy_protocol_from(_LOAD_BALANCERS)
     timeouts: Annotated[ClientTimeouts | None, AT_INGRESS] = client_timeouts("Time limits for slow clients.")  # noqa: RUF009
-    temp_file_mb: Annotated[int, AT_INGRESS] = at_buffering_level(
-        integer(
-            "MaxTempFileMB",
-            "MiB of disk for buffered uploads, and as much for downloads; 1024 by default.",
-            0,
-            1024 * 1024,
-        )
+    temp_file_mb: Annotated[int, AT_INGRESS] = integer(
+        "MaxTempFileMB",
+        "MiB of disk for buffered uploads, and as much for downloads; 1024 by default.",
+        0,
+        1024 * 1024,
     )
     ext_authz: Annotated[ExtAuthz | None, LISTENERS] = ext_authz(
         "An external authoriser for all requests to HTTP listeners."
@@ -363,7 +354,6 @@ class InlineCertificate(Entry):
     """Holds a certificate and its key for the listeners of ingress gateways."""
 
     KIND: ClassVar[str] = INLINE_CERTIFICATE
-    LEVEL: ClassVar[int] = FeatureLevel.GATEWAYS
 
     certificate: Annotated[str, AT_INGRESS] = text(
         "Certificate", "The chain, leaf first.", maximum=CHAIN_CHARS_MAX, what="PEM"

@@ -12,8 +12,6 @@ from weft.protocol.ports import with_port
 from . import checks
 from .errors import InvalidEntry
 from .fields import (
-    at_public_level,
-    at_stream_level,
     flag,
     nested,
     objects,
@@ -101,13 +99,11 @@ def certificate_key(label: str) -> tuple[str, str]:
 
 
 def proxy_protocol_from(doc: str) -> Any:
-    return at_public_level(texts("ProxyProtocolFrom", doc, check=_check_cidr))
+    return texts("ProxyProtocolFrom", doc, check=_check_cidr)
 
 
 def redirect_to_https() -> Any:
-    return at_public_level(
-        flag("RedirectToHTTPS", "Redirects each host that another listener serves with TLS.")
-    )
+    return flag("RedirectToHTTPS", "Redirects each host that another listener serves with TLS.")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -152,8 +148,8 @@ class ListenerTls:
     cipher_suites: tuple[str, ...] = texts(
         "CipherSuites", "The suites for TLS 1.2; all of these by default.", choices=tuple(CIPHER_SUITES)
     )
-    clients: FrontendValidation | None = at_public_level(
-        nested("FrontendValidation", FrontendValidation, "Asks clients for a certificate.")
+    clients: FrontendValidation | None = nested(
+        "FrontendValidation", FrontendValidation, "Asks clients for a certificate."
     )
     sds: None = unsupported("SDS", NO_SDS)
 
@@ -191,7 +187,7 @@ class ClientTimeouts:
 
 
 def client_timeouts(doc: str) -> Any:
-    return at_stream_level(nested("ClientTimeouts", ClientTimeouts, f"{doc} `0s` turns one off."))
+    return nested("ClientTimeouts", ClientTimeouts, f"{doc} `0s` turns one off.")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

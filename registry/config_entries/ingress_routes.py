@@ -6,16 +6,12 @@ from typing import Annotated, ClassVar, TypeVar
 from weft.formats.regex import InvalidPattern, compile_pattern
 from weft.proxy_rules.routes import RETRY_ON
 
-from ..levels import FeatureLevel
 from . import checks
 from .affects import LISTENERS
 from .entry import Entry
 from .errors import InvalidEntry
 from .ext_authz import ExtAuthz, ext_authz
 from .fields import (
-    at_buffering_level,
-    at_public_level,
-    at_stream_level,
     duration,
     flag,
     integer,
@@ -116,12 +112,10 @@ class RuleMatch:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UrlRewrite:
     path: str = text("Path", "Replaces the matched prefix or path.", check=checks.http_path)
-    full_path: str = at_buffering_level(
-        text("ReplaceFullPath", "Replaces the whole path. The query stays.", check=checks.http_path)
+    full_path: str = text(
+        "ReplaceFullPath", "Replaces the whole path. The query stays.", check=checks.http_path
     )
-    hostname: str = at_buffering_level(
-        text("Hostname", "Replaces the `Host` header.", check=check_exact_host)
-    )
+    hostname: str = text("Hostname", "Replaces the `Host` header.", check=check_exact_host)
 
     def validate(self, path: str) -> None:
         refuse_unless(not (self.path and self.full_path), path, "", "give Path or ReplaceFullPath, not both")
@@ -172,11 +166,9 @@ class ServiceFilters(HeaderFilters):
     retry: RetryFilter | None = nested("RetryFilter", RetryFilter, "Overrides the service's retries.")
     timeout: TimeoutFilter | None = nested("TimeoutFilter", TimeoutFilter, "Overrides the timeouts.")
     jwt: JwtRequirement | None = nested("JWT", JwtRequirement, "A JWT that requests must carry.")
-    keep_slashes: bool = at_stream_level(
-        flag(
-            "KeepSlashes",
-            "The gateway passes `%2F`, `%5C` and `//` in paths. The service's own rules still apply.",
-        )
+    keep_slashes: bool = flag(
+        "KeepSlashes",
+        "The gateway passes `%2F`, `%5C` and `//` in paths. The service's own rules still apply.",
     )
     ext_proc: None = unsupported("ExtProc", "Weft's gateways call no external processor")
     ext_authz: ExtAuthz | None = unsupported("ExtAuthz", "move it to the rule's Filters")  # noqa: RUF009
@@ -185,24 +177,22 @@ class ServiceFilters(HeaderFilters):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Filters(ServiceFilters):
     ext_authz: ExtAuthz | None = ext_authz("Replaces the gateway's authoriser.")
-    redirect: RequestRedirect | None = at_public_level(
-        nested("RequestRedirect", RequestRedirect, "Answers with a redirect, in place of Services.")
+    redirect: RequestRedirect | None = nested(
+        "RequestRedirect", RequestRedirect, "Answers with a redirect, in place of Services."
     )
-    direct: DirectResponse | None = at_public_level(
-        nested("DirectResponse", DirectResponse, "Sends a fixed response, in place of Services.")
+    direct: DirectResponse | None = nested(
+        "DirectResponse", DirectResponse, "Sends a fixed response, in place of Services."
     )
-    cors: Cors | None = at_public_level(nested("CORS", Cors, "Allows cross-origin requests."))
-    grpc_web: bool = at_public_level(flag("GRPCWeb", "Translates gRPC-Web for a plain gRPC server."))
-    buffering: bool = at_buffering_level(
-        flag("Buffering", "Shields the service from slow uploads and downloads. gRPC and WebSockets stream.")
+    cors: Cors | None = nested("CORS", Cors, "Allows cross-origin requests.")
+    grpc_web: bool = flag("GRPCWeb", "Translates gRPC-Web for a plain gRPC server.")
+    buffering: bool = flag(
+        "Buffering", "Shields the service from slow uploads and downloads. gRPC and WebSockets stream."
     )
-    request_bytes_max: int = at_buffering_level(
-        integer(
-            "MaxRequestBytes",
-            "A larger body gets 413, except in gRPC; no limit by default.",
-            0,
-            REQUEST_BYTES_MAX,
-        )
+    request_bytes_max: int = integer(
+        "MaxRequestBytes",
+        "A larger body gets 413, except in gRPC; no limit by default.",
+        0,
+        REQUEST_BYTES_MAX,
     )
 
 
@@ -294,7 +284,6 @@ class HttpRoute(Entry):
     """Routes the requests of an api-gateway to services. The most specific match wins."""
 
     KIND: ClassVar[str] = "http-route"
-    LEVEL: ClassVar[int] = FeatureLevel.GATEWAYS
 
     parents: Annotated[tuple[Parent, ...], LISTENERS] = objects(
         "Parents", Parent, "The gateways that serve it.", maximum=32
@@ -321,7 +310,6 @@ class TcpRoute(Entry):
     """Passes the connections of an api-gateway's TCP listener to a service."""
 
     KIND: ClassVar[str] = "tcp-route"
-    LEVEL: ClassVar[int] = FeatureLevel.GATEWAYS
 
     parents: Annotated[tuple[Parent, ...], LISTENERS] = objects(
         "Parents", Parent, "The gateways that serve it.", maximum=32

@@ -5,7 +5,6 @@ from dataclasses import dataclass
 
 from . import checks
 from .fields import (
-    at_claims_level,
     duration,
     flag,
     integer,
@@ -186,10 +185,10 @@ class HashPolicy:
 class Claim:
     path: tuple[str, ...] = texts("Path", "Path to the claim, from the payload's root.", maximum=8)
     value: str = text("Value", "The claim must equal this text. A list claim must contain it.")
-    word: str = at_claims_level(
-        text("Word", "One of the claim's space-separated words, as in `scope`. A list claim must contain it.")
+    word: str = text(
+        "Word", "One of the claim's space-separated words, as in `scope`. A list claim must contain it."
     )
-    boolean: bool | None = at_claims_level(optional_flag("Boolean", "The claim must be this JSON boolean."))
+    boolean: bool | None = optional_flag("Boolean", "The claim must be this JSON boolean.")
 
     def validate(self, path: str) -> None:
         refuse_unless(self.path, path, "Path", "is missing")

@@ -25,9 +25,7 @@ from .entry import Entry
 from .errors import InvalidEntry
 from .fields import (
     DAY_MS,
-    at_metrics_level,
-    at_peering_level,
-    at_permissive_level,
+    absent_if_empty,
     duration,
     flag,
     integer,
@@ -154,7 +152,7 @@ class MeshPeering:
     through_gateways: Annotated[bool, _THROUGH_GATEWAYS] = flag(
         "PeerThroughMeshGateways", "Peering streams enter and leave this cluster through its mesh gateways."
     )
-    leaf_age_max_ms: Annotated[int, _LEAF_AGE] = at_peering_level(
+    leaf_age_max_ms: Annotated[int, _LEAF_AGE] = absent_if_empty(
         duration(
             "MaxLeafAge",
             "Sidecars refuse a peer's leaf certificate that was issued longer ago; 72h by default.",
@@ -174,7 +172,7 @@ class Mesh(Entry):
     tls: MeshTls | None = nested("TLS", MeshTls, "TLS between sidecars.")
     peering: MeshPeering | None = nested("Peering", MeshPeering, "Cluster peering.")
     transparent_proxy: None = unsupported("TransparentProxy", _TRANSPARENT)
-    allows_permissive: Annotated[bool, _ALLOWS_PERMISSIVE] = at_permissive_level(
+    allows_permissive: Annotated[bool, _ALLOWS_PERMISSIVE] = absent_if_empty(
         flag(
             "AllowEnablingPermissiveMutualTLS",
             "Lets a service change its MutualTLSMode to `permissive`. Turning it off closes no service.",
@@ -357,12 +355,10 @@ class EgressRule:
         check=checks.external_host,
     )
     ports: tuple[int, ...] = integers("Ports", "Allowed ports; any by default.", 1, 65_535)
-    sources: tuple[str, ...] = at_metrics_level(
-        texts(
-            "Sources",
-            "The services that may use the rule; all by default. An egress gateway counts by its own name.",
-            check=checks.service_name,
-        )
+    sources: tuple[str, ...] = texts(
+        "Sources",
+        "The services that may use the rule; all by default. An egress gateway counts by its own name.",
+        check=checks.service_name,
     )
 
     def validate(self, path: str) -> None:
@@ -411,7 +407,7 @@ class Egress(Entry):
 class Consumer:
     peer: str = text("Peer", "A peer of this cluster.", check=checks.service_name)
     partition: None = tenancy("Partition")
-    sameness_group: str = at_peering_level(
+    sameness_group: str = absent_if_empty(
         text("SamenessGroup", "All peers of this sameness group.", check=checks.group_name)
     )
 

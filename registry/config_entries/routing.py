@@ -16,7 +16,7 @@ from .affects import AT_CALLERS, ROUTES
 from .entry import Entry
 from .errors import InvalidEntry
 from .fields import (
-    at_peering_level,
+    absent_if_empty,
     duration,
     flag,
     integer,
@@ -42,11 +42,11 @@ NEAREST_FIRST = "order-by-locality"
 
 
 def _peer_field() -> Any:
-    return at_peering_level(text("Peer", "The peer that exports that service.", check=check_peer_name))
+    return absent_if_empty(text("Peer", "The peer that exports that service.", check=check_peer_name))
 
 
 def _group_field(doc: str) -> Any:
-    return at_peering_level(text("SamenessGroup", doc, check=checks.group_name))
+    return absent_if_empty(text("SamenessGroup", doc, check=checks.group_name))
 
 
 def _check_peer(path: str, peer: str, subset: str, datacenter: str = "") -> None:
@@ -323,7 +323,7 @@ class Failover:
         "Targets", FailoverTarget, "Targets, tried in order. Not allowed with the fields above."
     )
     namespace: None = tenancy("Namespace")
-    policy: FailoverPolicy | None = at_peering_level(  # noqa: RUF009 (it makes a field)
+    policy: FailoverPolicy | None = absent_if_empty(
         nested("Policy", FailoverPolicy, "The order of the targets.")
     )
     sameness_group: str = _group_field(

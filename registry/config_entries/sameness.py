@@ -3,7 +3,6 @@
 from dataclasses import dataclass
 from typing import Annotated, ClassVar
 
-from ..levels import FeatureLevel
 from . import checks
 from .affects import CALLING, ROUTES, SERVING, Affects, Calls, Guards
 from .entry import Entry
@@ -32,7 +31,6 @@ class SamenessGroup(Entry):
     group of the same name that lists this cluster and the service."""
 
     KIND: ClassVar[str] = "sameness-group"
-    LEVEL: ClassVar[int] = FeatureLevel.PEERING
 
     members: Annotated[tuple[Member, ...], _MEMBERS] = objects(
         "Members", Member, "The clusters.", maximum=MEMBERS_MAX

@@ -35,7 +35,8 @@ class Spec:
     is_supported: bool = True
     is_duration: bool = False
     is_numeric: bool = False  # a number, or a list of numbers
-    level: int = 0  # the feature level that the field needs, if it was added after its config entry kind
+    is_only_in_entries: bool = False
+    choices: tuple[str, ...] = ()  # the values of a text, or of a list of texts, if they are fixed
     affects: Affects | None = None  # from the field's annotation
 
     @property
@@ -92,8 +93,7 @@ def read(kind: type[T], raw: object, path: str, *, is_lenient: bool = False, **p
     """Builds a `kind` from JSON. Extra keyword arguments preset attributes. Raises InvalidEntry.
 
     `is_lenient` is for the opaque `Config` of registrations. It ignores unknown keys, which other programs
-    may read. It also ignores fields that need a feature level, since older registrations may hold anything
-    there.
+    may read. It also ignores the fields that are `only_in_entries`.
     """
     if isinstance(raw, list) and len(raw) == 1:
         raw = raw[0]  # HCL writes a block as a list of one
@@ -104,7 +104,9 @@ def read(kind: type[T], raw: object, path: str, *, is_lenient: bool = False, **p
     seen = set[str]()
     for key, value in raw.items():
         declared = specs.get(canonical_key(str(key)))
-        if is_lenient and (declared is None or not declared.spec.is_supported or declared.spec.level):
+        if is_lenient and (
+            declared is None or not declared.spec.is_supported or declared.spec.is_only_in_entries
+        ):
             continue
         if declared is None:
             at = _join_path(path, str(key))[:200]

@@ -32,19 +32,14 @@ from .errors import InvalidEntry
 from .ext_authz import ExtAuthz, ext_authz
 from .fields import (
     DAY_MS,
-    at_direct_level,
-    at_grpc_level,
-    at_overload_level,
-    at_peering_level,
-    at_port_level,
-    at_public_level,
-    at_stream_level,
+    absent_if_empty,
     duration,
     flag,
     integer,
     nested,
     number,
     objects,
+    only_in_entries,
     opaque,
     optional_integer,
     pattern,
@@ -226,8 +221,10 @@ class UpstreamConfig:
     )
     namespace: None = tenancy("Namespace")
     partition: None = tenancy("Partition")
-    peer: str = at_peering_level(
-        text("Peer", "The upstream's peer. Only allowed in Overrides.", check=check_peer_name)
+    peer: str = only_in_entries(
+        absent_if_empty(
+            text("Peer", "The upstream's peer. Only allowed in Overrides.", check=check_peer_name)
+        )
     )
     envoy_listener: None = unsupported("EnvoyListenerJSON", _ENVOY)
     envoy_cluster: None = unsupported("EnvoyClusterJSON", _ENVOY)
@@ -299,14 +296,12 @@ class PortDefaults:
         "ProxyProtocol", "Overrides the service's setting.", choices=PROXY_PROTOCOLS
     )
     ext_authz: Annotated[ExtAuthz | None, _AUTHORIZER] = ext_authz("Replaces the service's authoriser.")
-    max_inbound_requests: Annotated[int, AT_SIDECAR] = at_overload_level(
-        integer(
-            "MaxInboundRequests",
-            "Requests that each instance works on at once at this port. They do not count towards the "
-            "service's number.",
-            0,
-            INBOUND_REQUESTS_MAX,
-        )
+    max_inbound_requests: Annotated[int, AT_SIDECAR] = integer(
+        "MaxInboundRequests",
+        "Requests that each instance works on at once at this port. They do not count towards the "
+        "service's number.",
+        0,
+        INBOUND_REQUESTS_MAX,
     )
 
     def validate(self, path: str) -> None:
@@ -341,14 +336,12 @@ class ServiceDefaults(Entry):
         0,
         1_000_000,
     )
-    max_inbound_requests: Annotated[int, AT_SIDECAR] = at_overload_level(
-        integer(
-            "MaxInboundRequests",
-            "Requests that each instance works on at once, for all callers together; no limit by default. "
-            "Further requests go to another instance, wait briefly, or get 503.",
-            0,
-            INBOUND_REQUESTS_MAX,
-        )
+    max_inbound_requests: Annotated[int, AT_SIDECAR] = integer(
+        "MaxInboundRequests",
+        "Requests that each instance works on at once, for all callers together; no limit by default. "
+        "Further requests go to another instance, wait briefly, or get 503.",
+        0,
+        INBOUND_REQUESTS_MAX,
     )
     local_connect_timeout_ms: Annotated[int, AT_SERVICE] = integer(
         "LocalConnectTimeoutMs",
@@ -365,74 +358,60 @@ class ServiceDefaults(Entry):
         0,
         1024,
     )
-    local_keep_alive_ms: Annotated[int, AT_SERVICE] = at_stream_level(
-        integer(
-            "LocalKeepAliveMs",
-            "How long the sidecar keeps an idle HTTP/1.1 connection to the application. By default, it "
-            "obeys `Keep-Alive: timeout`, or else waits 1000. With both, the shorter one applies.",
-            0,
-            DAY_MS,
-        )
+    local_keep_alive_ms: Annotated[int, AT_SERVICE] = integer(
+        "LocalKeepAliveMs",
+        "How long the sidecar keeps an idle HTTP/1.1 connection to the application. By default, it "
+        "obeys `Keep-Alive: timeout`, or else waits 1000. With both, the shorter one applies.",
+        0,
+        DAY_MS,
     )
-    tcp_idle_timeout_ms: Annotated[int, _TCP_STREAMS] = at_stream_level(
-        duration(
-            "TCPIdleTimeout",
-            "Ends a TCP connection to this service that has no data in either direction for so long; "
-            "no limit by default.",
-        )
+    tcp_idle_timeout_ms: Annotated[int, _TCP_STREAMS] = duration(
+        "TCPIdleTimeout",
+        "Ends a TCP connection to this service that has no data in either direction for so long; "
+        "no limit by default.",
     )
-    keep_alive_timeout_ms: Annotated[int, CONNECTIONS] = at_stream_level(
-        duration(
-            "KeepAliveTimeout",
-            "How long this service's sidecars or gateways keep a connection to a sidecar that answers "
-            f"nothing; 30s by default, and at least {SILENCE_MS_MIN // 1000}s. Streams to an HTTP/2 "
-            "application that answers no probe end after two thirds of it.",
-        )
+    keep_alive_timeout_ms: Annotated[int, CONNECTIONS] = duration(
+        "KeepAliveTimeout",
+        "How long this service's sidecars or gateways keep a connection to a sidecar that answers "
+        f"nothing; 30s by default, and at least {SILENCE_MS_MIN // 1000}s. Streams to an HTTP/2 "
+        "application that answers no probe end after two thirds of it.",
     )
-    max_buffered_mb: Annotated[int, CONNECTIONS] = at_stream_level(
-        integer(
-            "MaxBufferedMB",
-            "MiB that each sidecar or gateway of this service buffers for slow readers; "
-            f"256 by default, and at least {BUFFERED_MB_MIN}.",
-            0,
-            BUFFERED_MB_MAX,
-        )
+    max_buffered_mb: Annotated[int, CONNECTIONS] = integer(
+        "MaxBufferedMB",
+        "MiB that each sidecar or gateway of this service buffers for slow readers; "
+        f"256 by default, and at least {BUFFERED_MB_MIN}.",
+        0,
+        BUFFERED_MB_MAX,
     )
-    keep_slashes: Annotated[bool, AT_ENTRANCE] = at_stream_level(
-        flag(
-            "KeepSlashes",
-            "Passes `%2F`, `%5C` and `//` in paths to this service, also where rules read the path. "
-            "Overrides the `mesh` entry.",
-        )
+    keep_slashes: Annotated[bool, AT_ENTRANCE] = flag(
+        "KeepSlashes",
+        "Passes `%2F`, `%5C` and `//` in paths to this service, also where rules read the path. "
+        "Overrides the `mesh` entry.",
     )
-    keep_path: Annotated[bool, AT_ENTRANCE] = at_direct_level(
+    keep_path: Annotated[bool, AT_ENTRANCE] = absent_if_empty(
         flag(
             "KeepPath",
             "Passes paths to this service byte for byte, as signatures need. Where a rule reads the path, "
             "one that normalising would change gets 400. Implies KeepSlashes.",
         )
     )
-    virtual_port: Annotated[int, AT_BOTH_SIDES] = at_port_level(
-        integer(
-            "VirtualPort",
-            "The only port of this service's virtual address; any port by default. A transparent proxy "
-            "resets connections to other ports.",
-            0,
-            65_535,
-        )
+    virtual_port: Annotated[int, AT_BOTH_SIDES] = integer(
+        "VirtualPort",
+        "The only port of this service's virtual address; any port by default. A transparent proxy "
+        "resets connections to other ports.",
+        0,
+        65_535,
     )
-    proxy_protocol: Annotated[str, _PROXY_HEADER] = at_public_level(
-        text(
-            "ProxyProtocol",
-            "The sidecar's connections to the application begin with a PROXY header.",
-            choices=PROXY_PROTOCOLS,
-        )
+    proxy_protocol: Annotated[str, _PROXY_HEADER] = text(
+        "ProxyProtocol",
+        "The sidecar's connections to the application begin with a PROXY header.",
+        choices=PROXY_PROTOCOLS,
     )
     ext_authz: Annotated[ExtAuthz | None, _AUTHORIZER] = ext_authz(
         "An external authoriser for the requests that the intentions allow."
     )
-    ports: Annotated[tuple[PortDefaults, ...], AT_BOTH_SIDES] = at_public_level(
-        objects("Ports", PortDefaults, "Settings of the service's named ports.", maximum=PORTS_MAX)
+    ports: Annotated[tuple[PortDefaults, ...], AT_BOTH_SIDES] = objects(
+        "Ports", PortDefaults, "Settings of the service's named ports.", maximum=PORTS_MAX
     )
     upstreams: Annotated[Upstreams | None, UPSTREAMS] = nested(
         "UpstreamConfig", Upstreams, "Settings for this service's upstreams."
@@ -447,7 +426,7 @@ class ServiceDefaults(Entry):
         "MeshGateway", MeshGateway, "How calls reach the services of peers.", is_shown_empty=True
     )
     mode: None = unsupported("Mode", _TRANSPARENT)
-    transparent_proxy: Annotated[Dialing | None, _DIALING] = at_direct_level(
+    transparent_proxy: Annotated[Dialing | None, _DIALING] = absent_if_empty(
         nested("TransparentProxy", Dialing, "How callers address this service.")
     )
     mutual_tls: Annotated[str, _MUTUAL_TLS] = text(
@@ -494,8 +473,8 @@ class AccessLogs:
     path: str = text("Path", "The log file, for Type `file`.")
     sample_percent: float = number("SamplePercent", "Share of requests to log.", 0, 100, default=100.0)
     errors: bool = flag("Errors", "Logs every failed or given-up request, even if Enabled is false.")
-    grpc_message: bool = at_grpc_level(
-        flag("GRPCMessage", "Adds the message of each gRPC error, which may hold private data.")
+    grpc_message: bool = flag(
+        "GRPCMessage", "Adds the message of each gRPC error, which may hold private data."
     )
     listener_logs: None = unsupported("DisableListenerLogs", _ENVOY)
     json_format: None = unsupported("JSONFormat", "the access log has a fixed format")
@@ -544,7 +523,7 @@ class ProxyDefaults(Entry):
     )
     expose: None = unsupported("Expose", _EXPOSE)
     envoy_extensions: None = unsupported("EnvoyExtensions", _ENVOY)
-    failover_policy: Annotated[FailoverPolicy | None, ROUTES] = at_peering_level(  # noqa: RUF009 (it makes a field)
+    failover_policy: Annotated[FailoverPolicy | None, ROUTES] = absent_if_empty(
         nested("FailoverPolicy", FailoverPolicy, "The default for a Failover with no Policy.")
     )
 

@@ -8,12 +8,11 @@ import orjson
 
 from weft.protocol.peers import format_source
 
-from ..levels import FeatureLevel
 from . import checks
 from .affects import NO_PROXY, SERVING, Affects, Calls, Guards
 from .entry import Entry
 from .errors import InvalidEntry, UnreadableEntry
-from .fields import at_sites_level, nested, objects, port_name, read_only, tenancy, text
+from .fields import absent_if_empty, nested, objects, port_name, read_only, tenancy, text
 from .matching import GrpcRules, HttpRules, JwtRequirement
 from .peer_name import check_peer_name
 from .schema import canonical_json, read, refuse_unless, to_document
@@ -72,7 +71,7 @@ class SourceIntention:
         "The caller's cluster. A source without Peer or SamenessGroup never matches a peer's service.",
         check=check_peer_name,
     )
-    sameness_group: str = at_sites_level(
+    sameness_group: str = absent_if_empty(
         text(
             "SamenessGroup",
             "The caller is in any member of this group. A source that names the member itself goes first.",
@@ -132,7 +131,6 @@ class DefaultIntention(Entry):
 
     KIND: ClassVar[str] = "default-intention"
     IS_OF_SERVICE: ClassVar[bool] = True
-    LEVEL: ClassVar[int] = FeatureLevel.CHANGES
 
     action: Annotated[str, _CALLERS] = text(
         "Action", "`audit` lets the calls pass, and the servers count and log them.", choices=(AUDIT, "deny")

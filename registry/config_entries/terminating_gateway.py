@@ -4,7 +4,6 @@ import re
 from dataclasses import dataclass
 from typing import Annotated, ClassVar
 
-from ..levels import FeatureLevel
 from . import checks
 from .affects import Affects, Calls, Guards, Proxies
 from .entry import Entry
@@ -62,7 +61,6 @@ class TerminatingGateway(Entry):
     """Lists the services outside the mesh that callers reach through the egress gateway of this name."""
 
     KIND: ClassVar[str] = "terminating-gateway"
-    LEVEL: ClassVar[int] = FeatureLevel.GATEWAYS
 
     services: Annotated[tuple[LinkedService, ...], _LINKS] = objects(
         "Services", LinkedService, "One item per service. A name takes precedence over `*`.", maximum=1024

@@ -36,7 +36,6 @@ from ..config_entries.ingress_gateways import InlineCertificate
 from ..config_entries.ingress_parts import acme_label, certificate_key
 from ..config_entries.kinds import encode_entry
 from ..errors import CommandRefused, RetryLater
-from ..levels import FeatureLevel
 from ..replica.writer import Entropy, Writer
 
 RSA_BITS_MIN = 2048  # NIST SP 800-131A
@@ -112,7 +111,7 @@ class CertificateKeys:
                     )
                     account = order.account_key and self._reseal_key(state, ACCOUNT, order.account_key)
                     anew = replace(order, private_key=key, account_key=account)
-                    await writer.propose(partial(set_acme_order, row=anew, level=FeatureLevel.PUBLIC_INGRESS))
+                    await writer.propose(partial(set_acme_order, row=anew))
         for retired in state[RETIRED_KEYS].values():
             if not self._is_current(retired.private_key):
                 with suppress(KeyUnusable):

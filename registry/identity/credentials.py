@@ -13,13 +13,11 @@ from weft.identity.credential import (
 )
 from weft.kernel.errors import ConfigError
 
-from ..catalog.feature_level import all_servers_support
 from ..catalog.state import State
 from ..catalog.tables.credentials import CredentialRecord, mint_credential, read_credential, revoke_credential
 from ..catalog.tables.holders import login_of
 from ..catalog.tables.services import get_instance
 from ..catalog.tables.suspended_credentials import get_suspended
-from ..levels import FeatureLevel
 from ..replica.writer import Entropy, Writer
 from .errors import TokenUnknown, Unauthenticated
 
@@ -49,9 +47,10 @@ class Credentials:
         TokenUnknown, and the errors of Log.propose."""
         secret = new_secret(self._entropy(SECRET_ENTROPY_BYTES))
         digest = secret_digest(secret)
-        holder = accessor_id if all_servers_support(self._writer.view(), FeatureLevel.HOLDERS) else ""
-        login = login_of(self._writer.view(), holder)
-        await self._writer.propose(lambda stamp: mint_credential(stamp, instance_key, digest, holder, login))
+        login = login_of(self._writer.view(), accessor_id)
+        await self._writer.propose(
+            lambda stamp: mint_credential(stamp, instance_key, digest, accessor_id, login)
+        )
         state = self._writer.view()
         if not self._has_token(state, accessor_id):  # the token was deleted during the write
             raise TokenUnknown("ACL not found")

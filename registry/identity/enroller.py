@@ -18,7 +18,7 @@ from weft.identity.spiffe import AgentId
 from weft.pb.agent.v1.agent_pb2 import RejoinRequest
 from weft.pb.catalog.v1.enrolment_pb2 import AgentLeaf, Returning
 
-from ..catalog.feature_level import all_servers_support, is_server_node
+from ..catalog.feature_level import is_server_node
 from ..catalog.state import State
 from ..catalog.tables.acl_roles import Grants, NodeIdentity
 from ..catalog.tables.acl_tokens import Token, get_token
@@ -39,8 +39,7 @@ from ..catalog.tables.members import (
     refuse_removed,
 )
 from ..catalog.tables.nodes import NODES
-from ..errors import Conflict, CredentialRefused, InvalidCommand, NodeMayBeAlive, RetryLater
-from ..levels import FeatureLevel
+from ..errors import Conflict, CredentialRefused, NodeMayBeAlive, RetryLater
 from ..replica.port import Log
 from ..replica.writer import Entropy, Writer
 from . import join_secrets
@@ -107,7 +106,6 @@ class Enroller:
         code = self._verify_token(state, token_id, secret)
         _check_name(state, token_id, node)
         _refuse_until_dead(state, token_id, node, csr_der)
-        is_ephemeral &= self._writer.supports(FeatureLevel.EPHEMERAL)
         return await self._redeem(state, token_id, code, node, csr_der, is_ephemeral=is_ephemeral)
 
     async def rejoin(self, request: RejoinRequest) -> Enrolled:
@@ -126,15 +124,11 @@ class Enroller:
         is_proven = member is not None and self._proves_membership(member, old, request.acl_secret)
         if member is None:
             refuse_removed(state, node, row)
-            # Older servers recorded no removals, so infer one from a valid certificate without a member.
+            # Removals before 0.3.0 have no record, so infer one from a valid certificate without a member.
             if is_current and not (
                 request.was_seated or state[LAST_RESTORE] or is_unused_node_token(row, node)
             ):
                 raise Conflict(f"{REMOVED} of {node}")
-        if not all_servers_support(state, FeatureLevel.REJOIN):
-            if is_unused_node_token(row, node) or (member is None and not is_current):
-                return await self.join(join.token_id, join.secret, node, join.csr_der)
-            raise InvalidCommand("an agent can rejoin under its name only once all servers are upgraded")
         member_index = member.indexes.create if member and is_proven else 0
         returning = Returning(member_index=member_index, is_certified=old.is_certified)
         # A restore has lost the record of a valid certificate. As in a renewal, no join token is needed.
@@ -171,7 +165,6 @@ class Enroller:
         is_ephemeral: bool = False,
     ) -> Enrolled:
         identity = _identity(state, node)
-        member = state[MEMBERS].get((node,))
         self._issuer.check_rate_limit(f"agent/{node}")
         key = csr_public_key(csr_der)
         acl_token = self._create_acl_token(state, node)
@@ -191,8 +184,6 @@ class Enroller:
                     acl_token=acl_token,
                     returning=returning,
                     is_ephemeral=is_ephemeral,
-                    replaces_dead=member is not None and member.is_dead,
-                    ignores_case=self._writer.supports(FeatureLevel.NAMESAKES),
                 )
             )
 

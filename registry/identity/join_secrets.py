@@ -8,12 +8,10 @@ from ca.sealing import Keyring
 from weft.identity.credential import SECRET_ENTROPY_BYTES, new_secret
 
 from ..acl.secrets import derive_key
-from ..catalog.feature_level import all_servers_support
 from ..catalog.state import State
 from ..catalog.tables.cluster_secrets import SECRETS
 from ..catalog.tables.join_tokens import JOIN_TOKENS, JoinToken
 from ..errors import RetryLater
-from ..levels import FeatureLevel
 from .join_text import JoinText, root_pins
 
 ID_BYTES = 8
@@ -32,8 +30,7 @@ def generate_token(
 ) -> tuple[JoinToken, JoinText]:
     """Gives `draft` a new id and secret. Returns the join token to store, and its text. Raises NotReady."""
     text = JoinText(entropy(ID_BYTES).hex(), new_secret(entropy(SECRET_ENTROPY_BYTES)), root_pins(roots_pem))
-    names_key = draft.is_for_server or all_servers_support(state, FeatureLevel.SECRETS)
-    coded_by = keyring.keys[0].fingerprint if names_key else ""
+    coded_by = keyring.keys[0].fingerprint
     code = next(secret_hmacs(state, keyring, text.secret))
     return replace(draft, id=text.id, secret_code=code, coded_by=coded_by), text
 

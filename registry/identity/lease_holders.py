@@ -17,11 +17,9 @@ from dataclasses import dataclass, replace
 from weft.kernel.errors import WeftError
 from weft.pb.agent.v1.agent_pb2 import Hello
 
-from ..catalog.feature_level import all_servers_support
 from ..catalog.tables.members import MEMBERS, WATCH_MEMBERS, Member, set_lease_holder
 from ..catalog.tables.nodes import NODES
 from ..errors import Conflict
-from ..levels import FeatureLevel
 from ..replica.port import Log
 from ..replica.writer import Writer
 
@@ -72,7 +70,7 @@ class LeaseHolders:
         `held_by` is set. Raises what Log.propose raises."""
         holder_id = candidate.hello.seat
         member = self._member(candidate.node)
-        if member is None or not holder_id or member.seat == holder_id or not self._is_supported():
+        if member is None or not holder_id or member.seat == holder_id:
             return True
         if is_same_machine(member.seat, holder_id) or self._is_first_holder(member, candidate.hello):
             await self._try_write(replace(member, seat=holder_id))
@@ -125,15 +123,12 @@ class LeaseHolders:
             return False
         if defend and member.is_challenged:
             await self._try_write(replace(member, is_challenged=False, defences=member.defences + 1))
-        elif hello.seat and not member.seat and self._is_supported():
+        elif hello.seat and not member.seat:
             await self._try_write(replace(member, seat=hello.seat))
         return True
 
     def _member(self, node: str) -> Member | None:
         return self._log.view()[MEMBERS].get((node,))
-
-    def _is_supported(self) -> bool:
-        return all_servers_support(self._log.view(), FeatureLevel.REJOIN)
 
     async def _write(self, wanted: Member) -> None:
         await self._writer.propose(lambda stamp: set_lease_holder(stamp, wanted))

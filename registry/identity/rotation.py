@@ -25,7 +25,6 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from ..audit.event import Event, Outcome
 from ..audit.log import Audit, NullAudit
 from ..catalog.command import Stamp
-from ..catalog.feature_level import all_servers_support
 from ..catalog.state import Cluster, State
 from ..catalog.tables.authority import (
     WATCH_AUTHORITY,
@@ -42,7 +41,6 @@ from ..catalog.tables.authority import (
 )
 from ..catalog.tables.roots import ROOTS, CaRoot, active_root
 from ..errors import Conflict
-from ..levels import FeatureLevel
 from ..replica.port import Log
 from ..replica.writer import Entropy, Writer
 from .certificate_keys import CertificateKeys
@@ -249,9 +247,7 @@ class Rotation:
     async def _reissue_future_root(self, state: State, row: Authority, now_ms: int) -> bool:
         """Reissues a root that a fast clock has dated in the future. Returns whether the state changed."""
         root = active_root(state)
-        if not (
-            root and row.key and now_ms < root.not_before_ms and all_servers_support(state, FeatureLevel.TIME)
-        ):
+        if not (root and row.key and now_ms < root.not_before_ms):
             return False
         now = datetime.fromtimestamp(now_ms / 1000, UTC)
         key = self._signing.decrypt(state)

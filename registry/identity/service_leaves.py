@@ -10,12 +10,10 @@ from dataclasses import dataclass
 
 from weft.kernel.clock import Clock
 
-from ..catalog.feature_level import all_servers_support
 from ..catalog.state import State
 from ..catalog.tables.holders import LEAF_HOLDERS, login_of, record_leaf_holder
 from ..catalog.tables.leaves import LEAVES, service_leaf_key
 from ..catalog.tables.roots import active_root
-from ..levels import FeatureLevel
 from ..replica.port import Log
 from ..replica.writer import Writer
 from .issuer import Issuer, Leaf
@@ -62,8 +60,7 @@ class ServiceLeaves:
         handing out the key. Raises the errors of Log.propose."""
         state = self._log.view()
         serial = cached.leaf.issued.serial
-        is_new = accessor_id and (accessor_id, serial) not in state[LEAF_HOLDERS]
-        if is_new and all_servers_support(state, FeatureLevel.HOLDERS):
+        if accessor_id and (accessor_id, serial) not in state[LEAF_HOLDERS]:
             await self._writer.propose(
                 lambda stamp: record_leaf_holder(
                     stamp, accessor_id, cached.service, serial, login_of(state, accessor_id)

@@ -111,7 +111,7 @@ def _parse_service(file: str, body: Body, home: NodeRef, permit: Permit) -> File
             raise InvalidDefinition("token must be a string")
         spec = parse_service(orjson.dumps(body), home)
         for service_spec in with_sidecar(spec):
-            validate_service(service_spec.service, is_wide=True)
+            validate_service(service_spec.service)
             check_service(service_spec.service, LOOPBACK)
             for row in service_spec.checks:
                 validate_check(row)

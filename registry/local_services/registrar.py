@@ -4,11 +4,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from ..acl.caller import Caller
-from ..catalog.feature_level import all_servers_support
 from ..catalog.state import State
 from ..catalog.tables.checks import Check
 from ..catalog.tables.services import SERVICES, Service
-from ..levels import FeatureLevel
 from .permission import acl_names
 
 
@@ -24,10 +22,8 @@ class Registrar:
         """Returns `checks`, marked with the caller's restrictions. `services` are registered with them.
 
         A remotely registered check may reach only its own addresses, and an alias check reads with its
-        token's rights. Nothing is marked until all servers support FeatureLevel.REACH.
+        token's rights.
         """
-        if not all_servers_support(state, FeatureLevel.REACH):
-            return list(checks)
         new_services = {(row.node, row.id): row for row in services}
         return [self._restrict_check(row, new_services, state) for row in checks]
 

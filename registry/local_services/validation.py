@@ -1,6 +1,6 @@
 """Sans-IO. Refuses reserved or invalid registrations, whether by agent, catalog, transaction or file.
 
-Servers read each other's feature level, membership and addresses from their own catalog registrations, so
+Servers read each other's version, membership and addresses from their own catalog registrations, so
 only servers may write those. Only new registrations are checked, so stored ones still load.
 """
 

@@ -129,8 +129,8 @@ def _check_service_name(name: str) -> None:
 def _check_instance(instance: Instance, name: str, peering: Peering) -> None:
     node = node_from_pb(instance.node)
     row = service_from_pb(instance.service)
-    validate_node(node, is_wide=True)
-    validate_service(row, is_wide=True)
+    validate_node(node)
+    validate_service(row)
     refuse_unless(row.node == node.name, "an instance belongs to another node")
     is_same_datacenter = row.datacenter == node.datacenter == peering.datacenter
     refuse_unless(is_same_datacenter, "an instance belongs to another datacenter")
@@ -140,7 +140,7 @@ def _check_instance(instance: Instance, name: str, peering: Peering) -> None:
     for check in instance.checks:
         is_own = check.node == node.name and check.service_id in ("", row.id)
         refuse_unless(is_own, "a check belongs to another instance")
-        validate_check(check_from_pb(check), is_wide=True)
+        validate_check(check_from_pb(check))
 
 
 def _check_target(target: pb.Target, peering: Peering) -> None:

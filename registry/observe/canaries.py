@@ -25,9 +25,8 @@ from ..canary.transition import Transition, apply_decision, halt_canary, with_sp
 from ..canary.trial import PreviousSteps, Trial
 from ..catalog.apply import dry_run
 from ..catalog.command import Stamp
-from ..catalog.cross_table.canaries import SPLITTER, splitter_and_resolver, update_canary, with_default_limit
+from ..catalog.cross_table.canaries import SPLITTER, splitter_and_resolver, update_canary
 from ..catalog.cross_table.entry_rules import modify_index
-from ..catalog.feature_level import all_servers_support
 from ..catalog.state import State
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, ConfigEntry
 from ..catalog.tables.log_time import SKEW_MS, is_ahead
@@ -37,9 +36,7 @@ from ..config_entries.canary_splitter import check_start
 from ..config_entries.errors import InvalidEntry
 from ..config_entries.inbound import parse_time_ms
 from ..config_entries.kinds import encode_entry
-from ..config_entries.levels import required_level
 from ..config_entries.routing import ServiceSplitter
-from ..levels import FeatureLevel
 from ..measurements.evidence import Trust
 from ..measurements.failed_checks import fails_for_a_caller
 from ..measurements.meter import Meter
@@ -158,8 +155,7 @@ class Canaries:
         moved = canary
         if decision.act is Action.ADVANCE:
             past = seen.step.accumulate()
-            has_figures = past.baseline or past.waiting or past.open
-            if has_figures and all_servers_support(state, FeatureLevel.METRICS):
+            if past.baseline or past.waiting or past.open:
                 moved = replace(canary, status=replace(canary.state, baseline=past.stored_baseline))
         now_ms = self._writer.now_ms()
         move = apply_decision(moved, decision, now_ms, *splitter_and_resolver(state, canary.name))
@@ -252,7 +248,7 @@ class Canaries:
             self._waited_s(canary, now - trial.since_s),
             modify_index(state, SPLITTER, canary.name),
             is_up,
-            trial.measure(with_default_limit(state, canary), now, new_trust, old_trust),
+            trial.measure(canary, now, new_trust, old_trust),
             *self._check_stop_conditions(canary),
             fails_checks=self._fails_checks(state, new),
         )
@@ -323,7 +319,6 @@ def transition_command(
         encode_entry(move.canary),
         row.indexes.modify,
         splitter=move.splitter,
-        level=required_level(move.canary),
         drop_splitter=move.drops,
         expected_splitter_index=canary.state.splitter_index,
     )

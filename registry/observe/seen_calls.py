@@ -18,7 +18,6 @@ from weft.kernel.errors import WeftError
 from weft.pb.catalog.v1.change_pb2 import NoteCalls
 from weft.protocol.peers import split_qualified
 
-from ..catalog.feature_level import all_servers_support
 from ..catalog.state import State
 from ..catalog.tables.last_restore import LAST_RESTORE
 from ..catalog.tables.seen_calls import COUNT_MAX, PAIRS_MAX, SEEN_CALLS, can_add_caller, record_calls
@@ -26,7 +25,6 @@ from ..config_entries.checks import NAME
 from ..config_entries.service_intentions import AUDIT
 from ..errors import OutcomeUnknown
 from ..intentions.match import default_action, policy_tables
-from ..levels import FeatureLevel
 from ..measurements.flows import Pair, Steps
 from ..measurements.graph import routed_service
 from ..measurements.reporter import is_in_mesh
@@ -107,23 +105,22 @@ class SeenCalls:
                 self._logged = set()
                 self._logged_s = now
             await compute_in_slices(self._queue_writes(state))
-            by_method = all_servers_support(state, FeatureLevel.METHODS)
-            await compute_in_slices(self._queue_methods(state, by_method=by_method))
+            await compute_in_slices(self._queue_methods(state))
             pause_s = max(AUDITED_S_MIN, len(self._audited) / AUDITED_PAIRS_PER_S)
             if is_urgent or now - self._audited_s >= pause_s:
                 self._due |= dict.fromkeys(self._audited)
                 self._audited_s = now
-            if self._due and all_servers_support(state, FeatureLevel.CHANGES):
-                await self._write(self._next_batch(), by_method=by_method)
+            if self._due:
+                await self._write(self._next_batch())
 
     def _next_batch(self) -> list[Pair]:
         pairs = list(islice(self._due, BATCH_PAIRS))
         totals = accumulate(len(self._methods.due.get(pair).methods) for pair in pairs)
         return [pair for pair, total in zip(pairs, totals, strict=True) if total <= BATCH_METHODS]
 
-    def _queue_methods(self, state: State, *, by_method: bool) -> Steps[None]:
+    def _queue_methods(self, state: State) -> Steps[None]:
         def may_record(pair: Pair) -> bool:
-            if not (by_method and self._aggregator.rules.may_call(state, *pair)):
+            if not self._aggregator.rules.may_call(state, *pair):
                 return False
             return pair[::-1] in state[SEEN_CALLS] or _can_add_pair(state, Edge(True, *pair), *pair)
 
@@ -175,7 +172,7 @@ class SeenCalls:
             self._logged.add(pair)
             log.warning("audit mode: no intention allows these calls", source=pair[0], destination=pair[1])
 
-    async def _write(self, pairs: list[Pair], *, by_method: bool) -> None:
+    async def _write(self, pairs: list[Pair]) -> None:
         rows = []
         for source, destination in pairs:
             sent, received = (
@@ -184,13 +181,12 @@ class SeenCalls:
             row = NoteCalls.Pair(
                 source=source, destination=destination, audited_sent=sent, audited_received=received
             )
-            if by_method:
-                called = self._methods.due.get((source, destination))
-                row.methods.extend(sorted(called.methods))
-                row.has_unnamed = called.has_unnamed
+            called = self._methods.due.get((source, destination))
+            row.methods.extend(sorted(called.methods))
+            row.has_unnamed = called.has_unnamed
             rows.append(row)
         try:
-            await self._writer.propose(partial(record_calls, pairs=rows, by_method=by_method))
+            await self._writer.propose(partial(record_calls, pairs=rows))
         except OutcomeUnknown:  # the log may have the counts already, so the retry names only the pairs
             for pair in pairs:
                 self._audited.pop(pair, None)

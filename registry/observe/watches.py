@@ -41,7 +41,6 @@ from ..changes.plan import Plan
 from ..changes.undo import is_edited, is_irreversible, put_back_plan, undo_plan
 from ..config_entries.service_intentions import ServiceIntentions
 from ..errors import CommandRefused
-from ..levels import FeatureLevel
 from ..measurements.flows import Steps
 from ..measurements.sentences import describe_all
 from ..measurements.tally import Edge, Part, Tally
@@ -292,22 +291,17 @@ class Watches:
         return int(result.value or 0)
 
     def _ending(self, number: int, verdict: Judgement) -> EndWatch | None:
-        """An older server can store only a sentence, and only a watch's first verdict."""
         watch = self._writer.view()[CHANGE_WATCHES].get((number,))
         if watch is None or watch.verdict.outcome == verdict.outcome:
             return None
-        if self._writer.supports(FeatureLevel.FINDINGS):
-            return verdict_to_pb(number, Verdict(verdict.outcome, "", *verdict.pair), verdict.findings)
-        return verdict_to_pb(number, _in_words(verdict)) if watch.runs else None
+        return verdict_to_pb(number, Verdict(verdict.outcome, "", *verdict.pair), verdict.findings)
 
     def _undo_command(self, plan: Plan, undoes: int, ending: EndWatch | None) -> Command:
         body = plan.command()
         body.undoes = undoes
-        level = plan.level
         if ending:
             body.verdict.CopyFrom(ending)
-            level = max(level, FeatureLevel.FINDINGS) if ending.findings else level
-        return self._writer.build_command(partial(apply_entries, body=body, level=level))
+        return self._writer.build_command(partial(apply_entries, body=body))
 
     def _log_verdict(self, number: int, verdict: Judgement, command: Command, index: int) -> None:
         detail = {name: str(value) for name, value in _in_words(verdict)._asdict().items() if value}

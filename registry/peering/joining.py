@@ -14,11 +14,9 @@ from weft.protocol.peers import server_name
 
 from ..catalog.apply import dry_run
 from ..catalog.cross_table.peerings import peering_command, save_token_addresses, validate_peering_name
-from ..catalog.feature_level import all_servers_support
 from ..catalog.rules import refuse_unless
 from ..catalog.tables.cluster import cluster_to_pb
 from ..catalog.tables.peerings import PEERINGS
-from ..levels import FeatureLevel
 from . import limits
 from .admission import check_versions, clock_problem, digest, supported_versions
 from .dependencies import PeeringDeps
@@ -34,7 +32,6 @@ async def invite(
     parts: PeeringDeps, name: str, meta: Mapping[str, str], external: Sequence[str], ttl_s: float
 ) -> Token:
     """Stores an invitation and returns its token. Raises InvalidCommand, PeeringRefused, Raft's errors."""
-    _check_servers(parts)
     refuse_unless(
         1 <= ttl_s <= limits.TOKEN_TTL_S_MAX, f"ExpirationTTL: use 1s to {limits.TOKEN_TTL_S_MAX / 3600:g}h"
     )
@@ -69,7 +66,6 @@ def prepare_accept(
     state = parts.log.view()
     if token.remote.trust_domain == parts.cluster().trust_domain:
         raise PeeringRefused("the peering token was issued by this cluster; accept it in the other one")
-    _check_servers(parts)
     secret = parts.stream_secret(token.establishment_secret)
     existing = state[PEERINGS].get((name,))
     command = AcceptPeer(
@@ -92,7 +88,7 @@ async def establish(parts: PeeringDeps, command: AcceptPeer, token: Token) -> No
     """Presents the token to the peer, and stores the peering only if the peer accepts it.
     Raises PeeringRefused, LinkBroken and the errors of Log.propose."""
     state = parts.log.view()
-    if outbound_gateways(state) and all_servers_support(state, FeatureLevel.SITES):
+    if outbound_gateways(state):
         await parts.writer.propose(partial(save_token_addresses, addresses=command.addresses))
     paths = paths_to(state, command.addresses)
     async with connect(paths, command.server_roots_pem, command.server_name) as (_, stub):
@@ -141,13 +137,6 @@ async def redeem(parts: PeeringDeps, request: pb.EstablishRequest) -> None:
         raise PeeringRefused("the peering token names another trust domain; use it unchanged")
     refuse_unless(len(request.stream_secret) >= limits.SECRET_BYTES, "the stream's secret is too short")
     await parts.writer.propose(build)
-
-
-def _check_servers(parts: PeeringDeps) -> None:
-    """Raises PeeringRefused if any of our servers is too old for peering.
-    Without this check, an old leader would fail on the command with a misleading "no leader" error."""
-    if not all_servers_support(parts.log.view(), FeatureLevel.PEERING):
-        raise PeeringRefused("a server of this cluster is too old for peering; upgrade all servers first")
 
 
 def _uuid_from_bytes(octets: bytes) -> str:

@@ -20,7 +20,6 @@ from weft.kernel.errors import ConfigError
 from weft.kernel.files import read_token
 
 from ..catalog.cross_table.cluster_secrets import save_agents_token
-from ..catalog.feature_level import all_servers_support
 from ..catalog.state import State
 from ..catalog.tables.acl_policies import POLICIES_BY_NAME, Policy
 from ..catalog.tables.acl_roles import Grants
@@ -33,7 +32,6 @@ from ..identity.authenticator import Authenticator
 from ..identity.current_secrets import CurrentSecrets
 from ..identity.errors import TokenUnknown
 from ..identity.join_text import JoinText, root_pins
-from ..levels import FeatureLevel
 from ..replica.port import Log
 from ..replica.writer import Writer
 from .cluster_init import ManagedKeys
@@ -87,8 +85,7 @@ class JoinFiles:
         if self._change_key(agents, services) == self._seen and self._missed_at is None:
             return
         await self._log.read_index()
-        if all_servers_support(self._log.view(), FeatureLevel.SECRETS):
-            await self._replicate_token(self._log.view(), agents)
+        await self._replicate_token(self._log.view(), agents)
         state = self._log.view()
         facts = self._change_key(agents, services)
         wanted = (self._agents_token(state, agents), self._services_secret(state, services))
@@ -101,7 +98,7 @@ class JoinFiles:
     def _change_key(self, *files: str) -> tuple[object, ...]:
         state = self._log.view()
         trees = (_ByIdentity(state[JOIN_TOKENS]), _ByIdentity(state[TOKENS]), _ByIdentity(self._keyring.keys))
-        return (*files, *trees, state[AGENTS_TOKEN], all_servers_support(state, FeatureLevel.SECRETS))
+        return (*files, *trees, state[AGENTS_TOKEN])
 
     def _stored_token(self, state: State) -> str:
         return self._box.open(state[AGENTS_TOKEN].sealed, _PURPOSE)

@@ -14,8 +14,9 @@ import structlog
 
 from weft.pb.catalog.v1.command_pb2 import Command
 
-from ..catalog.feature_level import check_command_level
-from ..catalog.schema import COMMAND_VERSION
+from ..catalog.feature_level import versions_by_server
+from ..catalog.tables.cluster_version import COMMAND_VERSION
+from ..catalog.upgrade_gate import fit_to_servers, is_upgraded
 from ..errors import DiskFull, NotReady, OutcomeUnknown
 from ..raft.config import Config
 from ..raft.messages import Entry, HardState, Message, SnapshotMeta
@@ -43,8 +44,8 @@ class DriverEvents(Protocol):
     def send(self, message: Message) -> None:
         """Sends a Raft message to a peer. It never blocks, and may lose the message."""
 
-    def peer_feature_level(self, server_id: str) -> int:
-        """Returns the feature level from the last handshake with a peer, or 0 if there was none."""
+    def peer_version(self, server_id: str) -> int:
+        """Returns the COMMAND_VERSION from the last handshake with a peer, or 0 if there was none."""
 
     def on_state_change(self, soft: SoftState) -> None:
         """Called when this server's role, the term or the leader has changed."""
@@ -156,21 +157,21 @@ class Driver:
         if self.full:
             raise self.full.with_traceback(None)  # or the traceback would grow with each write
 
-    def check_feature_level(self, command: Command) -> None:
-        """Raises InvalidCommand if a member is too old for the command, and would halt on it. Raises NotReady
-        if a voter has not reported its feature level."""
-        ids = [member.id for member in self.node.config.members]
-        check_command_level(self._machine.state, ids, command, self._new_member_level)
+    def fit_to_servers(self, command: Command) -> bool:
+        """Lowers the command's version if a member needs that, and returns whether it did.
 
-    def _new_member_level(self, server_id: str) -> int:
-        """Returns the feature level of a member that is not in the catalog, from its last handshake.
-
-        A new member may never enter the catalog, as when its node name is taken. Without a handshake, a voter
-        gets 0 (unknown). A learner gets our own level, so that it blocks no command: no majority needs it.
+        A member is upgraded once its handshake and its row say so, if it has them. Raises ServerTooOld.
         """
-        member = self.node.config.get(server_id)
-        level = self._events.peer_feature_level(server_id)
-        return level or (0 if member and member.voter else COMMAND_VERSION)
+        state = self._machine.state
+        if is_upgraded(state):
+            return False
+        registered = versions_by_server(state)
+        members = {member.id for member in self.node.config.members}
+        versions = {}
+        for server_id in filter(None, members | {self.node.leader}):  # we may not know the leader's entry yet
+            shaken = COMMAND_VERSION if server_id == self.node.id else self._events.peer_version(server_id)
+            versions[server_id] = min(filter(None, (shaken, registered.get(server_id))), default=0)
+        return fit_to_servers(command, state, versions)
 
     # Handling each Ready
 

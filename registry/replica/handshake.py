@@ -3,20 +3,22 @@
 from typing import NamedTuple
 
 from weft.pb.raft.v1 import raft_pb2 as pb
+from weft.protocol.releases import PREVIOUS_RELEASE, THIS_RELEASE, too_old
 
+from ..catalog.tables.cluster_version import PREVIOUS_VERSION
 from ..raft.config import ADDRESS_BYTES_MAX, ID_BYTES_MAX, Config
 from .wire import members_to_pb
 
 PROTOCOL = 1
-"""Increase this version with every change that an older server would not understand."""
+"""Servers with different protocols refuse each other, so a new one rules out an upgrade one at a time."""
 
 
 class LocalInfo(NamedTuple):
-    """This server's ids. `level` is the feature level of the commands that its log may hold."""
+    """This server's ids. `version` is the cluster's, as far as this server knows it."""
 
     server_id: str
     cluster_id: str
-    level: int
+    version: int
 
 
 def build_identity(
@@ -43,13 +45,15 @@ def refusal_reason(opening: pb.Opening, local: LocalInfo) -> str:
         )
     match opening.WhichOneof("purpose"):
         case "hello":
-            return _check_hello(opening.hello, local) or _check_feature_level(opening.level, local)
+            return _check_hello(opening.hello, local) or _check_version(
+                opening.version, opening.hello.address, local
+            )
         case "identify":
             return ""
         case "join":
             request = opening.join
-            return _check_join(request.server_id, request.address) or _check_feature_level(
-                opening.level, local
+            return _check_join(request.server_id, request.address) or _check_version(
+                opening.version, request.address, local
             )
     return "unknown handshake type; run the same version on every server"
 
@@ -83,10 +87,13 @@ def _check_join(server_id: str, address: str) -> str:
     return ""
 
 
-def _check_feature_level(level: int, local: LocalInfo) -> str:
-    if level >= local.level:
-        return ""
-    return (
-        f"this cluster uses commands of level {local.level}, but the caller supports level {level}: "
-        "upgrade it, or it would halt at the first such command"
-    )
+def _check_version(version: int, address: str, local: LocalInfo) -> str:
+    if version < PREVIOUS_VERSION:
+        return server_too_old(address)
+    if version < local.version:
+        return f"the server at {address} runs {PREVIOUS_RELEASE}, its cluster {THIS_RELEASE}: upgrade it"
+    return ""
+
+
+def server_too_old(address: str) -> str:
+    return too_old(f"the server at {address}")

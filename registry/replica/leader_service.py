@@ -57,7 +57,8 @@ class LeaderService:
 
     def _propose(self, command: Command, encoded: bytes, done: Done) -> None:
         self._driver.check_disk_space()
-        self._driver.check_feature_level(command)
+        if self._driver.fit_to_servers(command):
+            encoded = command.SerializeToString()
         if self._driver.node.cannot_commit:
             raise RetryLater("the disks of too many servers hang or are full; run `weft doctor`")
         if len(self._proposals) >= limits.PENDING_COMMANDS_MAX:
@@ -185,8 +186,8 @@ class LeaderService:
         )
 
     def _propose_forwarded(self, encoded: bytes, done: Done) -> None:
-        """Proposes a follower's command. Corrects a timestamp in the future, because older versions stamp
-        commands with their own clock, however wrong it is."""
+        """Proposes a follower's command. Corrects a timestamp in the future, which a server gives while
+        it knows no other clock than its own."""
         command = _parse_command(encoded)
         now_ms = int(self._clock.wall() * 1000)
         if is_ahead(command.time_ms, now_ms):

@@ -20,12 +20,13 @@ from weft.kernel.backoff import exponential_delay, with_jitter
 from weft.kernel.errors import WeftError
 from weft.pb.raft.v1 import raft_pb2 as pb
 
+from ..catalog.tables.cluster_version import PREVIOUS_VERSION
 from ..errors import NotReady, OutcomeUnknown
-from ..levels import FeatureLevel
 from ..raft.messages import Message
 from . import connection, limits
 from .errors import PeerRefused
 from .flusher import Flusher
+from .handshake import server_too_old
 from .peer_tls import PeerContexts
 from .session import PeerMessage
 from .wire import to_pb
@@ -60,7 +61,7 @@ class Link:
         own_log: OwnLog | None = None,
     ) -> None:
         self.peer = peer
-        self.level = 0  # the feature level that the peer named in its last handshake
+        self.version = 0  # the COMMAND_VERSION that the peer named in its last handshake
         self.has_other_log = False
         self._is_usable = False
         self._opening = opening
@@ -126,7 +127,7 @@ class Link:
                 conn = await self._connect()
                 failures = 0
                 logged = ""
-                if self._own_log and self.level >= FeatureLevel.LOG_HASHES:
+                if self._own_log:
                     await self._compare_logs(self._own_log, conn)
                 else:
                     self._is_usable = True
@@ -158,10 +159,10 @@ class Link:
         conn.on_message = self._on_message
         conn.ended.add_done_callback(lambda _: self.fail_pending_calls("the connection to the leader broke"))
         self._connection = conn
-        self.level = opened.level
-        log.info(
-            "connected to a peer server", peer=self.peer.id, address=self.peer.address, level=opened.level
-        )
+        self.version = opened.version
+        if opened.version < PREVIOUS_VERSION:
+            raise PeerRefused(server_too_old(self.peer.address))
+        log.info("connected to a peer server", peer=self.peer.id, address=self.peer.address)
         return conn
 
     async def _compare_logs(self, own_log: OwnLog, conn: connection.Connection) -> None:

@@ -7,6 +7,7 @@ the receiver, and another server as the sender.
 import asyncio
 import socket
 import time
+from collections import deque
 from collections.abc import Callable
 from typing import Any, Protocol
 
@@ -19,6 +20,7 @@ from weft.kernel.aio import Tasks
 from weft.kernel.errors import PortTaken, WeftError
 from weft.pb.raft.v1 import raft_pb2 as pb
 
+from ..catalog.tables.cluster_version import COMMAND_VERSION
 from ..errors import NotReady
 from ..raft.errors import NameTaken
 from ..raft.messages import Message
@@ -64,9 +66,6 @@ class Host(OwnLog, Protocol):
 
     async def transfer_leadership(self) -> None: ...
 
-    def supported_level(self) -> int:
-        """Returns the highest feature level of commands that this server can apply."""
-
 
 class Callers(Protocol):
     def on_peer_connected(self, peer: Peer) -> None:
@@ -89,6 +88,7 @@ class Listener:
         self._handshakes = 0
         self._connections: set[Connection] = set()
         self._foreign_callers: set[str] = set()
+        self._refusals: deque[tuple[str, str]] = deque(maxlen=FOREIGN_CALLERS_MAX)
 
     def pop_foreign_callers(self) -> set[str]:
         addresses, self._foreign_callers = self._foreign_callers, set()
@@ -149,7 +149,7 @@ class Listener:
             if opening is not None:
                 await self._handle_opening(connection, opening)
         except (PeerRefused, NotReady) as error:
-            log.warning("rejected an incoming Raft connection", address=address, error=str(error))
+            self._log_refusal(address, str(error))
             connection.close(error)
         except (OSError, TimeoutError) as error:
             log.warning("incoming Raft handshake failed", address=address, error=describe_error(error))
@@ -158,6 +158,12 @@ class Listener:
             accepted.close()
         finally:
             self._handshakes -= 1
+
+    def _log_refusal(self, address: str, reason: str) -> None:
+        """A refused server tries again every second, so a reason is logged only while it is new."""
+        if (address, reason) not in self._refusals:
+            self._refusals.append((address, reason))
+            log.warning("rejected an incoming Raft connection", address=address, error=reason)
 
     async def _handshake(
         self, connection: Connection, accepted: socket.socket, opened: "asyncio.Future[Any]"
@@ -184,7 +190,7 @@ class Listener:
             self._foreign_callers.add(address)
         if problem := refusal_reason(opening, local):
             raise PeerRefused(problem)
-        opened = pb.Opened(protocol=PROTOCOL, level=self._host.supported_level())
+        opened = pb.Opened(protocol=PROTOCOL, version=COMMAND_VERSION)
         match opening.WhichOneof("purpose"):
             case "hello":
                 self._serve(connection, Peer(opening.hello.sender, opening.hello.address))

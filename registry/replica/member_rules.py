@@ -17,7 +17,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from ..catalog.tables.autopilot import AUTOPILOT_DEFAULT, AutopilotConfig
-from ..levels import FeatureLevel
 from ..raft.config import Change, ChangeKind
 from ..raft.errors import Busy, ChangeRefused, NameTaken
 from ..raft.quorum import majority
@@ -42,7 +41,6 @@ class Server:
     voter: bool
     is_leader: bool = False
     name: str = ""  # its node name; "" until it has registered in the catalog
-    level: int = 0  # its feature level; 0 if unknown
     connected_at: str = ""  # the address at which the leader has a connection to it, if any
     silent_s: float = 0.0
     is_storing: bool = False  # it has acknowledged entries of this leader, and its disk is sound
@@ -80,7 +78,7 @@ class Cluster:
 
 @dataclass(frozen=True, slots=True)
 class Join:
-    """A server asks to be a member at this address. An older release sends no `name`."""
+    """A server asks to be a member at this address."""
 
     id: str
     address: str
@@ -147,7 +145,7 @@ def _admit(cluster: Cluster, join: Join) -> Change | None:
             raise Busy(f"server {other.id} has the name {join.name}, and has only just fallen silent")
         if has_name or (has_address and not other.answers and not join.is_returning):
             _require_live_majority(cluster, other)
-            return _drop(cluster, other)
+            return Change(ChangeKind.DROP, other.id)
     return add
 
 
@@ -193,7 +191,7 @@ def _due_changes(cluster: Cluster) -> Iterator[Change]:
     # A voter whose connection has just broken will soon answer again, or count as silent.
     if all(voter.answers or voter.silent_s >= SILENT_AFTER_S for voter in cluster.voters):
         yield from (Change(ChangeKind.PROMOTE, server.id) for server in ready)
-    yield from (_drop(cluster, server) for server in silent if _may_drop(cluster, server))
+    yield from (Change(ChangeKind.DROP, server.id) for server in silent if _may_drop(cluster, server))
 
 
 def _may_demote(cluster: Cluster, server: Server, successors: int = 0) -> bool:
@@ -228,21 +226,13 @@ def _stabilization_s(cluster: Cluster) -> float:
 
 
 def _may_drop(cluster: Cluster, server: Server) -> bool:
-    """A learner that keeps up counts towards MinQuorum. If it runs an older release, it may be waiting for
-    the dead server's name."""
+    """A learner that keeps up counts towards MinQuorum."""
     if server.silent_s < DEAD_AFTER_S or server.has_proxies:
         return False
     remaining = cluster.voters_without(server)
     learners = sum(other.stable_s is not None for other in cluster.servers)
     has_enough = len(remaining) + learners >= cluster.settings.min_quorum
     return not server.voter or (has_enough and _has_live_majority(remaining))
-
-
-def _drop(cluster: Cluster, server: Server) -> Change:
-    """An older server cannot read a list of dropped servers. Beside one, the removal is final."""
-    others = (other for other in cluster.servers if other is not server)
-    can_note = all(other.level >= FeatureLevel.DROPPED_SERVERS for other in others)
-    return Change(ChangeKind.DROP if can_note else ChangeKind.REMOVE, server.id)
 
 
 def _has_live_majority(voters: Sequence[Server]) -> bool:

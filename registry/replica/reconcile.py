@@ -7,11 +7,9 @@ from contextlib import suppress
 import structlog
 
 from weft.kernel.errors import WeftError
-from weft.pb.raft.v1 import raft_pb2 as pb
 
 from ..catalog.state import State
 from ..catalog.tables.autopilot import AUTOPILOT
-from ..levels import FeatureLevel
 from ..raft.ready import Role
 from . import limits
 from .driver import Driver
@@ -21,8 +19,6 @@ from .membership import Membership
 from .transport import Transport
 
 log = structlog.get_logger(__name__)
-
-ASK_FOR_LEAD_EVERY_S = 10.0  # a transfer holds up writes, and a server with a wrong clock hands the lead back
 
 
 class Reconciler:
@@ -51,19 +47,6 @@ class Reconciler:
                     self._leading.run_autopilot()
                 except WeftError:  # a roll call, another change or a transfer is under way
                     pause_s = limits.RETRY_S
-            elif self._has_spare_voter() and self._has_older_leader():
-                await self._ask_for_lead()
-
-    async def _ask_for_lead(self) -> None:
-        """An older leader lets dead voters pile up while servers are replaced, until the quorum is gone."""
-        node = self._driver.node
-        with suppress(WeftError):
-            await self._transport.call(node.leader, pb.Call(transfer=pb.Transfer(to=node.id)))
-            log.info("asked the older leader to hand over, because servers are being replaced")
-            for _ in range(int(ASK_FOR_LEAD_EVERY_S / limits.RECONCILE_INTERVAL_S)):
-                if self._driver.node.role is Role.LEADER:
-                    return
-                await asyncio.sleep(limits.RECONCILE_INTERVAL_S)
 
     async def keep_address_current(self) -> None:
         """Until cancelled, keeps this server's address in the membership current. Raises Twin."""
@@ -81,12 +64,9 @@ class Reconciler:
                     log.warning("failed to update the Raft membership", error=str(error))
 
     async def give_up_vote(self, timeout_s: float) -> None:
-        """Tells the leader that this server is about to stop. An older leader would take the vote in any
-        case, so this waits for a newer one to take over."""
+        """Tells the leader that this server is about to stop."""
         with suppress(WeftError, TimeoutError):
             async with asyncio.timeout(timeout_s):
-                while self._has_spare_voter() and self._has_older_leader():  # noqa: ASYNC110 - briefly
-                    await asyncio.sleep(limits.RETRY_S)
                 if self._has_spare_voter():
                     await self._membership.request(Stop(self._driver.node.id))
 
@@ -96,6 +76,3 @@ class Reconciler:
         return node.id in node.config.voters and has_spare_voter(
             len(node.config.voters), self._view()[AUTOPILOT]
         )
-
-    def _has_older_leader(self) -> bool:
-        return 0 < self._transport.peer_feature_level(self._driver.node.leader) < FeatureLevel.DROPPED_SERVERS

@@ -21,12 +21,11 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from weft.pb.raft.v1 import raft_pb2 as pb
 
 from ..catalog.apply import check_supported, raise_if_refused
-from ..catalog.feature_level import feature_level
 from ..catalog.limits import COMMAND_BYTES_MAX
-from ..catalog.schema import COMMAND_VERSION
 from ..catalog.snapshot import decode
 from ..catalog.state import State, WatchKey
 from ..catalog.tables.cluster_secrets import SECRETS
+from ..catalog.tables.cluster_version import version_of
 from ..errors import InvalidCommand, LogCorrupt, NotReady, OutcomeUnknown, ServerTooOld, TryAnotherServer
 from ..raft.config import Config, Member
 from ..raft.errors import ChangeRefused
@@ -246,6 +245,7 @@ class Replica:
 
     async def propose(self, command: Command) -> Result:
         check_supported(command)
+        self._driver.fit_to_servers(command)  # a leader of the previous release would refuse today's version
         encoded = command.SerializeToString()
         if len(encoded) > COMMAND_BYTES_MAX:
             raise InvalidCommand(
@@ -257,8 +257,7 @@ class Replica:
             answer = await self._leader_retry.call_leader(
                 lambda: self._leader_service.propose(command, encoded), lambda: pb.Call(command=encoded)
             )
-        except ChangeRefused as error:  # for example, an older leader does not know the command
-            self._driver.check_feature_level(command)  # names the older servers, which such a leader does not
+        except ChangeRefused as error:  # the leader knows of a server that is behind
             raise ServerTooOld(f"the leader refuses the write: {error}") from None
         if self._machine.state.index < answer.index:
             await self._wait_applied(
@@ -457,8 +456,8 @@ class Replica:
         if self._transport:
             self._transport.send(message)
 
-    def peer_feature_level(self, server_id: str) -> int:
-        return self._transport.peer_feature_level(server_id) if self._transport else 0
+    def peer_version(self, server_id: str) -> int:
+        return self._transport.peer_version(server_id) if self._transport else 0
 
     def on_state_change(self, soft: SoftState) -> None:
         self._leader_changed.set_result(None)
@@ -582,12 +581,7 @@ class Replica:
     # The `listener.Host` interface
 
     def local_info(self) -> LocalInfo:
-        members = (member.id for member in self._driver.node.config.members)
-        level = feature_level(self._machine.state, members)
-        return LocalInfo(self.server_id, self.cluster_id, level)
-
-    def supported_level(self) -> int:
-        return COMMAND_VERSION
+        return LocalInfo(self.server_id, self.cluster_id, version_of(self._machine.state))
 
     def deliver(self, message: Message) -> None:
         self._ticker.deliver_ticks()

@@ -5,8 +5,7 @@ from dataclasses import replace
 
 import structlog
 
-from ..catalog.feature_level import ID_META, levels_by_server, server_rows
-from ..catalog.schema import COMMAND_VERSION
+from ..catalog.feature_level import ID_META, server_rows
 from ..catalog.state import State
 from ..catalog.tables.autopilot import AUTOPILOT
 from ..catalog.tables.services import SERVICES
@@ -47,16 +46,14 @@ class Roster:
             self._roll_calls = {}
         state = self._view()
         names = {row.meta[ID_META]: row.node for row in server_rows(state)}
-        levels = levels_by_server(state)
         peers = {peer.id: peer for peer in status.peers}
         servers = []
         for member in status.config.members:
             peer = peers.get(member.id)
             server = self._peer(member, peer, status) if peer else _leader(member, status)
-            level = server.level or levels.get(member.id) or (0 if member.voter else COMMAND_VERSION)
             name = names.get(member.id, "")
             has_proxies = any(row.kind for row in state[SERVICES].prefix((name,)))
-            servers.append(replace(server, name=name, level=level, has_proxies=has_proxies))
+            servers.append(replace(server, name=name, has_proxies=has_proxies))
         stable = {server.id for server in servers if server.stable_s is not None}
         self._stable_since = {key: since for key, since in self._stable_since.items() if key in stable}
         return Cluster(servers, frozenset(member.id for member in status.config.dropped), state[AUTOPILOT])
@@ -85,7 +82,6 @@ class Roster:
             member.id,
             member.address,
             member.voter,
-            level=link.level if link else 0,
             connected_at=link.peer.address if link and link.is_connected else "",
             silent_s=peer.heard_ticks_ago * self._tick_s,
             is_storing=peer.match > 0 and not peer.has_sick_disk,
@@ -102,7 +98,6 @@ def _leader(member: Member, status: NodeStatus) -> Server:
         member.id,
         member.address,
         member.voter,
-        level=COMMAND_VERSION,
         is_storing=not status.has_sick_disk,
         is_leader=True,
     )

@@ -7,6 +7,7 @@ from weft.kernel.aio import Tasks
 from weft.kernel.errors import WeftError
 from weft.pb.raft.v1 import raft_pb2 as pb
 
+from ..catalog.tables.cluster_version import COMMAND_VERSION, PREVIOUS_VERSION
 from ..errors import NotReady
 from ..raft.config import Config
 from ..raft.errors import NameTaken
@@ -103,7 +104,7 @@ class Transport:
             address=self.address,
             time_ms=self._host.clock.local_time_ms(),
         )
-        return pb.Opening(protocol=PROTOCOL, level=self._host.supported_level(), hello=hello)
+        return pb.Opening(protocol=PROTOCOL, version=COMMAND_VERSION, hello=hello)
 
     def send(self, message: Message) -> None:
         if link := self._links.get(message.to):
@@ -119,9 +120,9 @@ class Transport:
         link = self._links.get(server_id)
         return bool(link and link.is_connected)
 
-    def peer_feature_level(self, server_id: str) -> int:
+    def peer_version(self, server_id: str) -> int:
         link = self._links.get(server_id)
-        return link.level if link else 0
+        return link.version if link else 0
 
     async def call(self, server_id: str, call: pb.Call) -> pb.Answer:
         """Calls the server. Raises NotReady if nothing was sent, and OutcomeUnknown if no answer came."""
@@ -139,7 +140,9 @@ class Transport:
         """Returns the identity of the server at `host:port`. Raises NotReady, PeerRefused."""
         opening = self._new_opening()
         opening.identify.SetInParent()
-        return (await self._request_once(address, opening, limits.IDENTIFY_TIMEOUT_S)).identity
+        opened = await self._request_once(address, opening, limits.IDENTIFY_TIMEOUT_S)
+        opened.identity.is_too_old = opened.version < PREVIOUS_VERSION
+        return opened.identity
 
     async def check_for_twin(self, address: str) -> None:
         """Raises Twin if another process answers with this server's id at `address`, where the cluster
@@ -168,7 +171,7 @@ class Transport:
         return joined.cluster_id
 
     def _new_opening(self) -> pb.Opening:
-        return pb.Opening(protocol=PROTOCOL, level=self._host.supported_level())
+        return pb.Opening(protocol=PROTOCOL, version=COMMAND_VERSION)
 
     async def _request_once(self, address: str, opening: pb.Opening, timeout_s: float) -> pb.Opened:
         contexts = self._contexts

@@ -9,14 +9,10 @@ from weft.protocol.automatic_steps import LEADER
 
 from ..catalog.command import REQUEST_ID_BYTES, Builder, Stamp
 from ..catalog.cross_table.history import add_author, is_entry_command
-from ..catalog.feature_level import all_servers_support
 from ..catalog.settling import log_time_after
 from ..catalog.state import State
-from ..catalog.tables.checks import checks_with_code
 from ..catalog.tables.log_time import LOG_TIME, LogTime
 from ..catalog.tables.makers import add_maker, made_by
-from ..catalog.tables.shared_roles import needs_lasting_blocks
-from ..levels import FeatureLevel
 from .audit_context import AUDIT_TRAIL, AuditTrail
 from .port import Log, Result
 
@@ -49,27 +45,16 @@ class Writer:
         """Builds a command with a fresh stamp, and adds who requested it where that is recorded.
 
         A change of config entries gets its author, for the history. A new session, secret or peering gets the
-        token that creates it. Checks lose their codes beside an older server, which goes by their outputs.
+        token that creates it.
         """
         command = build(self._stamp())
         if is_entry_command(command):
             trail = AUDIT_TRAIL.get() or AuditTrail(actor=LEADER)
             author = Author(accessor_id=trail.accessor_id, actor=trail.actor, note=trail.note)
-            add_author(self._log.view(), command, author, self._log.status().member_ids)
-        elif made_by(command):
-            if (caller := AUDIT_TRAIL.get()) and caller.accessor_id and self.supports(FeatureLevel.MAKERS):
-                add_maker(self._log.view(), command, caller.accessor_id)
-        elif needs_lasting_blocks(self._log.view(), command) and self.supports(FeatureLevel.LASTING_BLOCKS):
-            command.version = max(command.version, FeatureLevel.LASTING_BLOCKS)
-        if (coded := checks_with_code(command)) and self.supports(FeatureLevel.CHECK_CODES):
-            command.version = max(command.version, FeatureLevel.CHECK_CODES)
-        else:
-            for check in coded:
-                check.ClearField("code")
+            add_author(command, author)
+        elif made_by(command) and (caller := AUDIT_TRAIL.get()) and caller.accessor_id:
+            add_maker(self._log.view(), command, caller.accessor_id)
         return command
-
-    def supports(self, level: FeatureLevel) -> bool:
-        return all_servers_support(self._log.view(), level, self._log.status().member_ids)
 
     def _stamp(self) -> Stamp:
         return Stamp(self.now_ms(), self._entropy(REQUEST_ID_BYTES))

@@ -13,7 +13,6 @@ from weft.pb.agent.v1 import agent_pb2 as pb
 from weft.pb.agent.v1 import agent_pb2_grpc
 
 from ..catalog import limits, rules
-from ..catalog.feature_level import all_servers_support
 from ..catalog.tables.checks import CHECKS, NODE_ALIVE_ID, PASSING
 from ..catalog.tables.members import LEASE_HOLDER_CHARS_MAX
 from ..catalog.tables.nodes import Node, validate_node
@@ -23,7 +22,6 @@ from ..identity.agent_auth import CERTIFICATE_INVALID, AgentAuthenticator
 from ..identity.enroller import Enroller
 from ..identity.errors import Unauthenticated
 from ..identity.lease_holders import Candidate, LeaseHolders
-from ..levels import FeatureLevel
 from ..liveness.leases import Lease as Held
 from ..liveness.leases import LeaseTable
 from ..liveness.limits import KEEPALIVE_S_MAX, KEEPALIVE_S_MIN
@@ -166,8 +164,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
             https_addresses=cluster.https_addresses,
             is_seated=self._holders.has_holder(lease.node),
             is_failed=alive is None or alive.status != PASSING,
-            is_ephemeral=lease.hello.is_ephemeral
-            and all_servers_support(self._log.view(), FeatureLevel.EPHEMERAL),
+            is_ephemeral=lease.hello.is_ephemeral,
             restored_index=self._cluster_info.restored_index(),
             lineage=self._cluster_info.lineage(),
         )
@@ -214,5 +211,6 @@ async def _read_hello(peer: AgentPeer, context: Context) -> pb.Hello:
         dict(hello.tagged_addresses),
         dict(hello.meta),
     )
+    rules.refuse_unless(row.address, "Address: missing; give the node's address")
     validate_node(row)
     return hello

@@ -8,11 +8,11 @@ import aiohttp
 import pytest
 from h2.connection import H2Connection
 from h2.events import ResponseReceived
+from registry.levels import FeatureLevel
 
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.tables.changes import HISTORY_HEAD
 from registry.config_entries.kinds import encode_entry, entry_from_json
-from registry.levels import FeatureLevel
 from registry.mesh.compile import ALL_FEATURES, ProxyCompiler, Settings
 from registry.xds.compile import compile_xds
 from registry.xds.planes import XDS_FEATURES, Plane

@@ -3,9 +3,9 @@
 import re
 
 import pytest
+from registry.levels import FeatureLevel
 
 from registry.config_entries.kinds import KINDS
-from registry.levels import FeatureLevel
 from tests.support.sources import sources
 
 NUMBERED_LEVEL = re.compile(

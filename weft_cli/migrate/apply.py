@@ -135,10 +135,10 @@ def _validate_definition(definition: "Json", datacenter: str) -> None:
     if parsed.sidecar:
         registrations.append(expand_sidecar(parsed, sidecar_port, address))
     for registration in registrations:
-        validate_service(registration.service, is_wide=True)
+        validate_service(registration.service)
         check_service(registration.service, address)
         for check in registration.checks:
-            validate_check(check, is_wide=True)
+            validate_check(check)
 
 
 def _apply(weft: Registry, plan: "Plan", summary: "Json", rows: "Mapping[Key, Json]") -> int:

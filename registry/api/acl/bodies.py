@@ -11,7 +11,6 @@ import orjson
 from ...acl.limits import CONFIG_BYTES_MAX
 from ...acl.rules import normalize_rules
 from ...acl.secrets import SealedSecret
-from ...catalog.feature_level import all_servers_support
 from ...catalog.state import State
 from ...catalog.tables.acl_auth_methods import AuthMethod
 from ...catalog.tables.acl_binding_rules import BindingRule
@@ -27,7 +26,6 @@ from ...catalog.tables.acl_roles import (
 )
 from ...catalog.tables.acl_tokens import Token
 from ...identity.login_rules import normalize_config
-from ...levels import FeatureLevel
 from ...local_services.errors import Undecodable
 from ...local_services.fields import Fields, read_strict
 from ..http.errors import BadRequest
@@ -72,7 +70,7 @@ def parse_token(fields: Fields, state: State, now_ms: int) -> tuple[Token, str]:
         local=fields.boolean("Local"),
         auth_method=fields.text("AuthMethod"),
         expires_ms=now_ms + round(ttl_s * 1000) if ttl_s else expires_ms,
-        expires_zone_s=zone_s if all_servers_support(state, FeatureLevel.SHARING) else 0,
+        expires_zone_s=zone_s,
     )
     return row, secret
 

@@ -9,7 +9,6 @@ from weft.protocol.peers import split_qualified
 from ...acl.access import Access
 from ...catalog.acl_rules import Mode
 from ...catalog.cross_table.acl import delete_acl, set_acl
-from ...catalog.feature_level import all_servers_support
 from ...catalog.state import State
 from ...catalog.tables.acl_auth_methods import AUTH_METHODS, OIDC, AuthMethod
 from ...catalog.tables.acl_binding_rules import BINDING_RULES, BindingRule
@@ -18,7 +17,6 @@ from ...catalog.tables.used_sign_ins import UsedSignIn
 from ...identity import login_rules
 from ...identity.errors import TokenUnknown
 from ...identity.login_rules import Bearer, JwtConfig, LoginRefused, NotSigned
-from ...levels import FeatureLevel
 from ...local_services.fields import Fields
 from ..http.errors import BadRequest, Forbidden
 from ..http.handling import Call
@@ -90,6 +88,7 @@ async def create_token(
     secret = generate_id(call)
     ttl_ms = min(filter(None, (method.max_token_ttl_ms, ttl_ms_max)), default=0)
     box = require_acls(call).secret_box(call.parts.log.view())
+    matched = tuple(rule.id for rule in login_rules.matching_rules(rules, bearer))
     row = Token(
         accessor,
         box.seal(secret, accessor, call.parts.entropy(NONCE_BYTES)),
@@ -98,10 +97,9 @@ async def create_token(
         local=not method.is_global,
         auth_method=method.name,
         expires_ms=now_ms + ttl_ms if ttl_ms else 0,
+        login=Login(bearer.issuer, bearer.subject, matched),
+        login_name=bearer.name,
     )
-    if all_servers_support(state, FeatureLevel.MANAGED, call.parts.log.status().member_ids):
-        matched = tuple(rule.id for rule in login_rules.matching_rules(rules, bearer))
-        row = replace(row, login=Login(bearer.issuer, bearer.subject, matched), login_name=bearer.name)
     await call.parts.writer.propose(lambda stamp: set_acl(stamp, [row], Mode.CREATE, sign_in=sign_in))
     written = get_token(latest_state(call), accessor)
     if written is None:  # deleted concurrently

@@ -53,7 +53,7 @@ async def force_leave(call: Call) -> Reply:
     if not _is_node_failed(state, name):
         return Reply()
     if (name,) in state[MEMBERS]:
-        await call.parts.writer.propose(lambda stamp: remove_agent(stamp, name, state))
+        await call.parts.writer.propose(lambda stamp: remove_agent(stamp, name))
     else:
         await call.parts.writer.propose(lambda stamp: deregister_node(stamp, name))
     return Reply()

@@ -15,7 +15,7 @@ from ...catalog.cross_table.registrations import (
     deregister_services,
     with_suspension,
 )
-from ...catalog.feature_level import all_servers_support, is_server_node
+from ...catalog.feature_level import is_server_node
 from ...catalog.limits import CHECKS_PER_COMMAND_MAX
 from ...catalog.state import State
 from ...catalog.tables.checks import Check
@@ -24,7 +24,6 @@ from ...catalog.tables.nodes import NODES, Node
 from ...catalog.tables.services import Service
 from ...catalog.tables.suspended_credentials import get_suspended
 from ...errors import NotFound as RowNotFound
-from ...levels import FeatureLevel
 from ...local_services.authorization import authorize_register
 from ...local_services.fields import Fields, decode_object
 from ...local_services.registrar import Registrar
@@ -173,7 +172,4 @@ def _bypasses_agent(call: Call, node: str) -> bool:
     member = state[MEMBERS].get((node,))
     if call.query.flag("revoke") or member is None:
         return False
-    is_agent = bool(member.accessor_id) and call.caller.accessor_id == member.accessor_id
-    return not is_agent and all_servers_support(
-        state, FeatureLevel.SUSPENSION, call.parts.log.status().member_ids
-    )
+    return not member.accessor_id or call.caller.accessor_id != member.accessor_id

@@ -12,13 +12,11 @@ from weft.protocol.warning_header import warning_header
 
 from ...acl.access import Access
 from ...catalog.cross_table.entry_sets import apply_entries, refuse_if_changed
-from ...catalog.feature_level import all_servers_support
 from ...catalog.tables.change_watches import CHANGE_WATCHES, ChangeWatch, Outcome, watch_to_pb
 from ...changes.baseline import EDGES_MAX, baseline_wait_s, build_watch
 from ...changes.drift import adopts_entries, last_change
 from ...changes.plan import Plan, Problem
 from ...errors import Conflict
-from ...levels import FeatureLevel
 from ...measurements.preview import Effect
 from ...observe.traffic import compute_in_slices
 from ..connect import warnings
@@ -81,7 +79,7 @@ async def apply(call: Call) -> Reply:
         if number:
             return call.json(answers.Applied(Number=0, Unsettled=number))
     body = result.command()
-    if proposal.is_folder and all_servers_support(result.before, FeatureLevel.FOLDERS):
+    if proposal.is_folder:
         body.folder_of = proposal.owner
     if not (
         result.revisions
@@ -90,8 +88,7 @@ async def apply(call: Call) -> Reply:
         return call.json(answers.Applied(Number=0), warning_header(unpruned_warnings(result)))
     if watch:
         body.watch.CopyFrom(watch_to_pb(watch))
-    level = max(result.level, FeatureLevel.FOLDERS if proposal.strict else 0)
-    done = await call.parts.writer.propose(partial(apply_entries, body=body, level=level))
+    done = await call.parts.writer.propose(partial(apply_entries, body=body))
     shown = answers.Applied(Number=int(done.value or 0))
     return call.json(shown, await warnings.plan_warnings(call, result, unpruned_warnings(result)))
 
@@ -135,11 +132,9 @@ async def _build_watch(call: Call, plan: Plan, seconds: float, proposal: Proposa
             "no baseline traffic for --watch: the leader is new, or changes were undone in the last minute; "
             f"retry in {wait_s} s"
         )
-    # An older leader would hold a plain watch to the latency of a strict one.
-    judges_latency = proposal.strict or all_servers_support(plan.before, FeatureLevel.FINDINGS)
     return replace(
         await compute_in_slices(build_watch(plan, reach, recent, seconds, accepts)),
         blind=tuple((await unmeasured_services(call, reach.scope))[:EDGES_MAX]),
         undoes_doubt=proposal.strict,
-        undoes_slower=judges_latency and Risk.SLOWER not in proposal.accept,
+        undoes_slower=Risk.SLOWER not in proposal.accept,
     )

@@ -96,7 +96,7 @@ async def undo(call: Call) -> Reply:
     if plan.revisions:
         body = plan.command()
         body.undoes = change.number
-        done = await call.parts.writer.propose(partial(apply_entries, body=body, level=plan.level))
+        done = await call.parts.writer.propose(partial(apply_entries, body=body))
         number = int(done.value or 0)
     kept = [views.render_entry(revision) for revision in revisions if is_irreversible(state, revision)]
     return call.json(answers.Undone(Number=number, Kept=kept), await warnings.plan_warnings(call, plan))

@@ -7,7 +7,6 @@ from weft.kernel.timestamps import rfc3339_ms
 from weft.protocol.features import METHOD_REPORTS
 
 from ...acl.access import Access
-from ...catalog.feature_level import all_servers_support
 from ...catalog.state import State
 from ...catalog.tables.intentions import WILDCARD
 from ...catalog.tables.seen_calls import RETENTION_DAYS, SEEN_CALLS, can_add_caller
@@ -16,10 +15,8 @@ from ...config_entries.checks import service_or_wildcard
 from ...config_entries.fields import DAY_MS
 from ...config_entries.schema import to_document
 from ...errors import Conflict
-from ...levels import FeatureLevel
 from ...measurements.flows import Steps
 from ...observe.traffic import compute_in_slices
-from ..http.errors import BadRequest
 from ..http.handling import Call
 from ..http.respond import Reply
 
@@ -56,12 +53,8 @@ def _build_response(
     call: Call, service: str, silent: list[str], unreported: set[str]
 ) -> Steps[answers.LearnedIntentions]:
     state = call.parts.log.view()
-    if not all_servers_support(state, FeatureLevel.CHANGES):
-        raise BadRequest("calls are recorded only after all servers are upgraded")
     lesson = yield from learn(state, service, call.parts.default_allow)
     if by_method := call.query.flag("methods"):
-        if not all_servers_support(state, FeatureLevel.METHODS):
-            raise BadRequest("methods are recorded only after all servers are upgraded")
         yield from limit_to_methods(state, service, lesson, unreported)
     named = [
         *(entry.name for entry in lesson.entries),

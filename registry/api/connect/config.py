@@ -7,7 +7,6 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from ...acl.access import Access
 from ...catalog.apply import dry_run
 from ...catalog.command import Builder
-from ...catalog.cross_table.canaries import to_storable
 from ...catalog.cross_table.entries import delete_config_entry, set_config_entry
 from ...catalog.rows import Indexes
 from ...catalog.tables.config_entries import ConfigEntry, read_config_entries, read_config_entry
@@ -57,7 +56,6 @@ async def _prepare_write(call: Call) -> tuple[Entry, Builder]:
     require_write(call.caller, entry)
     validation.check_entry(entry, call.parts.datacenter)
     validation.check_trusted_headers(call.parts.log.view(), entry)
-    entry = to_storable(call.parts.log.view(), entry)
     body = encode_entry(gateways.prepare_for_storage(call, entry))
     expected = call.query.unsigned("cas")
     return entry, lambda stamp: set_config_entry(stamp, body, expected)

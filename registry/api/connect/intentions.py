@@ -12,7 +12,6 @@ from weft.protocol.ports import with_port
 from ...acl.access import Access
 from ...catalog.apply import dry_run
 from ...catalog.command import Builder
-from ...catalog.feature_level import all_servers_support
 from ...catalog.state import State
 from ...catalog.tables.intentions import Intention, delete_intention, read_intention, set_intention
 from ...changes.access.finding import States
@@ -25,7 +24,6 @@ from ...config_entries.service_intentions import (
     parse_permissions,
 )
 from ...intentions import match as matching
-from ...levels import FeatureLevel
 from ...local_services.fields import Fields
 from ...mesh.access import access_watch_keys, guarded_ports, guards_between, peer_targets
 from ...mesh.permissive import describe_opening, is_permissive
@@ -100,16 +98,8 @@ async def store(call: Call, row: Intention, first: Sequence[str] = ()) -> dict[s
 
 
 async def remove(call: Call, source: str, destination: str) -> dict[str, str]:
-    """Deletes an intention, and returns the response headers with any warnings.
-
-    The destination's JWT requirement outlives its last intention only if all servers support that. Otherwise
-    the warnings report its loss.
-    """
-    log = call.parts.log
-    keeps_jwt = all_servers_support(log.view(), FeatureLevel.JWT_ONLY, log.status().member_ids)
-    return await _write(
-        call, lambda stamp: delete_intention(stamp, source, destination, keeps_jwt=keeps_jwt), destination
-    )
+    """Deletes an intention, and returns the response headers with any warnings."""
+    return await _write(call, lambda stamp: delete_intention(stamp, source, destination), destination)
 
 
 async def _write(

@@ -134,7 +134,7 @@ async def remove_member(call: Call) -> Reply:
     member = call.parts.log.view()[MEMBERS].get((node,))
     if not (member and member.accessor_id and member.accessor_id == call.caller.accessor_id):
         OPERATOR_WRITE.check(call.caller, node, node)
-    await call.parts.writer.propose(lambda stamp: remove_agent(stamp, node, call.parts.log.view()))
+    await call.parts.writer.propose(lambda stamp: remove_agent(stamp, node))
     return call.json(True)
 
 

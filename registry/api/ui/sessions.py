@@ -6,12 +6,10 @@ from weft.kernel.timestamps import rfc3339_ms
 
 from ...acl.browser_sessions import LIFETIME_S, BrowserSession, split_session_token
 from ...catalog.cross_table.acl import delete_acl
-from ...catalog.feature_level import all_servers_support
 from ...catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR
 from ...catalog.tables.ui_sessions import SignOut, end_ui_session
 from ...identity.errors import TokenUnknown
 from ...identity.management import extract_token
-from ...levels import FeatureLevel
 from ...local_services.fields import Fields
 from ...replica.audit_context import AUDIT_TRAIL
 from ..acl.context import latest_state, require_acls
@@ -72,9 +70,7 @@ async def sign_out(call: Call) -> Reply:
     if session and (accessor_id := await _resolve_accessor_id(call, token)):
         if session.owns_token:
             await call.parts.writer.propose(lambda stamp: delete_acl(stamp, token=accessor_id))
-        elif accessor_id != ANONYMOUS_ACCESSOR and all_servers_support(
-            latest_state(call), FeatureLevel.SIGN_OUT
-        ):
+        elif accessor_id != ANONYMOUS_ACCESSOR:
             ended = SignOut(accessor_id, session.ends_ms, session.id)
             await call.parts.writer.propose(lambda stamp: end_ui_session(stamp, ended))
     return call.json(True, _set_cookie(call, halves.key, "", 0) if halves else None)

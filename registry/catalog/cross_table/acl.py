@@ -8,7 +8,6 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...acl import limits
 from ...errors import Conflict, InvalidCommand
-from ...levels import FeatureLevel
 from ..acl_rules import WATCH_ACL, Mode, put_by_mode
 from ..command import Stamp, handles, new_command
 from ..draft import Draft
@@ -16,7 +15,6 @@ from ..state import State
 from ..table import Table
 from ..tables.acl_auth_methods import (
     AUTH_METHODS,
-    JWT,
     AuthMethod,
     auth_method_from_pb,
     auth_method_to_pb,
@@ -59,38 +57,24 @@ def set_acl(
     sign_in: UsedSignIn | None = None,
 ) -> Command:
     """Creates or replaces rows atomically. Fails with Conflict or NotFound if a row violates the mode."""
-    command = new_command(stamp, FeatureLevel.ACL)
+    command = new_command(stamp)
     body = command.set_acl
     body.mode = mode.value
     for row in rows:
         match row:
             case Token():
                 body.tokens.append(token_to_pb(row))
-                if row.accessor_id != row.accessor_id.lower():
-                    command.version = max(command.version, FeatureLevel.RELAXED)
-                if row.expires_zone_s:
-                    command.version = max(command.version, FeatureLevel.SHARING)
-                if row.login:
-                    command.version = max(command.version, FeatureLevel.MANAGED)
-                if row.login_name:
-                    command.version = max(command.version, FeatureLevel.OIDC)
             case Policy():
                 body.policies.append(policy_to_pb(row))
             case Role():
                 body.roles.append(role_to_pb(row))
             case AuthMethod():
                 body.auth_methods.append(auth_method_to_pb(row))
-                if row.token_locality not in ("", "local"):
-                    command.version = max(command.version, FeatureLevel.SHARING)
-                if row.type != JWT:
-                    command.version = max(command.version, FeatureLevel.OIDC)
             case BindingRule():
                 body.binding_rules.append(binding_rule_to_pb(row))
     if expected_index is not None:
-        command.version = max(command.version, FeatureLevel.MANAGED)
         body.expected_index = expected_index
     if sign_in:
-        command.version = max(command.version, FeatureLevel.OIDC)
         body.sign_in.CopyFrom(acl_pb2.AclSignIn(id=sign_in.id, ends_ms=sign_in.ends_ms))
     return command
 
@@ -106,7 +90,7 @@ def delete_acl(
     expected_index: int | None = None,
 ) -> Command:
     """Deletes the one named row. The result is "deleted", or "" if the row did not exist."""
-    command = new_command(stamp, FeatureLevel.ACL)
+    command = new_command(stamp)
     names: dict[str, Any] = {
         "token": token,
         "policy": policy,
@@ -116,7 +100,6 @@ def delete_acl(
     }
     command.delete_acl.CopyFrom(acl_pb2.DeleteAcl(**{kind: name for kind, name in names.items() if name}))
     if expected_index is not None:
-        command.version = FeatureLevel.MANAGED
         command.delete_acl.expected_index = expected_index
     return command
 
@@ -142,11 +125,7 @@ def _apply_set_acl(draft: Draft, command: acl_pb2.SetAcl) -> str:
         validate_role(role, draft.state)
         put_by_mode(draft, ROLES, role, command.mode)
     for method in map(auth_method_from_pb, command.auth_methods):
-        validate_auth_method(
-            method,
-            knows_global=draft.has_level(FeatureLevel.SHARING),
-            knows_oidc=draft.has_level(FeatureLevel.OIDC),
-        )
+        validate_auth_method(method)
         put_by_mode(draft, AUTH_METHODS, method, command.mode)
     for rule in map(binding_rule_from_pb, command.binding_rules):
         validate_binding_rule(rule, draft.state)

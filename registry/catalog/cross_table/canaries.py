@@ -5,42 +5,19 @@ from dataclasses import replace
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
-from ...config_entries.canary import ERROR_PERCENT, ServiceCanary, with_initial_status
+from ...config_entries.canary import ServiceCanary, with_initial_status
 from ...config_entries.canary_splitter import check_start
-from ...config_entries.entry import Entry
 from ...config_entries.kinds import decode_entry, encode_entry
 from ...config_entries.routing import ServiceResolver, ServiceSplitter
 from ...errors import InvalidCommand
-from ...levels import FeatureLevel
 from ..command import Stamp, handles, new_command
 from ..draft import Draft
-from ..feature_level import all_servers_support
 from ..rules import refuse_unless
 from ..state import State
 from ..tables.config_entries import CONFIG_ENTRIES, ConfigEntry, get_config
 from .entry_rules import check_cas_index, check_routing, modify_index
 
 SPLITTER = ServiceSplitter.KIND
-
-
-def to_storable(state: State, entry: Entry) -> Entry:
-    """Returns the config entry in a form that all servers accept.
-
-    A server below feature level 27 refuses a canary that spells out the default error limit of 1 %. While
-    such a server exists, the limit is omitted.
-    """
-    if not isinstance(entry, ServiceCanary) or all_servers_support(state, FeatureLevel.METRICS):
-        return entry
-    if entry.max_error_percent == ERROR_PERCENT:
-        return replace(entry, max_error_percent=None)
-    return entry
-
-
-def with_default_limit(state: State, canary: ServiceCanary) -> ServiceCanary:
-    """Returns the canary with the 1 % error limit put back, which `to_storable` omits for older servers."""
-    if canary.max_error_percent is None and not all_servers_support(state, FeatureLevel.METRICS):
-        return replace(canary, max_error_percent=ERROR_PERCENT)
-    return canary
 
 
 def put_canary(draft: Draft, entry: ServiceCanary) -> None:
@@ -97,12 +74,11 @@ def update_canary(
     expected_index: int,
     *,
     splitter: bytes = b"",
-    level: int = FeatureLevel.CANARIES,
     drop_splitter: bool = False,
     expected_splitter_index: int = 0,
 ) -> Command:
     """Writes a canary's status and its splitter atomically. Fails with Conflict if either has changed."""
-    command = new_command(stamp, level)
+    command = new_command(stamp)
     command.move_canary.CopyFrom(
         command_pb2.MoveCanary(
             body=body,

@@ -8,7 +8,6 @@ from weft.pb.catalog.v1 import secrets_pb2 as pb
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import Conflict, CredentialRefused, InvalidCommand
-from ...levels import FeatureLevel
 from .. import limits, rules
 from ..acl_rules import WATCH_ACL, Mode, put_by_mode
 from ..command import Stamp, handles, new_command
@@ -71,7 +70,7 @@ def save_agents_token(
 
 
 def _build_command(stamp: Stamp, change: pb.ChangeSecrets) -> Command:
-    command = new_command(stamp, FeatureLevel.SECRETS)
+    command = new_command(stamp)
     command.change_secrets.CopyFrom(change)
     return command
 

@@ -1,20 +1,15 @@
 """The commands that write and delete config entries. service-intentions go to the table of intentions."""
 
-import orjson
-
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...config_entries.acme_certificate import AcmeCertificate
 from ...config_entries.canary import ServiceCanary
 from ...config_entries.entry import Entry
-from ...config_entries.errors import InvalidEntry
-from ...config_entries.kinds import KINDS, decode_entry, encode_entry
-from ...config_entries.levels import required_level
+from ...config_entries.kinds import decode_entry, encode_entry
 from ...config_entries.mesh_wide import JwtProvider
 from ...config_entries.sameness import GROUPS_MAX, SamenessGroup
 from ...config_entries.service_intentions import ServiceIntentions
-from ...levels import FeatureLevel
 from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..rules import refuse_unless
@@ -32,8 +27,6 @@ from ..tables.intentions import (
 from .canaries import put_canary, refuse_if_active
 from .entry_rules import check_cas_index, check_routing
 
-_KIND_LEVELS = {name: kind.LEVEL for name, kind in KINDS.items()}
-
 
 def set_config_entry(stamp: Stamp, body: bytes, expected_index: int | None = None) -> Command:
     """Creates or replaces an entry. `body` is its canonical JSON.
@@ -41,7 +34,7 @@ def set_config_entry(stamp: Stamp, body: bytes, expected_index: int | None = Non
     Fails with Conflict if `expected_index` is given and is not the modify index, which is 0 for an absent
     entry. Fails with ImpossibleChain if entries would contradict each other.
     """
-    command = new_command(stamp, _entry_level(body))
+    command = new_command(stamp)
     command.set_config_entry.CopyFrom(
         command_pb2.SetConfigEntry(
             body=body, compare=expected_index is not None, expected_index=expected_index or 0
@@ -50,27 +43,10 @@ def set_config_entry(stamp: Stamp, body: bytes, expected_index: int | None = Non
     return command
 
 
-def _entry_level(body: bytes) -> int:
-    try:
-        return required_level(decode_entry(body))
-    except InvalidEntry:
-        return _kind_level(body)
-
-
-def _kind_level(body: bytes) -> int:
-    """Returns the feature level of an invalid entry's kind, so that all servers give the same error."""
-    try:
-        document = orjson.loads(body)
-    except orjson.JSONDecodeError:
-        return FeatureLevel.ENTRIES
-    kind = document.get("Kind") if isinstance(document, dict) else None
-    return _KIND_LEVELS.get(kind, FeatureLevel.ENTRIES) if isinstance(kind, str) else FeatureLevel.ENTRIES
-
-
 def delete_config_entry(stamp: Stamp, kind: str, name: str, expected_index: int | None = None) -> Command:
     """Builds the command that deletes a config entry. It can fail like `set_config_entry`. Its result is
     "deleted", or "" if the config entry did not exist."""
-    command = new_command(stamp, FeatureLevel.ENTRIES)
+    command = new_command(stamp)
     command.delete_config_entry.CopyFrom(
         command_pb2.DeleteConfigEntry(
             kind=kind, name=name, compare=expected_index is not None, expected_index=expected_index or 0

@@ -13,7 +13,6 @@ from ...discovery_chain.chain import EntryKey
 from ...discovery_chain.compile import compile_chain
 from ...discovery_chain.validate import affected_services
 from ...errors import CommandRefused, Conflict, ImpossibleChain
-from ...levels import FeatureLevel
 from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..rules import refuse_unless
@@ -44,12 +43,9 @@ class Refusal(NamedTuple):
     chain: str = ""
 
 
-def apply_entries(stamp: Stamp, body: ApplyEntries, level: int = FeatureLevel.CHANGES) -> Command:
-    """Builds the command that writes and deletes several config entries atomically.
-
-    `level` is the highest feature level that one of the entries needs.
-    """
-    command = new_command(stamp, max(level, FeatureLevel.CHANGES))
+def apply_entries(stamp: Stamp, body: ApplyEntries) -> Command:
+    """Builds the command that writes and deletes several config entries atomically."""
+    command = new_command(stamp)
     command.apply_entries.CopyFrom(body)
     return command
 

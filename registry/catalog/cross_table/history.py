@@ -8,10 +8,8 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from weft.protocol.peers import format_source
 
 from ...errors import InvalidCommand
-from ...levels import FeatureLevel
 from .. import rules
 from ..draft import Draft
-from ..feature_level import all_servers_support
 from ..state import State
 from ..tables.change_watches import (
     CHANGE_WATCHES,
@@ -38,7 +36,7 @@ from ..tables.changes import (
 from ..tables.retired_keys import restore_orders, retire_key
 from .entry_versions import build_revision, encode_version, touched_entries
 
-# Servers replay the log with these limits, so another value needs another level.
+# Servers replay the log with these limits, so `old_logs.py` must keep a value that changes.
 CHANGES_MAX = 2000
 REVISIONS_MAX = 30_000
 BYTES_MAX = 16 * 1024 * 1024
@@ -58,38 +56,43 @@ def is_entry_command(command: Command) -> bool:
     return command.WhichOneof("body") in _CAUSES
 
 
-def add_author(state: State, command: Command, author: Author, member_ids: Collection[str] = ()) -> None:
-    """Adds `author` to the command, so that the change history records it. Raises InvalidCommand.
-
-    While a server's feature level is too low or unknown, the command goes unrecorded, because a deny
-    intention must not wait for an upgrade.
-    """
+def add_author(command: Command, author: Author) -> None:
+    """Adds `author` to the command, so that the change history records it. Raises InvalidCommand."""
     rules.check_length("Note", author.note, NOTE_CHARS_MAX)
-    if (
-        all_servers_support(state, FeatureLevel.CHANGES, member_ids)
-        or command.version >= FeatureLevel.CHANGES
-    ):
-        command.author.CopyFrom(author)
-        levels = FeatureLevel.FOLDERS, FeatureLevel.MANAGED, FeatureLevel.RENEWAL
-        known = (level for level in levels if all_servers_support(state, level, member_ids))
-        command.version = max(command.version, FeatureLevel.CHANGES, *known)
+    command.author.CopyFrom(author)
 
 
 def record_change(draft: Draft, before: State, command: Command) -> Generator[None, None, str]:
     """Adds the draft's changes to the history. Returns the change's number, or "" if no entry differs."""
-    size = 0
+    revisions = yield from add_revisions(draft, before, command)
+    for revision in revisions:
+        retire_key(draft, before, revision)
+        yield
+    restore_orders(draft, command.apply_entries.undoes)
+    yield from _record_applied(
+        draft, command.apply_entries, before[HISTORY_HEAD].last + 1 if revisions else 0
+    )
+    return (yield from add_change(draft, before, command, revisions))
+
+
+def add_revisions(draft: Draft, before: State, command: Command) -> Generator[None, None, list[Revision]]:
+    """Stores a revision for each entry that the command has changed, and returns them."""
     one = command.set_intention.intention
     source = command.delete_intention.source or format_source(one.source, one.source_peer, one.source_group)
+    revisions = []
     for key in touched_entries(draft.touched):
         if revision := build_revision(before, draft.state, key, source):
             _add_revision(draft, revision)
-            size += revision.size
-            if command.version >= FeatureLevel.FOLDERS:
-                retire_key(draft, before, revision)
+            revisions.append(revision)
         yield
-    if command.version >= FeatureLevel.FOLDERS:
-        restore_orders(draft, command.apply_entries.undoes)
-        yield from _record_applied(draft, command.apply_entries, before[HISTORY_HEAD].last + 1 if size else 0)
+    return revisions
+
+
+def add_change(
+    draft: Draft, before: State, command: Command, revisions: Collection[Revision]
+) -> Generator[None, None, str]:
+    """Stores the change that consists of `revisions`, and its watch. Returns its number, or "" if empty."""
+    size = sum(revision.size for revision in revisions)
     if not size:
         return ""
     head = before[HISTORY_HEAD]
@@ -101,7 +104,7 @@ def record_change(draft: Draft, before: State, command: Command) -> Generator[No
     draft.put(CHANGES, Change(number, draft.now_ms, cause.value, *author, applied.undoes, size))
     draft.put_single(HISTORY_HEAD, replace(head, last=number, size=head.size + size))
     if applied.HasField("watch"):
-        draft.put(CHANGE_WATCHES, watch_from_pb(number, applied.watch, command.version))
+        draft.put(CHANGE_WATCHES, watch_from_pb(number, applied.watch))
     yield from _trim_history(draft)
     if applied.HasField("watch") and (
         len(draft.state[RUNNING_WATCHES]) > WATCHES_MAX or _is_full(draft.state)

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator
 
-from ...levels import FeatureLevel
 from ..draft import Draft
 from ..state import State
 from ..tables.holders import LEAF_HOLDERS
@@ -13,7 +12,7 @@ from ..tables.revocations import REVOCATIONS
 
 def keep_revocations(draft: Draft, before: State) -> Iterator[None]:
     """Copies the revocations and the records of leaves from `before`, the state before a restore."""
-    if not draft.has_level(FeatureLevel.LASTING_REVOCATIONS) or before.cluster != draft.state.cluster:
+    if before.cluster != draft.state.cluster:
         return
     for revocation in before[REVOCATIONS].values():
         draft.put(REVOCATIONS, revocation)

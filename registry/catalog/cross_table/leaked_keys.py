@@ -8,7 +8,6 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...config_entries.acme_certificate import AcmeCertificate
 from ...config_entries.ingress_parts import acme_label
-from ...levels import FeatureLevel
 from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..tables.acme_orders import ACME_ORDERS, get_order
@@ -23,7 +22,7 @@ def renew_leaked(stamp: Stamp, names: Iterable[str], chains: Iterable[str]) -> C
     `names` are acme-certificate config entries. `chains` are other certificates to drop once the first of
     `names` is renewed.
     """
-    command = new_command(stamp, FeatureLevel.RENEWAL)
+    command = new_command(stamp)
     command.renew_leaked.CopyFrom(RenewLeaked(names=names, chains=chains))
     return command
 

@@ -7,7 +7,6 @@ from weft.pb.catalog.v1 import enrolment_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import InvalidCommand
-from ...levels import FeatureLevel
 from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..rules import refuse_unless
@@ -69,12 +68,8 @@ def _report(
 
 def report_agents(stamp: Stamp, reports: Iterable[enrolment_pb2.AgentReport]) -> Command:
     """Builds the command for up to REPORTS_PER_COMMAND_MAX reports. Its result is how many were applied."""
-    command = new_command(stamp, FeatureLevel.ENROLMENT)
+    command = new_command(stamp)
     command.report_agents.reports.extend(reports)
-    if any(report.is_ephemeral for report in command.report_agents.reports):
-        command.version = FeatureLevel.EPHEMERAL
-    if any(report.suspends_credentials for report in command.report_agents.reports):
-        command.version = FeatureLevel.LONG_ABSENCE
     return command
 
 

@@ -16,7 +16,6 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from ...acl.secrets import SealedSecret
 from ...config_entries.peer_name import PEER_NAME
 from ...errors import Conflict, CredentialRefused, InvalidCommand
-from ...levels import FeatureLevel
 from .. import rules
 from ..command import Builder, Stamp, handles, new_command
 from ..draft import Draft
@@ -59,10 +58,8 @@ def peering_command(**body: Any) -> Builder:
     """Returns a builder for a peering command. The keyword argument names the field of `Command` to set."""
 
     def build(stamp: Stamp) -> Command:
-        command = new_command(stamp, FeatureLevel.PEERING)
+        command = new_command(stamp)
         command.MergeFrom(Command(**body))
-        if command.import_from_peer.acl:
-            command.version = FeatureLevel.SHARING
         return command
 
     return build
@@ -108,7 +105,7 @@ def _apply_redeem(draft: Draft, command: pb.RedeemPeeringToken) -> str:
 
 
 def save_token_addresses(stamp: Stamp, addresses: Sequence[str]) -> Command:
-    command = new_command(stamp, FeatureLevel.SITES)
+    command = new_command(stamp)
     command.note_token_addresses.addresses.extend(addresses)
     return command
 

@@ -1,12 +1,11 @@
 """The commands that register and deregister nodes, services and checks."""
 
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import NotFound
-from ...levels import FeatureLevel
 from .. import limits
 from ..command import Stamp, handles, new_command
 from ..draft import Draft
@@ -21,10 +20,9 @@ from ..tables.checks import (
     put_check,
     require_check,
 )
-from ..tables.nodes import NODES, Node, is_relaxed_name, node_from_pb, node_to_pb, put_node
+from ..tables.nodes import NODES, Node, node_from_pb, node_to_pb, put_node
 from ..tables.services import SERVICES, Service, put_service, service_from_pb, service_to_pb
 from ..tables.suspended_credentials import SUSPENDED, end_suspension, suspend_credentials
-from ..tags import are_long_tags
 
 
 def register(
@@ -37,10 +35,7 @@ def register(
     resumed_digest: bytes = b"",
 ) -> Command:
     """Registers a node with services and checks, all or nothing. Unchanged rows keep their modify index."""
-    services = tuple(services)
-    checks = tuple(checks)
-    level = required_level((node, *services, *checks))
-    command = new_command(stamp, max(level, FeatureLevel.SUSPENSION) if resumed_digest else level)
+    command = new_command(stamp)
     command.register.CopyFrom(
         command_pb2.Register(
             node=node_to_pb(node),
@@ -91,42 +86,8 @@ def deregister_node(stamp: Stamp, node: str) -> Command:
 
 def with_suspension(command: Command) -> Command:
     """Makes a deregister command suspend the instances' credentials instead of deleting them."""
-    command.version = FeatureLevel.SUSPENSION
     command.deregister.suspends_credentials = True
     return command
-
-
-def required_level(rows: Collection[Node | Service | Check]) -> int:
-    """Returns the feature level that these rows need. An older server would refuse them or drop fields."""
-    if any(isinstance(row, Service) and row.has_instance_upstream for row in rows):
-        return FeatureLevel.INSTANCE_NAMES
-    if any(isinstance(row, Service) and (row.ports or row.has_port_upstream) for row in rows):
-        return FeatureLevel.NAMED_PORTS
-    if any(isinstance(row, Service) and are_long_tags(row.tags) for row in rows):
-        return FeatureLevel.LONG_TAGS
-    if any(isinstance(row, Service) and row.is_transparent for row in rows):
-        return FeatureLevel.TRANSPARENT
-    if any(isinstance(row, Service) and row.needs_peering for row in rows):
-        return FeatureLevel.PEERING
-    if any(map(needs_relaxed_rules, rows)):
-        return FeatureLevel.RELAXED
-    checks = [row for row in rows if isinstance(row, Check)]
-    if any(row.from_elsewhere or row.registered_by for row in checks):
-        return FeatureLevel.REACH
-    later = any(getattr(row.definition, name) for row in checks for name in _LATER_FIELDS)
-    return FeatureLevel.CHECKS if later else FeatureLevel.BASE
-
-
-_LATER_FIELDS = (
-    *("udp", "h2ping", "h2ping_plaintext", "os_service", "args", "output_bytes_max"),
-    "disable_redirects",
-)
-
-
-def needs_relaxed_rules(row: Node | Service | Check) -> bool:
-    if isinstance(row, Node):
-        return is_relaxed_name(row.name) or not row.address
-    return "/" in row.name if isinstance(row, Service) else not row.name
 
 
 @handles("register")

@@ -8,7 +8,6 @@ newer than the snapshot.
 from collections.abc import Iterator
 from dataclasses import replace
 
-from ...levels import FeatureLevel
 from ..draft import Draft
 from ..feature_level import is_server_node
 from ..state import State
@@ -32,8 +31,6 @@ def keep_running(draft: Draft, before: State) -> Iterator[None]:
 
     The draft holds the snapshot's state. Rows are copied one by one, so that the tables' triggers run.
     """
-    if not draft.has_level(FeatureLevel.RUNNING):
-        return
     for row in draft.state[SUSPENDED].values():  # they may have been revoked since
         draft.delete(SUSPENDED, row)
         yield

@@ -11,7 +11,6 @@ from weft.pb.catalog.v1 import kv_pb2, state_pb2, txn_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import CommandRefused, Conflict, InvalidCommand, NotFound, TransactionRefused
-from ...levels import FeatureLevel
 from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..rows import Indexes
@@ -20,11 +19,9 @@ from ..tables.checks import CHECKS, Check, check_from_pb, check_to_pb, put_check
 from ..tables.kv import KV, KeyValue, delete_tree, run_op, scan_prefix, validate_op
 from ..tables.nodes import NODES, Node, node_from_pb, node_to_pb, put_node
 from ..tables.services import SERVICES, Service, put_service, service_from_pb, service_to_pb
-from .registrations import required_level
 
 TXN_OPS_MAX = 128
-TXN_OPS_NARROW_MAX = 64
-"""The most operations per transaction: 128 as in Consul, but 64 below FeatureLevel.RELAXED."""
+"""The most operations per transaction, as in Consul."""
 
 TXN_RESULT_BYTES_MAX = 2 * 1024 * 1024
 """The size limit for the results of a write transaction, which the leader sends as one message."""
@@ -49,20 +46,13 @@ _CONFLICT_MESSAGES = {
 }
 _NO_RESULT = (_Verb.DELETE, _Verb.DELETE_CAS)
 # These verbs read only the row's key.
-_BY_ID = (txn_pb2.ROW_VERB_GET, txn_pb2.ROW_VERB_DELETE, txn_pb2.ROW_VERB_DELETE_CAS)
+BY_ID = (txn_pb2.ROW_VERB_GET, txn_pb2.ROW_VERB_DELETE, txn_pb2.ROW_VERB_DELETE_CAS)
 
 
 def build_txn(stamp: Stamp, transaction: txn_pb2.Txn) -> Command:
     """Builds a transaction's command, which fails with TransactionRefused if any operation fails.
     `decode_results` decodes the command's result."""
-    writes = [op for op in transaction.ops if op.verb not in _BY_ID]
-    level = max(
-        FeatureLevel.RELAXED if len(transaction.ops) > TXN_OPS_NARROW_MAX else FeatureLevel.TXN,
-        required_level([node_from_pb(op.node) for op in writes if op.HasField("node")]),
-        required_level([service_from_pb(op.service) for op in writes if op.HasField("service")]),
-        required_level([check_from_pb(op.check) for op in writes if op.HasField("check")]),
-    )
-    command = new_command(stamp, level)
+    command = new_command(stamp)
     command.txn.CopyFrom(transaction)
     return command
 
@@ -89,10 +79,9 @@ def run_ops(
 ) -> Generator[None, None, tuple[list[txn_pb2.TxnResult], Failures]]:
     """Runs the operations in order, and returns their results and failures. Each operation sees the changes
     of earlier ones. Raises InvalidCommand for too many operations."""
-    maximum = TXN_OPS_MAX if draft.has_level(FeatureLevel.RELAXED) else TXN_OPS_NARROW_MAX
     refuse_unless(
-        len(command.ops) <= maximum,
-        f"Transaction contains too many operations ({len(command.ops)} > {maximum})",
+        len(command.ops) <= TXN_OPS_MAX,
+        f"Transaction contains too many operations ({len(command.ops)} > {TXN_OPS_MAX})",
     )
     results: list[txn_pb2.TxnResult] = []
     failures: Failures = []

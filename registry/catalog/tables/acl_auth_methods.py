@@ -39,11 +39,10 @@ class AuthMethod:
 AUTH_METHODS = Table(Layout("acl_auth_method", AuthMethod), place=30, key=("name",), watches=acl_watch_keys)
 
 
-def validate_auth_method(row: AuthMethod, *, knows_global: bool = True, knows_oidc: bool = True) -> None:
+def validate_auth_method(row: AuthMethod) -> None:
     """Validates an auth method. Checks only the size of `config_json`; its parser checks the content."""
     validate_acl_name("Auth method name", row.name)
-    types = (JWT, OIDC) if knows_oidc else (JWT,)
-    refuse_unless(row.type in types, f"Type: {row.type[:40]!r} is not supported; use {' or '.join(types)}")
+    refuse_unless(row.type in (JWT, OIDC), f"Type: {row.type[:40]!r} is not supported; use {JWT} or {OIDC}")
     rules.check_length("DisplayName", row.display_name, limits.DESCRIPTION_CHARS_MAX)
     rules.check_length("Description", row.description, limits.DESCRIPTION_CHARS_MAX)
     refuse_unless(
@@ -51,9 +50,7 @@ def validate_auth_method(row: AuthMethod, *, knows_global: bool = True, knows_oi
         or limits.TOKEN_TTL_MS_MIN <= row.max_token_ttl_ms <= limits.TOKEN_TTL_MS_MAX,
         "MaxTokenTTL: use 1m to 24h, or 0 for tokens that do not expire",
     )
-    remedy = 'use "local" or "global"' if knows_global else 'use "local"; there is no "global" here'
-    is_valid = row.token_locality in ("", "local") or (knows_global and row.is_global)
-    refuse_unless(is_valid, f"TokenLocality: {remedy}")
+    refuse_unless(row.token_locality in ("", "local", "global"), 'TokenLocality: use "local" or "global"')
     refuse_unless(len(row.config_json) <= limits.CONFIG_BYTES_MAX, "Config: is too large")
 
 

@@ -15,7 +15,6 @@ from ...acl import limits
 from ...acl.secrets import HMAC_BYTES, SEALED_BYTES_MAX, SealedSecret
 from ...acl.templates import GLOBAL_MANAGEMENT_ID
 from ...errors import Conflict, InvalidCommand
-from ...levels import FeatureLevel
 from .. import rules
 from ..acl_rules import Mode, acl_watch_keys, put_by_mode
 from ..columns import Layout
@@ -112,9 +111,7 @@ def bootstrapped_at(state: State) -> int:
 def put_token(draft: Draft, row: Token, mode: int = Mode.ANY.value) -> None:
     """Validates and stores a token. Raises InvalidCommand, or Conflict or NotFound if `mode` is violated."""
     old = draft.state[TOKENS].get((row.accessor_id,))
-    validate_token(
-        row, draft.state, draft.now_ms, is_new=old is None, is_wide=draft.has_level(FeatureLevel.RELAXED)
-    )
+    validate_token(row, draft.state, draft.now_ms, is_new=old is None)
     if old:
         row = replace(row, created_ms=old.created_ms, **_check_immutable_fields(row, old))
     else:
@@ -137,7 +134,7 @@ def _check_immutable_fields(row: Token, old: Token) -> dict[str, Any]:
 
 def bootstrap_acl(stamp: Stamp, token: Token, reset_index: int = 0) -> Command:
     """Creates the first management token. A repeat needs the last bootstrap's index as `reset_index`."""
-    command = new_command(stamp, FeatureLevel.ACL)
+    command = new_command(stamp)
     command.bootstrap_acl.CopyFrom(acl_pb2.BootstrapAcl(token=token_to_pb(token), reset_index=reset_index))
     return command
 
@@ -157,7 +154,7 @@ def _apply_bootstrap_acl(draft: Draft, command: acl_pb2.BootstrapAcl) -> str:
 
 def reseal_tokens(stamp: Stamp, rows: Iterable[Token]) -> Command:
     """Builds the command that stores re-encrypted secrets. `rows` are existing tokens with those secrets."""
-    command = new_command(stamp, FeatureLevel.RESEAL)
+    command = new_command(stamp)
     seals = (Token(row.accessor_id, row.secret, indexes=row.indexes) for row in rows)
     command.reseal_tokens.CopyFrom(acl_pb2.ResealTokens(tokens=map(token_to_pb, seals)))
     return command
@@ -179,8 +176,8 @@ def _delete_with_method(draft: Draft, method: AuthMethod) -> None:
     draft.delete(TOKENS, *(row for row in draft.state[TOKENS].values() if row.auth_method == method.name))
 
 
-def validate_token(row: Token, state: State, now_ms: int, *, is_new: bool, is_wide: bool = False) -> None:
-    rules.check_uuid("AccessorID", row.accessor_id.lower() if is_wide else row.accessor_id)
+def validate_token(row: Token, state: State, now_ms: int, *, is_new: bool) -> None:
+    rules.check_uuid("AccessorID", row.accessor_id.lower())
     rules.check_length("Description", row.description, limits.DESCRIPTION_CHARS_MAX)
     if row.accessor_id == ANONYMOUS_ACCESSOR:
         refuse_unless(

@@ -10,7 +10,6 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...config_entries.acme_certificate import AcmeCertificate
 from ...errors import Conflict
-from ...levels import FeatureLevel
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
 from ..draft import Draft, on_delete
@@ -83,8 +82,9 @@ ACME_ORDERS: Table[AcmeOrder] = Table(
     key=("name",),
     watches=lambda _: (WATCH_ORDERS,),
 )
-_FIELDS = [field.name for field in fields(AcmeOrder) if field.name in SetAcmeOrder.DESCRIPTOR.fields_by_name]
-_FIRST_FIELDS = _FIELDS[: _FIELDS.index("issued_ms")]
+ORDER_FIELDS = [
+    field.name for field in fields(AcmeOrder) if field.name in SetAcmeOrder.DESCRIPTOR.fields_by_name
+]
 
 
 def get_order(state: State, name: str) -> AcmeOrder:
@@ -96,15 +96,14 @@ def acme_entries(state: State) -> list[AcmeCertificate]:
     return [entry for entry in entries if isinstance(entry, AcmeCertificate)]
 
 
-def set_acme_order(stamp: Stamp, row: AcmeOrder, level: int = FeatureLevel.RENEWAL) -> Command:
+def set_acme_order(stamp: Stamp, row: AcmeOrder) -> Command:
     """Builds the command that stores the state of an acme-certificate's order.
 
     It fails with Conflict if the stored row has changed since `row` was read, or if two orders would run at
     once.
     """
-    command = new_command(stamp, level)
-    field_names = _FIELDS if level >= FeatureLevel.RENEWAL else _FIRST_FIELDS
-    values = {name: getattr(row, name) for name in field_names}
+    command = new_command(stamp)
+    values = {name: getattr(row, name) for name in ORDER_FIELDS}
     command.set_acme_order.CopyFrom(SetAcmeOrder(expected_index=row.indexes.modify, **values))
     return command
 
@@ -113,10 +112,8 @@ def set_acme_order(stamp: Stamp, row: AcmeOrder, level: int = FeatureLevel.RENEW
 def _apply_set_acme_order(draft: Draft, command: SetAcmeOrder) -> str:
     state = draft.state
     old = get_order(draft.state, command.name)
-    row = replace(old, **{name: getattr(command, name) for name in _FIRST_FIELDS})
-    if draft.has_level(FeatureLevel.RENEWAL):
-        values = {name: getattr(command, name) for name in _FIELDS} | {"aside": tuple(command.aside)}
-        row = AcmeOrder(**values, issued_index=old.issued_index if row.chain == old.chain else draft.index)
+    values = {name: getattr(command, name) for name in ORDER_FIELDS} | {"aside": tuple(command.aside)}
+    row = AcmeOrder(**values, issued_index=old.issued_index if command.chain == old.chain else draft.index)
     has_entry = (AcmeCertificate.KIND, row.name) in state[CONFIG_ENTRIES]
     if not has_entry or old.indexes.modify != command.expected_index:
         raise Conflict(f"acme-certificate {row.name[:64]!r} has changed meanwhile")

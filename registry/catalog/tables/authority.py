@@ -25,7 +25,6 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...acl.secrets import SEALED_BYTES_MAX
 from ...errors import Conflict
-from ...levels import FeatureLevel
 from .. import rules
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
@@ -118,7 +117,7 @@ def configure_ca(
 
     Fails with Conflict if `expected_index` is stale, or if `rotate` is set during a rotation.
     """
-    command = new_command(stamp, FeatureLevel.CA)
+    command = new_command(stamp)
     command.configure_ca.CopyFrom(
         command_pb2.ConfigureCa(
             settings=settings_to_pb(settings), rotate=rotate, expected_index=expected_index
@@ -129,7 +128,7 @@ def configure_ca(
 
 def activate_root(stamp: Stamp, root: CaRoot, key: SealedKey, expected_index: int) -> Command:
     """Makes the root the signing root. Fails with Conflict unless this is the rotation's next step."""
-    command = new_command(stamp, FeatureLevel.CA)
+    command = new_command(stamp)
     command.activate_root.CopyFrom(
         command_pb2.ActivateRoot(root=root_to_pb(root), key=sealed_to_pb(key), expected_index=expected_index)
     )
@@ -138,7 +137,7 @@ def activate_root(stamp: Stamp, root: CaRoot, key: SealedKey, expected_index: in
 
 def set_pending_key(stamp: Stamp, key: SealedKey, expected_index: int) -> Command:
     """Builds the command that stores the private key of the CA's CSR, replacing any earlier one."""
-    command = new_command(stamp, FeatureLevel.EXTERNAL_CA)
+    command = new_command(stamp)
     command.set_pending_key.CopyFrom(
         command_pb2.SetPendingKey(key=sealed_to_pb(key), expected_index=expected_index)
     )
@@ -159,7 +158,7 @@ def switch_root(
     Fails with Conflict during a rotation that `activate_root` began, because the old key is gone that could
     cross-sign the new root for every trust bundle in use.
     """
-    command = new_command(stamp, FeatureLevel.EXTERNAL_CA)
+    command = new_command(stamp)
     command.switch_root.CopyFrom(
         command_pb2.SwitchRoot(
             root=root_to_pb(root),
@@ -174,7 +173,7 @@ def switch_root(
 
 def redate_root(stamp: Stamp, root: CaRoot, expected_index: int) -> Command:
     """Replaces the active root's certificate. Fails with Conflict if the key differs."""
-    command = new_command(stamp, FeatureLevel.EXTERNAL_CA if root.external_chain_der else FeatureLevel.TIME)
+    command = new_command(stamp)
     command.redate_root.CopyFrom(command_pb2.RedateRoot(root=root_to_pb(root), expected_index=expected_index))
     return command
 
@@ -182,7 +181,7 @@ def redate_root(stamp: Stamp, root: CaRoot, expected_index: int) -> Command:
 def retire_roots(stamp: Stamp, expected_index: int) -> Command:
     """Builds the command that removes old roots from the trust bundles. It fails with Conflict if their
     retirement is not due yet, or is not the rotation's next step."""
-    command = new_command(stamp, FeatureLevel.CA)
+    command = new_command(stamp)
     command.retire_roots.CopyFrom(command_pb2.RetireRoots(expected_index=expected_index))
     return command
 
@@ -192,7 +191,7 @@ def reseal_key(stamp: Stamp, key: SealedKey, expected_index: int) -> Command:
 
     Fails with Conflict if the CA does not have that key.
     """
-    command = new_command(stamp, FeatureLevel.CA)
+    command = new_command(stamp)
     command.reseal_key.CopyFrom(command_pb2.ResealKey(key=sealed_to_pb(key), expected_index=expected_index))
     return command
 

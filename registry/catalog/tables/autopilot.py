@@ -6,7 +6,6 @@ from weft.pb.catalog.v1 import command_pb2, state_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import Conflict
-from ...levels import FeatureLevel
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
 from ..draft import Draft
@@ -45,7 +44,7 @@ def configure_autopilot(
     """Builds the command that stores autopilot's settings. It fails with Conflict if `expected_index` is
     given and stale. The default settings have index 0."""
     unset = expected_index == 0
-    command = new_command(stamp, FeatureLevel.AUTOPILOT_DEFAULTS if unset else FeatureLevel.AUTOPILOT)
+    command = new_command(stamp)
     command.configure_autopilot.CopyFrom(
         command_pb2.ConfigureAutopilot(
             settings=autopilot_to_pb(settings), expected_index=expected_index or 0, if_unset=unset

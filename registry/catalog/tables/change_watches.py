@@ -1,7 +1,7 @@
 """The watches of `weft apply --watch`. A row holds all that a new leader needs to judge its change."""
 
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import IntEnum, StrEnum
 from typing import NamedTuple
 
@@ -10,7 +10,6 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from weft.protocol.findings import Finding
 
 from ...errors import Conflict
-from ...levels import FeatureLevel
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
 from ..draft import Draft, on_delete
@@ -123,7 +122,7 @@ RUNNING_WATCHES = CHANGE_WATCHES.index("number", where="runs")
 
 
 def end_watch(stamp: Stamp, ending: change_pb2.EndWatch) -> Command:
-    command = new_command(stamp, FeatureLevel.FINDINGS if ending.findings else FeatureLevel.CHANGES)
+    command = new_command(stamp)
     command.end_watch.CopyFrom(ending)
     return command
 
@@ -133,7 +132,7 @@ def apply_end_watch(draft: Draft, command: change_pb2.EndWatch) -> str:
     row = draft.state[CHANGE_WATCHES].get((command.number,))
     # An undo may make things worse, and the destination of one that was not possible may return.
     is_revised = row is not None and {row.verdict.outcome, command.outcome} == {Outcome.UNDONE, Outcome.STUCK}
-    if row is None or not (row.runs or (is_revised and draft.has_level(FeatureLevel.FINDINGS))):
+    if row is None or not (row.runs or is_revised):
         raise Conflict(f"the watch of change {command.number} has ended")
     verdict = Verdict(command.outcome, command.reason, command.source, command.destination)
     findings = (
@@ -181,8 +180,8 @@ def watch_to_pb(row: ChangeWatch) -> change_pb2.ChangeWatch:
     )
 
 
-def watch_from_pb(number: int, row: change_pb2.ChangeWatch, level: int) -> ChangeWatch:
-    watch = ChangeWatch(
+def watch_from_pb(number: int, row: change_pb2.ChangeWatch) -> ChangeWatch:
+    return ChangeWatch(
         number,
         row.duration_ms,
         tuple(row.services),
@@ -190,11 +189,6 @@ def watch_from_pb(number: int, row: change_pb2.ChangeWatch, level: int) -> Chang
             Baseline(*(getattr(baseline, name) for name in Baseline._fields)) for baseline in row.baselines
         ),
         tuple(Denial(denial.source, denial.destination, denial.is_accepted) for denial in row.denials),
-    )
-    if level < FeatureLevel.FOLDERS:
-        return watch
-    return replace(
-        watch,
         profiles=tuple(
             Profile(*(getattr(profile, name) for name in Profile._fields)) for profile in row.profiles
         ),

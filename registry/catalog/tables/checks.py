@@ -8,7 +8,6 @@ from weft.pb.catalog.v1 import command_pb2, state_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import InvalidCommand, NotFound
-from ...levels import FeatureLevel
 from .. import interning, limits, rules
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
@@ -196,13 +195,6 @@ def update_check(
     return command
 
 
-def checks_with_code(command: Command) -> list[state_pb2.Check | command_pb2.UpdateCheck]:
-    """Returns the parts of a command that need the level CHECK_CODES."""
-    parts: tuple[state_pb2.Check | command_pb2.UpdateCheck, ...]
-    parts = command.update_check, *command.register.checks, *(op.check for op in command.txn.ops)
-    return [part for part in parts if part.code]
-
-
 @handles("update_check")
 def _apply_update_check(draft: Draft, command: command_pb2.UpdateCheck) -> str:
     check = require_check(draft, command.node, command.check_id)
@@ -217,7 +209,7 @@ def put_check(draft: Draft, node: Node, row: Check) -> None:
     """Validates and stores a check. Raises InvalidCommand, or NotFound if its service is missing."""
     if row.node != node.name:
         raise InvalidCommand(f"Check {row.id[:64]!r}: is of another node")
-    validate_check(row, is_wide=draft.has_level(FeatureLevel.RELAXED))
+    validate_check(row)
     service = draft.state[SERVICES].get((row.node, row.service_id)) if row.service_id else None
     if row.service_id and not service:
         raise NotFound(f"ServiceID {row.service_id[:64]!r} does not exist on node {row.node!r}")
@@ -272,9 +264,9 @@ def _delete_with_node(draft: Draft, node: Node) -> None:
 # Validation
 
 
-def validate_check(row: Check, *, is_wide: bool = False) -> None:
+def validate_check(row: Check) -> None:
     rules.check_label("CheckID", row.id)
-    if row.name or not is_wide:
+    if row.name:
         rules.check_label("Check Name", row.name)
     validate_status(row.status)
     rules.check_length("Notes", row.notes, OUTPUT_CHARS_MAX)

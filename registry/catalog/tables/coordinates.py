@@ -7,7 +7,6 @@ from weft.pb.catalog.v1 import event_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import NotFound
-from ...levels import FeatureLevel
 from .. import limits, rules
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
@@ -39,7 +38,7 @@ WATCH_COORDINATES: WatchKey = ("coordinates",)  # a node's deletion does not tou
 
 def set_coordinate(stamp: Stamp, row: Coordinate) -> Command:
     """Builds the command that stores a node's coordinate. It fails with NotFound for an unknown node."""
-    command = new_command(stamp, FeatureLevel.COORDINATES)
+    command = new_command(stamp)
     fields = {name: getattr(row, name) for name in _FIELDS}
     command.set_coordinate.coordinate.CopyFrom(event_pb2.Coordinate(vec=row.vec, **fields))
     return command

@@ -6,7 +6,6 @@ from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import CredentialRefused, NotFound
-from ...levels import FeatureLevel
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
 from ..draft import Draft, on_delete, on_put
@@ -57,8 +56,7 @@ def mint_credential(
 
     Ends any earlier credential and revokes its leaves. Fails with NotFound if the instance is not registered.
     """
-    level = FeatureLevel.HOLDERS if accessor_id else FeatureLevel.BASE
-    command = new_command(stamp, FeatureLevel.SHARING if login else level)
+    command = new_command(stamp)
     command.mint_credential.CopyFrom(
         command_pb2.MintCredential(
             instance_key=instance_key, digest=digest, accessor_id=accessor_id, login=login_to_pb(login)

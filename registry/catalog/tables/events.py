@@ -9,7 +9,6 @@ from weft.pb.catalog.v1 import event_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import InvalidCommand
-from ...levels import FeatureLevel
 from .. import rules
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
@@ -45,7 +44,7 @@ EVENTS = Table(
 
 def fire_event(stamp: Stamp, row: Event) -> Command:
     """Builds the command that fires a user event. Its result is the event's id."""
-    command = new_command(stamp, FeatureLevel.EVENTS)
+    command = new_command(stamp)
     command.fire_event.event.CopyFrom(event_pb2.Event(**{name: getattr(row, name) for name in _FIELDS}))
     return command
 

@@ -17,7 +17,6 @@ from ...config_entries.inbound import FaultRule
 from ...config_entries.schema import canonical_json, read, to_document
 from ...config_entries.stop_conditions import parse
 from ...errors import Conflict, InvalidCommand
-from ...levels import FeatureLevel
 from .. import rules
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
@@ -98,7 +97,7 @@ def encode_fault(rule: FaultRule) -> bytes:
 
 def start_experiment(stamp: Stamp, row: Experiment) -> Command:
     """Builds the command that starts an experiment. It fails with Conflict if one of that name is running."""
-    command = new_command(stamp, FeatureLevel.EXPERIMENTS)
+    command = new_command(stamp)
     command.start_experiment.experiment.CopyFrom(
         experiment_pb2.Experiment(
             name=row.name, service=row.service, fault=row.fault, stop_if=row.stop_if, owner=row.owner
@@ -110,7 +109,7 @@ def start_experiment(stamp: Stamp, row: Experiment) -> Command:
 def end_experiments(stamp: Stamp, endings: Iterable[tuple[str, int]], reason: str) -> Command:
     """Builds the command that ends experiments. Its result lists the names of those that it ended. Each item
     of `endings` is (name, expected create index). The index 0 matches any."""
-    command = new_command(stamp, FeatureLevel.EXPERIMENTS)
+    command = new_command(stamp)
     command.end_experiments.reason = reason
     for name, index in endings:
         command.end_experiments.endings.add(name=name, expected_index=index)

@@ -1,8 +1,4 @@
-"""Lists the intentions that name a sameness group.
-
-An older Weft would mistake the group for an unknown peer, and stop denying the group's members. It does not
-know this table, so it refuses the snapshot instead.
-"""
+"""Lists the intentions that name a sameness group."""
 
 from typing import NamedTuple
 

@@ -6,11 +6,9 @@ from dataclasses import dataclass
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
-from ...levels import FeatureLevel
 from ..columns import SERIAL, Layout
 from ..command import Stamp, handles, new_command
 from ..draft import Draft
-from ..feature_level import all_servers_support
 from ..state import State
 from ..table import Expiry, Table
 from .acl_tokens import Login, get_token, login_from_pb, login_to_pb
@@ -47,13 +45,10 @@ def obtained_by_token(state: State, accessor_id: str) -> list[str]:
 
 
 def login_of(state: State, accessor_id: str) -> Login | None:
-    """Returns the login that created an ACL token, to record with the credentials that the token obtains.
-
-    Returns None if the token has no login, or if a server is too old to record it.
-    """
+    """Returns the login that created an ACL token, to record with the credentials that the token obtains."""
     shared = get_imported(state, TOKEN, accessor_id)
     token = shared.token() if shared else get_token(state, accessor_id)
-    return token.login if token and token.login and all_servers_support(state, FeatureLevel.SHARING) else None
+    return token.login if token else None
 
 
 def all_holders(state: State) -> dict[str, Login | None]:
@@ -96,7 +91,7 @@ def record_leaf_holder(
     stamp: Stamp, accessor_id: str, service: str, serial: int, login: Login | None = None
 ) -> Command:
     """Builds the command that records a LeafHolder. It does nothing if the certificate is already revoked."""
-    command = new_command(stamp, FeatureLevel.SHARING if login else FeatureLevel.HOLDERS)
+    command = new_command(stamp)
     command.record_leaf_holder.CopyFrom(
         command_pb2.RecordLeafHolder(
             accessor_id=accessor_id, service=service, serial=serial_bytes(serial), login=login_to_pb(login)
@@ -107,7 +102,7 @@ def record_leaf_holder(
 
 def revoke_by_token(stamp: Stamp, accessor_id: str) -> Command:
     """Revokes the credentials and leaves that `obtained_by_token` lists. The instances stay registered."""
-    command = new_command(stamp, FeatureLevel.HOLDERS)
+    command = new_command(stamp)
     command.revoke_by_token.accessor_id = accessor_id
     return command
 

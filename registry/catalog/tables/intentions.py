@@ -14,7 +14,6 @@ from ...config_entries.mesh_wide import JwtProvider
 from ...config_entries.peer_name import check_peer_name
 from ...config_entries.sameness import SamenessGroup
 from ...config_entries.service_intentions import (
-    NO_SOURCES,
     Permission,
     ServiceIntentions,
     SourceIntention,
@@ -25,7 +24,6 @@ from ...config_entries.service_intentions import (
     jwt_provider_names,
 )
 from ...errors import InvalidCommand, MissingEntry
-from ...levels import FeatureLevel
 from .. import limits, rules
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
@@ -77,14 +75,6 @@ class Intention:
     @property
     def permissions(self) -> tuple[Permission, ...]:
         return decode_permissions(self.permissions_json)
-
-    @property
-    def has_named_port(self) -> bool:
-        return b'"Port":' in self.permissions_json  # canonical JSON escapes the quotes inside a string
-
-    @property
-    def has_word_or_boolean(self) -> bool:
-        return b'"Word":' in self.permissions_json or b'"Boolean":' in self.permissions_json
 
     @property
     def as_source(self) -> SourceIntention:
@@ -164,35 +154,23 @@ def read_intention(state: State, source: str, destination: str) -> Read[Intentio
 
 def set_intention(stamp: Stamp, intention: Intention) -> Command:
     """Creates or replaces the intention of (source, destination). The result is its id."""
-    level = FeatureLevel.ENTRIES if intention.permissions_json else FeatureLevel.BASE
-    if intention.has_named_port:
-        level = FeatureLevel.NAMED_PORTS
-    if intention.has_word_or_boolean:
-        level = FeatureLevel.CLAIMS
-    command = new_command(stamp, max(level, _required_level(intention.source)))
+    command = new_command(stamp)
     command.set_intention.CopyFrom(command_pb2.SetIntention(intention=intention_to_pb(intention)))
     return command
 
 
-def delete_intention(stamp: Stamp, source: str, destination: str, *, keeps_jwt: bool = False) -> Command:
+def delete_intention(stamp: Stamp, source: str, destination: str) -> Command:
     """Builds the command that deletes an intention. Its result is "deleted", or "" if the intention did not
     exist. As in Consul, a missing one is no error."""
-    command = new_command(stamp, FeatureLevel.JWT_ONLY if keeps_jwt else _required_level(source))
+    command = new_command(stamp)
     command.delete_intention.CopyFrom(command_pb2.DeleteIntention(source=source, destination=destination))
     return command
-
-
-def _required_level(source: str) -> int:
-    _, peer, group = split_source(source)
-    if group:
-        return FeatureLevel.SITES
-    return FeatureLevel.PEERING if peer else FeatureLevel.BASE
 
 
 @handles("set_intention")
 def _apply_set_intention(draft: Draft, command: command_pb2.SetIntention) -> str:
     if command.intention.source != WILDCARD:
-        rules.check_name("SourceName", command.intention.source)  # refuses `@`, as older versions did
+        rules.check_name("SourceName", command.intention.source)  # refuses `@`
     if command.intention.source_peer:
         check_peer_name(command.intention.source_peer, "SourcePeer")  # refuses `group:shops` as a peer
     return _put_intention(draft, intention_from_pb(command.intention)).id
@@ -220,14 +198,13 @@ def _put_intention(draft: Draft, row: Intention) -> Intention:
 @on_delete(INTENTIONS)
 def _delete_orphaned_defaults(draft: Draft, row: Intention) -> None:
     defaults = draft.state[INTENTION_DEFAULTS].get((row.destination,))
-    stays = defaults and defaults.jwt_json and draft.has_level(FeatureLevel.JWT_ONLY)
+    stays = defaults and defaults.jwt_json
     if not (stays or draft.state[INTENTIONS].has_prefix((row.destination,))):
         draft.delete_key(INTENTION_DEFAULTS, row.destination)
 
 
 def put_intentions_entry(draft: Draft, entry: ServiceIntentions) -> None:
     """Replaces a destination's intentions. Unchanged sources keep their rows."""
-    refuse_unless(bool(entry.sources) or draft.has_level(FeatureLevel.JWT_ONLY), f"Sources: {NO_SOURCES}")
     check_providers(draft.state, jwt_provider_names((), entry.jwt))
     named = {source.key for source in entry.sources}
     for old in tuple(draft.state[INTENTIONS].prefix((entry.name,))):
@@ -252,7 +229,7 @@ def _put_source(draft: Draft, destination: str, source: SourceIntention, positio
         source.description,
         old.meta if old else {},
         permissions_json=encode_permissions(source.permissions),
-        position=position if draft.has_level(FeatureLevel.MANAGED) and (old is None or old.position) else 0,
+        position=position if old is None or old.position else 0,
     )
     if old is None or _comparable_fields(old) != _comparable_fields(row):
         _put_intention(draft, row)

@@ -8,7 +8,6 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...acl.secrets import HMAC_BYTES
 from ...errors import Conflict, InvalidCommand
-from ...levels import FeatureLevel
 from .. import limits, rules
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
@@ -79,12 +78,9 @@ _EXPIRY = Expiry(JOIN_TOKENS, JOIN_TOKENS_BY_END)
 
 def create_join_token(stamp: Stamp, row: JoinToken) -> Command:
     """Builds the command that stores a join token. It fails with Conflict if the id is taken."""
-    command = new_command(stamp, FeatureLevel.ENROLMENT)
-    if row.reusable:
-        command.version = FeatureLevel.REUSABLE_TOKENS
+    command = new_command(stamp)
     keyed = keyed_token_to_pb(row)
     if row.coded_by:
-        command.version = FeatureLevel.SECRETS
         command.change_secrets.create_token.CopyFrom(keyed)
     else:
         command.create_join_token.token.CopyFrom(keyed.token)
@@ -99,7 +95,7 @@ def keyed_token_to_pb(row: JoinToken) -> secrets_pb2.CreateKeyedJoinToken:
 def delete_join_token(stamp: Stamp, token_id: str) -> Command:
     """Builds the command that deletes a join token. Agents that joined with the token stay. The command's
     result is "deleted", or "" if the token did not exist."""
-    command = new_command(stamp, FeatureLevel.ENROLMENT)
+    command = new_command(stamp)
     command.delete_join_token.id = token_id
     return command
 

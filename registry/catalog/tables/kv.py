@@ -8,7 +8,6 @@ from weft.pb.catalog.v1 import kv_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import InvalidCommand, InvalidSession
-from ...levels import FeatureLevel
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
 from ..draft import Draft, on_delete
@@ -132,8 +131,7 @@ def scan_prefix(state: State, prefix: str) -> Iterator[KeyValue]:
 
 
 def _kv_command(stamp: Stamp, op: kv_pb2.KvOp) -> Command:
-    level = FeatureLevel.SESSIONS if op.session else FeatureLevel.KV
-    command = new_command(stamp, level)
+    command = new_command(stamp)
     command.change_kv.op.CopyFrom(op)
     return command
 

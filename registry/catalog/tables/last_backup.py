@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
-from ...levels import FeatureLevel
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
 from ..draft import Draft
@@ -27,7 +26,7 @@ LAST_BACKUP = Single(Layout("last_backup", LastBackup), place=65, default=LastBa
 
 
 def record_backup(stamp: Stamp, index: int, node: str, *, scheduled: bool) -> Command:
-    command = new_command(stamp, FeatureLevel.BACKUPS)
+    command = new_command(stamp)
     command.note_backup.CopyFrom(command_pb2.NoteBackup(index=index, scheduled=scheduled, node=node))
     return command
 

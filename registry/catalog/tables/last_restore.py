@@ -5,7 +5,6 @@ from dataclasses import dataclass, replace
 from weft.kernel.addresses import join_host_port
 from weft.protocol.lineage import Lineage
 
-from ...levels import FeatureLevel
 from ..columns import Layout
 from ..draft import Draft
 from ..feature_level import GRPC_META, ID_META, server_rows
@@ -48,10 +47,6 @@ def record_restore(draft: Draft, before: State, restore_id: str) -> None:
 
     A restore of another cluster's snapshot begins a new branch of that cluster's history, named `restore_id`.
     """
-    if not draft.has_level(FeatureLevel.LINEAGE):
-        if draft.has_level(FeatureLevel.BACKUPS):
-            draft.put_single(LAST_RESTORE, LastRestore(draft.index))
-        return
     saved = draft.state
     is_same_cluster = before.cluster == saved.cluster
     last = (before[LAST_RESTORE] if is_same_cluster else None) or _NEVER
@@ -60,9 +55,7 @@ def record_restore(draft: Draft, before: State, restore_id: str) -> None:
         draft.put_single(LAST_RESTORE, replace(last, index=draft.index, time_ms=time_ms))
     else:
         former = _former_servers(saved, {row.meta[ID_META] for row in server_rows(before)})
-        until_ms = (
-            _leaves_end_ms(saved, draft.now_ms) if draft.has_level(FeatureLevel.LASTING_REVOCATIONS) else 0
-        )
+        until_ms = _leaves_end_ms(saved, draft.now_ms)
         draft.put_single(LAST_RESTORE, LastRestore(draft.index, restore_id, time_ms, former, until_ms))
 
 

@@ -6,7 +6,6 @@ from weft.pb.catalog.v1 import command_pb2, enrolment_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import Conflict
-from ...levels import FeatureLevel
 from .. import rules
 from ..columns import SERIAL, Layout
 from ..command import Stamp, handles, new_command
@@ -60,7 +59,7 @@ def record_service_leaf(
     stamp: Stamp, service: str, serial: int, not_after_ms: int, roots_epoch: int
 ) -> Command:
     """Records a certificate issued to a whole service. Fails with Conflict if the CA roots have changed."""
-    command = new_command(stamp, FeatureLevel.CA)
+    command = new_command(stamp)
     command.record_service_leaf.CopyFrom(
         command_pb2.RecordServiceLeaf(
             service=service,

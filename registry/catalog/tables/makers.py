@@ -8,7 +8,6 @@ from dataclasses import dataclass, replace
 from weft.pb.catalog.v1.acl_pb2 import AclMaker, SetAcl
 from weft.pb.catalog.v1.command_pb2 import Command
 
-from ...levels import FeatureLevel
 from ..columns import Layout
 from ..draft import Draft, on_delete, on_put
 from ..state import State
@@ -73,7 +72,6 @@ def add_maker(state: State, command: Command, accessor_id: str) -> None:
     if not (login or command.HasField("create_session")) and (own := state[MAKERS].get((TOKEN, accessor_id))):
         login = own.login
     command.maker.CopyFrom(AclMaker(accessor_id=accessor_id, login=login_to_pb(login)))
-    command.version = max(command.version, FeatureLevel.MAKERS)
 
 
 def record_maker(draft: Draft, command: Command) -> None:

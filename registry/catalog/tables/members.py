@@ -1,20 +1,20 @@
 """Members: nodes whose agents have joined. A member has certificates, and may have an ACL token."""
 
 import hmac
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from weft.pb.catalog.v1 import enrolment_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import Conflict, CredentialRefused
-from ...levels import FeatureLevel
 from .. import rules
 from ..acl_rules import WATCH_ACL
 from ..case_insensitive import other_spellings
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
 from ..draft import Draft
-from ..feature_level import ID_META, SERVER_SERVICE, all_servers_support, is_server_node
+from ..feature_level import ID_META, SERVER_SERVICE, is_server_node
 from ..rows import NO_INDEXES, Indexes
 from ..rules import refuse_unless
 from ..state import State, WatchKey
@@ -104,21 +104,15 @@ def redeem_join_token(
     acl_token: Token | None,
     returning: enrolment_pb2.Returning | None = None,
     is_ephemeral: bool = False,
-    replaces_dead: bool = False,
-    ignores_case: bool = False,
 ) -> Command:
     """Builds the command that admits an agent. Its result is JOINED, or AGAIN for a retry with the same key.
 
     Fails with CredentialRefused unless the token is valid, unused and for this node. Fails with Conflict if a
     prefix token claims another member's name, or if the CA roots have changed since `leaf` was signed. A
     `returning` agent keeps its membership, or gets a new one unless an operator has removed the agent.
-    With `replaces_dead`, a prefix token may claim the name of a dead ephemeral node. With `ignores_case`,
-    the command also fails as `refuse_namesakes` does.
+    A prefix token may claim the name of a dead ephemeral node. It also fails as `refuse_namesakes` does.
     """
-    level = FeatureLevel.ENROLMENT if returning is None else FeatureLevel.REJOIN
-    command = new_command(stamp, FeatureLevel.EPHEMERAL if is_ephemeral or replaces_dead else level)
-    if ignores_case:
-        command.version = FeatureLevel.NAMESAKES
+    command = new_command(stamp)
     sent = token_to_pb(acl_token) if acl_token else None
     command.redeem_join_token.CopyFrom(
         enrolment_pb2.RedeemJoinToken(
@@ -138,25 +132,24 @@ def redeem_join_token(
 def record_agent_leaf(stamp: Stamp, node: str, proof_serial: int, leaf: enrolment_pb2.AgentLeaf) -> Command:
     """Builds the command that records an agent's renewed certificate. It fails with CredentialRefused if
     `proof_serial` is invalid, and Conflict if the CA roots have changed."""
-    command = new_command(stamp, FeatureLevel.ENROLMENT)
+    command = new_command(stamp)
     command.record_agent_leaf.CopyFrom(
         enrolment_pb2.RecordAgentLeaf(node=node, proof_serial=serial_bytes(proof_serial), leaf=leaf)
     )
     return command
 
 
-def remove_agent(stamp: Stamp, node: str, state: State | None = None) -> Command:
-    """Builds the command that removes an agent. Its result is "removed", or "" for an unknown agent. It also
-    lists the agent in REMOVED_AGENTS if all servers support FeatureLevel.REJOIN."""
-    remembers = state is not None and all_servers_support(state, FeatureLevel.REJOIN)
-    command = new_command(stamp, FeatureLevel.REJOIN if remembers else FeatureLevel.ENROLMENT)
+def remove_agent(stamp: Stamp, node: str) -> Command:
+    """Builds the command that removes an agent, and lists it in REMOVED_AGENTS. Its result is "removed", or
+    "" for an unknown agent."""
+    command = new_command(stamp)
     command.remove_agent.node = node
     return command
 
 
 def set_lease_holder(stamp: Stamp, wanted: Member) -> Command:
     """Writes a member's lease holder. Fails with Conflict if the member has changed since it was read."""
-    command = new_command(stamp, FeatureLevel.REJOIN)
+    command = new_command(stamp)
     command.seat_agent.CopyFrom(
         enrolment_pb2.SeatAgent(
             node=wanted.node,
@@ -171,6 +164,14 @@ def set_lease_holder(stamp: Stamp, wanted: Member) -> Command:
 
 @handles("redeem_join_token")
 def _apply_redeem_join_token(draft: Draft, command: enrolment_pb2.RedeemJoinToken) -> str:
+    return admit_agent(draft, command, _claim_name)
+
+
+def admit_agent(
+    draft: Draft,
+    command: enrolment_pb2.RedeemJoinToken,
+    claim_name: Callable[[Draft, enrolment_pb2.RedeemJoinToken, JoinToken], None],
+) -> str:
     """Admits an agent. A used token works again only if it is reusable, or for a retry with the same key."""
     member = draft.state[MEMBERS].get((command.node,))
     is_returning = command.HasField("returning")
@@ -185,11 +186,8 @@ def _apply_redeem_join_token(draft: Draft, command: enrolment_pb2.RedeemJoinToke
         refuse_removed(draft.state, command.node, row)
     if not (member is None and command.returning.is_certified and row.redeemed_by == command.node):
         _refuse_used_token(row)
-    if member is not None and not is_returning and _is_replaceable(draft, member, row):
-        _delete_agent(draft, member)
-        member = None
-    _check_name_available(draft, row, command.node)
-    accessor_id = _replace_acl_token(draft, member, command)
+    claim_name(draft, command, row)
+    accessor_id = _replace_acl_token(draft, draft.state[MEMBERS].get((command.node,)), command)
     _delete_agent_leaves(draft, command.node)
     _mark_token_used(draft, row, command)
     digest = command.key_digest if is_returning else b""
@@ -200,10 +198,19 @@ def _apply_redeem_join_token(draft: Draft, command: enrolment_pb2.RedeemJoinToke
     return JOINED
 
 
-def _is_replaceable(draft: Draft, member: Member, row: JoinToken) -> bool:
-    if not (draft.has_level(FeatureLevel.EPHEMERAL) and member.is_dead):
-        return False
-    return is_successor(member, row) or has_left(draft.state, member)
+def _claim_name(draft: Draft, command: enrolment_pb2.RedeemJoinToken, row: JoinToken) -> None:
+    remove_dead_holder(draft, command, row)
+    check_name_available(draft, row, command.node)
+    refuse_namesakes(draft.state, row, command.node)
+
+
+def remove_dead_holder(draft: Draft, command: enrolment_pb2.RedeemJoinToken, row: JoinToken) -> None:
+    """Frees the name of a dead ephemeral node for a new machine, if its token `row` may take the name."""
+    member = draft.state[MEMBERS].get((command.node,))
+    if member is None or not member.is_dead or command.HasField("returning"):
+        return
+    if is_successor(member, row) or has_left(draft.state, member):
+        _delete_agent(draft, member)
 
 
 def _proves_membership(member: Member, command: enrolment_pb2.RedeemJoinToken) -> bool:
@@ -261,15 +268,13 @@ def _require_valid_token(draft: Draft, command: enrolment_pb2.RedeemJoinToken) -
     return row
 
 
-def _check_name_available(draft: Draft, row: JoinToken, node: str) -> None:
+def check_name_available(draft: Draft, row: JoinToken, node: str) -> None:
     """Raises CredentialRefused if a server has this node name, or Conflict if another agent has it. A token
     for exactly this node may replace the other agent. A prefix token may not."""
     if is_server(draft, node):
         raise CredentialRefused(f"{node} is the node of a registry server: give the agent another name")
     if is_name_taken(draft.state, row, node):
         raise Conflict(f"an agent of the name {node} has joined already: use another name")
-    if draft.has_level(FeatureLevel.NAMESAKES):
-        refuse_namesakes(draft.state, row, node)
 
 
 def namesakes(state: State, node: str) -> list[str]:
@@ -328,10 +333,14 @@ def _apply_record_agent_leaf(draft: Draft, command: enrolment_pb2.RecordAgentLea
 
 @handles("remove_agent")
 def _apply_remove_agent(draft: Draft, command: enrolment_pb2.RemoveAgent) -> str:
-    row = draft.state[MEMBERS].get((command.node,))
-    if draft.has_level(FeatureLevel.REJOIN) and rules.NAME.fullmatch(command.node):
+    if rules.NAME.fullmatch(command.node):
         # Record the removal even if the member was already reaped, because its agent may come back.
         record_removal(draft, command.node)
+    return remove_member(draft, command.node)
+
+
+def remove_member(draft: Draft, node: str) -> str:
+    row = draft.state[MEMBERS].get((node,))
     if row is None:
         return ""
     _delete_agent(draft, row)

@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 from weft.pb.catalog.v1 import state_pb2
 
 from ...errors import InvalidCommand
-from ...levels import FeatureLevel
 from .. import interning, limits, rules
 from ..columns import Layout
 from ..draft import Draft
@@ -62,7 +61,7 @@ def put_node(draft: Draft, row: Node) -> None:
     cluster = draft.state.cluster
     has_changed = not same_content(row, old)
     if has_changed:
-        validate_node(row, is_wide=draft.has_level(FeatureLevel.RELAXED))
+        validate_node(row)
         refuse_unless(row.address or old is None, "Address: missing; give the node's address")
     if cluster and row.datacenter != cluster.datacenter:
         raise InvalidCommand(f"Datacenter {row.datacenter!r}: this cluster is {cluster.datacenter!r}")
@@ -73,10 +72,9 @@ def put_node(draft: Draft, row: Node) -> None:
 # Validation
 
 
-def validate_node(row: Node, *, is_wide: bool = False) -> None:
-    validate_node_name(row.name, is_wide=is_wide)
+def validate_node(row: Node) -> None:
+    validate_node_name(row.name)
     rules.check_name("Datacenter", row.datacenter)
-    refuse_unless(row.address or is_wide, "Address: missing; give the node's address")
     rules.check_address("Address", row.address)
     if row.id:
         rules.check_uuid("Node ID", row.id)
@@ -84,15 +82,11 @@ def validate_node(row: Node, *, is_wide: bool = False) -> None:
     rules.check_meta("NodeMeta", row.meta)
 
 
-def validate_node_name(value: str, *, is_wide: bool) -> None:
-    """Validates a node name. With `is_wide`, any printable ASCII except "/" and space is allowed, because the
-    name of a node without an agent appears in no certificate."""
-    if not (is_wide and is_relaxed_name(value)):
+def validate_node_name(value: str) -> None:
+    """Allows any printable ASCII except "/" and space, because the name of a node without an agent appears in
+    no certificate."""
+    if not _WIDE_NODE.fullmatch(value):
         rules.check_name("Node", value)
-
-
-def is_relaxed_name(value: str) -> bool:
-    return not rules.NAME.fullmatch(value) and bool(_WIDE_NODE.fullmatch(value))
 
 
 # Protobuf

@@ -12,7 +12,6 @@ from weft.pb.catalog.v1 import query_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import Conflict, InvalidCommand, InvalidSession, NotFound
-from ...levels import FeatureLevel
 from .. import limits, rules
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
@@ -71,7 +70,7 @@ QUERIES_BY_SESSION = QUERIES.index("session", "id", where="session")
 def set_query(stamp: Stamp, row: PreparedQuery, *, update: bool = False) -> Command:
     """Builds the command that stores a prepared query. It fails with Conflict if the name is taken or, with
     `update`, with NotFound for an unknown id."""
-    command = new_command(stamp, FeatureLevel.QUERIES)
+    command = new_command(stamp)
     fields = {name: getattr(row, name) for name in _FIELDS}
     command.set_query.CopyFrom(query_pb2.SetQuery(query=query_pb2.PreparedQuery(**fields), update=update))
     return command
@@ -79,7 +78,7 @@ def set_query(stamp: Stamp, row: PreparedQuery, *, update: bool = False) -> Comm
 
 def delete_query(stamp: Stamp, query_id: str) -> Command:
     """Builds the command that deletes a query. Its result is "deleted", or "" if there was no such query."""
-    command = new_command(stamp, FeatureLevel.QUERIES)
+    command = new_command(stamp)
     command.delete_query.id = query_id
     return command
 

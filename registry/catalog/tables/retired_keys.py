@@ -10,7 +10,6 @@ from ...config_entries.acme_certificate import AcmeCertificate
 from ...config_entries.fields import DAY_MS
 from ...config_entries.ingress_gateways import InlineCertificate
 from ...config_entries.ingress_parts import acme_label
-from ...levels import FeatureLevel
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
 from ..draft import Draft, on_delete
@@ -81,7 +80,7 @@ def restore_orders(draft: Draft, number: int) -> None:
 
 
 def reseal_retired_key(stamp: Stamp, row: RetiredKey, private_key: str) -> Command:
-    command = new_command(stamp, FeatureLevel.FOLDERS)
+    command = new_command(stamp)
     command.reseal_retired_key.CopyFrom(
         ResealRetiredKey(number=row.number, kind=row.kind, name=row.name, private_key=private_key)
     )

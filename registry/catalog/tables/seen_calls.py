@@ -11,7 +11,6 @@ from weft.pb.catalog.v1 import change_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...config_entries.fields import DAY_MS
-from ...levels import FeatureLevel
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
 from ..draft import Draft
@@ -96,11 +95,9 @@ def can_add_caller(state: State, destination: str) -> bool:
     return len(rows) < PAIRS_MAX and len(list(rows.prefix((destination,)))) < CALLERS_MAX
 
 
-def record_calls(
-    stamp: Stamp, pairs: Iterable[change_pb2.NoteCalls.Pair], *, by_method: bool = False
-) -> Command:
-    command = new_command(stamp, FeatureLevel.METHODS if by_method else FeatureLevel.CHANGES)
-    command.note_calls.CopyFrom(change_pb2.NoteCalls(pairs=pairs, by_method=by_method))
+def record_calls(stamp: Stamp, pairs: Iterable[change_pb2.NoteCalls.Pair]) -> Command:
+    command = new_command(stamp)
+    command.note_calls.CopyFrom(change_pb2.NoteCalls(pairs=pairs, by_method=True))
     return command
 
 

@@ -18,7 +18,6 @@ from weft.protocol.transparent import TRANSPARENT
 
 from ...config_entries.peer_name import check_peer_name
 from ...errors import InvalidCommand
-from ...levels import FeatureLevel
 from .. import interning, rules
 from ..columns import Converter, Layout
 from ..draft import Draft, on_delete, on_put
@@ -155,27 +154,12 @@ class Service:
         return self.proxy is not None and self.proxy.mode == TRANSPARENT
 
     @property
-    def needs_peering(self) -> bool:
-        """Whether this is a gateway or has an upstream on a peer. A Weft without peering misreads both."""
-        return self.is_gateway or bool(
-            self.proxy and any(upstream.destination_peer for upstream in self.proxy.upstreams)
-        )
-
-    @property
     def default_port_name(self) -> str:
         return next((port.name for port in self.ports if port.port == self.port), "")
 
     @property
     def application_id(self) -> str:
         return (self.proxy and self.proxy.destination_service_id) or self.id
-
-    @property
-    def has_instance_upstream(self) -> bool:
-        return bool(self.proxy and any(upstream.destination_instance for upstream in self.proxy.upstreams))
-
-    @property
-    def has_port_upstream(self) -> bool:
-        return bool(self.proxy and any(upstream.destination_port for upstream in self.proxy.upstreams))
 
 
 def health_watch_keys(row: Service) -> tuple[WatchKey, ...]:
@@ -270,13 +254,7 @@ def put_service(draft: Draft, node: Node, row: Service) -> None:
         raise InvalidCommand(f"Service {row.id[:64]!r}: is of another node")
     if row.datacenter != node.datacenter:
         raise InvalidCommand(f"Service {row.id[:64]!r}: is of another datacenter than its node")
-    validate_service(
-        row,
-        is_wide=draft.has_level(FeatureLevel.RELAXED),
-        has_gateways=draft.has_level(FeatureLevel.PEERING),
-        has_transparent=draft.has_level(FeatureLevel.TRANSPARENT),
-        has_long_tags=draft.has_level(FeatureLevel.LONG_TAGS),
-    )
+    validate_service(row)
     draft.put(SERVICES, row)
 
 
@@ -306,19 +284,10 @@ def _delete_with_node(draft: Draft, node: Node) -> None:
 # Validation
 
 
-def validate_service(
-    row: Service,
-    *,
-    is_wide: bool = False,
-    has_gateways: bool = True,
-    has_transparent: bool = True,
-    has_long_tags: bool = True,
-) -> None:
+def validate_service(row: Service) -> None:
     rules.check_label("Service ID", row.id)
     rules.check_label("Service Name", row.name)
-    if "/" in row.name and not is_wide:
-        raise InvalidCommand(f"Service Name {row.name!r}: must not contain '/'")
-    validate_tags(row.tags, may_be_long=has_long_tags)
+    validate_tags(row.tags)
     rules.check_address("Address", row.address)
     rules.check_port("Port", row.port)
     if row.ports:
@@ -333,10 +302,10 @@ def validate_service(
             raise InvalidCommand(f"Weights.{status} {weight}: must be 0 to {_WEIGHT_MAX}")
     refuse_unless(row.weight_passing, "Weights.Passing: must be above 0")
     parse_object(row.locality_json, "Locality")
-    if row.is_gateway and has_gateways:
+    if row.is_gateway:
         _validate_gateway(row)
     else:
-        _validate_mesh_fields(row, has_transparent)
+        _validate_mesh_fields(row)
 
 
 def _validate_gateway(row: Service) -> None:
@@ -353,7 +322,7 @@ def _validate_gateway(row: Service) -> None:
         parse_object(proxy.rest_json, "Proxy")
 
 
-def _validate_mesh_fields(row: Service, has_transparent: bool) -> None:
+def _validate_mesh_fields(row: Service) -> None:
     if row.kind not in ("", CONNECT_PROXY):
         raise InvalidCommand(f"Kind {row.kind[:64]!r}: use {CONNECT_PROXY!r} or leave it out")
     if row.connect_native:
@@ -365,9 +334,8 @@ def _validate_mesh_fields(row: Service, has_transparent: bool) -> None:
         refuse_unless(row.port, "Port: missing; a connect-proxy needs the port that its peers connect to")
     if row.proxy:
         refuse_unless(row.kind == CONNECT_PROXY, f"Proxy: give Kind {CONNECT_PROXY!r} with it")
-        is_transparent = has_transparent and row.is_transparent
-        _validate_proxy(row.proxy, row.datacenter, is_transparent)
-        if is_transparent:
+        _validate_proxy(row.proxy, row.datacenter, row.is_transparent)
+        if row.is_transparent:
             _validate_transparent(row.proxy, row.port)
 
 

@@ -7,7 +7,6 @@ from weft.pb.catalog.v1 import session_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import Conflict, SessionRefused
-from ...levels import FeatureLevel
 from .. import limits, rules
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
@@ -17,7 +16,7 @@ from ..rules import refuse_unless
 from ..state import Read, State, WatchKey
 from ..table import Table, Watch
 from .checks import CHECKS, CRITICAL, Check
-from .nodes import NODES, Node, is_relaxed_name, validate_node_name
+from .nodes import NODES, Node, validate_node_name
 
 SESSION_CHECKS_MAX = 64
 
@@ -86,7 +85,7 @@ def ttl_ms(row: Session) -> int:
 def create_session(stamp: Stamp, row: Session) -> Command:
     """Builds the command that creates a session. Its result is the session's id. It fails with SessionRefused
     for a missing node, or a missing or critical check."""
-    command = new_command(stamp, FeatureLevel.RELAXED if is_relaxed_name(row.node) else FeatureLevel.SESSIONS)
+    command = new_command(stamp)
     command.create_session.CopyFrom(session_pb2.CreateSession(session=session_to_pb(row)))
     return command
 
@@ -94,7 +93,7 @@ def create_session(stamp: Stamp, row: Session) -> Command:
 def end_session(stamp: Stamp, session_id: str, *, expected_index: int = 0) -> Command:
     """Builds the command that ends a session. Its result is "ended", or "" if the session did not exist. It
     fails with Conflict if `expected_index` is given and the session was created at another index."""
-    command = new_command(stamp, FeatureLevel.SESSIONS)
+    command = new_command(stamp)
     command.end_session.CopyFrom(session_pb2.EndSession(id=session_id, expected_index=expected_index))
     return command
 
@@ -102,7 +101,7 @@ def end_session(stamp: Stamp, session_id: str, *, expected_index: int = 0) -> Co
 @handles("create_session")
 def _apply_create_session(draft: Draft, command: session_pb2.CreateSession) -> str:
     row = session_from_pb(command.session)
-    validate_session(row, is_wide=draft.has_level(FeatureLevel.RELAXED))
+    validate_session(row)
     if (row.node,) not in draft.state[NODES]:
         raise SessionRefused(f"Missing node registration: {row.node[:128]!r}")
     if (row.id,) in draft.state[SESSIONS]:
@@ -149,9 +148,9 @@ def _end_on_node_delete(draft: Draft, node: Node) -> None:
     draft.delete(SESSIONS, *draft.state[SESSIONS_BY_NODE].prefix((node.name,)))
 
 
-def validate_session(row: Session, *, is_wide: bool) -> None:
+def validate_session(row: Session) -> None:
     rules.check_uuid("ID", row.id)
-    validate_node_name(row.node, is_wide=is_wide)
+    validate_node_name(row.node)
     rules.check_length("Name", row.name, limits.LABEL_BYTES_MAX)
     refuse_unless(
         row.behavior in (RELEASE, DELETE),

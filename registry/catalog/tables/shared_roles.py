@@ -8,7 +8,6 @@ from weft.pb.catalog.v1.acl_pb2 import ShareRoles
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...acl import limits
-from ...levels import FeatureLevel
 from .. import rules
 from ..acl_rules import acl_watch_keys
 from ..columns import Layout
@@ -108,18 +107,8 @@ def is_blocked(state: State, token: str) -> bool:
     return state[BLOCKS_BY_TOKEN].has_prefix((token,))
 
 
-def needs_lasting_blocks(state: State, command: Command) -> bool:
-    """Whether the command's result depends on FeatureLevel.LASTING_BLOCKS.
-
-    That is so if any token is blocked, and the command ends a peering or unblocks a token.
-    """
-    consent = command.share_roles
-    ends_peering = command.HasField("delete_peering") or command.update_peer_link.terminate
-    return bool(state[TOKEN_BLOCKS]) and (ends_peering or (consent.withdraws and consent.HasField("token")))
-
-
 def share_roles(stamp: Stamp, consent: ShareRoles) -> Command:
-    command = new_command(stamp, FeatureLevel.SHARING)
+    command = new_command(stamp)
     command.share_roles.CopyFrom(consent)
     return command
 
@@ -128,20 +117,16 @@ def share_roles(stamp: Stamp, consent: ShareRoles) -> Command:
 def _apply_share_roles(draft: Draft, command: ShareRoles) -> Generator[None, None, str]:
     state = draft.state
     peer = command.peer
-    if command.withdraws and command.HasField("token") and draft.has_level(FeatureLevel.LASTING_BLOCKS):
+    if command.withdraws and command.HasField("token"):
         draft.delete(TOKEN_BLOCKS, *state[BLOCKS_BY_TOKEN].prefix((command.token,)))
         return ""
-    refuse_unless(
-        established_peer(state, peer), f"no peering {peer[:64]!r} is established; see: weft peering status"
-    )
+    require_peering(state, peer)
     match command.WhichOneof("subject"), command.withdraws:
         case "role", True:
             draft.delete_key(ROLE_EXPORTS, peer, command.role)
         case "policy", True:
             draft.delete_key(ROLE_IMPORTS, peer)
             yield from delete_imported_acl(draft, peer)
-        case "token", True:
-            draft.delete_key(TOKEN_BLOCKS, peer, command.token)
         case "role", False:
             refuse_unless(get_role(state, command.role), f"cannot find role {command.role[:64]!r}")
             _void_peering_token(draft, peer)
@@ -163,6 +148,12 @@ def _apply_share_roles(draft: Draft, command: ShareRoles) -> Generator[None, Non
     return ""
 
 
+def require_peering(state: State, peer: str) -> None:
+    refuse_unless(
+        established_peer(state, peer), f"no peering {peer[:64]!r} is established; see: weft peering status"
+    )
+
+
 def _void_peering_token(draft: Draft, peer: str) -> None:
     """Invalidates the peer's unused peering token, if no ACL roles are shared with that peer yet.
 
@@ -180,9 +171,8 @@ def _delete_with_role(draft: Draft, role: Role) -> None:
 
 @on_delete(PEERINGS)
 def _delete_with_peering(draft: Draft, peering: Peering) -> None:
-    for table in CONSENTS:
-        if table is not TOKEN_BLOCKS or not draft.has_level(FeatureLevel.LASTING_BLOCKS):
-            draft.delete(table, *draft.state[table].prefix((peering.name,)))
+    draft.delete(ROLE_EXPORTS, *draft.state[ROLE_EXPORTS].prefix((peering.name,)))
+    draft.delete_key(ROLE_IMPORTS, peering.name)
 
 
 @on_delete(ROLE_EXPORTS)

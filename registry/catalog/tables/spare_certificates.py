@@ -16,7 +16,6 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from ...config_entries.acme_certificate import AcmeCertificate
 from ...config_entries.ingress_gateways import ApiGateway, IngressGateway, InlineCertificate, tls_settings
 from ...config_entries.ingress_parts import certificate_key
-from ...levels import FeatureLevel
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
 from ..draft import Draft
@@ -105,7 +104,7 @@ def update_spares(draft: Draft, before: State) -> None:
     A leaked spare is deleted once its replacement is issued. This runs after a whole command, so that the
     order of its writes does not matter.
     """
-    if not draft.has_level(FeatureLevel.RENEWAL) or _SOURCE_KEYS.isdisjoint(draft.touched):
+    if _SOURCE_KEYS.isdisjoint(draft.touched):
         return
     for old in gateway_entries(before):
         if isinstance(new := get_config(draft.state, old.kind, old.name), Gateway):
@@ -132,7 +131,7 @@ def _save_spare(draft: Draft, before: State, gateway: Gateway, pair: KeyPair) ->
 
 def set_spare_key(stamp: Stamp, row: Spare, private_key: str) -> Command:
     """Builds the command that stores a spare certificate's re-encrypted key, or deletes the spare for ""."""
-    command = new_command(stamp, FeatureLevel.RENEWAL)
+    command = new_command(stamp)
     command.set_spare_key.CopyFrom(
         SetSpareKey(
             digest=row.digest, gateway_kind=row.gateway_kind, gateway=row.gateway, private_key=private_key

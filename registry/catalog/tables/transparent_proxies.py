@@ -1,8 +1,4 @@
-"""Lists the proxies in transparent mode.
-
-An older Weft would compile their upstreams without a port, which sidecars refuse. This table makes it refuse
-the snapshot instead.
-"""
+"""Lists the proxies in transparent mode."""
 
 from dataclasses import dataclass
 

@@ -5,7 +5,6 @@ from dataclasses import dataclass
 from weft.pb.catalog.v1 import acl_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
-from ...levels import FeatureLevel
 from ..acl_rules import acl_watch_keys
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
@@ -39,7 +38,7 @@ def is_signed_out(state: State, session: SignOut) -> bool:
 
 
 def end_ui_session(stamp: Stamp, session: SignOut) -> Command:
-    command = new_command(stamp, FeatureLevel.SIGN_OUT)
+    command = new_command(stamp)
     command.end_ui_session.CopyFrom(
         acl_pb2.EndUiSession(accessor_id=session.accessor_id, ends_ms=session.ends_ms, id=session.id)
     )

@@ -24,7 +24,6 @@ from weft.protocol.transparent import VIRTUAL_RANGE
 
 from ...config_entries.service_defaults import ServiceDefaults
 from ...errors import LogCorrupt
-from ...levels import FeatureLevel
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
 from ..draft import Draft, on_delete, on_put
@@ -156,13 +155,13 @@ def rebuild_free_list(state: State, last: int) -> State:
 
 def enable_addresses(stamp: Stamp) -> Command:
     """Enables virtual addresses. The command is idempotent."""
-    command = new_command(stamp, FeatureLevel.ADDRESSES)
+    command = new_command(stamp)
     command.give_addresses.SetInParent()
     return command
 
 
 def enable_reuse_delay(stamp: Stamp) -> Command:
-    command = new_command(stamp, FeatureLevel.REUSE_DELAY)
+    command = new_command(stamp)
     command.give_addresses.rest = True
     return command
 

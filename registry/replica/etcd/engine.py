@@ -16,16 +16,18 @@ import structlog
 
 from weft.kernel.aio import Tasks
 from weft.kernel.clock import Clock, SystemClock
-from weft.kernel.errors import WeftError
+from weft.kernel.errors import ConfigError, WeftError
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.pb.etcd.v1.log_pb2 import Format, Server
 
 from ...catalog.apply import check_supported, raise_if_refused
-from ...catalog.feature_level import check_command_level
+from ...catalog.feature_level import versions_by_server
 from ...catalog.limits import COMMAND_BYTES_MAX
-from ...catalog.schema import COMMAND_VERSION
 from ...catalog.state import State, WatchKey
+from ...catalog.tables.cluster_version import COMMAND_VERSION, PREVIOUS_VERSION
+from ...catalog.upgrade_gate import fit_to_servers, is_upgraded
 from ...errors import DiskFull, InvalidCommand, NotReady, OutcomeUnknown, TryAnotherServer
+from ..handshake import server_too_old
 from ..port import Result, Status
 from ..proposals import Proposals
 from ..state_machine import StateMachine
@@ -87,7 +89,7 @@ class EtcdLog:
         self._where = where
         self._outage_timeout_s = outage_timeout_s
         self._data_dir = home
-        self._me = Server(id=home.server_id, address=address)
+        self._me = Server(id=home.server_id, address=address, version=COMMAND_VERSION)
         self._loop = asyncio.get_running_loop()
         self._failure: asyncio.Future[BaseException] = self._loop.create_future()
         self._closing = False
@@ -131,12 +133,31 @@ class EtcdLog:
         await self._ensure_format()
         index = await self._follower.catch_up()
         await self._wait_applied(index)
+        await self._refuse_old_servers()
         # If etcd is full, start without a lease: reads still work. The lease task retries, and logs the
         # error.
         with suppress(DiskFull):
             await self._leader_lease.start()
         if self._where.compacts:
             await self._snapshots.try_compacting()
+
+    async def _refuse_old_servers(self) -> None:
+        """Raises ConfigError if a server that is too old outlives the lease of a dead one."""
+        deadline = self._loop.time() + 2 * limits.LEASE_TTL_S
+        while old := await self._running_old_server():
+            if self._loop.time() >= deadline:
+                raise ConfigError(server_too_old(old.address))
+            await asyncio.sleep(limits.RENEW_INTERVAL_S)
+
+    async def _running_old_server(self) -> Server | None:
+        await self._leader_lease.refresh_view()
+        await self._wait_applied(await self._follower.catch_up())
+        registered = versions_by_server(self._machine.state)
+        for server in self._leader_lease.view.servers:
+            version = server.version or registered.get(server.id, PREVIOUS_VERSION)
+            if version < PREVIOUS_VERSION and server.id != self._me.id:
+                return server
+        return None
 
     async def _check_version(self) -> None:
         try:
@@ -183,6 +204,8 @@ class EtcdLog:
 
     async def propose(self, command: Command) -> Result:
         check_supported(command)
+        if not is_upgraded(self._machine.state):
+            fit_to_servers(command, self._machine.state, self._versions())
         encoded = command.SerializeToString()
         if len(encoded) > COMMAND_BYTES_MAX:
             raise InvalidCommand(
@@ -190,9 +213,6 @@ class EtcdLog:
             )
         self._check_open()
         self._check_reachable()
-        # Only the running servers count, because a server that is gone for good stays in the catalog.
-        running = [server.id for server in self._leader_lease.view.servers]
-        check_command_level(self._machine.state, running, command, lambda _: COMMAND_VERSION)
         proposal = Proposal(command, encoded, self._leader_lease.epoch)
         self._appender.submit(proposal)
         await asyncio.wait((proposal.answer,), timeout=self._outage_timeout_s)
@@ -201,6 +221,13 @@ class EtcdLog:
         result = await proposal.answer
         raise_if_refused(result)
         return Result(result.index, result.value)
+
+    def _versions(self) -> dict[str, int]:
+        """Returns each server's version. A stopped one counts until it is removed, because it may return."""
+        versions = versions_by_server(self._machine.state)
+        for server in self._leader_lease.view.servers:
+            versions[server.id] = min(server.version, versions.get(server.id, server.version))
+        return versions
 
     def _timeout_error(self, proposal: Proposal) -> WeftError:
         if proposal.sent:

@@ -96,16 +96,16 @@ class LeaderLease:
         Raises DiskFull if etcd has no space for a new lease. `view` is updated even then. Raises Twin.
         """
         if not self._can_read:
-            await self._refresh_view()
+            await self.refresh_view()
         if not await self._extend():
             self._create_revision = 0
             self._lease = 0
             try:
                 await self._register()
             except DiskFull:  # no space for our lease; still refresh `view`, as another server may lead
-                await self._refresh_view()
+                await self.refresh_view()
                 raise
-        leader = await self._refresh_view()
+        leader = await self.refresh_view()
         if self.clocks.must_publish():
             with suppress(DiskFull):  # if etcd is full, the others use the time that we last published
                 await self._publish_time(self._lease)
@@ -113,7 +113,7 @@ class LeaderLease:
             await self._resign()
         elif leader is None:
             await self._campaign()
-            await self._refresh_view()
+            await self.refresh_view()
 
     @property
     def _can_read(self) -> bool:
@@ -145,7 +145,7 @@ class LeaderLease:
         """Waits while a server at another address holds our id. Raises Twin if its lease does not expire."""
         deadline = self._loop.time() + 2 * limits.LEASE_TTL_S
         while True:
-            await self._refresh_view()
+            await self.refresh_view()
             holder = next((server for server in self.view.servers if server.id == self._me.id), self._me)
             if holder.address == self._me.address:
                 return
@@ -158,13 +158,14 @@ class LeaderLease:
         started = self._loop.time()
         lease = await self._etcd.grant_lease(limits.LEASE_TTL_S)
         self.clocks.reset()
-        await self._refresh_view()  # note the existing clock readings, so that new ones count as fresh
+        await self.refresh_view()  # note the existing clock readings, so that new ones count as fresh
         await self._publish_time(lease)
         self._lease = lease
         self._record_renewal(started)
 
     async def _publish_time(self, lease: int) -> None:
-        me = Server(id=self._me.id, address=self._me.address, time_ms=self.clocks.cluster.local_time_ms())
+        me = Server(time_ms=self.clocks.cluster.local_time_ms())
+        me.MergeFrom(self._me)
         await self._etcd.txn([], [put(self._keys.server(me.id), me.SerializeToString(), lease)])
         self.clocks.mark_published(me.time_ms)
 
@@ -174,7 +175,7 @@ class LeaderLease:
             self._create_revision = 0
             await self._etcd.txn(self.fence(epoch), [delete(self._keys.leader)])
 
-    async def _refresh_view(self) -> Server | None:
+    async def refresh_view(self) -> Server | None:
         response = await self._etcd.read(
             get(self._keys.leader), get(self._keys.servers, prefix_end(self._keys.servers))
         )

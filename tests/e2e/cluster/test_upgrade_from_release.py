@@ -11,7 +11,7 @@ import pytest
 
 from registry.agent_join.files import MembershipFiles
 from registry.agent_join.joining import Joiner
-from registry.catalog.schema import COMMAND_VERSION
+from registry.catalog.tables.cluster_version import COMMAND_VERSION
 from registry.identity.join_text import JoinText
 from tests.e2e.cluster.upgrading import DRAINED_S, Sidecar, upgrade
 from tests.e2e.load import calling

@@ -10,13 +10,14 @@ from contextlib import closing, contextmanager
 from itertools import product
 from pathlib import Path
 
+from registry.config_entries.levels import required_level
+from registry.levels import FeatureLevel
+
 from registry.backup.verification import load
 from registry.catalog.tables.changes import APPLIED, CHANGES
 from registry.catalog.tables.config_entries import CONFIG_ENTRIES
 from registry.catalog.tables.imported_acl import IMPORTED_ACL
-from registry.config_entries.levels import required_level
 from registry.intentions.entry import list_entries
-from registry.levels import FeatureLevel
 from registry.raft.messages import EntryKind
 from registry.replica.disk import DirectoryDisk
 from registry.replica.wal import Wal

@@ -15,9 +15,9 @@ from typing import NamedTuple
 
 import pytest
 from google.protobuf.descriptor_pool import Default
+from registry.levels import FeatureLevel
 
 from registry.api.mesh.released_fields import LAST_FIELDS
-from registry.levels import FeatureLevel
 from tests.e2e.released_cli.data import PopulatedCluster, entry
 from tests.support.identity.external_ca import ExternalAuthority, pem
 from tests.support.processes import Child, free_port

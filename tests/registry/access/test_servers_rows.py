@@ -6,14 +6,14 @@ import pytest
 
 from registry.catalog.cross_table.registrations import register
 from registry.catalog.feature_level import (
+    COMMAND_VERSION_META,
     ID_META,
-    LEVEL_META,
     all_servers_support,
     feature_level,
     server_rows,
 )
-from registry.catalog.schema import COMMAND_VERSION
 from registry.catalog.tables.checks import CHECKS
+from registry.catalog.tables.cluster_version import COMMAND_VERSION
 from registry.catalog.tables.nodes import NODES
 from registry.catalog.tables.services import SERVICES
 from registry.cluster.renaming import server_node_names
@@ -75,7 +75,7 @@ async def test_fake_server_entry_stored_by_first_release_is_ignored(client, kind
     registry = client.registry
     own_id, (own,) = registry.log.status().server_id, server_rows(registry.log.view())
     claims = {"no server id": {}, "unknown server id": {ID_META: "nobody"}}.get(kind, {ID_META: own_id})
-    row = service("consul", on="vm1", meta={LEVEL_META: "3", "grpc_tls_port": "1", **claims})
+    row = service("consul", on="vm1", meta={COMMAND_VERSION_META: "3", "grpc_tls_port": "1", **claims})
     row = replace(row, id="other") if kind == "another id" else row
     await registry._writer.propose(
         lambda stamp: register(stamp, node("vm1"), [row, service("web", on="vm1")])

@@ -6,6 +6,7 @@ from itertools import permutations
 
 import orjson
 import pytest
+from registry.levels import FeatureLevel
 
 from registry.acme import schedule
 from registry.catalog import snapshot
@@ -15,7 +16,6 @@ from registry.catalog.tables.acme_orders import get_order, set_acme_order
 from registry.catalog.tables.config_entries import get_config
 from registry.catalog.tables.spare_certificates import SPARES, set_spare_key
 from registry.config_entries.kinds import encode_entry, entry_from_json
-from registry.levels import FeatureLevel
 from registry.mesh.gateways.ingress import ingress_plan
 from registry.mesh.gateways.ingress_certificates import port_certificates, unused_spares
 from tests.support.control_plane.catalog import MemoryCatalog, stamp

@@ -1,9 +1,9 @@
 """Only an agent's own verdict counts as its absence, whatever a check's output says."""
 
 import pytest
+from registry.levels import FeatureLevel
 
 from registry.catalog.tables.checks import CHECKS, update_check
-from registry.levels import FeatureLevel
 from registry.mesh.absence import is_due_to_absence
 from registry.replica.writer import Writer
 from tests.support.control_plane.registry import running_registry

@@ -7,6 +7,7 @@ import os
 
 import dns.name
 import pytest
+from registry.levels import FeatureLevel
 
 from registry.acl.rules import InvalidRules, normalize_rules, parse_rules
 from registry.catalog.apply import apply
@@ -20,7 +21,6 @@ from registry.catalog.tables.services import Service
 from registry.config_entries.mesh_wide import decode_jwks
 from registry.dns.names import parse_name
 from registry.identity.management import ManagementToken
-from registry.levels import FeatureLevel
 from registry.mesh.endpoints import endpoints
 from registry.processes.settings import AclSettings
 from tests.support.control_plane.registry import running_registry

@@ -8,6 +8,7 @@ from functools import cache
 
 import msgspec
 import pytest
+from registry.levels import FeatureLevel
 
 from registry.backup.released_columns import RELEASED_COLUMNS, RELEASED_LEVEL
 from registry.backup.wrapping import OTHER_DATACENTER, unwrap, wrap
@@ -24,7 +25,6 @@ from registry.catalog.tables.roots import ROOTS
 from registry.catalog.tables.seen_calls import record_calls
 from registry.catalog.tables.sessions import Session, create_session
 from registry.config_entries.kinds import encode_entry, entry_from_json
-from registry.levels import FeatureLevel
 from tests.support.control_plane.catalog import CLUSTER, check, node, stamp
 from tests.support.real_processes.released import FOURTH_RELEASE, THIRD_RELEASE, released_source
 from tests.support.sources import PROJECT

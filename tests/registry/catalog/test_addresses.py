@@ -5,6 +5,7 @@ import itertools
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from registry.levels import FeatureLevel
 
 from registry.catalog import snapshot
 from registry.catalog.columns import decode_batch
@@ -22,7 +23,6 @@ from registry.catalog.tables.virtual_addresses import (
 )
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.errors import LogCorrupt
-from registry.levels import FeatureLevel
 from tests.support.control_plane.catalog import MemoryCatalog, node, proxy, service, stamp
 
 RESOLVER = {"Kind": "service-resolver", "Name": "old"}

@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from registry.levels import FeatureLevel
 
 from registry.canary import transition as moves
 from registry.canary.decide import Action, Decision
@@ -16,7 +17,6 @@ from registry.catalog.tables.config_entries import CONFIG_ENTRIES, ConfigEntry, 
 from registry.config_entries.canary import ServiceCanary
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.errors import Conflict, ImpossibleChain, InvalidCommand
-from registry.levels import FeatureLevel
 from tests.support.control_plane.catalog import MemoryCatalog, stamp
 
 KIND = ServiceCanary.KIND

@@ -3,6 +3,7 @@
 from typing import Any
 
 import pytest
+from registry.levels import FeatureLevel
 
 from registry.catalog import snapshot
 from registry.catalog.cross_table.entries import delete_config_entry, set_config_entry
@@ -22,7 +23,6 @@ from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.errors import Conflict, ImpossibleChain, InvalidCommand
 from registry.intentions.entry import read_entry as intentions_of
 from registry.intentions.match import match_destination
-from registry.levels import FeatureLevel
 from tests.support.control_plane.catalog import MemoryCatalog, intention, stamp
 
 

@@ -1,14 +1,15 @@
 """When a new kind of command may be proposed: pure, by the servers' own rows."""
 
 import pytest
+from registry.levels import FeatureLevel
 
 from registry.catalog.apply import apply
 from registry.catalog.cross_table.registrations import register
 from registry.catalog.cross_table.txn import build_txn
 from registry.catalog.feature_level import (
+    COMMAND_VERSION_META,
     FIRST_LEVEL,
     ID_META,
-    LEVEL_META,
     SERVER_SERVICE,
     check_command_level,
     feature_level,
@@ -17,7 +18,6 @@ from registry.catalog.state import State
 from registry.catalog.tables.checks import Check, CheckDefinition, check_from_pb, check_to_pb
 from registry.catalog.tables.services import Service
 from registry.errors import InvalidCommand, RetryLater
-from registry.levels import FeatureLevel
 from tests.support.control_plane.catalog import node, stamp
 from weft.pb.catalog.v1 import txn_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
@@ -27,7 +27,7 @@ def told(**levels: str) -> State:
     """A catalog in which each server says its level."""
     state = State()
     for name, level in levels.items():
-        meta = {ID_META: name, LEVEL_META: level} if level else {ID_META: name}
+        meta = {ID_META: name, COMMAND_VERSION_META: level} if level else {ID_META: name}
         row = Service(name, SERVER_SERVICE, SERVER_SERVICE, "dc1", meta=meta)
         state = apply(state, register(stamp(), node(name), [row]), state.index + 1).state
     return state

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 import pytest
+from registry.levels import FeatureLevel
 
 from registry.acl.secrets import SealedSecret
 from registry.catalog.cross_table.acl import delete_acl
@@ -33,7 +34,6 @@ from registry.catalog.tables.revocations import REVOCATIONS
 from registry.catalog.tables.services import SERVICES
 from registry.catalog.tables.suspended_credentials import REAPED_TTL_MS, TTL_MS
 from registry.identity.holdings import count_unrecorded, made_by_token
-from registry.levels import FeatureLevel
 from tests.support.control_plane import token_rows
 from tests.support.control_plane.catalog import (
     MemoryCatalog,

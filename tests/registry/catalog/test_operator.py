@@ -3,22 +3,22 @@
 from dataclasses import replace
 
 import pytest
+from registry.levels import FeatureLevel
 
 from registry.catalog import snapshot
 from registry.catalog.apply import apply_steps, raise_if_refused
 from registry.catalog.cross_table.registrations import register
 from registry.catalog.feature_level import check_command_level
 from registry.catalog.restore import digest_of, restore_part
-from registry.catalog.schema import COMMAND_VERSION
 from registry.catalog.snapshot import count_rows
 from registry.catalog.state import WATCH_EVERYTHING, Cluster, WatchKey
 from registry.catalog.tables.autopilot import AUTOPILOT, WATCH_AUTOPILOT, AutopilotConfig, configure_autopilot
 from registry.catalog.tables.cluster import init_cluster
+from registry.catalog.tables.cluster_version import COMMAND_VERSION
 from registry.catalog.tables.nodes import WATCH_NODES
 from registry.catalog.tables.restore_parts import RESTORE_PARTS
 from registry.catalog.tables.services import SERVICES, WATCH_SERVICES, watch_service
 from registry.errors import Conflict, InvalidCommand
-from registry.levels import FeatureLevel
 from tests.support.control_plane.catalog import (
     CLUSTER,
     MemoryCatalog,

@@ -6,12 +6,13 @@ from dataclasses import replace
 
 import msgspec
 import pytest
+from registry.catalog.tables.peering_marks import PEERING_MARKS
+from registry.levels import FeatureLevel
 
 from registry.catalog import snapshot
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.cross_table.registrations import deregister_node, register
 from registry.catalog.tables.intentions import INTENTIONS, delete_intention, set_intention
-from registry.catalog.tables.peering_marks import PEERING_MARKS
 from registry.catalog.tables.services import (
     MESH_GATEWAY,
     SERVICES,
@@ -23,7 +24,6 @@ from registry.catalog.tables.services import (
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.errors import InvalidCommand
 from registry.intentions import match
-from registry.levels import FeatureLevel
 from tests.support.control_plane.catalog import MemoryCatalog, check, intention, node, proxy, service, stamp
 from tests.support.real_processes.released import READ_SNAPSHOTS, released_source
 

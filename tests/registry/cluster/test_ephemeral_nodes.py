@@ -7,6 +7,7 @@ from itertools import count
 from types import SimpleNamespace
 
 import pytest
+from registry.levels import FeatureLevel
 
 from registry.catalog.apply import raise_if_refused
 from registry.catalog.cross_table.registrations import register
@@ -19,7 +20,6 @@ from registry.catalog.tables.suspended_credentials import get_suspended
 from registry.cluster import agents
 from registry.cluster.agents import AgentLiveness
 from registry.errors import Conflict, NotReady
-from registry.levels import FeatureLevel
 from registry.liveness.leases import LeaseTable
 from registry.liveness.limits import DEFAULT_TIMEOUTS
 from registry.replica.port import Status

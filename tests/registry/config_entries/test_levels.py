@@ -4,7 +4,7 @@ import orjson
 import pytest
 
 from registry.catalog.cross_table.entries import set_config_entry
-from registry.catalog.schema import COMMAND_VERSION
+from registry.catalog.tables.cluster_version import COMMAND_VERSION
 from registry.config_entries.entry import Entry
 from registry.config_entries.kinds import KINDS
 from tests.support.control_plane.catalog import stamp

@@ -6,6 +6,7 @@ from itertools import product
 
 import msgspec
 import pytest
+from registry.levels import FeatureLevel
 
 from registry.catalog import snapshot
 from registry.catalog.cross_table.entries import delete_config_entry, set_config_entry
@@ -18,7 +19,6 @@ from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.errors import InvalidCommand
 from registry.intentions.match import check, match_source
-from registry.levels import FeatureLevel
 from registry.measurements.preview import Change, apply_change, predict_effects
 from registry.measurements.reporter import CatalogCache
 from registry.mesh.dead_ends import RouteCheck

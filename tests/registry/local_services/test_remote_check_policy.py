@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 from aiohttp import web
 from multidict import CIMultiDict
+from registry.levels import FeatureLevel
 
 from registry.acl.caller import UNRESTRICTED
 from registry.api.http.origin import forwarded_for_value, is_local_request
 from registry.catalog.cross_table import registrations
 from registry.catalog.state import State
 from registry.catalog.tables.checks import CHECKS, CRITICAL, PASSING, Check, CheckDefinition
-from registry.levels import FeatureLevel
 from registry.local_services import probes
 from registry.local_services.addresses import ANYWHERE, AddressPolicy, registered_hosts, restrict_to
 from registry.local_services.errors import ForbiddenAddress

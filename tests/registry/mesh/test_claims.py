@@ -5,12 +5,12 @@ import subprocess
 import sys
 
 import pytest
+from registry.levels import FeatureLevel
 
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.tables.intentions import INTENTIONS, set_intention
 from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.kinds import encode_entry, entry_from_json
-from registry.levels import FeatureLevel
 from registry.mesh.compile import ALL_FEATURES, ProxyCompiler
 from registry.mesh.matching import jwt_to_pb
 from sidecar.policy.explain import explain_inbound

@@ -1,13 +1,13 @@
 """MaxInboundRequests, from a config entry to the proxies that obey it and to those that cannot."""
 
 import pytest
+from registry.levels import FeatureLevel
 
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.named_ports import NamedPort
-from registry.catalog.schema import COMMAND_VERSION
+from registry.catalog.tables.cluster_version import COMMAND_VERSION
 from registry.changes.ignored import ignored_settings
 from registry.config_entries.kinds import encode_entry, entry_from_json
-from registry.levels import FeatureLevel
 from registry.mesh.compile import ALL_FEATURES
 from registry.xds.names import CLUSTER
 from registry.xds.planes import XDS_FEATURES, Plane

@@ -5,6 +5,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from registry.levels import FeatureLevel
 
 from registry.acl.caller import ReadFilter
 from registry.api.mesh.view_filter import filter_view
@@ -15,7 +16,6 @@ from registry.catalog.tables.peerings import PEERINGS
 from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.errors import InvalidCommand
-from registry.levels import FeatureLevel
 from registry.mesh import outbound, peer_trust
 from registry.mesh.compile import ProxyCompiler
 from registry.mesh.view import build_view

@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import orjson
 import pytest
+from registry.catalog.tables.port_marks import PORT_MARKS
 
 from registry.api.agent.authorize import decide
 from registry.catalog.cross_table.registrations import required_level
 from registry.catalog.named_ports import NamedPort
-from registry.catalog.tables.port_marks import PORT_MARKS
 from registry.catalog.tables.services import Upstream, validate_service
 from registry.catalog.tables.virtual_addresses import enable_addresses, virtual_address
 from registry.local_services.service_definition import NodeRef, parse_service

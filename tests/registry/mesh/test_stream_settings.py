@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import orjson
 import pytest
+from registry.levels import FeatureLevel
 
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.kinds import decode_entry, encode_entry, entry_from_json
-from registry.levels import FeatureLevel
 from sidecar.config.ingress import ClientTimeouts
 from tests.registry.mesh.cluster_catalogs import HOME, ClusterCatalog, Gateway
 from tests.support.control_plane.catalog import service, stamp

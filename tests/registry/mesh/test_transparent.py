@@ -2,6 +2,7 @@
 
 import orjson
 import pytest
+from registry.levels import FeatureLevel
 
 from registry.catalog.cross_table.registrations import deregister_services, register
 from registry.catalog.tables.intentions import set_intention
@@ -9,7 +10,6 @@ from registry.catalog.tables.services import Upstream
 from registry.catalog.tables.transparent_proxies import TRANSPARENT_PROXIES, WATCH_ADDRESSES
 from registry.catalog.tables.virtual_addresses import enable_reuse_delay, virtual_address
 from registry.errors import InvalidCommand
-from registry.levels import FeatureLevel
 from registry.local_services.errors import InvalidDefinition
 from registry.local_services.service_definition import NodeRef, parse_service
 from registry.mesh import transparent

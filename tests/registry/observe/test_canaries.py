@@ -4,6 +4,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
+from registry.config_entries.levels import required_level
 
 from registry.audit.event import Event, Outcome
 from registry.audit.log import NullAudit
@@ -11,7 +12,6 @@ from registry.canary.decide import Action, Decision
 from registry.catalog.cross_table import canaries as cross_table
 from registry.catalog.tables.config_entries import read_config_entry
 from registry.config_entries.canary import ServiceCanary
-from registry.config_entries.levels import required_level
 from registry.measurements.gauges import Sample
 from registry.measurements.reporter import Report
 from registry.measurements.tally import Edge, Tally

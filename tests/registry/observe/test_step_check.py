@@ -1,10 +1,10 @@
 """The leader looks at the destination of a rollback or an undo, before and after it takes the step."""
 
 import pytest
+from registry.levels import FeatureLevel
 
 from registry.changes.destinations import find_move
 from registry.changes.undo import put_back_plan, undo_plan
-from registry.levels import FeatureLevel
 from registry.observe.step_check import RETURN_S
 from registry.observe.traffic import compute_in_slices
 from tests.sidecar.gateways.jwt_rules import PROVIDER

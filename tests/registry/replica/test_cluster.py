@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from registry.catalog.cross_table.registrations import deregister_node, register
-from registry.catalog.schema import COMMAND_VERSION
+from registry.catalog.tables.cluster_version import COMMAND_VERSION
 from registry.catalog.tables.intentions import INTENTIONS, WATCH_INTENTIONS, set_intention
 from registry.errors import (
     DiskFull,

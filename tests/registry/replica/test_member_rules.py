@@ -3,10 +3,10 @@
 from dataclasses import replace
 
 import pytest
-
-from registry.catalog.schema import COMMAND_VERSION
-from registry.catalog.tables.autopilot import AutopilotConfig
 from registry.levels import FeatureLevel
+
+from registry.catalog.tables.autopilot import AutopilotConfig
+from registry.catalog.tables.cluster_version import COMMAND_VERSION
 from registry.raft.config import DROPPED_MAX, Change, ChangeKind, Config, Member
 from registry.raft.errors import Busy, ChangeRefused, NameTaken
 from registry.replica.member_rules import DEAD_AFTER_S, Cluster, Join, Remove, Server, Stop, next_change

@@ -8,7 +8,7 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from registry.catalog.schema import COMMAND_VERSION
+from registry.catalog.tables.cluster_version import COMMAND_VERSION
 from registry.errors import NotReady
 from registry.raft import messages as raft
 from registry.raft.config import Config, Member

@@ -9,11 +9,11 @@ from typing import Any
 from registry.catalog.apply import Applied, apply, raise_if_refused
 from registry.catalog.command import Stamp, new_command
 from registry.catalog.cross_table.registrations import register
-from registry.catalog.feature_level import GRPC_META, ID_META, LEVEL_META
-from registry.catalog.schema import COMMAND_VERSION
+from registry.catalog.feature_level import COMMAND_VERSION_META, GRPC_META, ID_META
 from registry.catalog.state import Cluster, Read, State, WatchKey
 from registry.catalog.tables.checks import CHECKS, Check
 from registry.catalog.tables.cluster import init_cluster
+from registry.catalog.tables.cluster_version import COMMAND_VERSION
 from registry.catalog.tables.intentions import Intention
 from registry.catalog.tables.nodes import NODES, Node, watch_node
 from registry.catalog.tables.revocations import REVOCATIONS, WATCH_REVOCATIONS, Revocation
@@ -45,7 +45,7 @@ def service(service_id: str, name: str = "", on: str = "n1", **fields: Any) -> S
 
 def server(server_id: str, level: int = COMMAND_VERSION) -> Service:
     """A server's own entry, which says what it knows."""
-    return service("consul", meta={ID_META: server_id, LEVEL_META: str(level)})
+    return service("consul", meta={ID_META: server_id, COMMAND_VERSION_META: str(level)})
 
 
 def add_server(at: Stamp, host: str, grpc_port: int) -> Command:

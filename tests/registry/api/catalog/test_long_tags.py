@@ -3,6 +3,7 @@
 import json
 
 import pytest
+from registry.levels import FeatureLevel
 
 from registry.catalog import snapshot
 from registry.catalog.batches import split_into_batches
@@ -10,7 +11,6 @@ from registry.catalog.cross_table.registrations import register
 from registry.catalog.tables.checks import CHECKS
 from registry.catalog.tables.services import SERVICES
 from registry.catalog.tags import TAGS_BYTES_MAX, TAGS_MAX
-from registry.levels import FeatureLevel
 from registry.local_services.definition_files import Definitions
 from registry.local_services.service_definition import NodeRef
 from registry.peering import limits

@@ -3,12 +3,12 @@
 from unittest.mock import Mock, patch
 
 import pytest
+from registry.levels import FeatureLevel
 
 from registry.catalog.tables.seen_calls import METHODS_PER_PAIR_MAX, SEEN_METHODS
 from registry.changes import learn
 from registry.changes.methods.record import REFLECTION
 from registry.errors import OutcomeUnknown
-from registry.levels import FeatureLevel
 from registry.observe import seen_calls, seen_methods
 from tests.registry.api.changes.seen_methods import (
     CHECK,

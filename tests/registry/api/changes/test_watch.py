@@ -1,10 +1,10 @@
 """The leader undoes a watched change on proof, and on nothing less."""
 
 import pytest
+from registry.levels import FeatureLevel
 
 from registry.catalog import snapshot
 from registry.catalog.tables.change_watches import CHANGE_WATCHES
-from registry.levels import FeatureLevel
 from registry.measurements.tally import Edge, Tally
 from registry.measurements.wire import encode_report
 from sidecar.telemetry.stats import Direction

@@ -4,10 +4,10 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
+from registry.levels import FeatureLevel
 
 from registry.catalog.feature_level import all_servers_support
 from registry.catalog.tables.checks import CHECKS
-from registry.levels import FeatureLevel
 from tests.support.control_plane.acl_registry import MANAGEMENT, Guarded, guarded_registry
 from tests.support.waiting import until
 

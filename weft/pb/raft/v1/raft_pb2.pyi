@@ -31,14 +31,14 @@ class Opening(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PROTOCOL_FIELD_NUMBER: _builtins.int
-    LEVEL_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
     HELLO_FIELD_NUMBER: _builtins.int
     IDENTIFY_FIELD_NUMBER: _builtins.int
     JOIN_FIELD_NUMBER: _builtins.int
     protocol: _builtins.int
     """The version of this protocol. Servers with different versions refuse each other."""
-    level: _builtins.int
-    """The newest command level that the caller can apply. A newer command would halt the caller."""
+    version: _builtins.int
+    """The newest version of commands that the caller can apply. A newer command would halt the caller."""
     @_builtins.property
     def hello(self) -> Global___Hello:
         """To send Raft messages and calls, until the connection ends."""
@@ -55,14 +55,14 @@ class Opening(_message.Message):
         self,
         *,
         protocol: _builtins.int = ...,
-        level: _builtins.int = ...,
+        version: _builtins.int = ...,
         hello: Global___Hello | None = ...,
         identify: Global___IdentifyRequest | None = ...,
         join: Global___JoinRequest | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "identify", b"identify", "join", b"join", "purpose", b"purpose"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "identify", b"identify", "join", b"join", "level", b"level", "protocol", b"protocol", "purpose", b"purpose"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "identify", b"identify", "join", b"join", "protocol", b"protocol", "purpose", b"purpose", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_purpose: _TypeAlias = _typing.Literal["hello", "identify", "join"]  # noqa: Y015
     _WhichOneofArgType_purpose: _TypeAlias = _typing.Literal["purpose", b"purpose"]  # noqa: Y015
@@ -77,12 +77,12 @@ class Opened(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PROTOCOL_FIELD_NUMBER: _builtins.int
-    LEVEL_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
     ACCEPTED_FIELD_NUMBER: _builtins.int
     IDENTITY_FIELD_NUMBER: _builtins.int
     JOINED_FIELD_NUMBER: _builtins.int
     protocol: _builtins.int
-    level: _builtins.int
+    version: _builtins.int
     @_builtins.property
     def accepted(self) -> Global___Accepted: ...
     @_builtins.property
@@ -93,14 +93,14 @@ class Opened(_message.Message):
         self,
         *,
         protocol: _builtins.int = ...,
-        level: _builtins.int = ...,
+        version: _builtins.int = ...,
         accepted: Global___Accepted | None = ...,
         identity: Global___Identity | None = ...,
         joined: Global___JoinReply | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["accepted", b"accepted", "answer", b"answer", "identity", b"identity", "joined", b"joined"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted", b"accepted", "answer", b"answer", "identity", b"identity", "joined", b"joined", "level", b"level", "protocol", b"protocol"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted", b"accepted", "answer", b"answer", "identity", b"identity", "joined", b"joined", "protocol", b"protocol", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_answer: _TypeAlias = _typing.Literal["accepted", "identity", "joined"]  # noqa: Y015
     _WhichOneofArgType_answer: _TypeAlias = _typing.Literal["answer", b"answer"]  # noqa: Y015
@@ -192,6 +192,7 @@ class Identity(_message.Message):
     MEMBERS_FIELD_NUMBER: _builtins.int
     DROPPED_FIELD_NUMBER: _builtins.int
     ADMITS_FROM_FIELD_NUMBER: _builtins.int
+    IS_TOO_OLD_FIELD_NUMBER: _builtins.int
     server_id: _builtins.str
     cluster_id: _builtins.str
     """"" before the server belongs to a cluster."""
@@ -200,6 +201,8 @@ class Identity(_message.Message):
     leader: _builtins.str
     admits_from: _builtins.int
     """The oldest generation of servers.join that admits a new server."""
+    is_too_old: _builtins.bool
+    """Not sent. The caller sets it if `Opened.version` is below that of the previous release."""
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]: ...
     @_builtins.property
@@ -216,10 +219,11 @@ class Identity(_message.Message):
         members: _abc.Iterable[Global___Member] | None = ...,
         dropped: _abc.Iterable[Global___Member] | None = ...,
         admits_from: _builtins.int = ...,
+        is_too_old: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "admits_from", b"admits_from", "cluster_id", b"cluster_id", "dropped", b"dropped", "leader", b"leader", "members", b"members", "server_id", b"server_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "admits_from", b"admits_from", "cluster_id", b"cluster_id", "dropped", b"dropped", "is_too_old", b"is_too_old", "leader", b"leader", "members", b"members", "server_id", b"server_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -236,7 +240,7 @@ class JoinRequest(_message.Message):
     server_id: _builtins.str
     address: _builtins.str
     name: _builtins.str
-    """The server's node name. An older server sends none."""
+    """The server's node name."""
     is_returning: _builtins.bool
     """The server has been a member. It is refused unless it still is one, or autopilot has dropped it."""
     def __init__(
@@ -318,7 +322,7 @@ class Hello(_message.Message):
     address: _builtins.str
     """host:port of the sender: a receiver that is behind does not know it yet."""
     time_ms: _builtins.int
-    """The sender's wall clock, so that the receiver knows it before the first vote. An older server sends 0."""
+    """The sender's wall clock, so that the receiver knows it before the first vote."""
     def __init__(
         self,
         *,
@@ -641,7 +645,7 @@ class HeartbeatReply(_message.Message):
     commit: _builtins.int
     round: _builtins.int
     disk_delay: _builtins.int
-    """How many ticks a write to the sender's disk takes at present. An older server sends 0."""
+    """How many ticks a write to the sender's disk takes at present."""
     def __init__(
         self,
         *,
@@ -674,7 +678,7 @@ class SnapshotMeta(_message.Message):
     def dropped(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]: ...
     @_builtins.property
     def log_hash(self) -> Global___LogHash:
-        """An older server writes none."""
+        """The snapshots of 0.4.0 and before have none."""
 
     def __init__(
         self,
@@ -814,7 +818,7 @@ class Call(_message.Message):
     def read_clock(self) -> Global___ReadClock: ...
     @_builtins.property
     def compare_logs(self) -> Global___LogSummary:
-        """Any server of level 46 or newer answers it, with `log`."""
+        """Any server answers it, with `log`."""
 
     def __init__(
         self,
@@ -950,7 +954,7 @@ class Answer(_message.Message):
         DISK_FULL: Answer._Outcome.ValueType  # 4
         """Nothing was done: the disk is full."""
         RETRY_LATER: Answer._Outcome.ValueType  # 5
-        """The leader did nothing, for the passing reason in `message`. Older versions take it for NOT_DONE."""
+        """The leader did nothing, for the passing reason in `message`."""
 
     class Outcome(_Outcome, metaclass=_OutcomeEnumTypeWrapper): ...
     NOT_DONE: Answer.Outcome.ValueType  # 0
@@ -964,7 +968,7 @@ class Answer(_message.Message):
     DISK_FULL: Answer.Outcome.ValueType  # 4
     """Nothing was done: the disk is full."""
     RETRY_LATER: Answer.Outcome.ValueType  # 5
-    """The leader did nothing, for the passing reason in `message`. Older versions take it for NOT_DONE."""
+    """The leader did nothing, for the passing reason in `message`."""
 
     ID_FIELD_NUMBER: _builtins.int
     OUTCOME_FIELD_NUMBER: _builtins.int

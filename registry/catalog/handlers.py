@@ -1,0 +1,20 @@
+"""Finds the handler of a command, and runs it."""
+
+from collections.abc import Generator
+
+from weft.pb.catalog.v1.command_pb2 import Command
+
+from .draft import Draft
+from .expiry import apply_expire
+from .restore import apply_restore
+from .schema import HANDLERS
+from .settling import apply_settle_time
+
+_RUN = {handler.kind: handler.run for handler in (*HANDLERS, apply_expire, apply_restore, apply_settle_time)}
+
+
+def run_handler(draft: Draft, command: Command) -> Generator[None, None, str]:
+    """Returns the answer's value. Raises CommandRefused."""
+    kind = str(command.WhichOneof("body"))
+    done = _RUN[kind](draft, getattr(command, kind))
+    return done if isinstance(done, str) else (yield from done)
