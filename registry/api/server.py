@@ -286,8 +286,7 @@ class Api:
         if route.needs is Requires.STATE:
             body = await read_body(request) if route.method == "POST" else b""
             options = _parse_options(query, request)
-            is_old_cli = "User-Agent" not in request.headers
-            parsed = ParsedRead(route, name, query, options, keeps, body, peer, is_old_cli)
+            parsed = ParsedRead(route, name, query, options, keeps, body, peer)
             return await self._reads.read(parsed, authorize, source)
         body = await read_body(request, route.too_large) if route.needs is Requires.BODY else b""
         update = partial(catch_up, parts, route, query, secret, arrived)

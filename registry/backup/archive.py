@@ -1,11 +1,11 @@
 """A snapshot as one file: a gzip tar of meta.json, state.bin and SHA256SUMS, as Consul lays it out.
 
 state.bin is the text `WEFTSTATE1\\n`, then the records of `catalog.snapshot`, each after its length (u32,
-big-endian). Records that older releases cannot decode may be wrapped (`wrapping.py`). SHA256SUMS has a line
+big-endian). In the snapshots of some releases, records are wrapped (`wrapping.py`). SHA256SUMS has a line
 for each of the other two files, in the format of sha256sum(1). Reading checks everything before it returns
 anything. Reading and writing block: run them on a thread.
 
-Released programs save the archives of later servers, so the layout must stay. meta.json may gain fields.
+The previous release saves the archives of this one, so the layout must stay. meta.json may gain fields.
 """
 
 import gzip

@@ -32,7 +32,6 @@ from ..replica.limits import SNAPSHOT_SLICE_S
 from ..replica.port import Log
 from ..replica.writer import Writer
 from .archive import Meta, StateWriter, read_archive
-from .wrapping import wrap
 
 log = structlog.get_logger(__name__)
 
@@ -56,10 +55,8 @@ async def create_archive(replica: Log, now_ms: int) -> tuple[int, IO[bytes]]:
     for part in snapshot.batch_by_time(snapshot.encode(state), clock, SNAPSHOT_SLICE_S):
         records += part
         await asyncio.sleep(0)
-    # While a released server is a member, it must be able to restore the snapshot.
-    is_upgraded = all_servers_support(state, FeatureLevel.LINEAGE)
     with closing(StateWriter()) as writer:
-        await asyncio.to_thread(writer.write, wrap(state, records) if is_upgraded else records)
+        await asyncio.to_thread(writer.write, records)
         meta = Meta(
             index=state.index,
             term=term,

@@ -54,7 +54,7 @@ def load(file: IO[bytes]) -> LoadedSnapshot:
         meta = archive.meta
         records = list(archive.records())
     try:
-        subsets = [subset_of(record, snapshot.COLUMNS, lambda _: True) for record in records[1:]]
+        subsets = [subset_of(record) for record in records[1:]]
         state = snapshot.decode([*records[:1], *(record for subset in subsets for record in subset.records)])
     except LogCorrupt as error:
         # The sums match, so these are the bytes that the server wrote.

@@ -216,7 +216,7 @@ def _templated_policies(grants: Grants) -> list[answers.TemplatedPolicy]:
     for policy in grants.templated_policies:
         shown: answers.TemplatedPolicy = {"TemplateName": policy.template_name}
         if policy.name:
-            # Both spellings: Consul sends "name", and clients of Weft 0.1.0 read "Name".
+            # Both spellings: Consul sends "name", and agents and the web UI read "Name".
             shown["TemplateVariables"] = {"name": policy.name, "Name": policy.name}
         if policy.datacenters:
             shown["Datacenters"] = list(policy.datacenters)

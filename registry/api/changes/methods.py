@@ -38,8 +38,8 @@ def rule_warnings(
 ) -> Steps[list[answers.Finding]]:
     """Returns warnings about rules in `entries` that have no effect on the recorded gRPC calls.
 
-    A new deny rule that matches no method also gets a `Risk`, but only with `?unmatched`, because older
-    clients have no way to accept that risk.
+    A new deny rule that matches no method also gets a `Risk`, but only with `?unmatched`, by which a
+    client says that it knows this risk.
     """
     evidence = visible_evidence(call, *states)
     rows = list[answers.Finding]()

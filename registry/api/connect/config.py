@@ -130,8 +130,7 @@ def _get_entry(reading: ReadRequest, kind: str, name: str) -> ReadResult:
     require_access(reading.caller, kind, name, Access.READ)
     if kind == SERVICE_INTENTIONS:
         seen = read_entry(reading.state, name)
-        has_ids = reading.is_old_cli and reading.query.flag("consistent")
-        shown = _render_intentions(seen.rows, has_ids) if seen.rows else None
+        shown = _render_intentions(seen.rows) if seen.rows else None
         return read_result(seen, shown) if shown else _not_found(seen.index, seen.keys, kind, name)
     read = read_config_entry(reading.state, kind, name)
     row = read.rows
@@ -171,27 +170,24 @@ def _render_entry(entry: Entry, indexes: Indexes) -> Json:
     return {**document, "CreateIndex": indexes.create, "ModifyIndex": indexes.modify}
 
 
-def _render_intentions(seen: IntentionsEntry, has_ids: bool = False) -> Json:
+def _render_intentions(seen: IntentionsEntry) -> Json:
     """Renders a service-intentions entry as JSON, with its sources by descending precedence.
 
     As in Consul, sources of equal precedence keep the order in which they were written.
     """
     rows = sorted(seen.rows, key=lambda row: (-precedence(row), row.position))
-    return _render_entry(seen.entry, seen.indexes) | {
-        "Sources": [_render_source(row, has_ids) for row in rows]
-    }
+    return _render_entry(seen.entry, seen.indexes) | {"Sources": [_render_source(row) for row in rows]}
 
 
-def _render_source(row: Intention, has_id: bool) -> Json:
+def _render_source(row: Intention) -> Json:
     """Renders an intention as a source of a service-intentions entry.
 
     A source that was written as part of an entry shows no id and no times, because Terraform would plan to
-    remove them. `has_id` shows them anyway: `weft intention update` of an early 0.3.0 finds its source by the
-    id.
+    remove them.
     """
     shown = {**to_document(row.as_source), "Precedence": precedence(row), "Type": "consul"}
     times = {"LegacyCreateTime": rfc3339_ms(row.created_ms), "LegacyUpdateTime": rfc3339_ms(row.updated_ms)}
-    return shown if row.position and not has_id else {**shown, "LegacyID": row.id, **times}
+    return shown if row.position else {**shown, "LegacyID": row.id, **times}
 
 
 def parse_kind_name(path: str) -> tuple[str, str]:

@@ -183,7 +183,6 @@ class ReadRequest(Struct, frozen=True):
     read_filter: ReadFilter  # drops the rows that the caller may not read
     matches: Callable[[Row], bool] = match_all  # `?filter=`, applied to each row's JSON
     body: bytes = b""  # only a read by POST has a body
-    is_old_cli: bool = False  # no User-Agent: 0.3.0 and older send none, unlike later ones and other clients
 
     @property
     def node(self) -> str:

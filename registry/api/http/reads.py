@@ -39,7 +39,6 @@ class ParsedRead(Struct, frozen=True):
     matches: Callable[[Row], bool]
     body: bytes
     peer: str  # "" for this cluster
-    is_old_cli: bool = False
 
 
 class Reads:
@@ -82,22 +81,13 @@ class Reads:
         query = request.query
         read_filter = ReadFilter(caller)
         key = None
-        # Of the cached routes, only a consistent read of intentions differs for an old command line.
-        if route.is_cached and not (request.is_old_cli and query.flag("consistent")):
+        if route.is_cached:
             key = cache_key(route.path, name, query, _cache_authorizer(request, caller.may))
         if key and (cached := self._cache.get(key, state)):
             read_filter.has_filtered = cached.left_out
             return cached.answer, read_filter
         reading = ReadRequest(
-            state,
-            query,
-            name,
-            self._parts,
-            caller,
-            read_filter,
-            request.matches,
-            request.body,
-            request.is_old_cli,
+            state, query, name, self._parts, caller, read_filter, request.matches, request.body
         )
         answer = cast(ReadHandler, route.handler)(reading)
         if key:

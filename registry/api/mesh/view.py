@@ -6,7 +6,6 @@ from google.protobuf.json_format import MessageToDict
 
 from weft.answers import traffic as answers
 from weft.pb.mesh.v1.mesh_pb2 import GatewayAddress
-from weft.protocol.features import CLAIMS
 
 from ...acl.access import Access
 from ...acl.caller import Caller
@@ -20,7 +19,6 @@ from ...mesh.peer_reachability import ExportStatus, PeerTargetStatus
 from ...mesh.view import View, build_view
 from ..http import can_read
 from ..http.handling import ReadRequest, ReadResult, read_result
-from .released_fields import as_released
 from .view_filter import filter_view
 
 
@@ -39,9 +37,7 @@ def get_proxy_config(reading: ReadRequest) -> ReadResult:
         nothing = state.read(None, watch_connect(service))
         return ReadResult(None, nothing.index, nothing.keys, missing=str(error))
     resources = [
-        MessageToDict(
-            as_released(resource) if reading.is_old_cli else resource, preserving_proto_field_name=True
-        )
+        MessageToDict(resource, preserving_proto_field_name=True)
         for _, resource in sorted(compiled.resources.items())
     ]
     keys = compiled.keys | {WATCH_PEER_HEALTH} if compiled.peer_targets else compiled.keys
@@ -58,8 +54,7 @@ def readable_view(reading: ReadRequest, service: str, instance: str, without: st
     def may_read(node: str) -> bool:
         return bool(reading.read_filter.filter([node], can_read.node_name))
 
-    # An old command line cannot test the newer claims, so it gets the rules that an old sidecar gets.
-    features = ALL_FEATURES - {without, CLAIMS if reading.is_old_cli else ""}
+    features = ALL_FEATURES - {without}
     compiled = build_view(reading.state, compiler, service, instance, may_read, features)
     # Check the proxy's own service too. It differs from `service` if the proxy is an egress gateway.
     _authorize(reading.caller, compiled.resources["proxy"].proxy.service)

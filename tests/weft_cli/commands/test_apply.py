@@ -252,13 +252,9 @@ def test_deny_that_names_own_cluster_works_at_a_release_that_does_not_translate(
             assert server.ok("GET", path) == {"Allowed": allowed}
 
 
-def test_only_an_old_command_line_that_updates_a_source_sees_its_id(dev, weft):
+def test_source_of_an_entry_shows_no_id_to_any_client(dev, weft):
     dev.ok("PUT", "/v1/config", intentions(web="allow"))
-    (row,) = dev.ok("GET", "/v1/connect/intentions")
-    path = "/v1/config/service-intentions/orders"
-    for _ in range(2):  # neither answer may come from the other's cache
-        assert "LegacyID" not in dev.ok("GET", f"{path}?consistent")["Sources"][0]
-        with closing(HTTPConnection(dev.http)) as old:
-            old.request("GET", f"{path}?consistent")
-            assert json.load(old.getresponse())["Sources"][0]["LegacyID"] == row["ID"]
+    with closing(HTTPConnection(dev.http)) as bare:  # it sends no User-Agent
+        bare.request("GET", "/v1/config/service-intentions/orders?consistent")
+        assert "LegacyID" not in json.load(bare.getresponse())["Sources"][0]
     assert "LegacyID" not in weft("config read service-intentions orders")
