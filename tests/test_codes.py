@@ -1,4 +1,4 @@
-"""A decision follows the code of a message, whatever its text. A released version's text gives the code."""
+"""A decision follows the code of a message, whatever its text."""
 
 import asyncio
 import io
@@ -33,7 +33,7 @@ from weft.kernel.files import write_private
 from weft.mesh_client import session
 from weft.mesh_client.errors import CredentialSuspended
 from weft.mesh_client.server_list import ServerList
-from weft.protocol import check_outputs, older_texts
+from weft.protocol import check_outputs
 from weft.telemetry import journal
 from weft_cli.client.api import ApiClient, ApiError
 from weft_cli.commands import acl_revoke, drain, rotate
@@ -50,22 +50,20 @@ IN_THE_BROWSER = {Code.ACL_DISABLED}  # tests/ui/test_codes.py
 
 
 class Message(NamedTuple):
-    """What another process says, and the means to say it. `coded` is None from a released version."""
+    """What another process says, and the means to say it."""
 
     text: str
-    coded: Coded | None
+    coded: Coded
     patch: pytest.MonkeyPatch
     registry: FakeRegistry
 
     def as_http_error(self, status: int, registry: FakeRegistry | None = None) -> ApiClient:
         registry = registry or self.registry
-        registry.answers(
-            self.text.encode(), status=status, headers=self.coded.headers() if self.coded else {}
-        )
+        registry.answers(self.text.encode(), status=status, headers=self.coded.headers())
         return ApiClient(registry.address, "a-token")
 
     def as_check(self, **fields: str) -> dict[str, Any]:
-        coded = {"Code": self.coded.code, "Facts": dict(self.coded.facts)} if self.coded else {}
+        coded = {"Code": self.coded.code, "Facts": dict(self.coded.facts)}
         named = {"Node": "vm1", "Name": "Application", "ServiceID": "web-1", "ServiceName": "web"}
         return named | {"Type": "ttl", "Output": self.text} | coded | fields
 
@@ -159,8 +157,7 @@ def doctor_names_the_addresses(message: Message) -> bool:
 
 def watched_sidecar(message: Message) -> Mock:
     """Returns the sidecar after the supervisor has read its `/ready` once."""
-    page = {"reason": message.text, "registry_connected": False}
-    page |= {"code": message.coded.code} if message.coded else {}
+    page = {"reason": message.text, "registry_connected": False, "code": message.coded.code}
     message.patch.setattr(sidecar_process, "get_admin_json", lambda *_: page)
     message.patch.setattr(sidecar_process, "next_tick", AsyncMock(side_effect=[None, EOFError]))
     message.patch.setattr(sidecar_process, "RECONNECT_TIMEOUT_S", 0)
@@ -174,7 +171,7 @@ def watched_sidecar(message: Message) -> Mock:
 
 
 def sidecar_waits_for_its_agent(message: Message) -> bool:
-    trailers = grpc.aio.Metadata(*([(codes.METADATA_KEY, message.coded.code)] if message.coded else []))
+    trailers = grpc.aio.Metadata((codes.METADATA_KEY, message.coded.code))
     error = grpc.aio.AioRpcError(grpc.StatusCode.UNAUTHENTICATED, grpc.aio.Metadata(), trailers, message.text)
     return isinstance(session._from_rpc_error(error, "s1:8502"), CredentialSuspended)
 
@@ -183,8 +180,7 @@ def advice_for(unit: str, message: Message, earlier: str = "") -> str:
     """Returns doctor's commands for a unit that has exited with the message."""
     with redirect_stderr(io.StringIO()) as written:
         message.patch.setattr(journal, "is_journal", lambda _: True)
-        if message.coded:
-            journal.record_exit(message.coded)
+        journal.record_exit(message.coded)
     lines = [*earlier.splitlines(), f"weft: {message.text}", written.getvalue().removeprefix("<7>")]
     shown = {
         "systemctl": "LoadState=loaded\nUnitFileState=enabled\nActiveState=failed\nSubState=\nInvocationID=a",
@@ -204,8 +200,8 @@ def doctor_follows_the_child(message: Message) -> bool:
     return "sport = :21000" in advice_for("weft-service@web", message, earlier)
 
 
-def case(code: Code, released_text: str, decide: Decision, **facts: object) -> Any:
-    return pytest.param(Coded(code, facts), released_text, decide, id=code.value)
+def case(code: Code, usual_text: str, decide: Decision, **facts: object) -> Any:
+    return pytest.param(Coded(code, facts), usual_text, decide, id=code.value)
 
 
 DENIAL = "Permission denied: token with AccessorID 'a' lacks permission 'service:write' on \"web\""
@@ -219,7 +215,6 @@ CASES = [
     case(Code.NOT_FOUND, "Cannot find token to delete", revocation_goes_on),
     case(Code.NOT_FOUND, 'Peering not found for "a"', command_says(404, "peering status a", "no peering a")),
     case(Code.PERMISSION_DENIED, DENIAL, plan_says(403, "mesh/web.json"), name="web"),
-    case(Code.STRICT_UNKNOWN, "Object contains unknown field `Strict`", plan_says(400, "lacks --strict")),
     case(Code.TOKEN_REVOKED, "this management token was revoked, and stays so; make", rotation_starts_anew),
     case(Code.TOKEN_UNKNOWN, "ACL not found", command_succeeds(403, "logout")),
     case(
@@ -301,50 +296,20 @@ def say(monkeypatch, tmp_path):
         yield lambda text, coded: Message(text, coded, monkeypatch, registry)
 
 
-@pytest.fixture
-def without_older_texts(monkeypatch):
-    monkeypatch.setattr(older_texts, "_read", lambda *_: UNCODED)
-    monkeypatch.setattr(older_texts, "_LOCAL_REPLIES", {})
-    check_outputs.code_of_output.cache_clear()
-    yield
-    check_outputs.code_of_output.cache_clear()
-
-
-@pytest.fixture
-def reworded_outputs(monkeypatch):
-    progress = {"requests": "calls run", "begun": "are new", "connections": "sockets are busy"}
-    words = {
-        "_TTL_EXPIRED": "silence",
-        "_WHILE_AWAY": ", unseen",
-        "_EXPOSED": " / open: ",
-        "_PROGRESS": progress,
-    }
-    for name, it in words.items():
-        monkeypatch.setattr(check_outputs, name, it)
-    check_outputs.code_of_output.cache_clear()
-    yield
-    check_outputs.code_of_output.cache_clear()
-
-
 def test_every_code_has_a_case():
     assert {it.values[0].code for it in CASES} == set(Code) - {Code.OTHER} - IN_THE_BROWSER
 
 
-@pytest.mark.parametrize(("coded", "released_text", "decide"), CASES)
+@pytest.mark.parametrize(("coded", "usual_text", "decide"), CASES)
 class TestDecision:
-    def test_follows_the_code_under_other_words(self, say, without_older_texts, coded, released_text, decide):
+    def test_follows_the_code_under_other_words(self, say, coded, usual_text, decide):
         assert decide(say(OTHER_WORDS, coded))
 
-    def test_ignores_the_words_under_another_code(self, say, coded, released_text, decide):
-        assert not decide(say(released_text, UNCODED))
-
-    def test_follows_the_words_of_a_released_version(
-        self, say, reworded_outputs, coded, released_text, decide
-    ):
-        assert decide(say(released_text, None))
+    def test_ignores_the_words_under_another_code(self, say, coded, usual_text, decide):
+        assert not decide(say(usual_text, UNCODED))
 
 
-def test_reworded_outputs_of_checks_keep_their_codes(reworded_outputs, without_older_texts):
+def test_outputs_of_checks_get_their_codes():
     def answer(output: str, code: Code = Code.OTHER) -> tuple[object, object, bool]:
         row = Check(
             "vm1", "a", "a", output=output, type="ttl", code=check_outputs.code_to_store(output, code)
@@ -359,7 +324,24 @@ def test_reworded_outputs_of_checks_keep_their_codes(reworded_outputs, without_o
     )
     assert answer(check_outputs.drain_progress(2, 7, 0))[:2] == ("draining", {"requests": 2, "begun": 7})
     assert answer(check_outputs.drain_progress(0, 0, 3))[1]["connections"] == 3
-    assert answer("2 calls run") == answer("") == (None, None, False)
+    assert answer("2 requests open") == answer("") == (None, None, False)
+
+
+@pytest.mark.parametrize(
+    ("output", "coded"),
+    [
+        ("TTL expired (last output before timeout follows): ok", Coded(Code.TTL_EXPIRED)),
+        ("TTL expired while the agent was away", Coded(Code.AGENT_AWAY)),
+        ("2 requests open, 7 begun since", Coded(Code.DRAINING, {"requests": 2, "begun": 7})),
+        (
+            "2 requests open, 7 begun since, 3 connections in use",
+            Coded(Code.DRAINING, {"requests": 2, "begun": 7, "connections": 3}),
+        ),
+        ("up; reachable past the mesh at a:1, b:2", Coded(Code.EXPOSED, {"addresses": ["a:1", "b:2"]})),
+    ],
+)
+def test_output_that_a_release_has_stored_without_a_code_keeps_its_meaning(output, coded):
+    assert check_outputs.code_of_output(output) == coded
 
 
 def test_output_of_a_foreign_program_gets_no_code():
@@ -367,7 +349,7 @@ def test_output_of_a_foreign_program_gets_no_code():
 
 
 @pytest.mark.parametrize("reply", LOCAL_REPLIES.values(), ids=lambda it: it.reason)
-def test_sidecar_knows_a_peers_grpc_error_by_its_reason(without_older_texts, reply):
+def test_sidecar_knows_a_peers_grpc_error_by_its_reason(reply):
     status = (b":status", b"200"), (b"grpc-status", b"%d" % reply.grpc_status)
     fields = (*status, (b"grpc-message", OTHER_WORDS.encode()), (b"x-weft-reason", reply.reason.encode()))
     assert own_reply_reason(Block(response_head(fields), NO_EXTRA)) == reply.reason

@@ -12,7 +12,7 @@ import signal
 import sys
 from collections.abc import Sequence
 from itertools import takewhile
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -106,6 +106,16 @@ def module_of(command: str) -> str:
 
 
 class LazyGroup(click.Group):
+    def invoke(self, ctx: click.Context) -> Any:
+        try:
+            return super().invoke(ctx)
+        except KeyError:  # a bug, unless the answer of a server that is too old lacks the field
+            from .views.output import CLIENT_KEY
+
+            if api := ctx.meta.get(CLIENT_KEY):
+                api.refuse_old_servers()
+            raise
+
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(COMMANDS)
 

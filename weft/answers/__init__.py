@@ -4,7 +4,7 @@ The servers' renderers return these types, the command line reads them, and both
 schemas of OpenAPI follow from them. Nothing checks them at run time.
 
 - A class's name, its docstring and the text in `Annotated[str, "A UUID."]` go into the OpenAPI document.
-- A field is `NotRequired` if an answer may lack it, even if only an older release's does. Read it with `get`.
+- A field is `NotRequired` if an answer of this release or the previous one may lack it. Read it with `get`.
 - A module's `INLINE` lists the types that have no name in OpenAPI. It describes them where they are used.
 
 The modules import no library. Supervisors and sidecars load none of them.
@@ -30,8 +30,6 @@ class Selectors(NamedTuple):
 
 
 NOT_SELECTABLE = Selectors(())
-NEWER = object()
-"""Marks a `NotRequired` field that only older servers omit. OpenAPI still requires it."""
 CLI_ONLY = object()
 """Marks a field that the command line adds to an answer. OpenAPI omits it."""
 

@@ -2,7 +2,7 @@
 
 from typing import Annotated, Any, Literal, NotRequired, TypedDict, final
 
-from . import CLI_ONLY, NEWER, Duration, Json, Schema, Time
+from . import CLI_ONLY, Duration, Json, Schema, Time
 from .intentions import Effect
 
 
@@ -54,8 +54,8 @@ class SiteCertificate(TypedDict):
     Port: int
     Certificate: Annotated[str, "The entry that it comes from."]
     NotAfter: Annotated[str, "Empty if the host has none."]
-    Ending: NotRequired[Annotated[bool, NEWER, "It expires soon."]]
-    Spare: NotRequired[Annotated[bool, NEWER, "An earlier certificate stands in."]]
+    Ending: Annotated[bool, "It expires soon."]
+    Spare: Annotated[bool, "An earlier certificate stands in."]
     Error: Annotated[str, "Why the host has no valid certificate."]
 
 

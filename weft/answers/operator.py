@@ -2,7 +2,7 @@
 
 from typing import Annotated, Literal, NotRequired, TypedDict
 
-from . import NEWER, Duration, Schema, Time
+from . import Duration, Schema, Time
 
 
 class Autopilot(TypedDict):
@@ -90,13 +90,9 @@ class Condition(TypedDict):
     ManagementTokenIndex: int
     LogTime: Time
     Disk: Disk | None
-    Load: NotRequired[Annotated[Load, NEWER]]
-    Troubles: NotRequired[
-        Annotated[
-            list[Trouble],
-            NEWER,
-            "Those of this server, and of the agents and proxies that are connected to it.",
-        ]
+    Load: Load
+    Troubles: Annotated[
+        list[Trouble], "Those of this server, and of the agents and proxies that are connected to it."
     ]
     Servers: list[KnownServer]
 
@@ -182,9 +178,9 @@ class JoinToken(TypedDict):
     NodePrefix: str
     Description: str
     RedeemedBy: Annotated[str, "The node that has used it."]
-    Reusable: NotRequired[Annotated[bool, NEWER]]
-    Server: NotRequired[Annotated[bool, NEWER]]
-    Valid: NotRequired[Annotated[bool, NEWER]]
+    Reusable: bool
+    Server: bool
+    Valid: bool
     CreateTime: Time
     ExpirationTime: Time
     CreateIndex: int
@@ -198,10 +194,8 @@ class JoinedAgent(TypedDict):
     Joined: Time
     CertificateEnds: Time
     SilentSince: Annotated[str, "Empty while it holds its lease."]
-    Ephemeral: NotRequired[Annotated[bool, NEWER]]
-    Left: NotRequired[
-        Annotated[bool, NEWER, "This ephemeral node was removed. Its certificate still lets it return."]
-    ]
+    Ephemeral: bool
+    Left: Annotated[bool, "This ephemeral node was removed. Its certificate still lets it return."]
     CertificateSerials: list[str]
     CreateIndex: int
     ModifyIndex: int

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Annotated, Literal, NotRequired, TypedDict
 
-from . import NEWER, Duration, Json, Schema, Time
+from . import Duration, Json, Schema, Time
 from .intentions import Coverage, Pair
 
 HealthState = Annotated[str, Schema("HealthState")]
@@ -15,46 +15,35 @@ class Figures(TypedDict):
     P50Ms: Annotated[float, "Of those calls."]
     P99Ms: Annotated[float, "Of those calls."]
     Errors: Annotated[int, "Those calls by outcome, without overlap."]
-    GivenUp: NotRequired[Annotated[int, NEWER, "Those calls by outcome, without overlap."]]
-    Refused: NotRequired[Annotated[int, NEWER, "Those calls by outcome, without overlap."]]
+    GivenUp: Annotated[int, "Those calls by outcome, without overlap."]
+    Refused: Annotated[int, "Those calls by outcome, without overlap."]
     ErrorRate: Annotated[float, "The same as shares of 1."]
-    GivenUpRate: NotRequired[Annotated[float, NEWER, "The same as shares of 1."]]
-    RefusedRate: NotRequired[Annotated[float, NEWER, "The same as shares of 1."]]
-    Reasons: NotRequired[Annotated[Mapping[str, int], NEWER, "The calls that a sidecar answered itself."]]
-    Retries: NotRequired[Annotated[int, NEWER, "Events in the window."]]
-    FailedMirrors: NotRequired[Annotated[int, NEWER, "Events in the window."]]
-    Ejections: NotRequired[Annotated[int, NEWER, "Events in the window."]]
-    Open: NotRequired[Annotated[int, NEWER, "The open calls at the end of the window."]]
-    Waiting: NotRequired[Annotated[int, NEWER, "The open calls at the end of the window."]]
-    Queued: NotRequired[
-        Annotated[
-            int,
-            NEWER,
-            "The calls that wait for a slot under `MaxInboundRequests` at the end of the window. Routes and "
-            "methods have 0.",
-        ]
+    GivenUpRate: Annotated[float, "The same as shares of 1."]
+    RefusedRate: Annotated[float, "The same as shares of 1."]
+    Reasons: Annotated[Mapping[str, int], "The calls that a sidecar answered itself."]
+    Retries: Annotated[int, "Events in the window."]
+    FailedMirrors: Annotated[int, "Events in the window."]
+    Ejections: Annotated[int, "Events in the window."]
+    Open: Annotated[int, "The open calls at the end of the window."]
+    Waiting: Annotated[int, "The open calls at the end of the window."]
+    Queued: Annotated[
+        int,
+        "The calls that wait for a slot under `MaxInboundRequests` at the end of the window. Routes and "
+        "methods have 0.",
     ]
-    HandedBack: NotRequired[
-        Annotated[
-            int,
-            NEWER,
-            "The attempts that a full instance gave back. They are no requests, errors or retries.",
-        ]
+    HandedBack: Annotated[
+        int, "The attempts that a full instance gave back. They are no requests, errors or retries."
     ]
-    Shed: NotRequired[Annotated[int, NEWER, "The `Errors` with the reason `overloaded`."]]
-    RequestBytes: NotRequired[
-        Annotated[int, NEWER, "The payload of TCP connections, WebSockets and calls of a second or more."]
-    ]
-    ResponseBytes: NotRequired[
-        Annotated[int, NEWER, "The payload of TCP connections, WebSockets and calls of a second or more."]
-    ]
+    Shed: Annotated[int, "The `Errors` with the reason `overloaded`."]
+    RequestBytes: Annotated[int, "The payload of TCP connections, WebSockets and calls of a second or more."]
+    ResponseBytes: Annotated[int, "The payload of TCP connections, WebSockets and calls of a second or more."]
 
 
 class Window(Coverage):
     Window: Duration
-    HistorySince: NotRequired[Annotated[Time | None, NEWER, "The range for `at`."]]
-    HistoryUntil: NotRequired[Annotated[Time | None, NEWER, "The range for `at`."]]
-    ReportSeconds: NotRequired[Annotated[float, NEWER, "How often the sidecars report."]]
+    HistorySince: Annotated[Time | None, "The range for `at`."]
+    HistoryUntil: Annotated[Time | None, "The range for `at`."]
+    ReportSeconds: Annotated[float, "How often the sidecars report."]
 
 
 class SickInstance(TypedDict):
@@ -66,19 +55,13 @@ class SickInstance(TypedDict):
 
 
 class Failures(TypedDict):
-    Origin: NotRequired[
-        Annotated[bool, NEWER, "Failures begin at this service. It includes calls that the token cannot see."]
+    Origin: Annotated[bool, "Failures begin at this service. It includes calls that the token cannot see."]
+    FailingOperation: Annotated[
+        str, "The operation that has most of the failures, such as `method shop.Shop/Pay`, or empty."
     ]
-    FailingOperation: NotRequired[
-        Annotated[
-            str,
-            NEWER,
-            "The operation that has most of the failures, such as `method shop.Shop/Pay`, or empty.",
-        ]
-    ]
-    FailingSince: NotRequired[Annotated[Time | None, NEWER]]
-    Ejected: NotRequired[Annotated[int, NEWER, "The number of ejected instances."]]
-    SickInstances: NotRequired[Annotated[list[SickInstance], NEWER]]
+    FailingSince: Time | None
+    Ejected: Annotated[int, "The number of ejected instances."]
+    SickInstances: list[SickInstance]
 
 
 class ServiceHealth(Failures):
@@ -151,9 +134,9 @@ class Unserved(TypedDict):
 class Graph(Window):
     Services: list[GraphService]
     Edges: list[GraphEdge]
-    RefusedHosts: NotRequired[Annotated[list[RefusedHost], NEWER]]
-    Unreachable: NotRequired[Annotated[list[Unreachable], NEWER]]
-    Unserved: NotRequired[Annotated[list[Unserved], NEWER]]
+    RefusedHosts: list[RefusedHost]
+    Unreachable: list[Unreachable]
+    Unserved: list[Unserved]
 
 
 class Totals(TypedDict):
@@ -212,14 +195,11 @@ class InstanceTraffic(Figures):
     State: HealthState
     FailingSince: Time | None
     EjectedBy: Annotated[int, "The number of callers that eject it."]
-    CallerStates: NotRequired[
-        Annotated[
-            dict[str, int] | None,
-            NEWER,
-            "The number of callers' sidecars that now see it as `ejected`, `not_responding`, `check_failed`, "
-            "`unreachable`, `busy` or `unchecked` (its agent is lost, but it answers). Null only with "
-            "`source`, if an older server has forwarded an ejection without its caller.",
-        ]
+    CallerStates: Annotated[
+        dict[str, int] | None,
+        "The number of callers' sidecars that now see it as `ejected`, `not_responding`, `check_failed`, "
+        "`unreachable`, `busy` or `unchecked` (its agent is lost, but it answers). Null only with "
+        "`source`, if an older server has forwarded an ejection without its caller.",
     ]
 
 
@@ -280,14 +260,14 @@ class ProxyStatus(TypedDict):
     Service: str
     Server: str
     Version: str
-    DataPlane: NotRequired[Annotated[str, NEWER]]
-    DataPlaneVersion: NotRequired[Annotated[str, NEWER]]
+    DataPlane: str
+    DataPlaneVersion: str
     State: str
     Since: str
-    CertificateExpires: NotRequired[Annotated[str, NEWER]]
+    CertificateExpires: str
     Kind: NotRequired[Annotated[str, "Of a gateway."]]
-    Features: NotRequired[Annotated[list[str], NEWER]]
-    Gaps: NotRequired[Annotated[list[str], NEWER, "The settings that its data plane cannot apply."]]
+    Features: list[str]
+    Gaps: Annotated[list[str], "The settings that its data plane cannot apply."]
     Index: Annotated[int, "The configuration that it has accepted, and the last that was sent."]
     SentIndex: Annotated[int, "The configuration that it has accepted, and the last that was sent."]
     Refused: Annotated[str, "Why it refuses its configuration."]
@@ -322,7 +302,7 @@ class Crossing(TypedDict):
     AgeSeconds: float
     TryDirect: bool
     Gateways: list[GatewayAddress]
-    OnwardGateways: NotRequired[Annotated[list[GatewayAddress], NEWER]]
+    OnwardGateways: list[GatewayAddress]
 
 
 class PeerExport(TypedDict):
@@ -350,8 +330,8 @@ class ProxyMetadata(TypedDict):
     FilteredByACLs: bool
     Origins: Annotated[Json, Schema("map<any>"), "The config entry that each part comes from."]
     Standings: Annotated[dict[str, list[Standing]], "By target."]
-    Crossings: NotRequired[Annotated[dict[str, list[Crossing]], NEWER, "By upstream."]]
-    Exports: NotRequired[Annotated[dict[str, PeerExport], NEWER, "By peer."]]
+    Crossings: Annotated[dict[str, list[Crossing]], "By upstream."]
+    Exports: Annotated[dict[str, PeerExport], "By peer."]
 
 
 class ProxyConfiguration(ProxyMetadata):
@@ -370,7 +350,7 @@ class CanaryFigures(TypedDict):
 class LiveCanary(CanaryFigures):
     """The new version's figures in the current step."""
 
-    Waiting: NotRequired[Annotated[int, NEWER]]
+    Waiting: int
     Old: NotRequired[CanaryFigures]
     WatchedSeconds: float
     Next: Annotated[str, "What the canary does next, and why."]

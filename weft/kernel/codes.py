@@ -2,7 +2,7 @@
 
 A code travels beside its text: in the headers of an HTTP error, in gRPC's trailing metadata, in a field of a
 check or of a sidecar's `/ready`, and in the journal after a process's last line. A released code keeps its
-spelling and its meaning. `older_texts` supplies the codes that older versions do not send.
+spelling and its meaning.
 """
 
 import json
@@ -60,9 +60,6 @@ class Code(StrEnum):
     UNKNOWN_SETTING = "unknown_setting"  # path, key, closest
     WRONG_NODE_NAME = "wrong_node_name"
 
-    # Only older servers give this reason.
-    STRICT_UNKNOWN = "strict_unknown"
-
 
 class Coded(NamedTuple):
     """A code with its `facts`: the names and numbers in the message that a program needs, as JSON values."""
@@ -86,10 +83,10 @@ def parse(code: object, facts: object = None) -> Coded:
         return UNCODED
 
 
-def from_headers(headers: Mapping[str, str]) -> Coded | None:
-    """Returns the code of an HTTP error, or None if the server is too old to send one."""
+def from_headers(headers: Mapping[str, str]) -> Coded:
+    """Returns the code in the headers of an HTTP response; OTHER if it has none."""
     if HEADER not in headers:
-        return None
+        return UNCODED
     try:
         return parse(headers[HEADER], json.loads(headers.get(FACTS_HEADER, "{}")))
     except (ValueError, RecursionError):

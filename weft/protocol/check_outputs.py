@@ -1,28 +1,29 @@
 """Sans-IO. Formats the health check outputs that programs act on, and gives each check its code.
 
-An agent's own verdicts, which routing reads, are stored as a code beside the text. Older servers know only
-the text. The reports of a drain and of a supervisor are parsed from their text, together with their facts.
+An agent's own verdicts, which routing reads, are stored as a code beside the text. The reports of a drain and
+of a supervisor are parsed from their text, and so is a verdict that was stored without a code. Logs and
+snapshots hold these texts, so they never change.
 """
 
+import re
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Any
 
 from ..kernel import codes
 from ..kernel.codes import UNCODED, Code, Coded
-from . import older_texts
 
 _TTL_EXPIRED = "TTL expired"
 _WHILE_AWAY = " while the agent was away"
 _EXPOSED = "; reachable past the mesh at "
 _VERDICTS = (Code.AGENT_AWAY, Code.TTL_EXPIRED)
-_PROGRESS = {"requests": "requests open", "begun": "begun since", "connections": "connections in use"}
+_PROGRESS = re.compile(
+    r"(?P<requests>\d{1,18}) requests open, (?P<begun>\d{1,18}) begun since"
+    r"(, (?P<connections>\d{1,18}) connections in use)?"
+)
 
 CODED_TYPES = ("ttl", "alias", "maintenance")  # other checks' outputs come from outside Weft
-EXPOSED_FILTER = " or ".join(
-    f'Output contains "{marker}"' for marker in sorted({_EXPOSED, older_texts.EXPOSED_MARKER})
-)
-"""Selects the checks with the code EXPOSED, also at servers that know no codes."""
+EXPOSED_FILTER = f'Output contains "{_EXPOSED}"'  # filters cannot select a code
 
 
 def ttl_expired(*, is_agent_away: bool) -> str:
@@ -37,7 +38,7 @@ def cannot_probe(cause: str) -> str:
 def with_absence(output: str, *, is_agent_away: bool) -> str:
     """Returns `output` with the suffix "while the agent was away" if `is_agent_away`, and else without.
 
-    The suffix goes with the code AGENT_AWAY. Older servers route by it.
+    The suffix goes with the code AGENT_AWAY.
     """
     return output.removesuffix(_WHILE_AWAY) + _WHILE_AWAY * is_agent_away
 
@@ -48,14 +49,14 @@ def with_exposure(output: str, addresses: Sequence[str]) -> str:
 
 
 def drain_progress(requests: int, begun: int, connections: int) -> str:
-    counts = {"requests": requests, "begun": begun} | ({"connections": connections} if connections else {})
-    return ", ".join(f"{count} {_PROGRESS[name]}" for name, count in counts.items())
+    in_use = f", {connections} connections in use" if connections else ""
+    return f"{requests} requests open, {begun} begun since{in_use}"
 
 
 def code_to_store(output: str, code: Code = Code.OTHER) -> str:
     """Returns what a check stores beside `output`: its agent's verdict `code`, if it is one.
 
-    Any other check stores nothing, or OTHER if its output would be taken for an older agent's verdict.
+    Any other check stores nothing, or OTHER if its output would be taken for a verdict.
     """
     if code in _VERDICTS:
         return code.value
@@ -67,32 +68,20 @@ def code_of_output(output: str, stored: str = "") -> Coded:
     """Returns a check's code: the `stored` one, or else the one that its output says."""
     if stored:
         return codes.parse(stored)
-    if (older := older_texts.of_check_output(output)).code in _VERDICTS:
-        return older
+    if output.endswith(_WHILE_AWAY):
+        return Coded(Code.AGENT_AWAY)
+    if output.startswith(_TTL_EXPIRED):
+        return Coded(Code.TTL_EXPIRED)
     if _EXPOSED in output:
         return Coded(Code.EXPOSED, {"addresses": output.partition(_EXPOSED)[2].split(", ")})
-    return _read_progress(output) or older
-
-
-def _read_progress(output: str) -> Coded | None:
-    names = {words: name for name, words in _PROGRESS.items()}
-    counts = {}
-    for part in output.split(", ", len(names)):
-        count, _, words = part.partition(" ")
-        if not (words in names and count.isdecimal() and len(count) <= 18):
-            return None
-        counts[names[words]] = int(count)
-    return Coded(Code.DRAINING, counts) if counts.keys() >= {"requests", "begun"} else None
+    if match := _PROGRESS.fullmatch(output):
+        return Coded(Code.DRAINING, {name: int(count) for name, count in match.groupdict().items() if count})
+    return UNCODED
 
 
 def code_of_check(check: Mapping[str, Any]) -> Coded:
-    """Returns the code of a check in a response of the API.
-
-    An older server sends no code, so it is then derived from the check's output.
-    """
-    if "Code" in check:
-        return codes.parse(check["Code"], check.get("Facts"))
-    return code_of_output(check["Output"]) if check.get("Output") else UNCODED
+    """Returns the code of a check in a response of the API."""
+    return codes.parse(check["Code"], check.get("Facts")) if "Code" in check else UNCODED
 
 
 def is_expired(ttl_check: Mapping[str, Any]) -> bool:

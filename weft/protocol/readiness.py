@@ -6,7 +6,6 @@ from typing import Any
 
 from ..kernel import codes
 from ..kernel.codes import Code
-from . import older_texts
 
 APP_FROZEN = "the application does not respond"
 APP_BUSY = "application_busy"  # a key of `/ready`: true while the application is under load
@@ -23,12 +22,10 @@ def not_ready_fields(reason: str) -> dict[str, str]:
 
 
 def not_ready_code(page: Mapping[str, Any]) -> Code:
-    if "code" in page:
-        return codes.parse(page["code"]).code
-    return older_texts.of_not_ready(page["reason"]).code if page.get("reason") else Code.OTHER
+    return codes.parse(page.get("code")).code
 
 
 def healthy_marker(ready_file: Path) -> Path:
     """The file that exists while the sidecar is ready and connected to a server. It saves the supervisor from
-    asking `/ready`. An older sidecar never makes it."""
+    asking `/ready`."""
     return ready_file.with_name("well")

@@ -26,7 +26,7 @@ from weft.kernel.errors import ConfigError, Unavailable, UsageError, WeftError
 from weft.kernel.files import read_token
 from weft.kernel.outgoing.connecting import HttpConnection, HttpsConnection
 from weft.kernel.text import parse_token_text, trim
-from weft.protocol import older_texts
+from weft.protocol.releases import PREVIOUS_RELEASE, is_too_old
 from weft.protocol.warning_header import WARNINGS
 
 from ..views.output import CLIENT_KEY, say
@@ -39,7 +39,7 @@ TOKEN_FILE_VARIABLES = ("WEFT_HTTP_TOKEN_FILE", "CONSUL_HTTP_TOKEN_FILE")
 ROOT_VARIABLES = ("WEFT_CACERT", "CONSUL_CACERT")
 CLUSTER_VARIABLE = "WEFT_CLUSTER"
 DEFAULT_PORTS = {"http": 8500, "https": 8501}
-USER_AGENT = f"Weft/{__version__}"  # servers take a client without one for 0.3.0 or older
+USER_AGENT = f"Weft/{__version__}"  # 0.5.0 cuts its answers for a client without one
 UNIX = "unix://"
 TIMEOUT_S = 30.0
 # How long to wait for a local registry to start, and the pause between attempts to connect.
@@ -53,6 +53,7 @@ LINE_BYTES_MAX = 128 * 1024
 BLOCK_BYTES = 256 * 1024
 ROWS_HIDDEN = "some rows are hidden: the token may not read them"
 NO_TOKEN = "no token was given: set WEFT_HTTP_TOKEN_FILE or --token-file"
+UPGRADE = f"upgrade the servers, and any agent between (to {PREVIOUS_RELEASE} first, if they are older)"
 F = TypeVar("F", bound=Callable[..., Any])
 
 
@@ -66,10 +67,19 @@ class ApiError(UsageError):
         self.coded = coded
         self.body = text
         text += f" ({hint})" if hint else ""
-        remedy = "; upgrade the servers, and any agent between" * self.has_code(Code.UNKNOWN_ENDPOINT)
+        remedy = f"; {UPGRADE}" * self.has_code(Code.UNKNOWN_ENDPOINT)
         super().__init__(f"the registry refused ({status}): {text or 'no reason given'}{remedy}")
         self.status = status
         self.text = text
+
+
+class TooOld(UsageError):
+    """Expected. The registry's answer lacks something, or it has ignored a part of the request."""
+
+    exit_code = 1
+
+    def __init__(self, what: str) -> None:
+        super().__init__(f"the registry is too old for {what}; {UPGRADE}")
 
 
 @contextmanager
@@ -166,6 +176,13 @@ class ApiClient:
         lacks_token = self._is_filtered or (is_empty and self.is_default_deny and not self.token)
         return self.no_token if lacks_token else ""
 
+    def refuse_old_servers(self) -> None:
+        """Raises TooOld if a server that the token can see is older than the previous release."""
+        with suppress(ApiError, Unavailable):
+            for member in self.get("/v1/agent/members"):
+                if member["Tags"].get("role") == "consul" and is_too_old(member["Tags"].get("build", "")):
+                    raise TooOld("this command")
+
     def get(self, path: str, **query: str | tuple[str, ...]) -> Any:
         return self.call("GET", path, query)
 
@@ -261,8 +278,10 @@ class ApiClient:
         return response
 
     def _to_error(self, status: int, body: bytes) -> ApiError:
-        coded = codes.from_headers(self.response_headers) or older_texts.of_http_error(status, body)
+        coded = codes.from_headers(self.response_headers)
         is_page = "html" in self.response_headers.get("Content-Type", "")
+        if status == 404 and codes.HEADER not in self.response_headers and not is_page:
+            coded = Coded(Code.UNKNOWN_ENDPOINT)  # only a Weft that is too old sends no code
         chars_max = DENIAL_CHARS_MAX if status == 403 and not is_page else ERROR_CHARS_MAX
         hint = ""
         if coded.code is Code.TOKEN_UNKNOWN and "peer" not in coded.facts and self.uses_login:
@@ -483,8 +502,8 @@ def reject_cluster_flag(api: ApiClient) -> ApiClient:
 
 
 def _legacy_address(context: click.Context, name: str) -> str:
-    """Reads the address from WEFT_API or WEFT_CONNECT, as released versions did. Ignores a boolean value,
-    because WEFT_API also sets the flag `--api`."""
+    """Reads the address from WEFT_API or WEFT_CONNECT, which a unit's stored environment may hold. Ignores a
+    boolean value, because WEFT_API also sets the flag `--api`."""
     text = _first_env_value((f"WEFT_{name.upper()}",)) if context.auto_envvar_prefix else ""
     try:
         click.BOOL.convert(text, None, context)

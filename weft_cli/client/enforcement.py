@@ -8,7 +8,6 @@ from typing import Any, NamedTuple, TypeVar, cast
 import click
 
 from weft.answers.intentions import Enforcement
-from weft.kernel.codes import Code
 from weft.kernel.errors import WeftError
 
 from ..views.output import say
@@ -114,10 +113,8 @@ def _ask(api: ApiClient, loss: Loss, *, is_required: bool) -> tuple[list[str], l
     try:
         answer: Enforcement = api.fresh_copy(TIMEOUT_S).call("GET", "/v1/mesh/enforcement", query)
     except WeftError as error:
-        is_old = isinstance(error, ApiError) and error.has_code(Code.UNKNOWN_ENDPOINT)
         is_final = isinstance(error, ApiError) and error.status < 429
-        why = "a server or the agent is too old" if is_old else str(error)
-        return [f"cannot tell whether the change is enforced: {why}"], [], is_required and not is_final
+        return [f"cannot tell whether the change is enforced: {error}"], [], is_required and not is_final
     places = answer["Unconfirmed"]
     lines = [f"not confirmed by {row['Kind']} {row['Name']}: {row['Reason']}" for row in places[:NAMED_MAX]]
     if len(places) > NAMED_MAX:

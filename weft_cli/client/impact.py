@@ -6,6 +6,7 @@ from typing import Any
 import click
 import orjson
 
+from weft.kernel.codes import Code
 from weft.protocol.warning_header import WARNINGS
 
 from ..views.output import say
@@ -26,9 +27,9 @@ def write_after_warning(
     try:
         texts = api.get(f"/v1/impact/{impact}")
     except ApiError as error:
+        if error.has_code(Code.UNKNOWN_ENDPOINT):
+            raise
         texts = []  # the write reports bad input and missing rights
-        if error.status == 404:
-            say("warning: this server is too old to say what the change cuts off", err=True)
     for text in texts:
         say(f"warning: {text}", err=True)
     if texts and not yes and sys.stdin.isatty() and sys.stderr.isatty():

@@ -27,13 +27,8 @@ class SignInFailed(WeftError):
 
 def list_methods(api: ApiClient) -> list[str]:
     """Returns the names of the auth methods of the type `oidc`. Raises ApiError, Unavailable."""
-    try:
-        methods: list[OidcMethod] = api.get("/v1/internal/ui/oidc-auth-methods")
-        return [method["Name"] for method in methods]
-    except ApiError as refusal:
-        if refusal.status == 404:  # an older server
-            return []
-        raise
+    methods: list[OidcMethod] = api.get("/v1/internal/ui/oidc-auth-methods")
+    return [method["Name"] for method in methods]
 
 
 def code_flow(

@@ -6,15 +6,13 @@ from typing import Any
 import click
 from click.decorators import FC
 
-from weft.answers.acl import HeldToken, Policy, Token
-from weft.kernel.errors import Unavailable
+from weft.answers.acl import HeldToken, Holdings, Policy, Token
 from weft.protocol import holders
 
-from ..client.api import ApiClient, api_list_options, api_options, errors_in_file
+from ..client.api import ApiClient, TooOld, api_list_options, api_options, errors_in_file
 from ..client.enforcement import Loss, confirm_enforced, enforced_option
 from ..client.holdings import (
     Holder,
-    Survey,
     bare_token,
     fetch_holdings,
     list_logins,
@@ -118,11 +116,8 @@ def _list_tokens(api: ApiClient, subject: str | None, issuer: str | None) -> lis
     return list_logins(api, holder)
 
 
-def _warn_of_nameless_logins(holdings: Survey) -> None:
-    count = (
-        "this server cannot count them" if holdings.get("IsPartial") else holdings["Unrecorded"].get("login")
-    )
-    if count:
+def _warn_of_nameless_logins(holdings: Holdings) -> None:
+    if count := holdings["Unrecorded"].get("login"):
         say(f"warning: logins without a recorded subject: {count}; see: weft acl token list", err=True)
 
 
@@ -248,7 +243,7 @@ def _delete_in_one_cluster(api: ApiClient, holder: Holder, form: str, *, revokes
     lines = []
     peers = set[str]()
     for row in own:
-        if subject and "Ended" in row and not (row["Credentials"] or holdings.get("IsPartial")):
+        if subject and "Ended" in row and not row["Credentials"]:
             continue  # it holds only sessions
         if "Ended" in row and not revokes:
             lines.append(f"Token {row['AccessorID']} has {_ENDED}. To revoke them, add --revoke-credentials.")
@@ -274,7 +269,7 @@ def _delete_in_one_cluster(api: ApiClient, holder: Holder, form: str, *, revokes
         raise click.ClickException(f"the revocation may be incomplete: {holdings['UnrecordedLeaves']}")
 
 
-def _warn_of_survivors(rows: list[HeldToken], holdings: Survey, selection: str) -> None:
+def _warn_of_survivors(rows: list[HeldToken], holdings: Holdings, selection: str) -> None:
     remedy = f"weft acl token delete {selection} --everything"
     texts = [survivor.text for survivor in survivors.made_by_holder("", holdings)]
     if count := sum(len(row["Sessions"]) for row in rows):
@@ -329,7 +324,7 @@ def token_unblock(
     show_result(form, {"Unblocked": blocked}, *lines)
 
 
-def _select_tokens(api: ApiClient, holder: Holder) -> tuple[list[HeldToken], Survey]:
+def _select_tokens(api: ApiClient, holder: Holder) -> tuple[list[HeldToken], Holdings]:
     """Returns the tokens to delete, and the server's list of what was obtained with them.
 
     The tokens are either all those of one person, or the one named token, which may be deleted already.
@@ -352,9 +347,9 @@ def _select_tokens(api: ApiClient, holder: Holder) -> tuple[list[HeldToken], Sur
 def _delete_token(api: ApiClient, accessor: str, revokes: bool) -> tuple[dict[str, Any], list[str]]:
     api.write("DELETE", f"/v1/acl/token/{accessor}", {"credentials": "revoke"} if revokes else None)
     credentials = holders.from_headers(api.response_headers)
-    if credentials is None and revokes:
-        raise Unavailable("the token is deleted, but this server cannot revoke by token: upgrade the servers")
-    total, names, unlinked = credentials or (0, [], 0)
+    if credentials is None:
+        raise TooOld("the credentials of the deleted token")
+    total, names, unlinked = credentials
     lines = [f"Deleted: token {accessor}"]
     if total:
         lines.append(

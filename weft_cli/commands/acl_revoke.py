@@ -6,15 +6,15 @@ from dataclasses import dataclass, field
 
 import click
 
-from weft.answers.acl import HeldToken, NamedPerson
+from weft.answers.acl import HeldToken, Holdings, NamedPerson
 from weft.kernel.codes import Code
-from weft.kernel.errors import Unavailable, WeftError
+from weft.kernel.errors import WeftError
 from weft.protocol import holders
 
 from ..client import cluster_store
-from ..client.api import ApiClient, ApiError
+from ..client.api import ApiClient, ApiError, TooOld
 from ..client.enforcement import Loss, confirm_enforced
-from ..client.holdings import Holder, Survey, fetch_holdings, fetch_people, require_one_issuer
+from ..client.holdings import Holder, fetch_holdings, require_one_issuer
 from ..client.shared_roles import affected_peers, unconfirmed_peers
 from ..views import survivors
 from ..views.output import show_result
@@ -29,8 +29,8 @@ class Revocation:
 
     api: ApiClient
     holder: Holder
-    before: Survey | None = None  # the first listing; None if the cluster did not answer
-    latest: Survey | None = None  # the latest listing; None if that request failed
+    before: Holdings | None = None  # the first listing; None if the cluster did not answer
+    latest: Holdings | None = None  # the latest listing; None if that request failed
     peers: set[str] = field(default_factory=set)  # the peers that must drop a deleted token
     ended: dict[str, list[str]] = field(
         default_factory=lambda: {"Deleted": [], "Blocked": [], "Credentials": [], "Sessions": []}
@@ -47,8 +47,7 @@ class Revocation:
         with self._recording_failure("could not list what they hold"):
             self.latest = fetch_holdings(self.api, self.holder)
             self.before = self.before or self.latest
-            if self.holder.subject:
-                self.people += fetch_people(self.api, self.latest)
+            self.people += self.latest["People"] if self.holder.subject else []
 
     def end(self, *, imported: bool) -> None:
         """Revokes the tokens that `survey` last found, with their credentials and sessions.
@@ -79,7 +78,7 @@ class Revocation:
             self.ended["Deleted"] += [accessor] if is_stored and "Home" not in token else []
             self.peers |= affected_peers(self.api)
             if (revoked := holders.from_headers(self.api.response_headers)) is None:
-                raise Unavailable("this server cannot revoke its credentials; upgrade the servers")
+                raise TooOld("the credentials of the deleted token")
             names = list(dict.fromkeys((*token["Credentials"], *revoked.names)))
             more = revoked.total - len(names)
             self.ended["Credentials"] += names + [f"{more} more instances"] * (more > 0)
@@ -93,21 +92,14 @@ class Revocation:
         yield from (Survivor(Kind.FAILED, self.name, error) for error in dict.fromkeys(self.errors))
         if self.before and self.latest:
             yield from survivors.still_held(self.name, self.latest)
-            is_partial = self.latest.get("IsPartial", False)
-            yield from survivors.beyond_tokens(self.name, self.before, self.latest, is_partial=is_partial)
+            yield from survivors.beyond_tokens(self.name, self.before, self.latest)
             if self.ended["Credentials"]:
                 yield from survivors.cut_off_peers(self.name, self.latest)
 
     @property
     def has_match(self) -> bool:
-        if any(self.ended.values()):
-            return True
-        if not self.before:
-            return False
-        tokens = {token["AccessorID"] for token in self.before["Tokens"]}.difference(
-            self.before.get("Guessed", ())
-        )
-        return bool(tokens or self.before["Made"])
+        was_found = self.before and (self.before["Tokens"] or self.before["Made"])
+        return bool(was_found) or any(self.ended.values())
 
     @contextmanager
     def _recording_failure(self, what: str) -> Iterator[None]:

@@ -170,10 +170,6 @@ def _download(api: ApiClient, path: str, query: dict[str, str]) -> bytes:
     try:
         return b"".join(api.download(path, query))
     except ApiError as refusal:
-        if refusal.status == 404:
-            raise Unavailable(
-                "the server's Weft version lacks backups; upgrade all servers, or use `weft snapshot save`"
-            ) from None
         if refusal.status != 500 or query:
             raise
     query["stale"] = ""

@@ -190,11 +190,10 @@ def start(
         "MinRequests": min_requests,
         "Patience": patience,
         "Sticky": sticky,
+        "Max4xxPercent": client_errors,
+        "NoCompare": no_compare,
+        "StopIf": conditions,
     }
-    # Send the following keys only if they are set, because older servers refuse them even when empty.
-    if client_errors is not None:
-        entry["Max4xxPercent"] = client_errors
-    entry |= {key: value for key, value in (("NoCompare", no_compare), ("StopIf", conditions)) if value}
     warn_unknown_services(api, service, *services_in_conditions(conditions))
     old = _active_canary(api, service)
     _call_api(service, lambda: api.call("PUT", "/v1/config", {}, entry))

@@ -120,8 +120,7 @@ def _call_problems(api: ApiClient, service: str) -> dict[tuple[str, ...], str]:
     try:
         measured: ServiceTraffic = api.fresh_copy(STATS_TIMEOUT_S).get(f"/v1/mesh/service/{service}")
     except WeftError as error:
-        # 403 (the token lacks the right) and 404 (an older server) need no warning.
-        if not (isinstance(error, ApiError) and error.status in (403, 404)):
+        if not (isinstance(error, ApiError) and error.status == 403):  # a missing right needs no warning
             say("failed calls and ejections are not shown: the leader does not answer", err=True)
         return {}
     return {
@@ -136,7 +135,7 @@ def _describe_problem(instance: InstanceTraffic) -> str:
     if instance["State"] in ("failing", "degraded"):
         part = failure_rate(instance)
         words += [f"{format_percent(part)} fail"] if part else ["hang"] if instance["Waiting"] else []
-    states = instance.get("CallerStates") or ["ejected"] * bool(instance["EjectedBy"])  # of an older server
+    states = instance["CallerStates"] or ()
     return ", ".join([*words, *(state.replace("_", " ") for state in states)])
 
 

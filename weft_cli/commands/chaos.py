@@ -138,7 +138,7 @@ def note_blind_conditions(api: ApiClient, service: str, conditions: tuple[str, .
         graph: Graph = client.get("/v1/mesh/graph", window=f"{QUIET_SPAN_S}s", edges="false")
     except WeftError:
         return
-    calls = {row["Name"]: row["Requests"] - row.get("Refused", 0) for row in graph["Services"]}
+    calls = {row["Name"]: row["Requests"] - row["Refused"] for row in graph["Services"]}
     visible = " that this token may see" if client.acl_filter_hint(is_empty=False) else ""
     for condition in conditions:
         (name,) = services_in_conditions((condition,)) or [service]
@@ -290,9 +290,8 @@ def status(context: click.Context, api: ApiClient, form: str, name: str | None) 
     say(
         f"It was started at {experiment['StartedAt']}{owner}.",
         f"Its fault {describe_fault(experiment['Fault'])}.",
+        experiment["Effect"],
     )
-    if "Effect" in experiment:  # an older server does not count
-        say(experiment["Effect"])
     for observation in experiment["Observed"]:
         say(f"It stops if {observation['Condition']}. Now: {observation['Told']}.")
 

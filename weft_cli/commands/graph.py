@@ -11,7 +11,7 @@ from weft.kernel.clock import utc_now
 from weft.kernel.durations import InvalidDuration
 
 from ..client import name_completion
-from ..client.api import ApiClient, api_options
+from ..client.api import ApiClient, TooOld, api_options
 from ..client.suggestions import warn_unknown_services
 from ..options.times import to_rfc3339
 from ..views.figures import ShownGraph
@@ -78,7 +78,7 @@ def command(api: ApiClient, service: str, window: str, at: str, watch: bool, for
     def fetch() -> Any:
         graph = api.call("GET", path, query)
         if at and "Until" not in graph:
-            raise click.ClickException("the leader keeps no history; upgrade it, or omit --at")
+            raise TooOld("--at")
         return graph
 
     if watch and form != "text":

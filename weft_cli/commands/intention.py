@@ -292,7 +292,7 @@ def list_all(api: ApiClient, form: str) -> None:
     """List all intentions, highest precedence first."""
     rows: list[Intention] = api.get("/v1/connect/intentions")
     show(form, rows, _COLUMNS, [_table_row(row) for row in rows], "no intentions")
-    with contextlib.suppress(ApiError):  # an older server does not know the kind
+    with contextlib.suppress(ApiError):  # the token may have no right to read the kind
         for finding in check_audit_mode(api.get("/v1/config/default-intention")):
             say(f"note: {finding.text}", err=True)
 

@@ -8,7 +8,7 @@ import click
 from weft.answers.intentions import Intention, LearnedIntentions, Pair
 
 from ..client import name_completion
-from ..client.api import ApiClient, api_options
+from ..client.api import ApiClient, TooOld, api_options
 from ..client.rows import intention_source
 from ..client.suggestions import warn_unknown_services
 from ..folders.files import EntryFile, add_callers, entry_key, write_folder
@@ -62,7 +62,7 @@ def learn(
     query = {"methods": ""} if methods else {}
     learned: LearnedIntentions = api.get("/v1/mesh/learned-intentions", service=service, **query)
     if methods and "Methods" not in learned:
-        raise click.ClickException("the servers' Weft version lacks --methods; upgrade them")
+        raise TooOld("--methods")
     limited = [pair for pair in learned.get("Methods", ()) if pair["Methods"]]
     unlimited = [pair for pair in learned.get("Methods", ()) if pair["Obstacle"]]
     warn_unknown_services(api, service, only_near=True)

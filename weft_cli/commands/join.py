@@ -157,7 +157,7 @@ def _join_as_agent(
     dropped = ("servers",) if is_member else ("servers", "node_name", "datacenter")
     settings: dict[str, object] = {"server": list(servers), **dict.fromkeys(dropped), **named}
     if ephemeral is not None:
-        settings["ephemeral"] = ephemeral or None  # older versions refuse the key
+        settings["ephemeral"] = ephemeral or None  # None removes the key
     old_text = before.get(SETTINGS_FILE, "").removeprefix("\ufeff")
     wanted = before | {SETTINGS_FILE: with_keys(old_text, settings)}
     if before.get(TOKEN_FILE, "").strip() != text:

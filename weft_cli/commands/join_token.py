@@ -117,7 +117,7 @@ def delete(api: ApiClient, form: str, token_id: str) -> None:
 
 
 def _describe_scope(row: JoinToken) -> str:
-    if row.get("Server"):
+    if row["Server"]:
         return "a server"
     if row["Node"]:
         return f"node {row['Node']}"

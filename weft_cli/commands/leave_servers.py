@@ -95,9 +95,6 @@ class NodeRemoval:
                 if error.status != 403:
                     raise
                 refusal = str(error)
-        # Older servers let an agent's token deregister its node, but not end its membership.
-        with contextlib.suppress(WeftError):
-            callers[0].call("PUT", "/v1/catalog/deregister", None, {"Node": node})
         return refusal
 
 

@@ -163,9 +163,9 @@ def agents(api: ApiClient, form: str) -> None:
 
 
 def _ephemeral_cell(row: JoinedAgent) -> str:
-    if row.get("Left"):
+    if row["Left"]:
         return "left"
-    return "yes" if row.get("Ephemeral") else "no"
+    return "yes" if row["Ephemeral"] else "no"
 
 
 @command.command("remove-agent")

@@ -3,11 +3,9 @@
 import sys
 import time
 from pathlib import Path
-from typing import Any
 
 import click
 
-from weft.answers import Json
 from weft.answers.peering import Peering, PeeringToken, PeeringWarnings
 from weft.kernel.codes import Code
 from weft.kernel.durations import format_duration
@@ -56,7 +54,7 @@ def invite(api: ApiClient, form: str, name: str, addresses: tuple[str, ...], ttl
     The token is a secret, and works once. A new token voids an unused one and leaves a running peering alone.
     """
     body = {"PeerName": name, "ServerExternalAddresses": addresses, "ExpirationTTL": ttl}
-    response: PeeringToken = _post(api, "/v1/peering/token", None, body)
+    response: PeeringToken = api.call("POST", "/v1/peering/token", None, body)
     _print_warnings(response)
     show_result(form, response, response["PeeringToken"])
     if form != "json":
@@ -90,7 +88,7 @@ def accept(api: ApiClient, form: str, file: str, name: str, addresses: tuple[str
         "ServerExternalAddresses": addresses,
     }
     try:
-        checked = _post(api, "/v1/peering/establish", {"dry-run": ""}, body)
+        checked = api.call("POST", "/v1/peering/establish", {"dry-run": ""}, body)
     except ApiError as error:
         if not name and error.has_code(Code.INVALID_PEER_NAME):
             raise click.ClickException(f"{error.text} with --name") from None
@@ -111,17 +109,6 @@ def _file_label(file: str) -> str:
             "FILE must be a path, not the token itself; use `-` to read the token from standard input"
         )
     return "standard input" if file == "-" else file
-
-
-def _post(api: ApiClient, path: str, query: dict[str, str] | None, body: Json) -> Any:
-    try:
-        return api.call("POST", path, query, body)
-    except ApiError as error:
-        if error.status in (404, 501):
-            raise click.ClickException(
-                "the Weft version of this server or agent lacks peering; upgrade the servers, then the agents"
-            ) from None
-        raise
 
 
 def _print_warnings(answer: PeeringWarnings) -> bool:

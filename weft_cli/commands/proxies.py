@@ -61,7 +61,7 @@ def command(api: ApiClient, form: str, service: str, state: str | None) -> None:
 
 
 def _is_xds(row: ProxyStatus) -> bool:
-    return row.get("DataPlane", "") not in ("", "weft")
+    return row["DataPlane"] not in ("", "weft")
 
 
 def _version(row: ProxyStatus) -> str:
@@ -73,5 +73,5 @@ def _show_problems(row: ProxyStatus) -> None:
 
     if _is_xds(row) and row["Refused"]:
         say(f"{row['Instance']} has refused a resource: {REFUSAL_REMEDY}")
-    for gap in row.get("Gaps", ()):
+    for gap in row["Gaps"]:
         say(f"{row['Instance']}: {gap}")

@@ -37,7 +37,7 @@ def rotate_key(api: ApiClient, form: str) -> None:
     The operator key (--ca-key-file or WEFT_CA_KEY) encrypts the secrets in the log. The command returns once
     all are re-encrypted. Tokens, join tokens and older backups keep working. Offline servers catch up later.
     """
-    status = _post(api, "/v1/operator/rotate-key", None)
+    status: Secrets = api.call("POST", "/v1/operator/rotate-key")
     ends = time.monotonic() + STALL_S
     while left := status["SealedByOlderKeys"]:
         if time.monotonic() >= ends:
@@ -125,27 +125,18 @@ def _rotate_to(api: ApiClient, token: str) -> Secrets:
     After a 403, retries with the new token, because an earlier request may have succeeded although its
     response was lost.
     """
+    status: Secrets
     try:
-        return _post(api, ROTATE_TOKEN, {"Token": token})
+        status = api.call("POST", ROTATE_TOKEN, None, {"Token": token})
     except ApiError as refusal:
         if refusal.status != HTTPStatus.FORBIDDEN:
             raise
         try:
-            return _post(api.with_token(token), ROTATE_TOKEN, {"Token": token})
+            status = api.with_token(token).call("POST", ROTATE_TOKEN, None, {"Token": token})
         except ApiError as error:
             if error.status == HTTPStatus.FORBIDDEN:
                 raise refusal from None
             raise Unavailable(str(error)) from None
-
-
-def _post(api: ApiClient, path: str, body: object) -> Secrets:
-    try:
-        status: Secrets = api.call("POST", path, None, body)
-    except ApiError as error:
-        if error.status != HTTPStatus.NOT_FOUND:
-            raise
-        remedy = "upgrade all servers, or rotate by hand as docs/operating/cluster.md says"
-        raise ApiError(error.status, f"the server runs an older version: {remedy}") from None
     return status
 
 

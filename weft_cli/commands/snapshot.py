@@ -79,7 +79,6 @@ def restore(api: ApiClient, form: str, file: Path, replace_cluster: bool) -> Non
     with _open_snapshot(file) as content:
         archive = content.read()
     api = api.fresh_copy(TRANSFER_TIMEOUT_S)
-    # Older servers send no report.
     report: Restored | None = api.call("PUT", PATH, query, raw=archive)
     show_result(form, {"File": str(file), **(report or {})}, f"Restored: {file}")
     api.print_warnings()

@@ -9,7 +9,7 @@ import click
 from weft.kernel.errors import WeftError
 
 from ..client import name_completion
-from ..client.api import ApiClient, ApiError, api_options
+from ..client.api import ApiClient, ApiError, TooOld, api_options
 from ..client.suggestions import warn_unknown_services
 from ..views.figures import ShownGraph
 from ..views.output import show_json, takes_format, warn_if_acl_filtered
@@ -50,10 +50,8 @@ def command(
 
     def fetch() -> ShownGraph:
         response: ShownGraph = api.call("GET", "/v1/mesh/graph", query)
-        if "Notes" not in response:
-            raise click.ClickException(
-                "the leader's Weft version lacks this command; upgrade it, or use weft graph"
-            )
+        if at and "Until" not in response:
+            raise TooOld("--at")
         return _add_service_details(api, response, service, span) if service else response
 
     graph = fetch()
@@ -75,8 +73,8 @@ def _add_service_details(api: ApiClient, graph: ShownGraph, name: str, span: dic
     try:
         return {**graph, "Service": api.call("GET", f"/v1/mesh/service/{name}", span)}
     except ApiError as refusal:
-        why = "the server runs an older Weft version" if refusal.status == 404 else refusal.text
-        return graph | {"Notes": [*graph["Notes"], f"Instances, routes and methods are missing: {why}."]}
+        note = f"Instances, routes and methods are missing: {refusal.text}."
+        return graph | {"Notes": [*graph["Notes"], note]}
 
 
 def _watch(graph: ShownGraph, fetch: Callable[[], ShownGraph], sort: str, by_service: bool) -> None:

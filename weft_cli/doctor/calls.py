@@ -25,8 +25,8 @@ def has_outage(graph: Graph) -> bool:
     return any(
         row["State"] in ("failing", "down")
         and (row["Errors"] + row["GivenUp"] >= BAD_CALLS_MIN or row["Waiting"])
-        for row in graph.get("Services", ())
-        if row.get("FailingSince")
+        for row in graph["Services"]
+        if row["FailingSince"]
     )
 
 
@@ -38,18 +38,16 @@ def check_failing_services(
     `latest` is the graph of the last few seconds. An outage that goes on there is a problem. Other failures
     get a note, and so do injected ones. If their origin is hidden, they are named where they show.
     """
-    services = graph.get("Services", ())
-    sick = [row for row in services if row.get("FailingSince")]
-    origins = [row for row in services if row.get("Origin")]
-    is_failing = latest and any(row.get("FailingSince") for row in latest.get("Services", ()))
+    services = graph["Services"]
+    sick = [row for row in services if row["FailingSince"]]
+    origins = [row for row in services if row["Origin"]]
+    is_failing = latest and any(row["FailingSince"] for row in latest["Services"])
     for row in sorted(origins or sick, key=lambda row: -failure_rate(row)):
         if row["Name"] not in explained:
             where = f"failures begin at {row['Name']}" if origins else f"calls to {row['Name']} fail"
             parts = where, format_operation(row), format_failing_since(row, graph)
             text = f"{', '.join(filter(None, parts))}: {row['Why']}"
-            if names := [
-                f"{instance['ID']} on {instance['Node']}" for instance in row.get("SickInstances", ())
-            ]:
+            if names := [f"{instance['ID']} on {instance['Node']}" for instance in row["SickInstances"]]:
                 text += f"; its other instances do better than {format_names(names)}"
             is_injected = 2 * row["Reasons"].get("fault", 0) > row["Errors"]
             report = problem if is_failing and not is_injected else note

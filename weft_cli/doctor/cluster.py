@@ -62,7 +62,7 @@ class Server:
     ahead_s: int = 0  # the server's clock minus this machine's
     # The response of /v1/agent/condition. It is empty if doctor's token may not read it.
     condition: Condition = field(default_factory=no_condition)
-    # By host: its own lineage, and that of each rival that it has met. An older version names none.
+    # By host: its own lineage, and that of each rival that it has met.
     lineages: Mapping[str, Lineage] = field(default_factory=dict)
     error: str = ""  # it names the leader, but fails to say more
 

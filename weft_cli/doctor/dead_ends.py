@@ -27,7 +27,7 @@ ROUTING_KINDS = frozenset(
 
 def warn_of_dead_ends(api: ApiClient, entries: Iterable[tuple[str, str]]) -> None:
     """Warns of routes that lead nowhere in the given config entries, which are (kind, name) pairs. Ignores
-    API errors, because older servers lack the endpoint."""
+    API errors, because the entries are written by then."""
     client = api.fresh_copy(LOOKUP_TIMEOUT_S)
     warnings = dict[str, None]()
     with suppress(WeftError):

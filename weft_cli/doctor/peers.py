@@ -68,7 +68,7 @@ def check_peer_reachability(views: list[ProxyConfiguration]) -> Iterator[Finding
     """
     probes: dict[tuple[str, str, int], tuple[str, str]] = {}
     for view in views:
-        rows = (crossing for of_upstream in view.get("Crossings", {}).values() for crossing in of_upstream)
+        rows = (crossing for of_upstream in view["Crossings"].values() for crossing in of_upstream)
         # Remove duplicates, because several upstreams may have the same target.
         for row in {(row["Target"], row["Mode"]): row for row in rows}.values():
             target = qualified(row["Service"], row["Peer"])

@@ -26,10 +26,9 @@ if TYPE_CHECKING:
 QUERY_TIMEOUT_S = 5.0
 TOTAL_TIMEOUT_S = 15.0
 TIMEOUT_MIN_S = 0.1
-UNKNOWN_KIND = 400
 FORBIDDEN = 403
 NOT_FOUND = 404
-UNKNOWN_QUERY = (400, 404, 405)  # how an older server refuses a parameter, a path or a method
+UNKNOWN_QUERY = (400, 404, 405)  # how the previous release refuses a parameter, a path or a method
 # A made-up service name. No intention names it, so an intention check on it reveals the default action.
 NOBODY = "weft-doctor"
 
@@ -46,9 +45,9 @@ class QueryClient:
         self.is_blind = False  # it has seen no node
         self.agent: dict[str, Any] = {}  # the response of /v1/agent/self
 
-    def get(self, path: str, about: str, absent: int = NOT_FOUND, /, **query: str) -> Any:
+    def get(self, path: str, about: str, /, **query: str) -> Any:
         """GETs `path` and returns the JSON, or None for an error status. Raises Unavailable. `about` names
-        the query's topic in messages to the user. The status `absent` is no failure."""
+        the query's topic in messages to the user. The status 404 is no failure."""
         began = time.monotonic()
         self.last_client = self._api.fresh_copy(max(min(QUERY_TIMEOUT_S, self._left_s), TIMEOUT_MIN_S))
         try:
@@ -56,7 +55,7 @@ class QueryClient:
         except ApiError as refusal:
             if refusal.status == FORBIDDEN:
                 self.forbidden[about] = refusal.text
-            elif refusal.status != absent:  # the endpoint may be newer, or agent-only
+            elif refusal.status != NOT_FOUND:  # the endpoint may be newer, or agent-only
                 self._record_failure(about, refusal)
             return None
         finally:
@@ -131,13 +130,13 @@ def run_mesh_checks(
         yield from client.if_whole(dead_ends.check_routes(ends, registered or (), remedies))
         typos = dead_ends.check_upstream_typos(services.values(), registered or ())
         yield from limit_findings(typos, remedies.run_weft("graph"))
-    with client.optional("orders of certificates"):  # an older server does not know the kind
+    with client.optional("orders of certificates"):
         ordered = certificates.check_acme_orders(client.last_client.get(certificates.PATH), now, remedies)
         yield from limit_findings(ordered, remedies.run_weft("config list acme-certificate"))
-    with client.optional("the gateways' certificates"):  # nor this route
+    with client.optional("the gateways' certificates"):
         served = certificates.check_hosts(client.last_client.get(certificates.HOSTS_PATH), remedies)
         yield from limit_findings(client.if_whole(served), remedies.run_weft("config list api-gateway"))
-    canaries = client.get("/v1/config/service-canary", "canaries", UNKNOWN_KIND) or ()
+    canaries = client.get("/v1/config/service-canary", "canaries") or ()
     changes = client.get("/v1/mesh/changes", "changes") or ()
     stuck = calls.check_stuck_steps(canaries, changes, now, remedies)
     yield from limit_findings(stuck, remedies.run_weft("canary list"))
@@ -176,24 +175,19 @@ def _check_services(
         return
     graph: Graph | None = client.get("/v1/mesh/graph", "calls", edges="false") if rows else None
     if graph:
-        unreachable = mesh.check_unreachable(graph.get("Unreachable", ()), explained)
+        unreachable = mesh.check_unreachable(graph["Unreachable"], explained)
         yield from limit_findings(unreachable, remedies.run_weft("graph"))
         troubled = unrouted | mesh.troubled_services(others, rows, explained)
-        covered = {row["Destination"] for row in graph.get("Unreachable", ())}
-        covered |= {row["Destination"] for row in graph.get("Unserved", ())}
+        covered = {row["Destination"] for row in graph["Unreachable"]}
+        covered |= {row["Destination"] for row in graph["Unserved"]}
         latest = None
         if calls.has_outage(graph):
             latest = client.get("/v1/mesh/graph", "calls", edges="false", window=calls.LATEST_WINDOW)
         failing = calls.check_failing_services(graph, latest, troubled | covered, remedies)
         yield from limit_findings(failing, remedies.run_weft("top"))
-        if "Unserved" in graph:
-            unserved = mesh.check_unserved(graph["Unserved"], troubled, remedies)
-            yield from limit_findings(unserved, remedies.run_weft("graph"))
-        else:
-            yield unchecked(
-                "not checked: calls that find no instance; the leader's version does not list them"
-            )
-    defaults = client.get("/v1/config/default-intention", "intentions", UNKNOWN_KIND) or []
+        unserved = mesh.check_unserved(graph["Unserved"], troubled, remedies)
+        yield from limit_findings(unserved, remedies.run_weft("graph"))
+    defaults = client.get("/v1/config/default-intention", "intentions") or []
     yield from mesh.check_audit_mode(defaults)
     yield from mesh.check_unread_ports(proxies["Proxies"])
     ignored: list[IgnoredSetting] = client.get("/v1/mesh/ignored", "config entries", logins="true") or []
@@ -218,7 +212,7 @@ def _check_peers(
     rows = client.get("/v1/peerings", "peerings") or []
     for row in rows:
         yield from peers.check_peering(row, remedies)
-    with client.optional("credentials"):  # it needs ACLs, acl:read and a server that has the route
+    with client.optional("credentials"):  # it needs ACLs and acl:read
         orphans = credentials.check_orphans(client.last_client.get(HOLDINGS_PATH, orphaned="true"), remedies)
         yield from limit_findings(orphans, remedies.run_as_operator("doctor"))
     callers = {

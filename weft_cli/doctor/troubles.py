@@ -44,7 +44,7 @@ class Report(NamedTuple):
 
 
 def read_reports(responses: Iterable[Mapping[str, Any]]) -> list[Report]:
-    """Returns the distinct faults under the responses' key `Troubles`, which older versions lack."""
+    """Returns the distinct faults under the responses' key `Troubles`."""
     keys = "Node", "Process", "Instance", "Part", "Fault", "Subject"
     rows = (row for response in responses for row in response.get("Troubles") or ())
     reports = (Report(*(str(row.get(key, "")) for key in keys)) for row in rows)

@@ -87,10 +87,6 @@ class Folder:
         try:
             return api.call(method, f"/v1/mesh/{what}", query, raw=body)
         except ApiError as refusal:
-            if refusal.status == 404:
-                raise ApiError(404, "the servers' Weft version lacks plans; upgrade them") from None
-            if refusal.has_code(Code.STRICT_UNKNOWN):
-                raise ApiError(400, "the servers' Weft version lacks --strict; upgrade them") from None
             others = (file.path for file in self.files if file.key[1] == refusal.coded.facts.get("name"))
             if refusal.has_code(Code.PERMISSION_DENIED) and (path := next(others, None)):
                 raise ApiError(403, f"{refusal.text}; keep only your own entries, and see {path}") from None

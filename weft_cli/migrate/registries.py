@@ -1,6 +1,7 @@
 """Reads and writes the two registries of a migration. Both serve Consul's HTTP API."""
 
 import base64
+import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from ..translators.plan import Key, Target
 
 RESPONSE_BYTES_MAX = 512 * 1024 * 1024  # large: the whole KV store is read in one response, for consistency
+_CONSULS_UNKNOWN_KIND = re.compile("invalid config entry kind")  # Consul sends no codes
 
 
 class Registry:
@@ -58,10 +60,8 @@ class Registry:
         policy = debug.get("ACLResolverSettings", debug).get("ACLDefaultPolicy")
         denies = has_acls and (policy == "deny" or self.api.is_default_deny)
         intention = debug.get("DefaultIntentionPolicy") or ("deny" if denies else "allow")
-        # A released server answers 400, and the bridge's token may get 403.
-        if self.name == "Weft" and (
-            entry := self.get_or_none("/v1/config/default-intention/*", 400, 403, 404)
-        ):
+        # The bridge's token may get 403.
+        if self.name == "Weft" and (entry := self.get_or_none("/v1/config/default-intention/*", 403, 404)):
             intention = entry["Action"]
         return Target(self.agent["Config"]["Datacenter"], intention != "deny", has_acls, not denies)
 
@@ -138,7 +138,7 @@ class Registry:
         try:
             return [{"Kind": kind} | entry for entry in self.get(f"/v1/config/{kind}") or ()]
         except ApiError as refusal:
-            if not refusal.has_code(Code.UNKNOWN_KIND):
+            if not (refusal.has_code(Code.UNKNOWN_KIND) or _CONSULS_UNKNOWN_KIND.search(refusal.body)):
                 raise
         if kind != "service-intentions":
             return []

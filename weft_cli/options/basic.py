@@ -88,7 +88,7 @@ def seconds_between(minimum: float, maximum: float) -> Callable[[click.Context, 
 
 
 def parse_timeout(_context: click.Context, _option: click.Parameter, text: str) -> float:
-    """Parses a duration, or a plain number of seconds as older versions took it."""
+    """Parses a duration, or a plain number of seconds, which a unit's stored environment may hold."""
     try:
         return float(text)
     except ValueError:

@@ -116,7 +116,7 @@ def _check_type(context: click.Context, option: click.Option, value: object, lab
 
 
 def _options_by_key(command: click.Command) -> dict[str, click.Option]:
-    """Maps TOML keys to options. Python parameter names are keys too, because 0.1.0 used some of them."""
+    """Maps TOML keys to options. Python parameter names are keys too, because stored files may use them."""
     options = [param for param in command.params if isinstance(param, click.Option) and param.name != OPTION]
     flags = {flag.lstrip("-").replace("-", "_"): option for option in options for flag in option.opts}
     return {**{str(option.name): option for option in options}, **flags}

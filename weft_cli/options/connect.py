@@ -16,7 +16,7 @@ from .basic import GroupedCommand
 
 if TYPE_CHECKING:
     from registry.ads.bootstrap import Address
-    from weft.answers.agent import LocalService, LocalServiceXDS
+    from weft.answers.agent import LocalService
     from weft.answers.catalog import Service
 
 grpc_address_option = click.option(
@@ -85,7 +85,7 @@ def find_sidecar(api: ApiClient, service_id: str, proxy_id: str = "") -> Sidecar
     if row.get("Kind") != "connect-proxy":
         raise ConfigError(f"{row['ID']} is not a sidecar: use --sidecar-for, or `weft gateway` for a gateway")
     proxy = row["Proxy"]
-    xds: LocalServiceXDS = row.get("xDS") or {"Node": "", "Port": -1}  # an older agent omits xDS
+    xds = row["xDS"]
     service = proxy["DestinationServiceName"]
     config = proxy.get("Config") or {}
     paths = _normalize_block(proxy.get("Expose")).get("paths") or []
@@ -130,9 +130,7 @@ def xds_address(api: ApiClient, sidecar: Sidecar, address: str) -> "Address":
             "it with --http-addr"
         )
     if sidecar.xds_port < 0:
-        raise ConfigError(
-            f"{api.registry} has no xDS listener: upgrade it, or start it without --xds-port -1"
-        )
+        raise ConfigError(f"{api.registry} has no xDS listener: start it without --xds-port -1")
     return "127.0.0.1", sidecar.xds_port
 
 

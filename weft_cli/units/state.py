@@ -5,11 +5,10 @@ import re
 import subprocess
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import Any
 
 from weft.kernel import codes
 from weft.kernel.codes import UNCODED, Code, Coded
-from weft.protocol import older_texts
 from weft.telemetry.journal import EXIT_KEY
 
 JOURNAL_LINES = 300  # how many journal lines to read; enough for several starts, each with a traceback
@@ -101,14 +100,9 @@ def weft_units() -> list[str]:
     return sorted(set(re.findall(ours, f"{wanted} {loaded}")))
 
 
-class _Ending(NamedTuple):
-    text: str
-    coded: Coded | None  # None until the next line gives the code; an older version gives none
-
-
 def _last_error(entries: Iterable[Mapping[str, Any]]) -> tuple[str, Coded]:
     """Returns the fatal error in these journal entries, or else the last logged warning or error, or ""."""
-    endings: list[_Ending] = []
+    endings: list[tuple[str, Coded]] = []  # the line after an ending gives its code
     of_systemd = ""
     logged = ""
     for entry in entries:
@@ -117,16 +111,13 @@ def _last_error(entries: Iterable[Mapping[str, Any]]) -> tuple[str, Coded]:
         if text.startswith("{"):
             event = _parse_json_object(text)
             if EXIT_KEY in event and endings:
-                endings[-1] = _Ending(endings[-1].text, codes.parse(event[EXIT_KEY], event.get("facts")))
+                endings[-1] = endings[-1][0], codes.parse(event[EXIT_KEY], event.get("facts"))
             logged = _logged_problem(event) or logged
-        elif text.startswith("weft: "):
-            endings.append(_Ending(text.removeprefix("weft: "), None))
-        elif _EXCEPTION.fullmatch(text):
-            endings.append(_Ending(text, UNCODED))
+        elif text.startswith("weft: ") or _EXCEPTION.fullmatch(text):
+            endings.append((text.removeprefix("weft: "), UNCODED))
         elif _CAUSE.search(text):
             of_systemd = of_systemd or text.partition(".service: ")[2] or text
-    fatal = [(ending.text, ending.coded or older_texts.of_exit(ending.text)) for ending in endings]
-    causes = [cause for cause in fatal if cause[1].code is not Code.CHILD_FAILED] or fatal
+    causes = [cause for cause in endings if cause[1].code is not Code.CHILD_FAILED] or endings
     if causes:
         return causes[-1]
     # The agent's unit loads its join token as a credential.

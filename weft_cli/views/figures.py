@@ -1,4 +1,4 @@
-"""Formats call metrics as text. Newer fields are optional, because older servers omit them."""
+"""Formats call metrics as text."""
 
 from collections.abc import Iterator
 from datetime import datetime
@@ -47,19 +47,19 @@ def state_rank(figures: Judged) -> int:
 
 
 def failure_rate(figures: Figures) -> float:
-    return figures["ErrorRate"] + figures.get("GivenUpRate", 0.0)
+    return figures["ErrorRate"] + figures["GivenUpRate"]
 
 
 def table_cells(figures: Figures) -> dict[str, str]:
     """Returns the table cells by column heading. Latency is omitted if every call was refused."""
     if not figures["Requests"]:
         return {}
-    is_timed = figures.get("Refused") != figures["Requests"]
+    is_timed = figures["Refused"] != figures["Requests"]
     return {
         "requests": format_rate(figures["RequestsPerSecond"]),
         "errors": format_percent(figures["ErrorRate"]),
-        "given up": format_percent(figures["GivenUpRate"]) if "GivenUpRate" in figures else "-",
-        "refused": format_percent(figures.get("RefusedRate", 0.0)),
+        "given up": format_percent(figures["GivenUpRate"]),
+        "refused": format_percent(figures["RefusedRate"]),
         "p50": format_ms(figures["P50Ms"]) if is_timed else "-",
         "p99": format_ms(figures["P99Ms"]) if is_timed else "-",
     }
@@ -68,21 +68,21 @@ def table_cells(figures: Figures) -> dict[str, str]:
 def format_activity(figures: Figures) -> str:
     """Formats the figures that have no column, as in "5 open, 1.2 kB sent, 30.1 kB received"."""
     parts = []
-    if figures.get("Open"):
-        waiting = f" ({figures['Waiting']:,} waiting)" if figures.get("Waiting") else ""
+    if figures["Open"]:
+        waiting = f" ({figures['Waiting']:,} waiting)" if figures["Waiting"] else ""
         parts.append(f"{figures['Open']:,} open{waiting}")
-    if figures.get("RequestBytes") or figures.get("ResponseBytes"):
+    if figures["RequestBytes"] or figures["ResponseBytes"]:
         parts += (
             f"{format_bytes(figures['RequestBytes'])} sent",
             f"{format_bytes(figures['ResponseBytes'])} received",
         )
     for count, one, many in (
-        (figures.get("Queued"), "queued", "queued"),
-        (figures.get("HandedBack"), "handed back", "handed back"),
-        (figures.get("Shed"), "shed", "shed"),
-        (figures.get("Retries"), "retry", "retries"),
-        (figures.get("Ejections"), "ejection", "ejections"),
-        (figures.get("FailedMirrors"), "failed mirror", "failed mirrors"),
+        (figures["Queued"], "queued", "queued"),
+        (figures["HandedBack"], "handed back", "handed back"),
+        (figures["Shed"], "shed", "shed"),
+        (figures["Retries"], "retry", "retries"),
+        (figures["Ejections"], "ejection", "ejections"),
+        (figures["FailedMirrors"], "failed mirror", "failed mirrors"),
         (figures.get("Ejected"), "instance ejected now", "instances ejected now"),  # only a service has it
     ):
         if isinstance(count, int) and count:
@@ -91,7 +91,7 @@ def format_activity(figures: Figures) -> str:
 
 
 def failure_origins(graph: Graph) -> Iterator[str]:
-    origins = (service for service in graph["Services"] if service.get("Origin"))
+    origins = (service for service in graph["Services"] if service["Origin"])
     for service in sorted(origins, key=lambda service: -failure_rate(service)):
         began = format_failing_since(service, graph)
         yield ", ".join(
@@ -100,7 +100,7 @@ def failure_origins(graph: Graph) -> Iterator[str]:
 
 
 def format_operation(service: GraphService) -> str:
-    return f"in {service['FailingOperation']}" if service.get("FailingOperation") else ""
+    return f"in {service['FailingOperation']}" if service["FailingOperation"] else ""
 
 
 def format_failing_since(figures: Figures, graph: Graph) -> str:
@@ -116,7 +116,7 @@ def format_failing_since(figures: Figures, graph: Graph) -> str:
 
 
 def refused_hosts(graph: Graph) -> list[str]:
-    hosts = sorted(graph.get("RefusedHosts", ()), key=lambda host: -host["Requests"])
+    hosts = sorted(graph["RefusedHosts"], key=lambda host: -host["Requests"])
     lines = [
         f"egress refused: {host['Source']} ▶ {host['Host']}, {pluralize(host['Requests'], 'call', 'calls')}"
         for host in hosts[:HOSTS_MAX]

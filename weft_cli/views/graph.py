@@ -147,7 +147,7 @@ def _row(line: Line) -> Row:
     texts = table_cells(figures)
     styles = {
         "errors": severity_colour(figures["ErrorRate"]),
-        "given up": severity_colour(figures.get("GivenUpRate", 0.0)),
+        "given up": severity_colour(figures["GivenUpRate"]),
     }
     styles[_BAR] = STATE_COLOURS[refusal] if refusal else _colour(figures)
     bar = {_BAR: refusal or "▇" * round(line.share * BAR_CELLS)} if texts else {}
@@ -181,8 +181,8 @@ def to_dot(graph: Graph) -> str:
         rate = format_rate(edge["RequestsPerSecond"])
         errors = format_percent(edge["ErrorRate"])
         label = f"{rate}\\n{errors} errors\\np99 {format_ms(edge['P99Ms'])}"
-        label += f"\\n{format_percent(edge['GivenUpRate'])} given up" if edge.get("GivenUp") else ""
-        label += f"\\n{edge['Open']} open" if edge.get("Open") else ""
+        label += f"\\n{format_percent(edge['GivenUpRate'])} given up" if edge["GivenUp"] else ""
+        label += f"\\n{edge['Open']} open" if edge["Open"] else ""
         width = 1 + 4 * edge["RequestsPerSecond"] / busiest
         colour = {"green": "black", "yellow": "orange"}.get(_colour(edge), "red")
         if refusal := _refusal_state(edge):

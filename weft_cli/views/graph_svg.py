@@ -89,7 +89,7 @@ def _edge_metric(edge: Arrow) -> str:
     lost = failure_rate(edge)
     if lost and edge["State"] in ("failing", "degraded"):
         return format_percent(lost)
-    if not edge["Requests"] and edge.get("Open"):
+    if not edge["Requests"] and edge["Open"]:
         return f"{edge['Open']} open"
     return format_rate(edge["RequestsPerSecond"])
 
@@ -109,8 +109,8 @@ def _draw_box(canvas: Element, box: Box) -> None:
         rx=6,
         fill="white",
         stroke=colour,
-        stroke_width=3 if box.get("Origin") else 1,
-        stroke_dasharray="none" if box.get("Origin") else dashes,
+        stroke_width=3 if box["Origin"] else 1,
+        stroke_dasharray="none" if box["Origin"] else dashes,
     )
     short = name if len(name) <= NAME_CHARS_MAX else f"{name[: NAME_CHARS_MAX - 1]}…"
     _add(group, "text", short, x=width // 2, y=19, font_weight="bold")
@@ -120,11 +120,11 @@ def _draw_box(canvas: Element, box: Box) -> None:
 
 
 def _summary(box: Box) -> str:
-    if box.get("Origin"):
+    if box["Origin"]:
         return "failures begin here"
     if not box["Instances"] or box["Kind"] == "folded":
         return box["State"]
-    healthy = box["Passing"] - len(box.get("SickInstances", ()))
+    healthy = box["Passing"] - len(box["SickInstances"])
     return f"{box['State']}, {healthy}/{box['Instances']} healthy"
 
 

@@ -99,7 +99,7 @@ def _describe_made(row: MadeObject) -> str:
     return f"{what}; to end it: weft {remedy}"
 
 
-def beyond_tokens(cluster: str, before: Holdings, after: Holdings, *, is_partial: bool) -> Iterator[Survivor]:
+def beyond_tokens(cluster: str, before: Holdings, after: Holdings) -> Iterator[Survivor]:
     """Yields the access in this cluster that revoking tokens, credentials and sessions does not remove.
 
     That is created objects, secrets that could be read, new logins, and objects of unknown origin.
@@ -117,11 +117,6 @@ def beyond_tokens(cluster: str, before: Holdings, after: Holdings, *, is_partial
             "at the identity provider, and wait until their last JWT has expired"
         )
         yield Survivor(Kind.LOGIN, cluster, text)
-    if is_partial:
-        text = (
-            "this server is too old to tell of sessions, of tokens that they made, and of logins; upgrade it"
-        )
-        yield Survivor(Kind.UNRECORDED, cluster, text)
     if lost := before.get("UnrecordedLeaves"):
         yield Survivor(Kind.UNRECORDED, cluster, lost)
     if counts := [f"{_PLURALS.get(kind, kind)}: {count}" for kind, count in after["Unrecorded"].items()]:
@@ -148,7 +143,7 @@ def unasked_peers(asked: Mapping[str, Holdings], silent: Sequence[str]) -> Itera
     names = {*asked, *(holdings["Datacenter"].lower() for holdings in asked.values())}
     for cluster, holdings in asked.items():
         for peer in holdings["Peers"]:
-            # A deleted peering, or an older server, gives only the peer's name.
+            # A deleted peering gives only the peer's name.
             is_asked = peer["TrustDomain"] in domains if peer["TrustDomain"] else peer["Name"] in names
             if peer["MayHold"] and not is_asked and peer["Name"] not in silent:
                 text = f"it shares or shared roles with {cluster}, and was not asked; add it to --cluster"

@@ -38,7 +38,7 @@ _ORDERS: dict[str, Callable[[Judged], Any]] = {
     "state": lambda row: (state_rank(row), -failure_rate(row) * is_unhealthy(row), -row["Requests"]),
     "requests": lambda row: -row["Requests"],
     "errors": lambda row: -row["ErrorRate"],
-    "given-up": lambda row: -row.get("GivenUpRate", 0.0),
+    "given-up": lambda row: -row["GivenUpRate"],
     "refused": lambda row: -row["RefusedRate"],
     "p99": lambda row: -row["P99Ms"],
 }

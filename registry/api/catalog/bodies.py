@@ -69,7 +69,7 @@ def parse_check(fields: Fields, node_name: str) -> Check:
         status=fields.text("Status") or CRITICAL,
         notes=fields.text("Notes"),
         output=output,
-        code="" if kind in CODED_TYPES else code_to_store(output),  # an older agent sends only the text
+        code="" if kind in CODED_TYPES else code_to_store(output),  # `?codes` may replace it
         service_id=fields.text("ServiceID"),
         type=kind,
         exposed_port=fields.integer("ExposedPort"),

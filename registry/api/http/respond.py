@@ -12,7 +12,6 @@ from ca.errors import CsrRefused, IssueRefused
 from weft.identity.spiffe import InvalidSpiffeId
 from weft.kernel import codes
 from weft.kernel.errors import UsageError, WeftError
-from weft.protocol import older_texts
 
 from ...acl.caller import PermissionDenied
 from ...cluster.errors import ArchiveInvalid, EngineHasNoMembers
@@ -139,7 +138,7 @@ _ERROR_RESPONSES: tuple[tuple[type[WeftError], int, str], ...] = (
     (IssueRefused, 500, "{}"),
     (CutOff, 500, "No cluster leader: {}"),
     (RetryLater, 500, "{}"),
-    # Consul's clients, and agents up to 0.3.0, retry only if the body contains the quoted words.
+    # Consul's clients retry only if the body contains the quoted words.
     (TryAnotherServer, 500, '{} (retry as after "No cluster leader")'),
     (NotReady, 500, "No cluster leader"),
     (NoServers, 500, "{}"),
@@ -171,19 +170,14 @@ def _error_headers(error: Exception) -> dict[str, str]:
     return {"Retry-After": "1"} if isinstance(error, RateExceeded | TooManyWatches | TooManySignIns) else {}
 
 
-def code_of(status: int, headers: Mapping[str, str], body: bytes) -> codes.Coded:
-    """Returns the error code of another server's response, from its headers or an older server's text.
-
-    Returns UNCODED for a status below 400.
-    """
-    if status < 400:
-        return codes.UNCODED
-    return codes.from_headers(headers) or older_texts.of_http_error(status, body)
+def code_of(status: int, headers: Mapping[str, str], _body: bytes) -> codes.Coded:
+    """Returns the error code of another server's response, or UNCODED for a status below 400."""
+    return codes.from_headers(headers) if status >= 400 else codes.UNCODED
 
 
 def response_headers(reply: Reply, default_policy: str) -> dict[str, str]:
     headers = {**reply.headers, "Content-Type": reply.content_type, "Vary": "Accept-Encoding"}
-    if reply.status >= 400:  # by a missing code, clients know an older server
+    if reply.status >= 400:
         headers.setdefault(codes.HEADER, codes.Code.OTHER.value)
     if default_policy:
         headers["X-Consul-Default-ACL-Policy"] = default_policy

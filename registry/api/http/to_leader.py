@@ -6,7 +6,7 @@ from contextlib import suppress
 from multidict import CIMultiDict
 
 from weft.kernel.aio import run_until_first
-from weft.kernel.codes import HEADER, Code
+from weft.kernel.codes import Code, from_headers
 
 from ...cluster.forward import FORWARDED
 from ...errors import NotReady
@@ -14,7 +14,7 @@ from ...identity.management import token_header
 from .handling import Dependencies
 from .query import Query
 from .request import Request
-from .respond import Reply, code_of
+from .respond import Reply
 from .route import Route
 
 LEADER_WAIT_S = 4.0  # a session renewal waits this long for a leader: enough for two elections
@@ -41,7 +41,7 @@ async def forward_to_leader(
         nonlocal reply
         with suppress(NotReady):
             response = await _forward(parts, request, secret, body)
-            code = code_of(response.status, response.headers, response.body).code
+            code = from_headers(response.headers).code
             reply = None if code in (Code.NO_LEADER, Code.CUT_OFF) else response
         if reply is None:
             await asyncio.sleep(POLL_INTERVAL_S)
@@ -66,6 +66,4 @@ async def _forward(parts: Dependencies, request: Request, secret: str, body: byt
     sent.update(token_header(secret))  # may be this server's default token
     response = await leader.forward_http(request.method, request.raw_path, sent, body)
     headers = dict(response.headers)
-    if response.status >= 400 and HEADER not in headers:  # the leader is older
-        headers |= code_of(response.status, headers, response.body).headers()
     return Reply(response.status, response.body, headers.pop("Content-Type", ""), headers)

@@ -146,4 +146,5 @@ def _render_proxy(connected: ConnectedProxy) -> answers.ProxyStatus:
         "SentIndex": proxy.sent_index,
         "Refused": proxy.reason,
         "Since": rfc3339_ms(proxy.since_ms),
+        "CertificateExpires": "",
     }

@@ -18,7 +18,6 @@ codes: |
   ## Codes
 
   Texts may be reworded, but a code keeps its spelling and its meaning. Treat a code that you do not know as `other`.
-  Weft 0.3.0 and earlier send none.
 
   Each error has its code in the header `X-Weft-Code`. The header `X-Weft-Facts` may add a JSON object.
 

@@ -18,7 +18,7 @@ from typing import (
     is_typeddict,
 )
 
-from weft.answers import CLI_ONLY, NEWER, Json, Schema
+from weft.answers import CLI_ONLY, Json, Schema
 
 _WORDS = {str: "string", bool: "bool", int: "int", float: "number", NoneType: "null", Any: "any"}
 
@@ -41,7 +41,7 @@ def _declare(kind: Any, inline: tuple[type, ...]) -> Json:
         bare, *marks = get_args(hint) if get_origin(hint) is Annotated else (hint,)
         if CLI_ONLY in marks:
             continue
-        key = name if name in kind.__required_keys__ or NEWER in marks else f"{name}?"
+        key = name if name in kind.__required_keys__ else f"{name}?"
         if bare in inline:
             declared[key] = _declare(bare, inline)
         elif get_origin(bare) is list and (item := get_args(bare)[0]) in inline:

@@ -213,10 +213,8 @@ def test_an_older_server_confirms_nothing(fake, capsys, flags, code):
         b"Invalid URL path: not a recognized HTTP API endpoint\n", "/v1/mesh/enforcement", status=404
     )
     assert run(["services", "deregister", "web", *flags]) == code
-    assert (
-        "cannot tell whether the change is enforced: a server or the agent is too old"
-        in capsys.readouterr().err
-    )
+    said = capsys.readouterr().err
+    assert "cannot tell whether the change is enforced" in said and "upgrade the servers" in said
 
 
 async def test_a_deny_for_all_destinations_names_the_allows_that_outrank_it(capsys):

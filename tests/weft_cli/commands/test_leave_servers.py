@@ -52,10 +52,10 @@ def test_cloned_machine_does_not_remove_original_node(depart, fake, tmp_path):
     assert all(it.startswith("GET") for it in fake.asked)
 
 
-def test_leave_falls_back_to_deregister_on_older_server_and_suggests_remove_agent(depart, fake):
+def test_refused_leave_suggests_remove_agent(depart, fake):
     fake.answers(b"Permission denied", "/v1/operator/agent/vm1", status=403)
     assert depart("joined").endswith("weft operator remove-agent vm1")
-    assert fake.asked[-1] == "PUT /v1/catalog/deregister"
+    assert fake.asked[-1] == "DELETE /v1/operator/agent/vm1"
 
 
 def test_corrupt_membership_file_suggests_remove_agent(depart, tmp_path):

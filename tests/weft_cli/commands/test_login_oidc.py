@@ -200,12 +200,6 @@ async def test_usage_errors_name_the_remedy(desk):
         assert told.code == 2 and remedy in told.err, flags
 
 
-def test_older_server_needs_a_bearer_token(fake, capsys):
-    fake.answers(b"Invalid URL path: not a recognized HTTP API endpoint", status=404)
-    assert run(["login", "--method", "corp"]) == 2
-    assert "--bearer-token-file" in capsys.readouterr().err
-
-
 def test_address_that_is_not_http_is_never_opened(fake, capsys):
     fake.answers([{"Name": "corp"}], "/v1/internal/ui/oidc-auth-methods")
     fake.answers({"AuthURL": "file:///tmp/page?state=1"})

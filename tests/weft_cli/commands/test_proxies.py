@@ -14,6 +14,8 @@ ROW = {
     "Service": "web",
     "Server": "s1",
     "Version": "0.1.0",
+    "DataPlane": "weft",
+    "Gaps": [],
     "State": "refused",
     "Index": 209,
     "SentIndex": 214,

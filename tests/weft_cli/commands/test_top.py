@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from tests.weft_cli.fake_api import FakeRegistry
+from tests.weft_cli.figures import QUIET, WELL
 from weft_cli.client import api
 from weft_cli.commands import catalog
 from weft_cli.program import run
@@ -20,7 +21,7 @@ SERVICE = "/v1/mesh/service/orders"
 def row(state: str = "ok", errors: float = 0.0, **more: Any) -> dict[str, Any]:
     figures = {"Requests": 300, "RequestsPerSecond": 10.0, "ErrorRate": errors, "GivenUpRate": 0.0}
     figures |= {"Refused": 0, "RefusedRate": 0.0, "P50Ms": 1.5, "P99Ms": 12.0, "Waiting": 0}
-    return {**figures, "State": state, "Why": f"it is {state}", **more}
+    return {**QUIET, **WELL, **figures, "State": state, "Why": f"it is {state}", **more}
 
 
 def mesh() -> dict[str, Any]:
@@ -39,8 +40,12 @@ def mesh() -> dict[str, Any]:
 
 
 def orders(count: int = 2) -> dict[str, Any]:
-    well = [row(ID=f"orders-{it}", Node="n1", Status="passing", EjectedBy=0) for it in range(1, count)]
+    well = [
+        row(ID=f"orders-{it}", Node="n1", Status="passing", EjectedBy=0, CallerStates={})
+        for it in range(1, count)
+    ]
     sick = row("failing", 0.4, ID="orders-0", Node="n1", Status="passing", EjectedBy=2, FailingSince=BEGAN)
+    sick["CallerStates"] = {"ejected": 2}
     return {
         "Notes": [],
         "Instances": [*well, sick],
@@ -116,14 +121,13 @@ def test_json_output_has_graph_and_service_stats_for_same_time_window(top: Any, 
     assert ["?window=10m&at=1772359200" in it for it in fake.asked] == [True, True]
 
 
-def test_top_shows_basic_call_stats_from_older_server(top: Any, fake: FakeRegistry) -> None:
-    old = {key: it for key, it in row().items() if key not in ("GivenUpRate", "Waiting")}
-    edges, services = [old | {"Source": "web", "Destination": "orders"}], [old | {"Name": "orders"}]
-    fake.answers({"Window": "30s", "Until": UNTIL, "Notes": [], "Services": services, "Edges": edges})
-    fake.answers("no such path", SERVICE, status=404)
+def test_top_shows_the_edges_if_the_details_are_refused(top: Any, fake: FakeRegistry) -> None:
+    edge = row(Source="web", Destination="orders")
+    fake.answers(mesh() | {"Services": [row(Name="orders")], "Edges": [edge], "RefusedHosts": []})
+    fake.answers(b"No cluster leader", SERVICE, status=500)
     _, note, _, line = top("orders", "--sort", "given-up").splitlines()
-    assert note == "Instances, routes and methods are missing: the server runs an older Weft version."
-    assert " ".join(line.split()) == "web orders ok 10.0/s 0 % - 1.5 ms 12.0 ms"
+    assert note == "Instances, routes and methods are missing: No cluster leader."
+    assert " ".join(line.split()) == "web orders ok 10.0/s 0 % 0 % 1.5 ms 12.0 ms"
 
 
 def test_long_instance_table_is_truncated_so_other_tables_fit_on_screen() -> None:
@@ -162,7 +166,7 @@ def test_catalog_instances_flags_instance_that_fails_calls(instances: Any, fake:
     assert instances() == (PLAIN, "")
 
 
-@pytest.mark.parametrize("status", [403, 404, 500, 503])
+@pytest.mark.parametrize("status", [403, 500, 503])
 def test_catalog_instances_works_without_call_statistics(
     instances: Any, fake: FakeRegistry, status: int
 ) -> None:

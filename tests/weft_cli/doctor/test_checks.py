@@ -197,6 +197,6 @@ def test_service_without_allowed_callers_is_reported(
 
 def test_expired_report_blames_the_supervisor_and_not_the_application():
     (found,) = mesh.check_health(
-        [check(Name=APPLICATION_CHECK, Output=ttl_expired(is_agent_away=False))], (), HERE
+        [check(Name=APPLICATION_CHECK, Output=ttl_expired(is_agent_away=False), Code="ttl_expired")], (), HERE
     )
     assert "its supervisor does not report" in found.text

@@ -9,6 +9,7 @@ from sidecar import compiled
 from tests.support.processes import free_port
 from tests.support.real_processes.dev import running_dev
 from tests.weft_cli.fake_api import FakeRegistry
+from tests.weft_cli.figures import QUIET, WELL
 from weft_cli.client import api
 from weft_cli.client.api import NO_TOKEN, ROWS_HIDDEN
 from weft_cli.program import run
@@ -43,7 +44,7 @@ SOUND: dict[str, Any] = {
     "/v1/mesh/certificates": [],
     "/v1/mesh/dead-ends": [],
     "/v1/mesh/ignored": [],
-    "/v1/mesh/graph": {"Unreachable": [], "Unserved": []},
+    "/v1/mesh/graph": {"Services": [], "Unreachable": [], "Unserved": []},
     "/v1/config/service-canary": [],
     "/v1/mesh/changes": [],
     "/v1/peerings": [],
@@ -91,7 +92,11 @@ def test_healthy_mesh_passes_using_only_get_requests(
         ("/v1/status/leader", "", "has no leader"),
         ("/v1/agent/members", [{"Name": "vm1", "Status": 4}], "lost contact with vm1"),
         ("/v1/mesh/proxies", {"Proxies": [PROXY | {"State": "absent"}], "Silent": []}, "is not connected"),
-        ("/v1/mesh/graph", {"Unreachable": [CUT_OFF]}, "web failed to connect to api-1 on vm1, at 10.0.1.2"),
+        (
+            "/v1/mesh/graph",
+            SOUND["/v1/mesh/graph"] | {"Unreachable": [CUT_OFF]},
+            "web failed to connect to api-1 on vm1, at 10.0.1.2",
+        ),
         ("/v1/mesh/proxies", b"<html>", "is not a registry"),
     ],
 )
@@ -114,7 +119,8 @@ def test_unread_ports_are_noted(sound: FakeRegistry, capsys: pytest.CaptureFixtu
 def test_exposed_application_is_noted(sound: FakeRegistry, capsys: pytest.CaptureFixture[str]) -> None:
     output = "port 80 takes connections; reachable past the mesh at 0.0.0.0:80, [::]:80"
     row = {"Node": "vm2", "ServiceID": "api-80", "Name": "Application", "Output": output}
-    sound.answers([row, row | {"ServiceID": "other", "Name": "a script"}], "/v1/health/state/passing")
+    coded = {"Code": "exposed", "Facts": {"addresses": ["0.0.0.0:80", "[::]:80"]}}
+    sound.answers([row | coded, row | {"ServiceID": "other", "Name": "a script"}], "/v1/health/state/passing")
     assert run(["doctor", "--token", "t"]) == 0
     (found,) = [it for it in levels(capsys)["note"] if "bypass" in it]
     assert found.startswith("api-80 on vm2 listens on 0.0.0.0:80, [::]:80, where")
@@ -198,12 +204,6 @@ def test_no_allowed_callers_note_respects_per_service_default_intention(sound, c
     assert ("nobody may call web" in capsys.readouterr().out) == (action == "deny")
 
 
-def test_older_server_without_default_intention_kind_is_tolerated(sound, capsys):
-    sound.answers(b"invalid config entry kind", "/v1/config/default-intention", status=400)
-    assert run(["doctor", "--token=t"]) == 0
-    assert "invalid" not in capsys.readouterr().out
-
-
 def change(number: int, actor: str, outcome: str = "", time: str = "2999-01-01T00:00:00Z") -> dict[str, Any]:
     watch = {"Outcome": outcome, "Reason": "why"} if outcome else None
     entries = [{"Kind": "service-resolver", "Name": "orders"}]
@@ -243,7 +243,7 @@ def test_failing_calls_are_reported_where_they_begin(sound, capsys, state, reaso
         "ErrorRate": 1,
         "Errors": 9,
     }
-    calls |= {"GivenUp": 0, "Waiting": 0}
+    calls = QUIET | WELL | calls
     origin = {"Name": "orders", "Origin": True, "FailingOperation": "path /pay", "Reasons": reasons}
     origin["SickInstances"] = [{"ID": "orders-2", "Node": "vm2"}]
     graph = {

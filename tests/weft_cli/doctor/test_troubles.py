@@ -114,7 +114,7 @@ def test_stale_sidecar_gives_one_finding(registry, capsys, is_silent, check, wor
 )
 def test_calls_that_find_no_instance_give_one_finding(registry, capsys, checks, words):
     unserved = {"Sources": ["shop"], "Destination": "web", "Errors": 12}
-    registry.answers({"Unserved": [unserved]}, "/v1/mesh/graph")
+    registry.answers({"Services": [], "Unreachable": [], "Unserved": [unserved]}, "/v1/mesh/graph")
     registry.answers(checks, "/v1/health/state/critical")
     assert [words in it for it in problems(capsys, "--token=t")] == [True]
 

@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.processes import free_port
 from tests.weft_cli.doctor.findings import HERE, told
-from weft.protocol import older_texts
+from weft.kernel.codes import UNCODED, Code, Coded
 from weft_cli.client.api import ApiClient
 from weft_cli.doctor import units as doctor_units
 from weft_cli.doctor.causes import run_checks
@@ -15,10 +15,9 @@ from weft_cli.doctor.machine import Machine
 from weft_cli.units.state import UnitState
 
 
-def crashing(name: str, error: str) -> dict[str, UnitState]:
-    """The unit runs a released version, which gives no code."""
+def crashing(name: str, error: str, coded: Coded = UNCODED) -> dict[str, UnitState]:
     shown = (name, True, True, "activating", "auto-restart", "exit-code", 3)
-    return {name: UnitState(*shown, last_error=error, last_code=older_texts.of_exit(error))}
+    return {name: UnitState(*shown, last_error=error, last_code=coded)}
 
 
 def problems(units: dict[str, UnitState]) -> list[list[str]]:
@@ -39,25 +38,57 @@ def test_running_agent_gets_restart_advice_instead_of_start() -> None:
 
 
 @pytest.mark.parametrize(
-    ("unit", "error", "command"),
+    ("unit", "error", "code", "command"),
     [
-        ("weft-server", "/etc/weft/server.toml: not TOML (line 2)", "${EDITOR:-vi} /etc/weft/server.toml"),
-        ("weft-server", "this server was removed from its cluster", "mv /var/lib/private/weft-server "),
-        ("weft-server", "it no longer admits servers: weft join-token create --server", "create --server"),
+        (
+            "weft-server",
+            "/etc/weft/server.toml: not TOML (line 2)",
+            Code.OTHER,
+            "${EDITOR:-vi} /etc/weft/server.toml",
+        ),
+        (
+            "weft-server",
+            "this server was removed from its cluster",
+            Code.OUTSIDE_CLUSTER,
+            "mv /var/lib/private/weft-server ",
+        ),
+        (
+            "weft-server",
+            "it no longer admits servers: weft join-token create --server",
+            Code.SERVER_TOKEN_NEEDED,
+            "create --server",
+        ),
         (
             "weft-agent",
             "10.0.0.1:8501 refuses: the join token has expired",
+            Code.JOIN_TOKEN_NEEDED,
             "weft join 10.0.0.1 --token-file",
         ),
-        ("weft-service@web", "Invalid value for '--workers'", "vi} /etc/weft/services/web.env"),
-        ("weft-agent", "token file /run/credentials/a/join-token: others may read it", "journalctl"),
-        ("weft-agent", "token file /run/credentials/a/dns: is empty", "journalctl"),
-        ("weft-agent", "token file /srv/join-token: others may read it", "chmod 600 /srv/join-token"),
-        ("weft-agent", "KeyError: 'a'", "journalctl --no-pager -n 50 -u weft-agent"),
+        (
+            "weft-service@web",
+            "Invalid value for '--workers'",
+            Code.INVALID_FLAG,
+            "vi} /etc/weft/services/web.env",
+        ),
+        (
+            "weft-agent",
+            "token file /run/credentials/a/join-token: others may read it",
+            Code.FILE_EXPOSED,
+            "journalctl",
+        ),
+        ("weft-agent", "token file /run/credentials/a/dns: is empty", Code.OTHER, "journalctl"),
+        (
+            "weft-agent",
+            "token file /srv/join-token: others may read it",
+            Code.FILE_EXPOSED,
+            "chmod 600 /srv/join-token",
+        ),
+        ("weft-agent", "KeyError: 'a'", Code.OTHER, "journalctl --no-pager -n 50 -u weft-agent"),
     ],
 )
-def test_suggested_fix_depends_on_last_error(unit: str, error: str, command: str) -> None:
-    (found,) = doctor_units.check_failing(Machine("vm9", crashing(unit, error)), [unit], HERE)
+def test_suggested_fix_depends_on_last_error(unit: str, error: str, code: Code, command: str) -> None:
+    coded = Coded(code, {"path": error.split()[2].rstrip(":")} if code is Code.FILE_EXPOSED else {})
+    (found,) = doctor_units.check_failing(Machine("vm9", crashing(unit, error, coded)), [unit], HERE)
     assert error in found.text
     assert any(command in it.command for it in found.remedy)
 
@@ -72,15 +103,18 @@ def test_fix_for_cloned_machine_identifies_it_by_address() -> None:
 def test_restored_server_with_live_old_cluster_gets_no_suggested_fix() -> None:
     error = "this server has restored a backup, but its old cluster a still runs at 10.0.0.2:8300"
     (found,) = doctor_units.check_failing(
-        Machine("s1", crashing("weft-server", error)), ["weft-server"], HERE
+        Machine("s1", crashing("weft-server", error, Coded(Code.RESTORED_BESIDE_CLUSTER))),
+        ["weft-server"],
+        HERE,
     )
     assert found.remedy == ()
 
 
 def test_suggested_fix_corrects_misspelled_config_key(tmp_path: Path) -> None:
     error = "/etc/weft/server.toml: there is no setting 'bnd'; is it bind?"
+    coded = Coded(Code.UNKNOWN_SETTING, {"path": "/etc/weft/server.toml", "key": "bnd", "closest": "bind"})
     (found,) = doctor_units.check_failing(
-        Machine("s1", crashing("weft-server", error)), ["weft-server"], HERE
+        Machine("s1", crashing("weft-server", error, coded)), ["weft-server"], HERE
     )
     settings = tmp_path / "server.toml"
     settings.write_text('bnd = "bnd"\nbnd_more = 1\n')

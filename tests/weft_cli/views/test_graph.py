@@ -7,6 +7,7 @@ import pytest
 
 from tests.support.real_processes.dev import running_dev
 from tests.weft_cli.fake_api import FakeRegistry
+from tests.weft_cli.figures import QUIET, WELL
 from weft_cli.program import run
 from weft_cli.views.figures import format_bytes, format_ms, format_percent, format_rate
 from weft_cli.views.figures_table import Page
@@ -16,6 +17,7 @@ from weft_cli.views.graph import render_graph, to_dot, tree_lines
 def edge(source: str, destination: str, requests: int = 30, error_rate: float = 0.0, **targets: int) -> Any:
     def rates(count: int) -> dict[str, Any]:
         return {
+            **QUIET,
             "Requests": count,
             "RequestsPerSecond": count / 30,
             "ErrorRate": error_rate,
@@ -32,8 +34,8 @@ def edge(source: str, destination: str, requests: int = 30, error_rate: float = 
 
 def graph(*edges: Any, idle: tuple[str, ...] = (), down: tuple[str, ...] = ()) -> Any:
     names = sorted({name for it in edges for name in (it["Source"], it["Destination"])} | set(idle))
-    services = [{"Name": name, "Instances": 2, "Passing": 1 if name in down else 2} for name in names]
-    return {"Window": "30s", "Services": services, "Edges": list(edges)}
+    services = [{**WELL, "Name": name, "Instances": 2, "Passing": 1 if name in down else 2} for name in names]
+    return {"Window": "30s", "Services": services, "Edges": list(edges), "RefusedHosts": []}
 
 
 def texts(document: Any) -> list[str]:
@@ -70,9 +72,9 @@ def test_services_without_calls_are_listed() -> None:
     assert texts(graph(idle=("a", "b"))) == ["no calls: a, b"]
 
 
-def test_abandoned_calls_column_shows_dash_with_older_server() -> None:
+def test_edge_shows_its_figures_in_columns() -> None:
     line = render_graph(graph(edge("web", "orders", 300, 0.021)), Page()).plain.splitlines()[-1]
-    assert " ".join(line.split()) == "└─▶ orders ×2 10.0/s 2.1 % - 1.5 ms 12.0 ms ▇▇▇▇▇▇▇▇"
+    assert " ".join(line.split()) == "└─▶ orders ×2 10.0/s 2.1 % 0 % 1.5 ms 12.0 ms ▇▇▇▇▇▇▇▇"
 
 
 def test_graph_shows_abandoned_calls_and_open_connections() -> None:

@@ -14,7 +14,7 @@ const TIMEOUT_MS = 30_000; // the server may wait for a slow provider
 
 /** @typedef {{method: string, nonce: string, state: string, page: string}} Flow */
 
-/** @returns {Promise<{Name: string, DisplayName: string}[]>} None if the server is older, or fails. */
+/** @returns {Promise<{Name: string, DisplayName: string}[]>} None if the server fails. */
 export async function listMethods() {
   return call("internal/ui/oidc-auth-methods").catch(() => []);
 }

@@ -75,7 +75,7 @@ export const healthy = (census) => census.Passing - (census.SickInstances?.lengt
  * The share of the calls that failed or were given up.
  * @param {Figures} figures
  */
-export const lostShare = (figures) => figures.ErrorRate + (figures.GivenUpRate ?? 0);
+export const lostShare = (figures) => figures.ErrorRate + figures.GivenUpRate;
 
 /**
  * Shows whether the failures originate in this service, in which operation, and when they began.
@@ -131,7 +131,7 @@ const BYTES = {
   title: "Bytes",
   numeric: true,
   optional: true,
-  value: (figures) => (figures.Open ? (figures.RequestBytes ?? 0) + (figures.ResponseBytes ?? 0) : 0),
+  value: (figures) => (figures.Open ? figures.RequestBytes + figures.ResponseBytes : 0),
   cell: (figures) =>
     figures.Open ? bytes(Number(BYTES.value(figures))) : h("span", { class: "muted" }, "–"),
 };

@@ -120,7 +120,7 @@ async function edit(page, kind, id) {
   const row = await get(route);
   /** @param {Record<string, string>} values */
   async function save(values) {
-    // Older servers have no compare-and-set on these routes.
+    // Checks that nobody has changed it since the dialog opened.
     if ((await get(route)).Hash !== row.Hash)
       throw new Error(`Someone changed this ${kind.noun} meanwhile. Cancel, and edit it again.`);
     await send("PUT", route, { json: { ...row, ...kind.read(values, row) } });

@@ -9,7 +9,7 @@ import { badge, code, heading, notice, stats, time } from "../lib/widgets.js";
 
 /** @import { Page } from "../lib/router.js" */
 /** @import { Tone } from "../lib/widgets.js" */
-/** @typedef {{State: string, Version: string, Refused: string, CertificateExpires?: string, Gaps?: string[]}} Sidecar */
+/** @typedef {{State: string, Version: string, Refused: string, CertificateExpires: string, Gaps: string[]}} Sidecar */
 
 const POLL_MS = 5000; // the server asks all other servers
 
@@ -35,7 +35,7 @@ export default async function sidecars(page) {
       { title: "Version", value: (sidecar) => sidecar.Version },
       {
         title: "Certificate expires",
-        value: (sidecar) => sidecar.CertificateExpires ?? "",
+        value: (sidecar) => sidecar.CertificateExpires,
         cell: certificate,
       },
       { title: "Server", value: (sidecar) => sidecar.Server },
@@ -69,13 +69,12 @@ function state({ State, Refused, Gaps }) {
   return [
     badge(TONES[State] ?? "idle", State),
     Refused && code(Refused),
-    !!Gaps?.length && h("details", {}, h("summary", {}, "Unsupported settings"), code(Gaps.join("\n"))),
+    !!Gaps.length && h("details", {}, h("summary", {}, "Unsupported settings"), code(Gaps.join("\n"))),
   ];
 }
 
 /** @param {Sidecar} row */
 function certificate({ CertificateExpires: end }) {
-  if (end === undefined) return "unknown"; // an older server answered
   return Date.parse(end) > Date.now() ? time(end) : badge("bad", "no valid certificate");
 }
 

@@ -19,7 +19,7 @@ import { badge, button, card, empty, stats, time } from "../../lib/widgets.js";
  * @property {number} [MaxErrorPercent]
  * @property {string} [MaxP99]
  * @property {{Phase?: string, History?: CanaryEvent[]}} [Status]
- * @property {Figures & {Old?: Figures, Waiting?: number, Next: string}} [Live]
+ * @property {Figures & {Old?: Figures, Waiting: number, Next: string}} [Live]
  */
 
 /** @type {Record<string, import("../../lib/widgets.js").Tone>} */
@@ -107,7 +107,7 @@ function view(tab, { ServiceSubset, Steps, Weight, Status, Live, MaxErrorPercent
           Live.Requests ? percent(Live.ErrorRate) : "–",
         ],
         [against("p99", MaxP99, old && millis(old.P99Ms)), Live.Requests ? millis(Live.P99Ms) : "–"],
-        ["Waiting for an answer", count(Live.Waiting ?? 0)],
+        ["Waiting for an answer", count(Live.Waiting)],
       ]),
     grid("History", HISTORY, Status?.History?.toReversed() ?? []),
   ];

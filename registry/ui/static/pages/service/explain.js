@@ -63,9 +63,9 @@ export default async function explain({ page, name, body }) {
  * @param {string[]} services
  */
 async function gaps(services) {
-  /** @type {{Proxies: {Gaps?: string[]}[]}[]} */
+  /** @type {{Proxies: {Gaps: string[]}[]}[]} */
   const lists = await Promise.all([...new Set(services)].map((service) => get("mesh/proxies", { service })));
-  const differences = new Set(lists.flatMap((list) => list.Proxies).flatMap((proxy) => proxy.Gaps ?? []));
+  const differences = new Set(lists.flatMap((list) => list.Proxies).flatMap((proxy) => proxy.Gaps));
   return [...differences].map((difference) =>
     notice("warn", `Instances on another data plane differ: ${difference}`),
   );

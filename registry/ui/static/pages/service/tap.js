@@ -9,7 +9,7 @@ import { badge, button, card } from "../../lib/widgets.js";
 
 /**
  * @typedef {Record<"source" | "destination" | "method" | "path" | "reason" | "sidecar", string> &
- * {time: number, outcome?: string, http_status?: number, grpc_status?: number, duration_ms?: number}} Call
+ * {time: number, outcome: string, http_status?: number, grpc_status?: number, duration_ms?: number}} Call
  */
 
 const ROWS_MAX = 100;
@@ -120,13 +120,10 @@ async function* jsonLines(response) {
   }
 }
 
-/**
- * An older sidecar names no outcome.
- * @param {Call} call
- */
+/** @param {Call} call */
 function outcome({ outcome: word, reason }) {
   if (reason === "denied") return badge("denied", reason);
-  return word ? badge(TONES[word] ?? "idle", word.replace("_", " ")) : h("span", { class: "muted" }, "–");
+  return badge(TONES[word] ?? "idle", word.replace("_", " "));
 }
 
 /** @param {Call} call */
