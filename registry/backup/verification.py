@@ -54,7 +54,7 @@ def load(file: IO[bytes]) -> LoadedSnapshot:
         meta = archive.meta
         records = list(archive.records())
     try:
-        subsets = [subset_of(record, snapshot.COLUMNS, lambda _: True) for record in records[1:]]
+        subsets = [subset_of(record) for record in records[1:]]
         known = (record for subset in subsets for record in subset.records)
         state = snapshot.decode([*records[:1], *known], max(meta.level, COMMAND_VERSION))
     except LogCorrupt as error:
