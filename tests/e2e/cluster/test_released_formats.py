@@ -7,22 +7,17 @@ import pytest
 from tests.support.forking import WEFT
 from tests.support.other_programs.etcd import running_etcd
 from tests.support.real_processes.released import EACH_RELEASE, released_weft
-from tests.support.real_processes.sample_cluster_data import corrected, kept, may_read, store, stored
+from tests.support.real_processes.sample_cluster_data import (
+    corrected,
+    kept,
+    may_read,
+    start_alone,
+    store,
+    stored,
+)
 from tests.support.real_processes.servers import prepare
-from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.parametrize("release", EACH_RELEASE)]
-
-
-def start(server, weft):
-    def is_ready():
-        roots, tokens = (server.call("GET", f"/v1/{it}")[2] for it in ("connect/ca/roots", "acl/tokens"))
-        return b"BEGIN CERTIFICATE" in roots and b"Initial Management Token" in tokens
-
-    server.weft = weft
-    server.start()
-    eventually(is_ready, "the server has a root and a token")
-    return server
 
 
 def lost(before, server, release):
@@ -32,11 +27,11 @@ def lost(before, server, release):
 
 def test_snapshot_from_earlier_release_restores_into_new_cluster(tmp_path, release):
     with closing(prepare(tmp_path)) as cluster:
-        old = start(cluster.add("--bootstrap-expect=1"), released_weft(tmp_path, release))
+        old = start_alone(cluster.add("--bootstrap-expect=1"), released_weft(tmp_path, release))
         secrets, before = store(old), stored(old)
         _, _, archive = old.call("GET", "/v1/snapshot")
         old.stop()
-        new = start(cluster.add("--bootstrap-expect=1"), WEFT)
+        new = start_alone(cluster.add("--bootstrap-expect=1"), WEFT)
         new.ok("PUT", "/v1/snapshot", archive)
         del before["/v1/config/service-intentions/shop"]["ModifyIndex"]  # a restore moves every watch index
         assert lost(before, new, release) == []
@@ -46,9 +41,11 @@ def test_snapshot_from_earlier_release_restores_into_new_cluster(tmp_path, relea
 @pytest.mark.peer("etcd")
 def test_etcd_log_from_earlier_release_loads(tmp_path, release):
     with running_etcd(tmp_path / "etcd") as etcd, closing(prepare(tmp_path)) as cluster:
-        server = start(cluster.add("--consensus", etcd.url("weft/old")), released_weft(tmp_path, release))
+        server = start_alone(
+            cluster.add("--consensus", etcd.url("weft/old")), released_weft(tmp_path, release)
+        )
         secrets, before = store(server), stored(server)
         server.stop()
-        start(server, WEFT)
+        start_alone(server, WEFT)
         assert lost(before, server, release) == []
         assert may_read(server, secrets["token"])

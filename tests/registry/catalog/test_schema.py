@@ -1,28 +1,26 @@
-"""What the tables declare is complete, and gives the bytes that the released version wrote."""
+"""What the tables declare is complete, and old logs give the states that the releases gave."""
 
-import lzma
-
-import msgspec
 import pytest
 
 from registry.catalog import snapshot
-from registry.catalog.apply import apply
-from registry.catalog.cross_table.registrations import register
 from registry.catalog.schema import HANDLERS, TABLES
-from registry.catalog.state import State
-from tests.support.control_plane.catalog import node, service, stamp
-from tests.support.sources import PROJECT
+from tests.samples.logs import changes, comparable, log_names, read_log, read_sample, replay, sample_names
 from weft.pb.catalog.v1.command_pb2 import Command
 
 
-@pytest.fixture(params=["catalog", *(f"catalog-level-{it}" for it in (23, *range(29, 46), 47, 48, 49))])
+@pytest.fixture(params=sample_names("catalog*"))
 def sample(request):
     """A log of commands, and its snapshots by index.
 
-    52a8664 wrote the first, db217b37 level 30, c371018b level 33, and bb4b59b5 level 41.
+    52a8664 wrote `catalog`, db217b37 level 30, c371018b level 33, and bb4b59b5 level 41. A sample with a
+    commit in its name has what that release refused or did differently, such as restores, and its snapshots.
     """
-    packed = (PROJECT / f"tests/samples/{request.param}.msgpack.xz").read_bytes()
-    return msgspec.msgpack.decode(lzma.decompress(packed))
+    return read_sample(request.param)
+
+
+@pytest.fixture(scope="module")
+def released_changes():
+    return read_sample("states")
 
 
 def test_each_kind_of_command_has_one_handler():
@@ -35,24 +33,23 @@ def test_table_names_and_positions_are_unique():
 
 
 def test_replaying_released_log_reproduces_released_snapshots(sample):
-    state, made = State(), {}
-    for index, record in enumerate(sample["log"], 1):
-        if record:  # Raft's own entries hold no command
-            state = apply(state, Command.FromString(record), index).state
-        if index in sample["snapshots"]:
-            made[index] = list(snapshot.encode(state))
-    assert made == sample["snapshots"]
+    released = {index: comparable(records) for index, records in sample["snapshots"].items()}
+    states = (state for state in replay(sample["log"]) if state.index in released)
+    assert {state.index: comparable(snapshot.encode(state)) for state in states} == released
 
 
 def test_released_snapshot_round_trips(sample):
     for records in sample["snapshots"].values():
-        assert list(snapshot.encode(snapshot.decode(records))) == records
+        assert comparable(snapshot.encode(snapshot.decode(records))) == comparable(records)
 
 
-def test_old_command_version_still_rejects_gateway_kind():
-    command = register(stamp(), node(), [service("edge", "edge", kind="api-gateway")])
-    assert apply(State(), command, 1).answer.message == ""
-    command.version = 1
-    assert (
-        apply(State(), command, 1).answer.message == "Kind 'api-gateway': use 'connect-proxy' or leave it out"
-    )
+@pytest.mark.parametrize("name", log_names())
+def test_each_command_of_a_sample_log_gives_the_state_of_the_previous_release(name, released_changes):
+    log = read_log(name)
+    made = changes(log)
+    assert made.keys() == released_changes[name].keys()
+    for index, released in released_changes[name].items():
+        command = Command.FromString(log[index - 1])
+        assert made[index] == released, (
+            f"{command.WhichOneof('body')} of version {command.version} at {index}"
+        )

@@ -8,6 +8,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from tests.support.real_processes.released import FIRST_RELEASE, SECOND_RELEASE
 from tests.support.real_processes.servers import Process
+from tests.support.waiting import eventually
 
 POLICY = (
     'service_prefix "" { policy = "read" } node_prefix "" { policy = "read" } key "kept" { policy = "read" }'
@@ -82,6 +83,19 @@ READ = (
     *("/v1/discovery-chain/shop", "/v1/event/list", "/v1/coordinate/nodes"),
     *(f"/v1/config/{it['Kind']}/{it['Name']}" for it in ENTRIES),
 )
+
+
+def start_alone(server: Process, weft: tuple[str, ...]) -> Process:
+    """Starts the only server of a cluster as the program `weft`, and waits until it can `store`."""
+
+    def is_ready() -> bool:
+        roots, tokens = (server.call("GET", f"/v1/{it}")[2] for it in ("connect/ca/roots", "acl/tokens"))
+        return b"BEGIN CERTIFICATE" in roots and b"Initial Management Token" in tokens
+
+    server.weft = weft
+    server.start()
+    eventually(is_ready, "the server has a root and a token")
+    return server
 
 
 def store(server: Process) -> dict[str, Any]:
