@@ -1,15 +1,10 @@
 """The log's time under a clock that jumps: it goes back, and nothing is deleted before its time."""
 
-import subprocess
-import sys
-from pathlib import Path
-
 import pytest
 
 from registry.acl.secrets import SealedSecret
 from registry.catalog.cross_table.liveness import reap_report, report_agents, silent_report
 from registry.catalog.cross_table.registrations import deregister_services, register
-from registry.catalog.expiry import expire
 from registry.catalog.settling import settle_time
 from registry.catalog.snapshot import decode, encode
 from registry.catalog.tables.acl_tokens import TOKENS, Token
@@ -28,9 +23,9 @@ from registry.catalog.tables.virtual_addresses import (
     enable_addresses,
     enable_reuse_delay,
 )
+from tests.samples.logs import comparable, read_sample, replay
 from tests.support.control_plane.acl import acl_id
 from tests.support.control_plane.catalog import MemoryCatalog, digest, node, proxy, service, stamp
-from tests.support.real_processes.released import EACH_RELEASE, FIRST_RELEASE, released_source
 from weft.pb.catalog.v1.enrolment_pb2 import AgentLeaf
 
 HOUR, DAY = 3_600_000, 86_400_000
@@ -193,53 +188,13 @@ def test_address_quarantine_is_unaffected_by_clock_jump() -> None:
     assert [row.until_ms for row in world.state[FREED_ADDRESSES].values()] == [NOW + REUSE_DELAY_MS] * 2
 
 
-REPLAY = """
-import sys
-sys.path[0] = sys.argv[1]
-from registry.catalog.apply import apply
-from registry.catalog.snapshot import encode
-from registry.catalog.state import State
-from weft.pb.catalog.v1.command_pb2 import Command
-
-state = State()
-for line in sys.stdin:
-    state = apply(state, Command.FromString(bytes.fromhex(line)), state.index + 1).state
-print(*(record.hex() for record in encode(state)))
-"""
-
-
 @pytest.mark.invariant("clocks")
-@pytest.mark.system
-@pytest.mark.parametrize("release", EACH_RELEASE)
-def test_log_with_clock_jumps_replays_same_as_in_earlier_release(tmp_path: Path, release: str) -> None:
-    world = with_leaf(settled=False)
-    world.do(enable_addresses(stamp(NOW)))
-    if release != FIRST_RELEASE:
-        world.do(enable_reuse_delay(stamp(NOW)))
-    make_acl_token(world, NOW)
-    for number, jump in enumerate((0, 2 * HOUR, 0, 4 * DAY, -DAY, 200 * DAY, 0, 201 * DAY), 2):
-        at, name = NOW + jump, f"s{number}"
-        row = JoinToken(f"{number:016x}", CODE, "vm", expires_ms=at + HOUR)
-        member = world.state[MEMBERS].get(("vm",))
-        for command in (
-            record_leaf(stamp(at), KEY, SECRET, number, at + TTL),
-            create_join_token(stamp(at), row),
-            register(stamp(at), node(), [proxy(name, name)]),
-            deregister_services(stamp(at), "n1", [f"{name}-sidecar-proxy"]),
-            report_agents(
-                stamp(at), [(reap_report if number % 2 else silent_report)(member)] if member else []
-            ),
-            mint_credential(stamp(at), KEY, SECRET) if number % 3 else expire(stamp(at)),
-        ):
-            world.attempt(command)
-    replayed = subprocess.run(
-        [sys.executable, "-c", REPLAY, released_source(tmp_path, release)],
-        input="\n".join(it.SerializeToString().hex() for it in world.log),
-        capture_output=True,
-        text=True,
-        check=True,
-    )
-    assert replayed.stdout.split() == [record.hex() for record in encode(world.state)]
+@pytest.mark.parametrize("release", ["52a86642", "9ff5510f"])
+def test_log_with_clock_jumps_replays_same_as_in_earlier_release(release: str) -> None:
+    """Only the second release delays the reuse of an address. Neither settles the time."""
+    sample = read_sample(f"catalog-clocks-{release}")
+    *_, state = replay(sample["log"])
+    assert comparable(encode(state)) == comparable(sample["snapshots"][state.index])
 
 
 def test_future_backup_time_is_clamped_on_clock_correction() -> None:
