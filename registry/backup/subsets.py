@@ -5,6 +5,7 @@ from typing import NamedTuple
 import msgspec
 
 from ..catalog.columns import Interner, Run, decode_batch
+from ..catalog.loaders import RETIRED_TABLES
 from ..catalog.snapshot import COLUMNS
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, ConfigEntry
 from ..errors import LogCorrupt
@@ -25,7 +26,7 @@ def subset_of(record: bytes) -> Subset:
     """Reduces a record to the tables, columns and config entries that this Weft knows. Raises LogCorrupt."""
     run = decode_batch(record)
     if run.table not in COLUMNS:
-        return Subset([], [run.table])
+        return Subset([], [] if run.table in RETIRED_TABLES else [run.table])
     try:
         stored = msgspec.msgpack.decode(run.columns, type=dict[str, msgspec.Raw])
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:

@@ -15,7 +15,7 @@ from .tree import Key, Loader
 STEP_GROUPS = 64
 """How many key groups of a secondary index are sorted between two yields: less than a millisecond of work."""
 
-_RETIRED_TABLES = frozenset(("peering_mark", "port_mark", "instance_mark"))
+RETIRED_TABLES = frozenset(("peering_mark", "port_mark", "instance_mark"))
 """Tables in the snapshots of 0.5.0 and before that hold no data of their own."""
 
 Steps = Generator[None, None, Any]
@@ -31,7 +31,7 @@ class TablesLoader:
 
     def add(self, run: Run) -> None:
         """Loads one snapshot record. Raises LogCorrupt if it is damaged or its table is unknown."""
-        if run.table in _RETIRED_TABLES:
+        if run.table in RETIRED_TABLES:
             return
         if (table := self._tables.get(run.table)) is None:
             raise LogCorrupt(

@@ -30,7 +30,6 @@ from .cross_table.txn import BY_ID
 from .draft import Draft, Relations, on_delete
 from .handlers import run_handler
 from .restore import take_part
-from .rows import with_values
 from .schema import TRIGGERS, WATCHES
 from .state import State
 from .tables.acl_auth_methods import OIDC
@@ -48,6 +47,8 @@ from .tables.spare_certificates import update_spares
 from .tags import are_long_tags
 
 Steps = Generator[None, None, str]
+
+SHORT_TXN_OPS_MAX = 64
 
 
 class Since(IntEnum):
@@ -90,6 +91,8 @@ def run_as_then(draft: Draft, before: State, command: Command) -> Steps:
 
 def _refuse_as_then(state: State, command: Command) -> None:
     """Without this, a write that its client saw refused would appear at the next start."""
+    if len(command.txn.ops) > SHORT_TXN_OPS_MAX and command.version < Since.LONG_TRANSACTIONS:
+        raise InvalidCommand("Transaction contains too many operations")
     if command.version < max(_versions_needed(command), default=0):
         reason = "the Weft that took this write did not support it"
         raise TransactionRefused("[]") if command.HasField("txn") else InvalidCommand(reason)
@@ -104,7 +107,6 @@ def _versions_needed(command: Command) -> Iterator[int]:
         case "register":
             yield from _needed_by_rows(command.register)
         case "txn":
-            yield Since.LONG_TRANSACTIONS if len(command.txn.ops) > 64 else 0
             for op in command.txn.ops:
                 if op.verb not in BY_ID and not op.HasField("kv"):
                     yield from _needed_by_rows(_as_registration(op))
@@ -197,10 +199,10 @@ def _write_unordered(draft: Draft, command: Command) -> Steps:
 
     positions = {INTENTIONS.key(row): row.position for row in rows()}
     for row in rows():
-        draft.amend(INTENTIONS, with_values(row, position=0))
+        draft.amend(INTENTIONS, replace(row, position=0))
     value = yield from run_handler(draft, command)
     for row in rows():
-        draft.amend(INTENTIONS, with_values(row, position=positions.get(INTENTIONS.key(row), 0)))
+        draft.amend(INTENTIONS, replace(row, position=positions.get(INTENTIONS.key(row), 0)))
     return value
 
 
