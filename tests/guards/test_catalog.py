@@ -2,6 +2,7 @@
 
 import pytest
 
+from registry.catalog.old_logs import Since
 from registry.catalog.steps import run_steps
 from registry.catalog.tables.intentions import delete_intention
 from registry.changes.effects import changed_effects
@@ -15,17 +16,17 @@ from tests.support.control_plane.catalog import proxy, service, stamp
 from tests.support.data_plane.ingress import gateway, listener, route
 
 
-@pytest.mark.parametrize("keeps_jwt", [False, True])
-def test_intention_delete_that_keeps_jwt_requirement_needs_new_feature_level(keeps_jwt):
+@pytest.mark.parametrize("is_old", [False, True])
+def test_only_an_old_delete_of_the_last_intention_ends_the_jwt_requirement(is_old):
     site = ClusterCatalog("east")
     site.put("jwt-provider", "idp", **PROVIDER)
     site.put("service-intentions", "web", Sources=[{"Name": "a", "Action": "allow"}], **JWT)
     assert site.sidecar().inbound.admission.jwt
-    site.world.do(command := delete_intention(stamp(), "a", "web", keeps_jwt=keeps_jwt))
-    assert (bool(site.sidecar().inbound.admission.jwt), command.version) == (
-        keeps_jwt,
-        31 if keeps_jwt else 1,
-    )
+    command = delete_intention(stamp(), "a", "web")
+    if is_old:
+        command.version = Since.JWT_WITHOUT_SOURCES - 1
+    site.world.do(command)
+    assert bool(site.sidecar().inbound.admission.jwt) is not is_old
 
 
 def test_most_specific_local_request_timeout_wins():

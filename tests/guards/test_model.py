@@ -71,16 +71,16 @@ class CompiledMesh:
     def delete_intention(self, source, destination):
         return self._do(
             ("service-intentions", destination),
-            delete_intention(stamp(), source, destination, keeps_jwt=True),
+            delete_intention(stamp(), source, destination),
         )
 
     def undo(self):
         plan = run_steps(undo_plan(self.world.state, self.before[HISTORY_HEAD].last + 1))
-        return plan.writes and self._do(*plan.writes, apply_entries(stamp(), plan.command(), plan.level))
+        return plan.writes and self._do(*plan.writes, apply_entries(stamp(), plan.command()))
 
     def _do(self, key, command):
         self.before = self.world.state
-        add_author(self.before, command, Author())
+        add_author(command, Author())
         self.world.do(command)
         findings = run_steps(access_changes(self.before, self.world.state, [key], False))
         return [it.subject for it in findings if it.level is Level.WARNING], [it.subject for it in findings]

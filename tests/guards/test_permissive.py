@@ -8,11 +8,8 @@ import aiohttp
 import pytest
 from h2.connection import H2Connection
 from h2.events import ResponseReceived
-from registry.levels import FeatureLevel
 
-from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.tables.changes import HISTORY_HEAD
-from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.mesh.compile import ALL_FEATURES, ProxyCompiler, Settings
 from registry.xds.compile import compile_xds
 from registry.xds.planes import XDS_FEATURES, Plane
@@ -23,7 +20,6 @@ from sidecar.proxy.inbound import PLAINTEXT_CALLERS_MAX
 from sidecar.proxy.listener_set import PLAINTEXT
 from tests.guards.draws import JWT, MAY_OPEN, PERMISSIVE, TOKEN
 from tests.sidecar.gateways.jwt_rules import PROVIDER
-from tests.support.control_plane.catalog import stamp
 from tests.support.control_plane.registry import running_registry
 from tests.support.data_plane.http1 import calling
 from tests.support.data_plane.ingress import definition
@@ -249,12 +245,3 @@ async def test_answers_say_that_the_service_is_open(site):
     for request in ("POST", "/v1/mesh/plan", {"Entries": [OPEN]}), ("PUT", "/v1/config", OPEN), *requests:
         assert IS_OPEN in (await site.answer(*request))[1], request
     assert IS_OPEN in await site.explain("web", "api")
-
-
-def test_only_the_new_values_need_the_new_level():
-    def level(entry):
-        return set_config_entry(stamp(), encode_entry(entry_from_json(entry))).version
-
-    assert level(OPEN) == level(MAY_OPEN) == FeatureLevel.PERMISSIVE
-    assert level(STRICT | {"MutualTLSMode": "strict"}) < FeatureLevel.PERMISSIVE
-    assert level(MAY_OPEN | {"AllowEnablingPermissiveMutualTLS": False}) < FeatureLevel.PERMISSIVE

@@ -39,7 +39,6 @@ SANS_IO = (
     "registry.dns.settings",
     "registry.filter",
     "registry.intentions",
-    "registry.levels",
     "registry.replica.log_hashes",
     "registry.replica.member_rules",
     "registry.liveness",

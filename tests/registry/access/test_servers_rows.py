@@ -1,4 +1,4 @@
-"""Only servers write the rows from which they read their level, their members and their addresses."""
+"""Only servers write the rows from which they read their version, their members and their addresses."""
 
 from dataclasses import replace
 
@@ -8,9 +8,8 @@ from registry.catalog.cross_table.registrations import register
 from registry.catalog.feature_level import (
     COMMAND_VERSION_META,
     ID_META,
-    all_servers_support,
-    feature_level,
     server_rows,
+    versions_by_server,
 )
 from registry.catalog.tables.checks import CHECKS
 from registry.catalog.tables.cluster_version import COMMAND_VERSION
@@ -84,7 +83,7 @@ async def test_fake_server_entry_stored_by_first_release_is_ignored(client, kind
     await LeaderLoop(registry.log, registry._writer, registry.log.membership, None)._deregister_non_members()
     state = registry.log.view()
     assert (server_rows(state), server_node_names(state, own_id)) == ([own], ["n1"])
-    assert feature_level(state, [own_id]) == COMMAND_VERSION and all_servers_support(state, COMMAND_VERSION)
+    assert versions_by_server(state) == {own_id: COMMAND_VERSION}
     assert grpc_addresses(state, "") == (registry.grpc,)
     assert ("vm1", "web") in state[SERVICES]
     await client.put(f"/v1/catalog/deregister?token={WIDE}", {"Node": "vm1", "ServiceID": row.id})

@@ -6,12 +6,12 @@ from itertools import permutations
 
 import orjson
 import pytest
-from registry.levels import FeatureLevel
 
 from registry.acme import schedule
 from registry.catalog import snapshot
 from registry.catalog.cross_table.entries import delete_config_entry, set_config_entry
 from registry.catalog.cross_table.leaked_keys import renew_leaked
+from registry.catalog.old_logs import Since
 from registry.catalog.tables.acme_orders import get_order, set_acme_order
 from registry.catalog.tables.config_entries import get_config
 from registry.catalog.tables.spare_certificates import SPARES, set_spare_key
@@ -28,8 +28,6 @@ OLD = inline("old", "a.test", "b.test")
 class CatalogWithSpares(MemoryCatalog):
     """After each command, it deletes the needless spares as the leader does."""
 
-    level = FeatureLevel.RENEWAL
-
     def change(self, *changes):
         """Each is an entry, or the `kind/name` to delete."""
         for it in changes:
@@ -39,7 +37,6 @@ class CatalogWithSpares(MemoryCatalog):
                 command = set_config_entry(
                     stamp(), encode_entry(entry_from_json(orjson.loads(orjson.dumps(it))))
                 )
-            command.version = self.level
             self.do(command)
             self.tidy()
 
@@ -50,7 +47,7 @@ class CatalogWithSpares(MemoryCatalog):
     def issue(self, name, *hosts):
         entry, row = get_config(self.state, ACME, name), get_order(self.state, name)
         chain = chain_for(*(hosts := hosts or entry.hosts))
-        self.do(set_acme_order(stamp(), schedule.mark_issued(entry, row, hosts, chain, "key", 0), self.level))
+        self.do(set_acme_order(stamp(), schedule.mark_issued(entry, row, hosts, chain, "key", 0)))
         self.tidy()
         return chain
 
@@ -151,15 +148,14 @@ def test_leaked_key_is_served_only_until_new_certificate_is_issued(cluster):
     assert not cluster.gets("b.test") and not cluster.state[SPARES]
 
 
-def test_older_feature_level_stores_no_fallback_certificate_or_new_order_field(cluster):
+def test_old_commands_store_no_fallback_certificate_or_new_order_field(cluster):
     cluster.do(renew_leaked(stamp(), ["one"], []))
     row = get_order(cluster.state, "one")
-    cluster.do(
-        set_acme_order(
-            stamp(), replace(row, is_leaked=False, account_key="resealed"), FeatureLevel.PUBLIC_INGRESS
-        )
-    )
+    order = set_acme_order(stamp(), replace(row, is_leaked=False, account_key="resealed"))
+    order.version = Since.RENEWAL_TIMES - 1
+    cluster.do(order)
     assert get_order(cluster.state, "one").is_leaked
-    cluster.level = FeatureLevel.RENEWAL - 1
-    cluster.change(f"{ACME}/one")
+    delete = delete_config_entry(stamp(), ACME, "one")
+    delete.version = Since.SPARE_CERTIFICATES - 1
+    cluster.do(delete)
     assert not cluster.state[SPARES]

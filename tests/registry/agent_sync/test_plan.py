@@ -172,7 +172,7 @@ def test_sync_keeps_drain_progress_in_maintenance_check_output() -> None:
 
 @pytest.mark.parametrize(
     ("here", "there", "is_sent"),
-    [("other", "agent_away", True), ("other", "other", False), ("agent_away", None, False)],
+    [("other", "agent_away", True), ("other", "other", False), ("agent_away", None, True)],
 )
 def test_check_is_sent_again_if_the_catalog_gives_its_output_another_code(here, there, is_sent):
     row = check("ttl", status="critical") | {"Output": "TTL expired while the agent was away"}

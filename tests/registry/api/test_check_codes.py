@@ -1,11 +1,9 @@
 """Only an agent's own verdict counts as its absence, whatever a check's output says."""
 
 import pytest
-from registry.levels import FeatureLevel
 
-from registry.catalog.tables.checks import CHECKS, update_check
+from registry.catalog.tables.checks import CHECKS
 from registry.mesh.absence import is_due_to_absence
-from registry.replica.writer import Writer
 from tests.support.control_plane.registry import running_registry
 
 AWAY = "TTL expired while the agent was away"
@@ -52,21 +50,3 @@ async def test_codes_must_match_the_checks_in_number():
     async with running_registry() as client:
         with pytest.raises(AssertionError, match="one entry for each check"):
             await register(client, "?codes=other,other")
-
-
-async def test_beside_an_older_server_no_code_is_stored_and_the_words_count(monkeypatch):
-    monkeypatch.setattr(Writer, "supports", lambda _, level: level < FeatureLevel.CHECK_CODES)
-    async with running_registry() as client:
-        row = await register(client, "?codes=agent_away", Type="ttl", Output=AWAY)
-        assert (row.code, is_due_to_absence(row)) == ("", True)
-        check = {"Node": "vm1", "Name": "app", "Output": AWAY}
-        await client.put("/v1/txn", [{"Check": {"Verb": "set", "Check": check}}])
-        assert not client.registry.log.view()[CHECKS].get(("vm1", "app")).code
-
-
-@pytest.mark.parametrize(("code", "level"), [("", FeatureLevel.BASE), ("other", FeatureLevel.CHECK_CODES)])
-async def test_only_a_command_with_a_code_needs_the_new_level(code, level):
-    async with running_registry() as client:
-        writer = client.registry._writer
-        command = writer.build_command(lambda stamp: update_check(stamp, "vm1", "app", "critical", "", code))
-        assert (command.version, command.update_check.code) == (level, code)

@@ -7,13 +7,13 @@ import os
 
 import dns.name
 import pytest
-from registry.levels import FeatureLevel
 
 from registry.acl.rules import InvalidRules, normalize_rules, parse_rules
 from registry.catalog.apply import apply
 from registry.catalog.command import Stamp
 from registry.catalog.cross_table.registrations import register
 from registry.catalog.cross_table.txn import build_txn
+from registry.catalog.old_logs import Since
 from registry.catalog.state import State
 from registry.catalog.tables.checks import Check
 from registry.catalog.tables.nodes import Node
@@ -105,10 +105,12 @@ async def test_transaction_accepts_up_to_128_operations(client):
 
 
 @pytest.mark.invariant("versions")
-def test_older_feature_level_keeps_stricter_validation():
+def test_old_command_keeps_stricter_validation():
     stamp, node = Stamp(1, os.urandom(16)), Node("n", "10.0.0.1", "dc1")
     write = txn_pb2.TxnOp(kv=kv_pb2.KvOp(verb=kv_pb2.KvOp.SET, key="k"))
-    assert build_txn(stamp, txn_pb2.Txn(ops=[write] * 64)).version == FeatureLevel.TXN
+    short = build_txn(stamp, txn_pb2.Txn(ops=[write] * 64))
+    short.version = Since.LONG_TRANSACTIONS - 1
+    assert not apply(State(), short, 1).answer.code
     for command in (
         build_txn(stamp, txn_pb2.Txn(ops=[write] * 65)),
         register(stamp, Node("a:b", "10.0.0.1", "dc1")),
@@ -116,7 +118,9 @@ def test_older_feature_level_keeps_stricter_validation():
         register(stamp, node, [Service(node="n", id="a", name="a/b", datacenter="dc1")]),
         register(stamp, node, (), [Check(node="n", id="a", name="", status="passing")]),
     ):
-        assert (command.version, apply(State(), command, 1).answer.message) == (FeatureLevel.RELAXED, "")
+        assert apply(State(), command, 1).answer.message == ""
+        command.version = Since.LONG_TRANSACTIONS if command.HasField("txn") else Since.WIDE_NAMES
+        assert apply(State(), command, 1).answer.message == ""
         command.version -= 1
         assert apply(State(), command, 1).answer.code
 

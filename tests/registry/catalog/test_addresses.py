@@ -5,7 +5,6 @@ import itertools
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from registry.levels import FeatureLevel
 
 from registry.catalog import snapshot
 from registry.catalog.columns import decode_batch
@@ -62,7 +61,6 @@ def test_no_address_is_assigned_before_feature_is_enabled() -> None:
     world = MemoryCatalog.set_up()
     world.register(service("web-1", "web"), proxy("web-1", "web"))
     assert (told(world.state), virtual_address(world.state, "web")) == ({}, "")
-    assert enable_addresses(stamp()).version == FeatureLevel.ADDRESSES
 
 
 def test_enabling_virtual_ips_assigns_them_to_existing_services_and_wakes_watches() -> None:
@@ -162,9 +160,7 @@ def test_exhausted_pool_does_not_reuse_quarantined_address(
     assert come(resting, "db", 5000 + REUSE_DELAY_MS) == "240.0.0.1"
 
 
-@pytest.mark.invariant("versions")
-def test_address_quarantine_requires_feature_level(resting: MemoryCatalog) -> None:
-    assert enable_reuse_delay(stamp()).version == FeatureLevel.REUSE_DELAY
+def test_enabling_the_quarantine_again_changes_nothing(resting: MemoryCatalog) -> None:
     assert resting.do(enable_reuse_delay(stamp())) == frozenset()
 
 

@@ -27,11 +27,12 @@ from registry.catalog.cross_table.txn import build_txn
 from registry.catalog.expiry import expire
 from registry.catalog.health import read_connect_nodes, read_service_nodes
 from registry.catalog.request_dedup import ResultCache
-from registry.catalog.schema import COMMAND_VERSION, TABLES
+from registry.catalog.schema import TABLES
 from registry.catalog.state import State
 from registry.catalog.tables import experiments
 from registry.catalog.tables.acl_tokens import bootstrap_acl
 from registry.catalog.tables.checks import read_checks_by_status, update_check
+from registry.catalog.tables.cluster_version import COMMAND_VERSION
 from registry.catalog.tables.config_entries import read_config_entries, read_config_entry
 from registry.catalog.tables.coordinates import COORDINATES, WATCH_COORDINATES, Coordinate, set_coordinate
 from registry.catalog.tables.credentials import (

@@ -8,7 +8,6 @@ from ca.rotation import SKEW_MS, Phase
 from ca.sealing import SealedKey
 from registry.catalog import snapshot
 from registry.catalog.cross_table.registrations import deregister_services
-from registry.catalog.expiry import expire
 from registry.catalog.tables.authority import (
     AUTHORITY,
     WATCH_AUTHORITY,
@@ -187,12 +186,6 @@ def test_ca_state_survives_snapshot(world: MemoryCatalog) -> None:
     again = snapshot.decode(records)
     assert again[AUTHORITY] == world.state[AUTHORITY]
     assert list(snapshot.encode(again)) == records
-
-
-@pytest.mark.invariant("versions")
-def test_ca_commands_require_newer_feature_level() -> None:
-    assert configure_ca(stamp(), SETTINGS).version == 2
-    assert expire(stamp()).version == 1
 
 
 @pytest.mark.invariant("revocation")

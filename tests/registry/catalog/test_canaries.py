@@ -5,7 +5,6 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from registry.levels import FeatureLevel
 
 from registry.canary import transition as moves
 from registry.canary.decide import Action, Decision
@@ -223,13 +222,6 @@ def test_invalid_canary_transition_is_rejected_without_halting(wrong: dict[str, 
     with pytest.raises(InvalidCommand):
         world.do(update_canary(stamp(), **(good | wrong)))
     assert world.state[CONFIG_ENTRIES] is entries
-
-
-@pytest.mark.invariant("versions")
-def test_canary_commands_require_feature_level() -> None:
-    assert set_config_entry(stamp(), encode_entry(entry_from_json(CANARY))).version == FeatureLevel.CANARIES
-    assert set_config_entry(stamp(), encode_entry(entry_from_json(V1))).version == FeatureLevel.ENTRIES
-    assert update_canary(stamp(), b"", 1).version == FeatureLevel.CANARIES
 
 
 def test_canary_survives_snapshot() -> None:

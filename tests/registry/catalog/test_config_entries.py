@@ -3,7 +3,6 @@
 from typing import Any
 
 import pytest
-from registry.levels import FeatureLevel
 
 from registry.catalog import snapshot
 from registry.catalog.cross_table.entries import delete_config_entry, set_config_entry
@@ -96,12 +95,6 @@ def test_intention_ids_are_deterministic() -> None:
         _put(world, Kind="service-intentions", Name="a", Sources=[source])
         logs.append(read_intention(world.state, "web", "a").rows)
     assert logs[0] == logs[1]
-
-
-def test_config_entry_commands_carry_their_feature_level() -> None:
-    assert set_config_entry(stamp(), b"{}").version == FeatureLevel.ENTRIES
-    assert delete_config_entry(stamp(), "mesh", "mesh").version == FeatureLevel.ENTRIES
-    assert set_intention(stamp(), intention("a", "b")).version == 1
 
 
 @pytest.mark.parametrize(

@@ -9,10 +9,12 @@ from registry.catalog.apply import raise_if_refused
 from registry.catalog.cross_table import liveness
 from registry.catalog.expiry import expire, is_expiry_due
 from registry.catalog.feature_level import ID_META, SERVER_SERVICE
+from registry.catalog.old_logs import Since
 from registry.catalog.snapshot import decode, encode
 from registry.catalog.tables.acl_roles import Grants, NodeIdentity
 from registry.catalog.tables.acl_tokens import Token, get_token
 from registry.catalog.tables.checks import NODE_ALIVE_ID
+from registry.catalog.tables.cluster_version import COMMAND_VERSION
 from registry.catalog.tables.join_tokens import (
     JOIN_TOKENS,
     JOIN_TOKENS_BY_END,
@@ -75,11 +77,13 @@ def acl_token(n: int = 1, name: str = "vm-1") -> Token:
     return Token(acl_id(n), sealed, grants=Grants(node_identities=(NodeIdentity(name, "dc1"),)))
 
 
-def redeem(world: MemoryCatalog, **given: Any) -> str:
+def redeem(world: MemoryCatalog, version: int = COMMAND_VERSION, **given: Any) -> str:
     """The value of a redemption that must succeed."""
     fields = {"node": "vm-1", "key_digest": KEY, "leaf": leaf(), "acl_token": None, **given}
     token_id, code = fields.pop("token_id", ID), fields.pop("code", CODE)
-    done = world.attempt(redeem_join_token(stamp(fields.pop("time_ms", 1_000)), token_id, code, **fields))
+    command = redeem_join_token(stamp(fields.pop("time_ms", 1_000)), token_id, code, **fields)
+    command.version = version
+    done = world.attempt(command)
     raise_if_refused(done.answer)
     return done.answer.value
 
@@ -348,9 +352,10 @@ def test_a_reusable_token_may_last_for_years() -> None:
 def test_log_refuses_the_second_of_two_joins_whose_names_differ_in_case() -> None:
     world = MemoryCatalog.set_up()
     world.do(create_join_token(stamp(), token(node="", prefix=True, reusable=True)))
-    assert redeem(world, node="VM-1", ignores_case=True) == JOINED
+    assert redeem(world, node="VM-1") == JOINED
     with pytest.raises(Conflict, match="DNS takes vm-1 for the node VM-1"):
-        redeem(world, node="vm-1", key_digest=OTHER_KEY, ignores_case=True)
-    assert redeem(world, node="vm-10", ignores_case=True) == JOINED
-    assert redeem(world, node="vm-1", key_digest=OTHER_KEY) == JOINED, "an older command keeps its result"
-    assert redeem(world, node="vm-1", key_digest=OTHER_KEY, ignores_case=True) == AGAIN
+        redeem(world, node="vm-1", key_digest=OTHER_KEY)
+    assert redeem(world, node="vm-10") == JOINED
+    old = Since.NAMESAKES_REFUSED - 1
+    assert redeem(world, node="vm-1", key_digest=OTHER_KEY, version=old) == JOINED, "it keeps its result"
+    assert redeem(world, node="vm-1", key_digest=OTHER_KEY) == AGAIN

@@ -3,7 +3,6 @@
 from dataclasses import replace
 
 import pytest
-from registry.levels import FeatureLevel
 
 from registry.acl.secrets import SealedSecret
 from registry.catalog.cross_table.acl import delete_acl
@@ -16,6 +15,7 @@ from registry.catalog.cross_table.registrations import (
 )
 from registry.catalog.expiry import expire
 from registry.catalog.feature_level import GRPC_META
+from registry.catalog.old_logs import Since
 from registry.catalog.restore import digest_of, restore_part
 from registry.catalog.snapshot import encode
 from registry.catalog.state import Cluster
@@ -80,9 +80,9 @@ def add_server(world, server_id, host):
     world.do(register(stamp(), node(server_id, address=host), [row]))
 
 
-def restore(world, records, level=0):
+def restore(world, records, version=0):
     command = restore_part(stamp(), stamp().request_id, 0, records, digest_of(records))
-    command.version = level or command.version
+    command.version = version or command.version
     world.do(command)
 
 
@@ -138,7 +138,7 @@ def test_suspension_revokes_leaves_and_agent_resumes_credential(deployed, whole_
 
 
 def remove_and_join_again(world):
-    world.do(remove_agent(stamp(), "vm", world.state))
+    world.do(remove_agent(stamp(), "vm"))
     add_join_token(world, 2)
     join(world, 2)
 
@@ -146,7 +146,7 @@ def remove_and_join_again(world):
 @pytest.mark.parametrize(
     "event",
     [
-        lambda it: it.do(remove_agent(stamp(), "vm", it.state)),
+        lambda it: it.do(remove_agent(stamp(), "vm")),
         remove_and_join_again,
         lambda it: it.do(revoke_by_token(stamp(), accessor(1))),
         lambda it: it.do(expire(stamp(TTL_MS + 2000))),
@@ -176,9 +176,7 @@ def test_suspended_credential_ends_for_good(deployed, event):
 def reap(world, suspends_credentials=True):
     """Deregisters the node after its agent's certificate has expired, which ends the membership too."""
     report = reap_report(world.state[MEMBERS].get(("vm",)), suspends_credentials=suspends_credentials)
-    command = report_agents(stamp(2 * FAR_MS), [report])
-    assert (command.version == FeatureLevel.LONG_ABSENCE) == suspends_credentials
-    world.do(command)
+    world.do(report_agents(stamp(2 * FAR_MS), [report]))
     assert (secret_of(world), len(world.state[MEMBERS])) == (None, 0)
 
 
@@ -198,7 +196,7 @@ def test_credential_works_again_when_its_machine_returns_after_a_week(deployed):
 @pytest.mark.parametrize(
     "event",
     [
-        lambda it: it.do(remove_agent(stamp(), "vm", it.state)),
+        lambda it: it.do(remove_agent(stamp(), "vm")),
         join_again,
         lambda it: it.do(revoke_by_token(stamp(), accessor(1))),
         lambda it: it.do(expire(stamp(2 * FAR_MS + REAPED_TTL_MS + 2000))),
@@ -315,11 +313,11 @@ def test_restore_drops_instance_that_restored_state_would_not_admit(world, deplo
     assert ("vm", "web") not in world.state[SERVICES]
 
 
-def test_restore_of_older_level_keeps_nothing(world):
+def test_old_restore_keeps_nothing(world):
     saved = list(encode(world.state))
     join(world)
     deploy(world)
-    restore(world, saved, level=38)
+    restore(world, saved, version=Since.RESTORES_KEEP_RUNNING - 1)
     assert (secret_of(world), len(world.state[MEMBERS]), lineage_of(world.state).restored_ms) == (None, 0, 0)
 
 

@@ -3,18 +3,15 @@
 from dataclasses import replace
 
 import pytest
-from registry.levels import FeatureLevel
 
 from registry.catalog import snapshot
 from registry.catalog.apply import apply_steps, raise_if_refused
 from registry.catalog.cross_table.registrations import register
-from registry.catalog.feature_level import check_command_level
 from registry.catalog.restore import digest_of, restore_part
 from registry.catalog.snapshot import count_rows
 from registry.catalog.state import WATCH_EVERYTHING, Cluster, WatchKey
 from registry.catalog.tables.autopilot import AUTOPILOT, WATCH_AUTOPILOT, AutopilotConfig, configure_autopilot
 from registry.catalog.tables.cluster import init_cluster
-from registry.catalog.tables.cluster_version import COMMAND_VERSION
 from registry.catalog.tables.nodes import WATCH_NODES
 from registry.catalog.tables.restore_parts import RESTORE_PARTS
 from registry.catalog.tables.services import SERVICES, WATCH_SERVICES, watch_service
@@ -24,7 +21,6 @@ from tests.support.control_plane.catalog import (
     MemoryCatalog,
     node,
     root,
-    server,
     service,
     set_roots,
     stamp,
@@ -62,14 +58,6 @@ def test_restore_replaces_state_with_snapshot() -> None:
     restore(world, records)
     assert [row.id for row in world.state[SERVICES].values()] == ["web"]
     assert not len(world.state[RESTORE_PARTS])
-
-
-def test_restore_is_refused_while_older_server_exists() -> None:
-    world, records = saved()
-    known = COMMAND_VERSION - 1
-    world.register(server("an-older-one", known))
-    with pytest.raises(InvalidCommand, match=f"n1 supports only level {known}: upgrade all servers"):
-        check_command_level(world.state, ("an-older-one",), restore_part(stamp(), ID, 0, records))
 
 
 def test_restore_wakes_all_watchers_and_advances_index() -> None:
@@ -145,9 +133,7 @@ def test_autopilot_configuration_supports_cas() -> None:
 
 def test_autopilot_cas_zero_succeeds_only_once() -> None:
     world = MemoryCatalog.set_up()
-    first = configure_autopilot(stamp(), AutopilotConfig(min_quorum=5), 0)
-    assert first.version == FeatureLevel.AUTOPILOT_DEFAULTS
-    world.do(first)
+    world.do(configure_autopilot(stamp(), AutopilotConfig(min_quorum=5), 0))
     second = configure_autopilot(stamp(), AutopilotConfig(min_quorum=1), 0)
     refused(world, second, Conflict, "was set at index")
     assert world.state[AUTOPILOT].min_quorum == 5

@@ -14,7 +14,7 @@ from weft.pb.catalog.v1.change_pb2 import NoteCalls
 
 def note(world, day, *methods, has_unnamed=False):
     pair = NoteCalls.Pair(source="job", destination="orders", methods=methods, has_unnamed=has_unnamed)
-    world.do(record_calls(stamp(day * DAY_MS), [pair], by_method=True))
+    world.do(record_calls(stamp(day * DAY_MS), [pair]))
 
 
 def record(world):

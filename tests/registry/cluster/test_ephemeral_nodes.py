@@ -7,7 +7,6 @@ from itertools import count
 from types import SimpleNamespace
 
 import pytest
-from registry.levels import FeatureLevel
 
 from registry.catalog.apply import raise_if_refused
 from registry.catalog.cross_table.registrations import register
@@ -49,7 +48,7 @@ class LeaderAndFollower:
         self._loop = asyncio.get_running_loop()
         self._began = self._loop.time()
         for name in "s1", "s2":
-            self.set_level(name, FeatureLevel.EPHEMERAL)
+            self.world.do(register(self._stamp(), node(name), [replace(server(name), node=name)]))
         for token_id in GROUP, OTHER_GROUP:
             row = JoinToken(token_id, CODE, "vm-", True, expires_ms=NEVER_MS, reusable=True)
             self.world.do(create_join_token(self._stamp(), row))
@@ -62,7 +61,6 @@ class LeaderAndFollower:
             return Status("s1", (), leases.server_id == "s1", 0, 0, True, leases.server_id, "s1", self.term)
 
         async def propose(command):
-            assert command.version <= self.level
             self.world.do(command)
 
         log = SimpleNamespace(view=lambda: self.world.state, status=status, propose=propose)
@@ -92,12 +90,8 @@ class LeaderAndFollower:
     def _stamp(self):
         return stamp(int(self.wall() * 1000))
 
-    def set_level(self, name, level):
-        self.level = level
-        self.world.do(register(self._stamp(), node(name), [replace(server(name, level), node=name)]))
-
     def join(self, name, token_id=GROUP, **given):
-        number, member = next(self._numbers), self.member(name)
+        number = next(self._numbers)
         command = redeem_join_token(
             self._stamp(),
             token_id,
@@ -106,7 +100,6 @@ class LeaderAndFollower:
             key_digest=digest(str(number)),
             leaf=AgentLeaf(serial=bytes([number]), not_after_ms=NEVER_MS),
             acl_token=None,
-            replaces_dead=member is not None and member.is_dead,
             **given,
         )
         raise_if_refused(self.world.attempt(command).answer)
@@ -337,28 +330,11 @@ async def test_silent_node_stays_for_an_hour_after_a_restore(site, monkeypatch):
     assert 175 <= await site.time_until_removed("vm-1") <= 182
 
 
-async def test_node_becomes_ephemeral_once_the_last_server_is_upgraded(site):
-    site.set_level("s2", FeatureLevel.EPHEMERAL - 1)
-    await site.boot("vm-2")
-    site.stop("vm-2", LEAVING)
-    assert await site.time_until_removed("vm-2") is None
-    site.start("vm-2")
-    await asyncio.sleep(2)
-    assert not site.member("vm-2").is_ephemeral
-    site.set_level("s2", FeatureLevel.EPHEMERAL)
-    await asyncio.sleep(11)
-    assert site.member("vm-2").is_ephemeral
-
-
-@pytest.mark.parametrize("level", [FeatureLevel.LONG_ABSENCE - 1, FeatureLevel.LONG_ABSENCE])
-async def test_credential_of_an_ordinary_node_is_suspended_once_all_servers_are_upgraded(site, level):
-    for name in "s1", "s2":
-        site.set_level(name, level)
+async def test_credential_of_an_ordinary_node_is_suspended(site):
     site.leader._agent_timeouts = replace(DEFAULT_TIMEOUTS, gone_after_s=10)
     site.stop("vm-steady")
     assert await site.time_until_removed("vm-steady")
-    suspended = get_suspended(site.world.state, "dc1/vm-steady/web", digest("vm-steady"))
-    assert bool(suspended) == (level == FeatureLevel.LONG_ABSENCE)
+    assert get_suspended(site.world.state, "dc1/vm-steady/web", digest("vm-steady"))
 
 
 async def test_agent_that_restarts_without_the_flag_is_an_ordinary_one(site):

@@ -161,7 +161,7 @@ async def test_service_datacenter_selects_although_health_entries_do_not_show_it
 
 def test_selectors_of_subsets_are_those_of_released_servers() -> None:
     """Servers validate a subset when they apply the log, so they must all accept the same selectors. Mark a
-    new field `NOT_SELECTABLE`, or give the entries that select it a feature level."""
+    new field `NOT_SELECTABLE`, or add it here: the upgrade gate holds it back from older servers."""
     indexes = "CreateIndex ModifyIndex"
     released = {
         "Node": f"ID Node Address Datacenter PeerName TaggedAddresses.* Meta.* {indexes}",

@@ -5,21 +5,16 @@ from pathlib import Path
 import pytest
 
 from registry.agent_join.errors import JoinRefused, NameRefused
-from registry.replica.writer import Writer
 from tests.support.control_plane.acl_registry import MANAGEMENT, guarded_registry
 from tests.support.control_plane.enrolment import join_text, joined
 
 REGISTER = "/v1/catalog/register"
 
 
-@pytest.mark.parametrize("is_upgraded", [True, False])
-async def test_join_cannot_take_a_name_in_another_case(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_upgraded: bool
-) -> None:
+async def test_join_cannot_take_a_name_in_another_case(tmp_path: Path) -> None:
     async with guarded_registry() as api:
         await api.told("PUT", REGISTER, {"Node": "DB-1", "Address": "127.0.0.2"})
         shared = await join_text(api.client, {"Reusable": True}, X_Consul_Token=MANAGEMENT)
-        monkeypatch.setattr(Writer, "supports", lambda *_: is_upgraded)
         with pytest.raises(NameRefused, match="for the node DB-1"):
             await joined(api.client, tmp_path, "db-1", shared)
         named = await join_text(api.client, {"Node": "N1"}, X_Consul_Token=MANAGEMENT)

@@ -15,6 +15,7 @@ from registry.agent_join.files import Membership
 from registry.agent_join.joining import request_rejoin
 from registry.agent_join.lookup import Endpoint
 from registry.catalog.cross_table import liveness
+from registry.catalog.old_logs import Since
 from registry.catalog.tables.members import MEMBERS, remove_agent
 from registry.identity import enroller
 from registry.identity.join_text import JoinText
@@ -123,7 +124,9 @@ async def test_removed_agent_needs_token_created_after_removal(
 async def test_agent_removed_by_older_servers_cannot_rejoin(
     client: Client, shared: JoinText, member: Membership
 ) -> None:
-    await client.registry._writer.propose(lambda stamp: remove_agent(stamp, "vm-1"))
+    command = client.registry._writer.build_command(lambda stamp: remove_agent(stamp, "vm-1"))
+    command.version = Since.REMOVALS_RECORDED - 1
+    await client.registry.log.propose(command)
     with pytest.raises(NameRefused, match="has removed"):
         await again(client, member, shared, was_seated=False)
 

@@ -1,12 +1,8 @@
 """Intentions that name a sameness group: who decides, what proxies are told, and what is stored."""
 
-import subprocess
-import sys
 from itertools import product
 
-import msgspec
 import pytest
-from registry.levels import FeatureLevel
 
 from registry.catalog import snapshot
 from registry.catalog.cross_table.entries import delete_config_entry, set_config_entry
@@ -27,7 +23,6 @@ from registry.peering.status import export_mismatches
 from sidecar.policy.authorize import Authorizer
 from tests.registry.mesh.cluster_catalogs import ClusterCatalog, Gateway
 from tests.support.control_plane.catalog import intention, proxy, service, stamp
-from tests.support.real_processes.released import READ_SNAPSHOTS, SECOND_RELEASE, released_source
 from weft.identity.spiffe import SpiffeId
 from weft.protocol.peers import qualified, split_source
 
@@ -261,9 +256,7 @@ def test_old_command_version_rejects_sameness_group_in_peer_field(east):
         east.world.do(command)
 
 
-@pytest.mark.invariant("versions")
-@pytest.mark.system
-def test_old_servers_cannot_load_sameness_group_intentions(tmp_path):
+def test_sameness_group_intentions_survive_a_snapshot():
     entry = entry_from_json(
         {"Kind": "service-intentions", "Name": "web", "Sources": [source("a@group:a allow")]}
     )
@@ -272,19 +265,9 @@ def test_old_servers_cannot_load_sameness_group_intentions(tmp_path):
         set_intention(stamp(), intention("b@group:a", "web")),
         *(delete_intention(stamp(), it, "web") for it in ("a@group:a", "b@group:a")),
     )
-    site, snapshots = ClusterCatalog("east"), []
+    site = ClusterCatalog("east")
     for command in commands:
-        assert command.version == FeatureLevel.SITES
         site.world.do(command)
-        snapshots.append(list(snapshot.encode(site.world.state)))
-        again = snapshot.decode(snapshots[-1])
+        again = snapshot.decode(snapshot.encode(site.world.state))
         for table in (INTENTIONS, GROUP_INTENTIONS):
             assert list(again[table].items()) == list(site.world.state[table].items())
-    said = subprocess.check_output(
-        [sys.executable, "-c", READ_SNAPSHOTS],
-        cwd=released_source(tmp_path, SECOND_RELEASE),
-        input=msgspec.msgpack.encode(snapshots),
-        timeout=120,
-    )
-    *refusals, last = said.decode().splitlines()
-    assert ["group_intention" in it for it in refusals] == [True] * 3 and last == "read"

@@ -6,16 +6,13 @@ Everything that listens here listens on loopback, and was started by the test.
 import ipaddress
 import socket
 from dataclasses import replace
-from typing import Any
 
 import pytest
 from aiohttp import web
 from multidict import CIMultiDict
-from registry.levels import FeatureLevel
 
 from registry.acl.caller import UNRESTRICTED
 from registry.api.http.origin import forwarded_for_value, is_local_request
-from registry.catalog.cross_table import registrations
 from registry.catalog.state import State
 from registry.catalog.tables.checks import CHECKS, CRITICAL, PASSING, Check, CheckDefinition
 from registry.local_services import probes
@@ -32,7 +29,7 @@ from tests.registry.local_services.probing import (
     output_of,
     register,
 )
-from tests.support.control_plane.catalog import MemoryCatalog, node, server, service, stamp
+from tests.support.control_plane.catalog import MemoryCatalog, node, service
 from tests.support.control_plane.registry import Client
 
 
@@ -167,21 +164,11 @@ async def test_remotely_registered_sidecar_is_probed_at_node_address(client: Cli
     assert (row.definition.tcp, row.from_elsewhere) == (f"{client.registry.agent.node.address}:21000", True)
 
 
-@pytest.mark.invariant("versions")
-def test_remote_check_address_restriction_requires_feature_level() -> None:
-    """Until then nothing is refused, and nothing is bound."""
+def test_remote_check_is_restricted_if_it_connects() -> None:
     who = Registrar(UNRESTRICTED, is_from_here=False)
     row = Check("n1", "c", "c", definition=CheckDefinition(tcp="10.0.0.1:1"))
-
-    def registered(*levels: int) -> Any:
-        world = MemoryCatalog.set_up()
-        for n, level in enumerate(levels):
-            world.register(replace(server(f"s{n}", level), node=f"s{n}"), on=f"s{n}")
-        (bound,) = who.restrict([row], (), world.state)
-        return bound.from_elsewhere, registrations.register(stamp(), node("n1"), (), [bound]).version
-
-    assert registered(FeatureLevel.REACH) == (True, FeatureLevel.REACH)
-    assert registered(FeatureLevel.REACH, FeatureLevel.REACH - 1) == (False, 1)
+    (bound,) = who.restrict([row], (), State())
+    assert bound.from_elsewhere
     ttl = replace(row, definition=CheckDefinition(ttl_ms=1000))
     assert who.restrict([ttl], (), State()) == [ttl], "it connects to nothing"
 

@@ -5,18 +5,14 @@ import subprocess
 import sys
 
 import pytest
-from registry.levels import FeatureLevel
 
-from registry.catalog.cross_table.entries import set_config_entry
-from registry.catalog.tables.intentions import INTENTIONS, set_intention
 from registry.config_entries.errors import InvalidEntry
-from registry.config_entries.kinds import encode_entry, entry_from_json
+from registry.config_entries.kinds import entry_from_json
 from registry.mesh.compile import ALL_FEATURES, ProxyCompiler
 from registry.mesh.matching import jwt_to_pb
 from sidecar.policy.explain import explain_inbound
 from tests.registry.mesh.cluster_catalogs import KEY, SETTINGS, ClusterCatalog
 from tests.sidecar.gateways.jwt_rules import CLAIM_TESTS, CLAIM_VALUES, PROVIDER, bearing, requires
-from tests.support.control_plane.catalog import stamp
 from tests.support.protocols.request_heads import NOW
 from tests.support.real_processes.released import FOURTH_RELEASE, released_source
 from weft.guards.kinds import Jwt
@@ -78,14 +74,6 @@ def test_sidecar_tests_values_words_and_booleans(test, passing, place):
 def test_unclear_claim_is_refused(test, says):
     with pytest.raises(InvalidEntry, match=says):
         intentions_entry(test)
-
-
-@pytest.mark.invariant("versions")
-@pytest.mark.parametrize("test", [*NEWER, {"Value": '"Word":'}], ids=str)
-def test_word_and_boolean_claim_matches_need_their_feature_level(test):
-    (row,) = site_with(test, "allow").world.state[INTENTIONS].values()
-    commands = set_intention(stamp(), row), set_config_entry(stamp(), encode_entry(intentions_entry(test)))
-    assert [it.version == FeatureLevel.CLAIMS for it in commands] == [test in NEWER] * 2
 
 
 @pytest.mark.parametrize("place", PLACES)

@@ -1,18 +1,15 @@
 """MaxInboundRequests, from a config entry to the proxies that obey it and to those that cannot."""
 
 import pytest
-from registry.levels import FeatureLevel
 
-from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.named_ports import NamedPort
-from registry.catalog.tables.cluster_version import COMMAND_VERSION
 from registry.changes.ignored import ignored_settings
-from registry.config_entries.kinds import encode_entry, entry_from_json
+from registry.config_entries.kinds import entry_from_json
 from registry.mesh.compile import ALL_FEATURES
 from registry.xds.names import CLUSTER
 from registry.xds.planes import XDS_FEATURES, Plane
 from tests.registry.mesh.cluster_catalogs import ClusterCatalog, Gateway
-from tests.support.control_plane.catalog import service, stamp
+from tests.support.control_plane.catalog import service
 from tests.support.control_plane.xds_resources import xds
 from weft.protocol.features import REQUEST_LIMIT, SHEDDING
 from weft.proxy_rules.targets import EJECTION_OFF
@@ -39,13 +36,6 @@ def test_each_port_knows_the_number_of_the_service_and_its_own():
     own = [{"Name": "http", "MaxInboundRequests": 3}, {"Name": "admin", "MaxInboundRequests": 2}]
     site.put("service-defaults", "web", MaxInboundRequests=8, Ports=own)
     assert numbers() == [(8, 3), (8, 2), (8, 0)]
-
-
-@pytest.mark.invariant("versions")
-@pytest.mark.parametrize("said", LIMITS)
-def test_max_inbound_requests_needs_its_feature_level(said):
-    entry = entry_from_json({"Kind": "service-defaults", "Name": "web", **said})
-    assert set_config_entry(stamp(), encode_entry(entry)).version == FeatureLevel.OVERLOAD <= COMMAND_VERSION
 
 
 def ignored(site, name="web", **fields):

@@ -5,7 +5,6 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from registry.levels import FeatureLevel
 
 from registry.acl.caller import ReadFilter
 from registry.api.mesh.view_filter import filter_view
@@ -311,27 +310,23 @@ def test_only_one_sameness_group_can_be_default_for_failover() -> None:
         dry_run(east.world.state, command("sameness-group", Members=MEMBERS, DefaultForFailover=True))
 
 
-@pytest.mark.invariant("versions")
 @pytest.mark.parametrize(
     ("kind", "fields"),
     [
-        ("service-resolver", {"Failover": TO_WEST}),
-        ("service-router", {"Routes": [route("/", Mirrors=[{"Peer": "west"}])]}),
-        ("service-defaults", {"UpstreamConfig": {"Overrides": [{"Name": "a", "Peer": "west"}]}}),
-        ("service-intentions", {"Sources": [{"Name": "a", "Peer": "west", "Action": "allow"}]}),
         (
             "service-rate-limits",
             {"Limits": [{"Name": "a", "RequestsPerSecond": 1, "Match": {"Sources": ["a@b"]}}]},
         ),
+        (
+            "service-resolver",
+            {"Failover": {"*": {"Service": "b", "SamenessGroup": "", "Policy": {"Mode": ""}}}},
+        ),
     ],
 )
-def test_entry_with_peer_requires_peering_feature_level(kind: str, fields: dict[str, Any]) -> None:
-    assert command(kind, **fields).version == FeatureLevel.PEERING
-
-
-def test_empty_peering_fields_do_not_raise_required_feature_level() -> None:
-    failover = {"Service": "b", "SamenessGroup": "", "Policy": {"Mode": ""}}
-    assert command("service-resolver", Failover={"*": failover}).version < FeatureLevel.PEERING
+def test_peer_source_of_a_limit_and_empty_peering_fields_are_accepted(
+    kind: str, fields: dict[str, Any]
+) -> None:
+    dry_run(ClusterCatalog("east").world.state, command(kind, **fields))
 
 
 @pytest.mark.parametrize("other", ["ServiceSubset", "Datacenter", "SamenessGroup"])

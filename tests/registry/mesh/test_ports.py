@@ -4,10 +4,8 @@ from dataclasses import replace
 
 import orjson
 import pytest
-from registry.catalog.tables.port_marks import PORT_MARKS
 
 from registry.api.agent.authorize import decide
-from registry.catalog.cross_table.registrations import required_level
 from registry.catalog.named_ports import NamedPort
 from registry.catalog.tables.services import Upstream, validate_service
 from registry.catalog.tables.virtual_addresses import enable_addresses, virtual_address
@@ -120,14 +118,6 @@ def test_named_port_endpoints_are_filtered_by_port_and_empty_for_old_proxy(world
     old = resources(world, OLD)
     assert not old[name].endpoints.endpoints
     assert "too old for named ports" in old["proxy"].proxy.left_out[0]
-
-
-def test_upstream_with_named_port_requires_feature_level(world):
-    row = proxy("web-1", "web", upstreams=(TO_GRPC,))
-    world.register(row)
-    assert (required_level([row]), len(world.state[PORT_MARKS])) == (30, 1)
-    world.register(proxy("web-1", "web"))
-    assert not len(world.state[PORT_MARKS])
 
 
 @pytest.mark.parametrize(

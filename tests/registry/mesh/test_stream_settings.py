@@ -4,14 +4,12 @@ from dataclasses import replace
 
 import orjson
 import pytest
-from registry.levels import FeatureLevel
 
-from registry.catalog.cross_table.entries import set_config_entry
 from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.kinds import decode_entry, encode_entry, entry_from_json
 from sidecar.config.ingress import ClientTimeouts
 from tests.registry.mesh.cluster_catalogs import HOME, ClusterCatalog, Gateway
-from tests.support.control_plane.catalog import service, stamp
+from tests.support.control_plane.catalog import service
 from tests.support.data_plane.ingress import gateway, listener, route, rule
 
 OFF = {"ClientTimeouts": {"Send": "0s"}}
@@ -87,7 +85,6 @@ def test_keep_slashes_setting_reaches_ingress_gateway_config():
         assert edge.role().ports[0].listeners[0].rules[0].keep_slashes is keeps
 
 
-@pytest.mark.invariant("versions")
 @pytest.mark.parametrize(
     "said",
     [
@@ -103,12 +100,6 @@ def test_keep_slashes_setting_reaches_ingress_gateway_config():
         route(rule(KeepSlashes=True)),
     ],
 )
-def test_stream_fields_require_feature_level(said):
+def test_stream_fields_round_trip(said):
     entry = read(said)
     assert decode_entry(encode_entry(entry)) == entry
-    assert set_config_entry(stamp(), encode_entry(entry)).version == FeatureLevel.STREAMS
-
-
-def test_entry_without_stream_fields_keeps_its_feature_level():
-    entry = entry_from_json(defaults(KeepSlashes=False, TCPIdleTimeout="0s", MaxInboundConnections=1))
-    assert set_config_entry(stamp(), encode_entry(entry)).version == entry.LEVEL

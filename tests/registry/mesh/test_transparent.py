@@ -2,9 +2,9 @@
 
 import orjson
 import pytest
-from registry.levels import FeatureLevel
 
 from registry.catalog.cross_table.registrations import deregister_services, register
+from registry.catalog.old_logs import Since
 from registry.catalog.tables.intentions import set_intention
 from registry.catalog.tables.services import Upstream
 from registry.catalog.tables.transparent_proxies import TRANSPARENT_PROXIES, WATCH_ADDRESSES
@@ -105,9 +105,8 @@ def test_egress_proxy_is_disabled_when_transparent_port_conflicts(site):
 def test_older_command_version_still_rejects_transparent_mode():
     world, command = MemoryCatalog.set_up(), register(stamp(), node(), [web()])
     world.do(enable_reuse_delay(stamp()))
-    assert command.version == FeatureLevel.TRANSPARENT
-    command.version -= 1
-    with pytest.raises(InvalidCommand, match="use 'direct' or leave it out"):
+    command.version = Since.TRANSPARENT_PROXIES - 1
+    with pytest.raises(InvalidCommand, match="did not support it"):
         world.do(command)
     assert WATCH_ADDRESSES not in world.register(proxy("a-1", "a"))
     world.register(web())

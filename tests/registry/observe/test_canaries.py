@@ -4,12 +4,10 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
-from registry.config_entries.levels import required_level
 
 from registry.audit.event import Event, Outcome
 from registry.audit.log import NullAudit
 from registry.canary.decide import Action, Decision
-from registry.catalog.cross_table import canaries as cross_table
 from registry.catalog.tables.config_entries import read_config_entry
 from registry.config_entries.canary import ServiceCanary
 from registry.measurements.gauges import Sample
@@ -218,23 +216,6 @@ async def test_new_leader_compares_canary_with_stored_baseline_of_old_version(mo
             in canary(client).state.history[-1].reason
         )
         assert not canary(client).state.baseline
-
-
-@pytest.mark.invariant("versions")
-async def test_canary_avoids_new_feature_level_while_older_servers_exist(monkeypatch):
-    for module in (cross_table, operator):
-        monkeypatch.setattr(module, "all_servers_support", lambda *_: False)
-    async with running_registry() as client:
-        await prepared(client)
-        await write(client, CANARY, Interval="1h", Steps=[100], MaxErrorPercent=1)
-        await client.registry.canaries.tick()
-        calls_of(client, "v1", Tally(200, 100, [200]))
-        for _ in range(2):
-            await client.registry.canaries.tick()
-        assert (canary(client).state.step, required_level(canary(client))) == (1, 14)
-        calls_of(client, "v2", Tally(200, 100, [200]))
-        assert "but the limit is 1 %" in decided(client).reason
-    assert required_level(replace(canary(client), max_error_percent=1.0)) == 27
 
 
 async def test_stop_condition_on_downstream_service_rolls_back_canary():

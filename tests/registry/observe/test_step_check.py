@@ -1,7 +1,6 @@
 """The leader looks at the destination of a rollback or an undo, before and after it takes the step."""
 
 import pytest
-from registry.levels import FeatureLevel
 
 from registry.changes.destinations import find_move
 from registry.changes.undo import put_back_plan, undo_plan
@@ -187,14 +186,10 @@ async def test_put_back_never_overwrites_later_change(shop):
     assert await shop.get("entries") == [edited]
 
 
-@pytest.mark.parametrize("is_supported", [True, False], ids=["level 48", "beside an older server"])
-async def test_rerun_of_pipeline_does_not_pass_a_change_that_was_put_back(shop, monkeypatch, is_supported):
-    monkeypatch.setattr(
-        shop.registry._writer, "supports", lambda it: is_supported or it < FeatureLevel.FINDINGS
-    )
+async def test_rerun_of_pipeline_does_not_pass_a_change_that_was_put_back(shop):
     number = await harmful(shop, resolver("v2"))
     await shop.run(13, lambda: shop.both(BAD))
-    assert (await watch(shop, number))["Outcome"] == ("stuck" if is_supported else "undone")
+    assert (await watch(shop, number))["Outcome"] == "stuck"
     answer = await shop.told("PUT", "/v1/mesh/apply", {"Entries": [resolver("v2")], "Watch": "1m"})
     assert answer == {"Number": 0, "Unsettled": number}
 

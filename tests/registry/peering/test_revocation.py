@@ -14,7 +14,6 @@ from registry.catalog.tables.peer_health import health_of
 from registry.catalog.tables.peerings import established_peer
 from registry.catalog.tables.sessions import SESSIONS
 from registry.identity import login_rules
-from registry.replica.writer import Writer
 from tests.registry.peering.shared_roles import ACCEPT, acl, login_at, refusal, save, state, writes
 from tests.support.control_plane.acl_registry import MANAGEMENT
 from tests.support.control_plane.peering import accept, imported, invite, join
@@ -257,9 +256,9 @@ async def test_peering_that_a_token_accepted_is_named(pair, revoke):
     assert "weft peering delete west" in left["made dc1"]
 
 
-async def test_what_was_made_beside_an_older_server_is_named_as_unrecorded(pair, ada, revoke, monkeypatch):
+async def test_what_was_made_without_a_maker_is_named_as_unrecorded(pair, ada, revoke, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr(Writer, "supports", lambda *_: False)
+        patch.setattr("registry.replica.writer.add_maker", lambda *_: None)  # as early releases wrote
         await open_session(pair.home, ada["SecretID"])
         await pair.token("ops")
     _, left = await revoke("--subject ada --cluster east,west --accept login", 1)

@@ -196,9 +196,3 @@ async def test_deletion_reaches_peer_after_partition_and_new_token_repeers(east,
             assert not {"peer_trust", "imported_service"} & snapshot.count_rows(snapshot.encode(state)).keys()
         await join(east, west)
         await imported(theirs, deleter, "orders")
-
-
-async def test_token_generation_is_rejected_until_all_servers_are_upgraded(west, monkeypatch):
-    monkeypatch.setattr(joining, "all_servers_support", lambda *_: False)
-    status, _, text = await west.call("POST", "/v1/peering/token", {"PeerName": "east"})
-    assert (status, "upgrade all servers" in str(text)) == (400, True)

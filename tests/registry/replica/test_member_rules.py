@@ -3,17 +3,15 @@
 from dataclasses import replace
 
 import pytest
-from registry.levels import FeatureLevel
 
 from registry.catalog.tables.autopilot import AutopilotConfig
-from registry.catalog.tables.cluster_version import COMMAND_VERSION
 from registry.raft.config import DROPPED_MAX, Change, ChangeKind, Config, Member
 from registry.raft.errors import Busy, ChangeRefused, NameTaken
 from registry.replica.member_rules import DEAD_AFTER_S, Cluster, Join, Remove, Server, Stop, next_change
 
 
 def live(name, **fields):
-    server = Server(name, f"{name}:1", True, False, name, COMMAND_VERSION, f"{name}:1", is_storing=True)
+    server = Server(name, f"{name}:1", True, False, name, f"{name}:1", is_storing=True)
     return replace(server, **fields)
 
 
@@ -58,7 +56,6 @@ def decide(*servers, request=None, dropped=(), **settings):
         (("ab", silent("c", 0.1), learner("n")), ""),  # c is about to answer, or to count as silent
         (("ab", live("c", is_storing=False), learner("n")), "promote n"),
         (("ab", dead("c"), replace(learner("n"), name="")), "drop c"),  # n may wait for c's name
-        (("abc", live("d", level=FeatureLevel.DROPPED_SERVERS - 1), dead("e")), "remove e"),
     ],
 )
 def test_change_that_is_due(servers, change):

@@ -57,9 +57,10 @@ def promotes_at_once() -> Patch:
 
 @mutant("a server that autopilot has dropped may return", "be_away_for_long")
 def drops_for_good() -> Patch:
-    return mock.patch.object(
-        member_rules, "_drop", lambda cluster, server: Change(ChangeKind.REMOVE, server.id)
-    )
+    def removes(kind: ChangeKind, *args: Any, **fields: Any) -> Change:
+        return Change(ChangeKind.REMOVE if kind is ChangeKind.DROP else kind, *args, **fields)
+
+    return mock.patch.object(member_rules, "Change", removes)
 
 
 @mutant("an operator's removal is final", "replace_as_the_manual_says")

@@ -43,9 +43,9 @@ def service(service_id: str, name: str = "", on: str = "n1", **fields: Any) -> S
     )
 
 
-def server(server_id: str, level: int = COMMAND_VERSION) -> Service:
+def server(server_id: str, version: int = COMMAND_VERSION) -> Service:
     """A server's own entry, which says what it knows."""
-    return service("consul", meta={ID_META: server_id, COMMAND_VERSION_META: str(level)})
+    return service("consul", meta={ID_META: server_id, COMMAND_VERSION_META: str(version)})
 
 
 def add_server(at: Stamp, host: str, grpc_port: int) -> Command:

@@ -97,7 +97,10 @@ async def test_deleted_token_cannot_mint_sidecar_credential(client):
 async def test_token_delete_cli_lists_revoked_instances_and_counts_untracked_ones(client, capsys):
     accessor, secret = await new_token(client)
     await register(client, secret, "web-1")
-    with patch.object(credentials, "all_servers_support", lambda *_: False):
+    mint = credentials.mint_credential  # early releases recorded no token with a credential
+    with patch.object(
+        credentials, "mint_credential", lambda stamp, key, digest, *_: mint(stamp, key, digest)
+    ):
         await register(client, secret, "web-old")
     command = ["acl", "token", "delete", accessor, "--http-addr", client.registry.http]
     said = []

@@ -3,11 +3,11 @@
 import json
 
 import pytest
-from registry.levels import FeatureLevel
 
 from registry.catalog import snapshot
 from registry.catalog.batches import split_into_batches
 from registry.catalog.cross_table.registrations import register
+from registry.catalog.old_logs import Since
 from registry.catalog.tables.checks import CHECKS
 from registry.catalog.tables.services import SERVICES
 from registry.catalog.tags import TAGS_BYTES_MAX, TAGS_MAX
@@ -58,15 +58,14 @@ async def test_oversized_tags_error_states_limit(client, tags, said):
 
 
 @pytest.mark.parametrize(
-    ("tags", "said"),
-    [(("x" * 241,), "Tags: longer than 240 characters"), (("x",) * 65, "Tags: more than 64")],
+    ("tags", "is_refused"), [(("x" * 241,), True), (("x",) * 65, True), (("x" * 240,) * 64, False)]
 )
-def test_older_feature_level_still_rejects_long_tags(tags, said):
+def test_old_command_still_rejects_long_tags(tags, is_refused):
     command = register(stamp(), node(), [service("web", tags=tags)])
-    assert command.version == FeatureLevel.LONG_TAGS
-    command.version = FeatureLevel.LONG_TAGS - 1
-    assert MemoryCatalog.set_up().attempt(command).answer.message == said
-    assert register(stamp(), node(), [service("web", tags=("x" * 240,) * 64)]).version == 1
+    command.version = Since.LONG_TAGS
+    MemoryCatalog.set_up().do(command)
+    command.version -= 1
+    assert bool(MemoryCatalog.set_up().attempt(command).answer.code) is is_refused
 
 
 def test_largest_tags_fit_in_log_commands_and_snapshot():

@@ -144,7 +144,7 @@ def applied(state, documents):
     plan = run_steps(build_plan(state, writes))
     if problems or plan.refusals or not plan.revisions:
         return state, [*problems, *plan.refusals]
-    done = apply(state, apply_entries(stamp(), plan.command(), plan.level), state.index + 1)
+    done = apply(state, apply_entries(stamp(), plan.command()), state.index + 1)
     assert not done.answer.code
     return done.state, []
 

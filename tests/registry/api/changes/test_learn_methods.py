@@ -1,11 +1,10 @@
 """The record of gRPC methods, and the permissions that are learned from it."""
 
-from unittest.mock import Mock, patch
+from unittest.mock import patch
 
 import pytest
-from registry.levels import FeatureLevel
 
-from registry.catalog.tables.seen_calls import METHODS_PER_PAIR_MAX, SEEN_METHODS
+from registry.catalog.tables.seen_calls import METHODS_PER_PAIR_MAX, SEEN_METHODS, record_calls
 from registry.changes import learn
 from registry.changes.methods.record import REFLECTION
 from registry.errors import OutcomeUnknown
@@ -21,6 +20,7 @@ from tests.registry.api.changes.seen_methods import (
     with_old_sidecar,
 )
 from tests.support.control_plane.changes import default, entry, intentions
+from weft.pb.catalog.v1.change_pb2 import NoteCalls
 
 LEARN = "learned-intentions?methods"
 
@@ -64,13 +64,22 @@ async def test_written_permissions_and_wildcards_stay(shop):
     assert (await shop.get(LEARN))["Entries"] == [default("deny")]
 
 
-@pytest.mark.parametrize("gap", ["http", "tcp", "invalid name", "old server"])
+def record_without_methods(stamp, pairs):
+    """Builds the command as releases did that knew no methods."""
+    command = record_calls(
+        stamp, [NoteCalls.Pair(source=it.source, destination=it.destination) for it in pairs]
+    )
+    command.note_calls.by_method = False
+    return command
+
+
+@pytest.mark.parametrize("gap", ["http", "tcp", "invalid name", "old command"])
 async def test_caller_with_unnamed_calls_keeps_all_methods(shop, gap):
     await shop.apply(entry("defaults", Protocol="grpc"))
     if gap == "http":
         await shop.run(1, lambda: shop.received({200: 1}))
-    elif gap == "old server":
-        with patch.object(seen_calls, "FeatureLevel", Mock(CHANGES=FeatureLevel.CHANGES, METHODS=1000)):
+    elif gap == "old command":
+        with patch.object(seen_calls, "record_calls", record_without_methods):
             await called(shop, EMPTY)
         assert not len(shop.state[SEEN_METHODS])
     else:

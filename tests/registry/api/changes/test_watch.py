@@ -1,12 +1,15 @@
 """The leader undoes a watched change on proof, and on nothing less."""
 
 import pytest
-from registry.levels import FeatureLevel
 
 from registry.catalog import snapshot
+from registry.catalog.old_logs import Since
 from registry.catalog.tables.change_watches import CHANGE_WATCHES
+from registry.catalog.tables.cluster_version import COMMAND_VERSION
 from registry.measurements.tally import Edge, Tally
 from registry.measurements.wire import encode_report
+from registry.observe import watches
+from registry.replica.writer import Writer
 from sidecar.telemetry.stats import Direction
 from tests.registry.canary.simulation import timed
 from tests.support.control_plane.changes import GETS, default, entry, intentions, router
@@ -157,15 +160,19 @@ async def test_short_timeouts_that_replace_successes_trigger_rollback(shop):
     assert await outcome(shop, number) == "undone"
 
 
-@pytest.mark.parametrize("level", [FeatureLevel.FINDINGS - 1, FeatureLevel.FINDINGS])
-async def test_verdict_is_stored_as_data_once_all_servers_can_read_it(shop, monkeypatch, level):
-    monkeypatch.setattr("registry.catalog.feature_level._parse_level", lambda _: level)
+@pytest.mark.parametrize("is_old", [False, True], ids=["as data", "as an old command's sentence"])
+async def test_stored_verdict_is_shown(shop, monkeypatch, is_old):
+    def in_words(_, number, verdict):
+        return watches.verdict_to_pb(number, watches._in_words(verdict))
+
+    if is_old:
+        monkeypatch.setattr(watches.Watches, "_ending", in_words)
     number = await watched(shop, ANY)
     await shop.run(1, lambda: shop.both(BAD))
     watch = (await shop.get(f"change/{number}"))["Watch"]
     assert watch["Reason"].startswith("web → orders: 10 of 10 calls failed (100.0%), against 0.0% before")
     (row,) = snapshot.decode(snapshot.encode(shop.state))[CHANGE_WATCHES].values()
-    if level < FeatureLevel.FINDINGS:
+    if is_old:
         assert "Findings" not in watch and row.verdict.reason and not row.findings
     else:
         (finding,) = watch["Findings"]
@@ -197,11 +204,17 @@ async def test_retried_change_does_not_use_first_attempt_as_baseline(shop, monke
 
 
 @pytest.mark.parametrize(("calls", "expected"), [(GOOD, "unjudged"), ({}, "in-doubt")])
-@pytest.mark.parametrize("level", [32, 33])
+@pytest.mark.parametrize("version", [Since.FOLDERS - 1, COMMAND_VERSION])
 async def test_rollback_watch_evaluates_calls_reported_only_by_destination(
-    shop, monkeypatch, level, calls, expected
+    shop, monkeypatch, version, calls, expected
 ):
-    monkeypatch.setattr("registry.catalog.feature_level._parse_level", lambda _: level)
+    def build_at_version(writer, build, today=Writer.build_command):
+        command = today(writer, build)
+        if command.HasField("apply_entries"):
+            command.version = version
+        return command
+
+    monkeypatch.setattr(Writer, "build_command", build_at_version)
     await shop.run(20, lambda: shop.received(GOOD, by="native"))
     number = await shop.apply(ANY, Watch="15s")
     await shop.run(17, lambda: shop.received(calls, by="native"))

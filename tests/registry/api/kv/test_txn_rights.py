@@ -4,12 +4,9 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-from registry.levels import FeatureLevel
 
-from registry.catalog.feature_level import all_servers_support
 from registry.catalog.tables.checks import CHECKS
 from tests.support.control_plane.acl_registry import MANAGEMENT, Guarded, guarded_registry
-from tests.support.waiting import until
 
 MINE = """
 service "mine" { policy = "write" }
@@ -152,7 +149,6 @@ async def test_every_write_api_flags_checks_registered_by_remote_clients(it: Gua
         "/v1/catalog/register": {"Node": "far", "SkipNodeUpdate": True, "Check": row | {"CheckID": "a"}},
         "/v1/txn": [{"Check": {"Verb": "set", "Check": row | {"CheckID": "b"}}}],
     }
-    await until(lambda: all_servers_support(it.client.registry.log.view(), FeatureLevel.REACH))
     for path, body in bodies.items():
         status, _, text = await it.client.call("PUT", path, body, **headers)
         assert status == 200, text

@@ -1,23 +1,22 @@
-"""The history is bounded, survives a snapshot, and waits for the last old server."""
+"""The history is bounded, and survives a snapshot."""
 
 import pytest
 
 from registry.catalog import snapshot
 from registry.catalog.cross_table import history
 from registry.catalog.cross_table.entry_sets import apply_entries
-from registry.catalog.cross_table.registrations import register
 from registry.catalog.expiry import expire
 from registry.catalog.tables.changes import CHANGES, HISTORY_HEAD, REVISIONS
 from registry.catalog.tables.intentions import set_intention
 from registry.catalog.tables.seen_calls import SEEN_CALLS, record_calls
 from registry.config_entries.fields import DAY_MS
 from registry.errors import Conflict, InvalidCommand
-from tests.support.control_plane.catalog import MemoryCatalog, intention, node, server, stamp
+from tests.support.control_plane.catalog import MemoryCatalog, intention, stamp
 from weft.pb.catalog.v1.change_pb2 import ApplyEntries, Author, ChangeWatch, EntryWrite, NoteCalls
 
 
 def do(world, command):
-    history.add_author(world.state, command, Author())
+    history.add_author(command, Author())
     world.do(command)
 
 
@@ -51,19 +50,12 @@ def test_oldest_changes_are_pruned_unless_under_rollback_watch(monkeypatch, limi
         apply(world, "i", watch=ChangeWatch())
 
 
-def test_write_records_no_history_while_older_server_exists():
+def test_write_of_an_intention_is_recorded_only_with_an_author():
     world = MemoryCatalog.set_up()
-    for level, version, changes in (28, 1, 0), (29, 29, 1):
-        world.do(register(stamp(), node(), [server("s1", level)]))
-        do(world, set_intention(stamp(), intention(f"web{level}", "orders")))
-        assert (world.log[-1].version, len(world.state[CHANGES])) == (version, changes)
-
-
-def test_write_uses_old_format_while_server_is_joining():
-    world, command = MemoryCatalog.set_up(), set_intention(stamp(), intention("web", "orders", allow=False))
-    world.do(register(stamp(), node(), [server("s1")]))
-    history.add_author(world.state, command, Author(), ["s1", "s2"])
-    assert (command.version, command.HasField("author")) == (1, False)
+    world.do(set_intention(stamp(), intention("jobs", "orders")))
+    assert not len(world.state[CHANGES])
+    do(world, set_intention(stamp(), intention("web", "orders")))
+    assert len(world.state[CHANGES]) == 1
 
 
 def test_recorded_caller_callee_pairs_expire_after_32_days():

@@ -1,18 +1,13 @@
 """Services and intentions that name a peer or a gateway."""
 
-import subprocess
-import sys
 from dataclasses import replace
 
-import msgspec
 import pytest
-from registry.catalog.tables.peering_marks import PEERING_MARKS
-from registry.levels import FeatureLevel
 
 from registry.catalog import snapshot
 from registry.catalog.cross_table.entries import set_config_entry
-from registry.catalog.cross_table.registrations import deregister_node, register
-from registry.catalog.tables.intentions import INTENTIONS, delete_intention, set_intention
+from registry.catalog.cross_table.registrations import register
+from registry.catalog.tables.intentions import INTENTIONS, set_intention
 from registry.catalog.tables.services import (
     MESH_GATEWAY,
     SERVICES,
@@ -25,7 +20,6 @@ from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.errors import InvalidCommand
 from registry.intentions import match
 from tests.support.control_plane.catalog import MemoryCatalog, check, intention, node, proxy, service, stamp
-from tests.support.real_processes.released import READ_SNAPSHOTS, released_source
 
 OURS, THEIRS = Upstream("orders", 9000), Upstream("orders", 9001, destination_peer="west")
 GATEWAY = service("gw", kind=MESH_GATEWAY)
@@ -49,36 +43,14 @@ def after(*commands):
 
 
 @pytest.mark.parametrize("name", COMMANDS)
-def test_peering_rows_require_feature_level_and_survive_snapshot(name):
-    assert COMMANDS[name].version == FeatureLevel.PEERING
+def test_peering_rows_survive_snapshot(name):
     state = after(COMMANDS[name]).state
     again = snapshot.decode(snapshot.encode(state))
-    for table in (SERVICES, SERVICES_BY_KIND, INTENTIONS, PEERING_MARKS):
+    for table in (SERVICES, SERVICES_BY_KIND, INTENTIONS):
         assert list(again[table].items()) == list(state[table].items())
 
 
-@pytest.mark.invariant("versions")
-@pytest.mark.system
-def test_earlier_release_rejects_snapshot_with_peering_rows(tmp_path):
-    cleared = after(*COMMANDS.values(), delete_intention(stamp(), "web@east", "orders"))
-    cleared.register(proxy("web-1", "web", upstreams=(OURS,)), service("gw"))
-    worlds = [
-        *map(after, COMMANDS.values()),
-        cleared,
-        after(COMMANDS["gateway"], deregister_node(stamp(), "n1")),
-    ]
-    said = subprocess.check_output(
-        [sys.executable, "-c", READ_SNAPSHOTS],
-        cwd=released_source(tmp_path),
-        input=msgspec.msgpack.encode([list(snapshot.encode(it.state)) for it in worlds]),
-        timeout=120,
-    )
-    lines = said.decode().splitlines()
-    assert all("peering_mark" in line for line in lines[: len(COMMANDS)])
-    assert lines[len(COMMANDS) :] == ["read", "read"]
-
-
-def test_old_command_version_still_rejects_intention_with_peer_source():
+def test_intention_with_a_peer_inside_its_source_name_is_rejected():
     command = set_intention(stamp(), intention("web", "orders"))
     command.set_intention.intention.source = "web@east"
     with pytest.raises(InvalidCommand, match="SourceName 'web@east': use 1 to"):
