@@ -4,11 +4,12 @@ A key holds every input of a response: the path, the query, the token, a fingerp
 the accepted encoding. Times are seconds on a monotonic clock.
 """
 
-from collections import OrderedDict
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 from urllib.parse import parse_qsl
+
+from weft.kernel.lru import LruCache
 
 BYTES_MAX = 32 * 1024 * 1024  # counts bodies and keys; an agent shares its machine with the services
 ENTRY_BYTES_MAX = 4 * 1024 * 1024  # enough for 10,000 instances, even uncompressed
@@ -75,38 +76,12 @@ def make_cache_key(target: str, secret: str, fingerprint: str, accept_encoding: 
     return Key(f"{path}?{shown}", secret, fingerprint, encoding)
 
 
-class Cache:
-    """An LRU cache of responses."""
-
-    def __init__(self, bytes_max: int = BYTES_MAX, entries_max: int = ENTRIES_MAX) -> None:
-        self._bytes_max = bytes_max
-        self._entries_max = entries_max
-        self._entries: OrderedDict[Key, CachedResponse] = OrderedDict()
-        self.size_bytes = 0
-
-    def __len__(self) -> int:
-        return len(self._entries)
-
-    def get(self, key: Key) -> CachedResponse | None:
-        entry = self._entries.get(key)
-        if entry:
-            self._entries.move_to_end(key)
-        return entry
+class Cache(LruCache[Key, CachedResponse]):
+    def __init__(self, bytes_max: int = BYTES_MAX) -> None:
+        super().__init__(bytes_max, ENTRIES_MAX)
 
     def put(self, key: Key, entry: CachedResponse) -> None:
-        self.drop(key)
-        size = _entry_size(key, entry)
-        if len(entry.body) > ENTRY_BYTES_MAX or size > self._bytes_max:
-            return
-        self._entries[key] = entry
-        self.size_bytes += size
-        while self.size_bytes > self._bytes_max or len(self._entries) > self._entries_max:
-            self.drop(next(iter(self._entries)))
-
-    def drop(self, key: Key) -> None:
-        if entry := self._entries.pop(key, None):
-            self.size_bytes -= _entry_size(key, entry)
-
-
-def _entry_size(key: Key, entry: CachedResponse) -> int:
-    return len(entry.body) + sum(map(len, key)) + _ENTRY_OVERHEAD_BYTES
+        if len(entry.body) > ENTRY_BYTES_MAX:
+            self.drop(key)
+        else:
+            self.store(key, entry, len(entry.body) + sum(map(len, key)) + _ENTRY_OVERHEAD_BYTES)

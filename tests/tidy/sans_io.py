@@ -21,6 +21,7 @@ SANS_IO = (
     "weft.kernel.addresses",
     "weft.kernel.backoff",
     "weft.formats.json_fields",
+    "weft.kernel.lru",
     "weft.kernel.token_bucket",
     "registry.agent_sync.cache",
     "weft.mesh_client.server_list",

@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from msgspec import Struct
 from msgspec.structs import replace
 
+from weft.kernel.lru import LruCache
+
 from ...acl.authorizer import Authorizer
 from ...catalog.state import State
 from .compression import CompressibleBody
@@ -50,36 +52,18 @@ def cache_key(path: str, name: str, query: Query, may: Authorizer) -> Key:
 
 class ReadCache:
     def __init__(self) -> None:
-        self._entries: dict[Key, CachedAnswer] = {}  # least recently used first
-        self._bytes = 0
+        self.entries = LruCache[Key, CachedAnswer](BYTES_MAX, ENTRIES_MAX)
 
     def get(self, key: Key, state: State) -> CachedAnswer | None:
-        entry = self._entries.pop(key, None)
-        if entry is None:
+        entry = self.entries.get(key)
+        if entry and max(map(state.index_of, entry.answer.keys)) != entry.answer.index:
+            self.entries.drop(key)
             return None
-        if max(map(state.index_of, entry.answer.keys)) != entry.answer.index:
-            self._bytes -= _entry_size(entry)
-            return None
-        self._entries[key] = entry
         return entry
 
     def put(self, key: Key, answer: ReadResult, *, left_out: bool, pretty: bool) -> ReadResult:
-        encoded = replace(answer, body=CompressibleBody(json_bytes(answer.body, pretty=pretty)))
-        entry = CachedAnswer(encoded, left_out)
-        if _entry_size(entry) > ENTRY_BYTES_MAX:
-            return encoded
-        if (old := self._entries.pop(key, None)) is not None:
-            self._bytes -= _entry_size(old)
-        self._entries[key] = entry
-        self._bytes += _entry_size(entry)
-        while self._bytes > BYTES_MAX or len(self._entries) > ENTRIES_MAX:
-            self._bytes -= _entry_size(self._entries.pop(next(iter(self._entries))))
+        body = json_bytes(answer.body, pretty=pretty)
+        encoded = replace(answer, body=CompressibleBody(body))
+        if len(body) <= ENTRY_BYTES_MAX:
+            self.entries.store(key, CachedAnswer(encoded, left_out), len(body))
         return encoded
-
-    def __len__(self) -> int:
-        return len(self._entries)
-
-
-def _entry_size(entry: CachedAnswer) -> int:
-    body: CompressibleBody = entry.answer.body
-    return len(body.plain)

@@ -71,8 +71,9 @@ def test_cache_key_repr_hides_secret() -> None:
     assert "hush" not in repr(key(secret="hush"))
 
 
-def test_least_recently_used_entry_is_evicted() -> None:
-    cache = Cache(entries_max=2)
+def test_least_recently_used_entry_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("registry.agent_sync.cache.ENTRIES_MAX", 2)
+    cache = Cache()
     for name in "ab":
         cache.put(key(name), kept())
     assert cache.get(key("a"))

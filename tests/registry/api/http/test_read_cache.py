@@ -41,7 +41,7 @@ def test_response_is_cached_until_its_data_changes() -> None:
     assert (again.answer.body.plain, again.left_out) == (b"[1]", True)
     world.register(service("web-2", "web"))
     assert kept.get(key(), world.state) is None
-    assert len(kept) == 0
+    assert len(kept.entries) == 0
 
 
 @pytest.mark.invariant("caches")
@@ -71,14 +71,14 @@ def test_cache_entries_and_bytes_are_bounded(monkeypatch: pytest.MonkeyPatch) ->
     for number in range(10):
         kept.put(key(name=str(number)), found(state), left_out=False, pretty=False)
         kept.get(key(name="0"), state)
-    assert len(kept) == 3
+    assert len(kept.entries) == 3
     assert kept.get(key(name="0"), state), "who is asked for stays"
     kept.put(key(name="large"), found(state, "x" * 700), left_out=False, pretty=False)
     assert kept.get(key(name="large"), state) is None
     for number in range(4):
         kept.put(key(name=f"half-{number}"), found(state, "x" * 500), left_out=False, pretty=False)
-        assert kept._bytes <= 1000
-    assert len(kept) == 1
+        assert kept.entries.size_bytes <= 1000
+    assert len(kept.entries) == 1
 
 
 def test_only_catalog_reads_are_cached() -> None:
