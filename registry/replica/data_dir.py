@@ -11,12 +11,14 @@ Every refusal is one DataDirProblem and leaves the directory as it was.
 
 import fcntl
 import os
+import re
 import stat
 from pathlib import Path
 from types import TracebackType
 from typing import Self
 
 from weft.kernel.errors import DataDirProblem
+from weft.kernel.files import write_private
 
 FORMAT = "weft data 2"
 START_EMPTY = (
@@ -27,7 +29,7 @@ _FORMAT_FILE = "FORMAT"
 _LOCK_FILE = "LOCK"
 _LOG = "log"
 _FORMAT_BYTES_MAX = 256
-_SETTING_UP = (_LOCK_FILE, _LOG, "FORMAT.tmp", "lost+found", "keys")
+_SETTING_UP = re.compile(r"LOCK|log|FORMAT\.tmp|\.FORMAT\.\w+|lost\+found|keys")
 """The names that a new data directory may already contain: leftovers of a crashed setup, the folder that mkfs
 makes, and the server's own keys (`registry.processes.cluster_init`)."""
 
@@ -41,7 +43,7 @@ class DataDir:
 
     @classmethod
     def open(cls, path: Path) -> Self:
-        """Makes or checks the directory and locks it. Raises DataDirProblem."""
+        """Makes or checks the directory and locks it. Raises DataDirProblem, EnvironmentProblem."""
         try:
             return cls._open(path)
         except OSError as error:
@@ -71,11 +73,7 @@ class DataDir:
         self.log.mkdir(mode=0o700, exist_ok=True)
         marker = self.path / _FORMAT_FILE
         if not marker.exists():
-            scratch = marker.with_suffix(".tmp")
-            scratch.write_text(FORMAT + "\n")
-            sync(scratch)
-            scratch.rename(marker)
-            sync(self.path)
+            write_private(marker, f"{FORMAT}\n".encode())
 
     def close(self) -> None:
         if self._lock is not None:
@@ -120,7 +118,7 @@ def _check_content(path: Path) -> None:
         return
     if any((path / _LOG).glob("*")):
         raise DataDirProblem(f"data directory {path}: has a log but no {_FORMAT_FILE} file; {START_EMPTY}")
-    if strangers := sorted(child.name for child in path.iterdir() if child.name not in _SETTING_UP):
+    if strangers := sorted(child.name for child in path.iterdir() if not _SETTING_UP.fullmatch(child.name)):
         raise DataDirProblem(
             f"data directory {path}: has {strangers[0]!r} but no {_FORMAT_FILE} file, so it is not Weft's; "
             "use an empty directory, or a new one"
@@ -138,12 +136,3 @@ def lock_directory(path: Path) -> int:
             f"data directory {path}: another Weft process uses it; stop it, or use another directory"
         ) from None
     return lock
-
-
-def sync(path: Path) -> None:
-    """Calls fsync on the file or directory, so that it survives a power loss. Raises OSError."""
-    handle = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)

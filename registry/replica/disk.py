@@ -9,6 +9,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
+from weft.kernel.files import sync_directory
+
 _FILE_MODE = 0o600
 
 
@@ -103,11 +105,7 @@ class DirectoryDisk:
         (self._path / name).unlink()
 
     def sync_names(self) -> None:
-        handle = os.open(self._path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            os.fsync(handle)
-        finally:
-            os.close(handle)
+        sync_directory(self._path)
 
 
 class MemoryDisk:

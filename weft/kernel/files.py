@@ -164,15 +164,15 @@ def atomic_write(path: Path, *, syncs_directory: bool = True) -> Iterator[Binary
             Path(scratch).unlink(missing_ok=True)
             raise
         if syncs_directory:
-            _sync_directory(path.parent)
+            sync_directory(path.parent)
     except OSError as error:
         raise EnvironmentProblem(
             f"cannot write {path} ({error.strerror}); check that {path.parent} exists and is writable"
         ) from error
 
 
-def _sync_directory(directory: Path) -> None:
-    """Makes a rename survive a power failure."""
+def sync_directory(directory: Path) -> None:
+    """Makes creations, renames and removals survive a power failure. Raises OSError."""
     handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(handle)

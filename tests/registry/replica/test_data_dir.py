@@ -93,7 +93,7 @@ def test_directory_with_unrelated_files_is_rejected(tmp_path: Path, name: str) -
 def test_leftovers_of_interrupted_setup_are_accepted(tmp_path: Path) -> None:
     for name in ("log", "lost+found"):
         (tmp_path / name).mkdir()
-    for name in ("LOCK", "FORMAT.tmp"):
+    for name in ("LOCK", "FORMAT.tmp", ".FORMAT.k3_x9a0q"):
         (tmp_path / name).touch()
     with DataDir.open(tmp_path):
         assert (tmp_path / "FORMAT").exists()
