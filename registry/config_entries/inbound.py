@@ -1,8 +1,10 @@
 """Weft's own entries service-faults and service-rate-limits. The destination's sidecar applies them."""
 
+from contextlib import suppress
 from dataclasses import dataclass
-from datetime import datetime
 from typing import Annotated, ClassVar
+
+from weft.kernel.timestamps import parse_rfc3339_ms
 
 from . import checks
 from .affects import AT_ENTRANCE, AT_SERVICE
@@ -79,13 +81,9 @@ class FaultRule:
 
 def parse_time_ms(text: str, path: str) -> int:
     """Parses an RFC 3339 time. Raises InvalidEntry."""
-    try:
-        moment = datetime.fromisoformat(text)
-    except ValueError:
-        moment = None
-    if moment is None or moment.tzinfo is None:
-        raise InvalidEntry(path, f"{text[:40]!r} must be an RFC 3339 time such as 2026-03-01T10:00:00Z")
-    return int(moment.timestamp() * 1000)
+    with suppress(ValueError):
+        return parse_rfc3339_ms(text)[0]
+    raise InvalidEntry(path, f"{text[:40]!r} must be an RFC 3339 time such as 2026-03-01T10:00:00Z")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -13,3 +13,11 @@ def rfc3339_ms(unix_ms: int, ahead_s: int = 0) -> str:
     """Formats Unix milliseconds for the HTTP API, in a zone `ahead_s` of UTC. A zero fraction is omitted."""
     zone = timezone(timedelta(seconds=ahead_s)).tzname(None).removeprefix("UTC") if ahead_s else "Z"
     return rfc3339(unix_ms / 1000 + ahead_s, "milliseconds" if unix_ms % 1000 else "seconds", zone=zone)
+
+
+def parse_rfc3339_ms(text: str) -> tuple[int, int]:
+    """Returns Unix milliseconds, and the seconds by which the zone is ahead of UTC. Raises ValueError."""
+    moment = datetime.fromisoformat(text)
+    if (zone := moment.utcoffset()) is None:
+        raise ValueError("the time has no zone")
+    return int(moment.timestamp() * 1000), int(zone.total_seconds() / 60) * 60

@@ -3,10 +3,11 @@
 import uuid
 from collections.abc import Iterable
 from contextlib import suppress
-from datetime import datetime
 from typing import TypeVar
 
 import orjson
+
+from weft.kernel.timestamps import parse_rfc3339_ms
 
 from ...acl.limits import CONFIG_BYTES_MAX
 from ...acl.rules import normalize_rules
@@ -83,9 +84,7 @@ def _parse_time(fields: Fields, name: str) -> tuple[int, int]:
     if not text or text.startswith("0001-01-01"):  # Go's zero time
         return 0, 0
     with suppress(ValueError):
-        moment = datetime.fromisoformat(text)
-        if (zone := moment.utcoffset()) is not None:
-            return int(moment.timestamp() * 1000), int(zone.total_seconds() / 60) * 60
+        return parse_rfc3339_ms(text)
     raise Undecodable(f"{name} must be a time such as 2026-01-31T12:00:00Z, with its zone")
 
 
