@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple, NoReturn
 
 from ..kernel.errors import UsageError
-from ..kernel.text import BOM, describe_json_error, describe_yaml, format_position, normalize_newlines
+from ..kernel.text import BOM, YAML_ADVICE, YAML_SUFFIXES, describe_json_error, normalize_newlines
 
 TEXT_BYTES_MAX = 512 * 1024  # ten times the largest sensible document
 DEPTH_MAX = 32  # the parser recurses, and no real configuration nests deeper
@@ -75,8 +75,8 @@ def loads(
         try:
             return _Parser(text, what, None if as_stored else repeated).parse_document()
         except InvalidText:
-            if not as_stored and (advice := describe_yaml(text, "HCL or JSON")):  # stored errors never change
-                raise InvalidText(f"{what} {advice}") from None
+            if what.lower().endswith(YAML_SUFFIXES):
+                raise InvalidText(f"{what} {YAML_ADVICE}") from None
             raise
     if _max_depth(text if as_stored else _JSON_STRING.sub("", text)) > DEPTH_MAX:
         raise InvalidText(f"{what} nests deeper than {DEPTH_MAX}")
@@ -90,8 +90,7 @@ def loads(
             text, parse_constant=_reject_constant, parse_int=_parse_int, object_pairs_hook=read
         )
     except json.JSONDecodeError as error:
-        reason = describe_json_error(text, error.pos, error.msg)
-        raise InvalidText(f"{what} is not valid JSON: {reason}") from None
+        raise InvalidText(f"{what} {describe_json_error(error)}") from None
     except ValueError as error:
         raise InvalidText(f"{what} is not valid JSON: {error}") from None
     if not isinstance(value, dict):
@@ -210,7 +209,9 @@ class _Parser:
         yield _Token("end", "", at)
 
     def _fail(self, at: int, why: str) -> NoReturn:
-        raise InvalidText(f"{self._what} is not valid HCL: {format_position(self._text, at)}: {why}")
+        line = self._text.count("\n", 0, at) + 1
+        column = at - self._text.rfind("\n", 0, at)
+        raise InvalidText(f"{self._what} is not valid HCL: line {line}, column {column}: {why}")
 
     def _advance(self) -> _Token:
         taken = self._current

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator
 
 from .errors import ConfigError
-from .text import decode_base64, detect_encoding
+from .text import decode, decode_base64
 
 _BOUNDARY = re.compile(r"-----(BEGIN|END) ([A-Z0-9 ]{1,40})-----")
 _LINE_CHARS = 64
@@ -34,7 +34,7 @@ def private_key(data: bytes, label: str) -> bytes:
 
 def _parse_blocks(data: bytes, label: str) -> Iterator[tuple[str, str]]:
     """Yields each block's kind and content. Refuses a block without END, as in a half-written file."""
-    text = data.decode(detect_encoding(data), "replace")
+    text = decode(data, label, errors="replace")
     boundaries = _BOUNDARY.finditer(text)
     for begin in boundaries:
         if begin[1] == "END" or text[max(0, begin.start() - 4) : begin.start()].rstrip(" ").endswith("#"):

@@ -5,47 +5,40 @@ the source in messages, and every function raises ConfigError.
 """
 
 import base64
-import codecs
 import re
+from json import JSONDecodeError
 from typing import Any
 
 import orjson
+import webencodings
 
 from .errors import ConfigError
 
 BOM = "\ufeff"
-_MARKS = (  # byte order marks; UTF-32 comes first, because its mark begins with UTF-16's
-    ((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "UTF-32"),
-    ((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE), "UTF-16"),
-)
 _NUMBER = re.compile(r"(0|[1-9][0-9]{0,14})(\.[0-9]{1,15})?")
 _TOKEN = re.compile(r"[!-~]+")  # safe in an HTTP header
 YAML_SUFFIXES = (".yaml", ".yml")
-_FIRST_LINE = re.compile(r"^ *[^#\s].*", re.MULTILINE)  # that is not empty or a comment
-_YAML_LINE = re.compile(r"(---|%YAML|(- +)?[\w.-]+:)(\s|$)")
-_HCL_LINE = re.compile(r"^(\w+ *=|\w.*[{\[]$)", re.MULTILINE)  # HCL may also begin with `key: "value"`
-_TRANSLATORS = {".istio.io/": "istio", "appmesh.k8s.aws/": "appmesh"}  # by a part of `apiVersion`
+YAML_ADVICE = "is YAML; write it in HCL or JSON, or translate another mesh's resources with `weft migrate`"
 
 
-def detect_encoding(data: bytes) -> str:
-    """UTF-8, unless a byte order mark names another encoding."""
-    return next((name for marks, name in _MARKS if data.startswith(marks)), "UTF-8")
+def decode(data: bytes, label: str, *, is_secret: bool = False, errors: str = "strict") -> str:
+    """Decodes UTF-8, or UTF-16 with a byte order mark. The text has no mark, and its lines end in LF.
 
-
-def decode(data: bytes, label: str, *, is_secret: bool = False) -> str:
-    """The text of a file, without a byte order mark and with LF at the end of lines."""
-    encoding = detect_encoding(data)
+    `errors="replace"` is for a reader that looks only at parts in ASCII.
+    """
     try:
-        text = normalize_newlines(data.decode(encoding)).lstrip(BOM)
+        text, _ = webencodings.decode(data, webencodings.UTF8, errors)
     except UnicodeDecodeError as error:
-        line = normalize_newlines(data[: error.start].decode(encoding, "replace")).count("\n") + 1
-        culprit = "a byte" if is_secret else f"the byte 0x{data[error.start]:02x}"
+        line = normalize_newlines(error.object[: error.start].decode(error.encoding)).count("\n") + 1
+        culprit = "a byte" if is_secret else f"the byte 0x{error.object[error.start]:02x}"
         raise ConfigError(
-            f"{label}: line {line}: {culprit} is not {encoding}; save the file as UTF-8"
+            f"{label}: line {line}: {culprit} is not {error.encoding.upper()}; save the file as UTF-8"
         ) from None
     if "\0" in text[:2]:
-        raise ConfigError(f"{label}: line 1: has NUL bytes (UTF-16 without a BOM?); save the file as UTF-8")
-    return text
+        raise ConfigError(
+            f"{label}: has NUL bytes (UTF-32, or UTF-16 without a BOM?); save the file as UTF-8"
+        )
+    return normalize_newlines(text).lstrip(BOM)
 
 
 def normalize_newlines(text: str) -> str:
@@ -84,33 +77,11 @@ def parse_json(text: str, label: str) -> Any:
     try:
         return orjson.loads(text)
     except orjson.JSONDecodeError as error:
-        invalid = f"is not valid JSON: {describe_json_error(text, error.pos, error.msg)}"
-        raise ConfigError(f"{label} {describe_yaml(text, 'JSON') or invalid}") from None
+        raise ConfigError(f"{label} {describe_json_error(error)}") from None
 
 
-def describe_yaml(text: str, formats: str) -> str:
-    """Says what to do about a text that failed to parse as one of `formats`. Is empty unless it is YAML."""
-    first = _FIRST_LINE.search(text)
-    if not (first and _YAML_LINE.match(first[0].lstrip())):
-        return ""
-    for group, translator in _TRANSLATORS.items():
-        if group in text:
-            return f"looks like YAML; translate it with `weft migrate {translator}`"
-    return "" if _HCL_LINE.search(text) else f"looks like YAML; write it in {formats}"
-
-
-def describe_json_error(text: str, at: int, reason: str) -> str:
-    if text.startswith(("//", "/*", "#"), at):
-        reason = "JSON has no comments; remove this one"
-    elif text.startswith(("}", "]"), at) and text[:at].rstrip().endswith(","):
-        reason = "JSON has no comma after the last item; remove it"
-    return f"{format_position(text, at)}: {reason}"
-
-
-def format_position(text: str, at: int) -> str:
-    line = text.count("\n", 0, at) + 1
-    column = at - text.rfind("\n", 0, at)
-    return f"line {line}, column {column}"
+def describe_json_error(error: JSONDecodeError) -> str:
+    return f"is not valid JSON: line {error.lineno}, column {error.colno}: {error.msg}"
 
 
 def body_as_utf8(body: bytes) -> bytes:

@@ -15,7 +15,7 @@ from weft.formats.hcl_lines import find_duplicate_line, find_line
 from weft.formats.json_fields import canonical_key
 from weft.kernel.errors import ConfigError, EnvironmentProblem, UsageError
 from weft.kernel.files import read_text
-from weft.kernel.text import BOM, YAML_SUFFIXES, describe_yaml, detect_encoding, normalize_newlines
+from weft.kernel.text import YAML_ADVICE, YAML_SUFFIXES, decode
 from weft.protocol.change_limits import BYTES_MAX, ENTRIES_MAX
 
 from ..views.output import say
@@ -58,9 +58,11 @@ def read_folder(folder: Path) -> FolderContents:
     unread = []
 
     def skip(path: Path) -> None:
-        if advice := _describe_yaml_entry(path):
+        reason = "ends in neither .hcl nor .json"
+        if _is_yaml_entry(path):
             unread.append(path)
-        say(f"warning: {path} is skipped, because it {advice or 'ends in neither .hcl nor .json'}", err=True)
+            reason = YAML_ADVICE
+        say(f"warning: {path} is skipped, because it {reason}", err=True)
 
     paths = list(islice(_entry_paths(folder, skip), ENTRIES_MAX + 1))
     if len(paths) > ENTRIES_MAX:
@@ -87,21 +89,18 @@ def read_folder(folder: Path) -> FolderContents:
     return FolderContents(list(files.values()), reports or errors, unread)
 
 
-def _describe_yaml_entry(path: Path) -> str:
-    """Says what to do about a config entry or an Istio resource in YAML. Is empty for any other file."""
+def _is_yaml_entry(path: Path) -> bool:
+    """Whether a file may hold a config entry or an Istio resource in YAML, unlike a compose file."""
     from registry.config_entries.kinds import KINDS
 
     try:
         if path.suffix.lower() not in YAML_SUFFIXES or not path.is_file():
-            return ""
+            return False
         with path.open("rb") as file:
-            data = file.read(FILE_BYTES_MAX)
-    except OSError:
-        return ""
-    text = normalize_newlines(data.decode(detect_encoding(data), "replace")).lstrip(BOM)
-    if _MESH_RESOURCE.search(text) or KINDS.keys() & _YAML_KIND.findall(text):
-        return describe_yaml(text, "HCL or JSON") or "looks like YAML; write it in HCL or JSON"
-    return ""
+            text = decode(file.read(FILE_BYTES_MAX), str(path), errors="replace")
+    except (OSError, ConfigError):
+        return True  # --prune must not delete an entry that it cannot see
+    return bool(_MESH_RESOURCE.search(text) or KINDS.keys() & _YAML_KIND.findall(text))
 
 
 def _entry_paths(folder: Path, skip: Callable[[Path], None]) -> Iterator[Path]:

@@ -15,7 +15,6 @@ from click.decorators import FC
 from weft.kernel.codes import Code
 from weft.kernel.errors import ConfigError
 from weft.kernel.files import read_private, read_secret
-from weft.kernel.text import describe_yaml
 
 if TYPE_CHECKING:
     from registry.local_services.definitions import DefinitionPaths
@@ -132,4 +131,4 @@ def _parse(path: Path, text: str) -> dict[str, Any]:
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        raise ConfigError(f"{path}: not TOML ({describe_yaml(text, 'TOML') or error})") from None
+        raise ConfigError(f"{path}: not TOML ({error})") from None

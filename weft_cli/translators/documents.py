@@ -42,9 +42,7 @@ def parse(text: str, file: str) -> list[Document]:
         if is_too_deep(values):
             raise RecursionError
     except json.JSONDecodeError as error:
-        raise UsageError(
-            f"{file} is not valid JSON: {describe_json_error(text, error.pos, error.msg)}"
-        ) from None
+        raise UsageError(f"{file} {describe_json_error(error)}") from None
     except yaml.MarkedYAMLError as error:
         line = error.problem_mark.line + 1 if error.problem_mark else 1
         near = "".join(text.split("\n")[max(line - 2, 0) : line])

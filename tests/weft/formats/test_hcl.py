@@ -171,30 +171,12 @@ def test_duplicate_attribute_is_rejected_only_when_parsing_stored_documents(text
 
 
 @pytest.mark.parametrize(
-    ("text", "advice"),
-    [
-        ("Kind: service-defaults\nName: web\n", "write it in HCL or JSON"),
-        ("# ours\n\nservice:\n  name: web\n  tags: [a=b]\n", "write it in HCL or JSON"),
-        ("%YAML 1.2\n---\na: 1", "write it in HCL or JSON"),
-        ("- name: web\r\n", "write it in HCL or JSON"),
-        ("---\napiVersion: networking.istio.io/v1\n", "translate it with `weft migrate istio`"),
-        (
-            "apiVersion: v1\nitems:\n- apiVersion: security.istio.io/v1\n",
-            "translate it with `weft migrate istio`",
-        ),
-        ("apiVersion: appmesh.k8s.aws/v1beta2\n", "translate it with `weft migrate appmesh`"),
-    ],
+    ("name", "says"),
+    [("a.yaml", "is YAML; write it in HCL"), ("a.YML", "is YAML"), ("a.hcl", "is not valid HCL: line 1")],
 )
-def test_yaml_is_named_with_what_to_do(text: str, advice: str) -> None:
-    with pytest.raises(InvalidText) as refused:
-        loads(text, "a.yaml")
-    assert str(refused.value) == f"a.yaml looks like YAML; {advice}"
-
-
-@pytest.mark.parametrize("text", ["Kind = router", 'Kind: "a"\nName = b', 'Kind: "a"\nRoutes {\n  b: c\n}'])
-def test_mistake_in_hcl_is_not_taken_for_yaml(text: str) -> None:
-    with pytest.raises(InvalidText, match="is not valid HCL: line"):
-        loads(text)
+def test_yaml_is_named_by_the_suffix_of_its_file(name: str, says: str) -> None:
+    with pytest.raises(InvalidText, match=f"^{name} {says}"):
+        loads("Kind: service-defaults\nName: web\n", name)
 
 
 def test_hcl_with_colons_still_parses() -> None:

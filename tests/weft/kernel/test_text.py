@@ -1,5 +1,6 @@
 """Files, secrets and PEM give the same result in every usual spelling, or one line with the mend."""
 
+import codecs
 import re
 import ssl
 
@@ -31,10 +32,15 @@ def test_decode_normalizes_bom_and_line_endings(spell):
     ("data", "says"),
     [
         (b"a\r\nf\xfcr", "line 2: the byte 0xfc is not UTF-8"),
-        ("ab".encode("utf-16-le"), "line 1: has NUL bytes"),
+        (codecs.BOM_UTF8 + b"a\n\n\xfc", "line 3: the byte 0xfc is not UTF-8"),
+        ("a\nb".encode("utf-16")[:-1], "line 2: the byte 0x62 is not UTF-16"),
+        ("ab".encode("utf-16-le"), "has NUL bytes .*UTF-16 without a BOM"),
+        ("ab".encode("utf-16-be"), "has NUL bytes .*UTF-16 without a BOM"),
+        (codecs.BOM_UTF32_LE + "ab".encode("utf-32-le"), "has NUL bytes .UTF-32"),
+        (codecs.BOM_UTF32_BE + "ab".encode("utf-32-be"), "line 1: the byte 0xfe is not UTF-8"),
     ],
 )
-def test_non_utf8_error_names_line(data, says):
+def test_other_encodings_are_refused_with_their_cause(data, says):
     with pytest.raises(ConfigError, match=f"^a.hcl: {says}.*save the file as UTF-8$"):
         decode(data, "a.hcl")
 
@@ -99,7 +105,7 @@ def test_invalid_setting_error_includes_file_and_key(line, tmp_path):
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ('// ours\n{"a": 1}', "line 1, column 1: JSON has no comments"),
+        ('// ours\n{"a": 1}', "is not valid JSON: line 1, column 1"),
         ('[{"a": 1}]', "is a JSON list"),
         ('{"a": 1,\n}', "not valid JSON"),
     ],

@@ -109,14 +109,12 @@ def test_invalid_config_error_includes_file_line_and_field(weft, dev, command, t
         ("plan mesh --offline", 0),
         ("config write mesh/a.yaml", 2),
         ("services register mesh/a.yaml", 2),
-        ("kv import @mesh/a.yaml", 2),
-        ("server --config-file mesh/a.yaml", 2),
     ],
 )
 def test_istio_file_gets_one_line_that_points_to_migrate(weft, command, code):
     Path("mesh/a.yaml").write_text("apiVersion: networking.istio.io/v1\nkind: VirtualService\n")
-    (line,) = (it for it in weft(command, code=code).splitlines() if "looks like YAML" in it)
-    assert "a.yaml" in line and "`weft migrate istio`" in line
+    (line,) = (it for it in weft(command, code=code).splitlines() if "is YAML" in it)
+    assert "a.yaml" in line and "`weft migrate`" in line
 
 
 @pytest.mark.parametrize(
@@ -144,6 +142,12 @@ def test_entry_in_yaml_fails_strict_and_prevents_pruning(weft, dev, tmp_path, te
     assert [entry["Name"] for entry in dev.ok("GET", "/v1/mesh/entries")] == ["orders", "web"]
 
 
+@pytest.mark.parametrize("encoding", ["utf-32", "utf-16-le"])
+def test_yaml_in_a_refused_encoding_fails_strict(weft, encoding):
+    Path("mesh/a.yaml").write_text("Kind: service-router\nName: orders\n", encoding)
+    assert "mesh/a.yaml: --strict refuses" in weft("plan mesh --offline --strict", code=2)
+
+
 def test_unrelated_yaml_allows_strict_and_pruning(weft, dev):
     Path("mesh/a.hcl").write_text(ROUTER)
     weft("apply mesh --owner ci")
@@ -167,7 +171,7 @@ def test_plan_of_migration_output_points_to_its_config_folder(weft):
 @pytest.mark.parametrize("command", ["config write -", "kv import -"])
 def test_error_calls_standard_input_by_name(weft, monkeypatch, command):
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"Kind: service-router\n")))
-    assert "weft: standard input looks like YAML" in weft(command, code=2)
+    assert "weft: standard input is not valid " in weft(command, code=2)
 
 
 def test_offline_plan_tolerates_reference_outside_folder(weft):
