@@ -6,47 +6,81 @@ messages, and every function raises ConfigError.
 
 import base64
 import re
+import warnings
 from collections.abc import Iterator
+from contextlib import suppress
 
 from .errors import ConfigError
 from .text import decode, decode_base64
 
-_BOUNDARY = re.compile(r"-----(BEGIN|END) ([A-Z0-9 ]{1,40})-----")
+_BOUNDARY = re.compile(r"(?P<comment># {0,3})?-----(?P<edge>BEGIN|END) (?P<kind>[A-Z0-9 #]{1,40})-----")
+_CUT_BOUNDARY = re.compile(r"^-----B[A-Z0-9 #]*-*\s*\Z", re.MULTILINE)
+_SPACE = re.compile(r"\s|\\[rn]")  # a PEM text inside JSON has escaped line ends
+_PKCS7_KINDS = ("PKCS7", "PKCS #7 SIGNED DATA", "CMS")
+_SIGNED_DATA = bytes.fromhex("06092a864886f70d010702")  # the OID that follows the length of PKCS#7
 _LINE_CHARS = 64
 
 
 def certificates(data: bytes, label: str) -> bytes:
-    """Returns all certificates of a PEM or DER file, in order."""
-    blocks = _parse_blocks(data, label)
-    chain = [_normalize_block(kind, body, label) for kind, body in blocks if kind.endswith("CERTIFICATE")]
-    return b"".join(chain) or _der_certificate(data, label)
+    """Returns all certificates of a file in PEM, DER or PKCS#7, in order."""
+    return b"".join(_encode_block(kind, der) for kind, der in certificate_blocks(data, label))
+
+
+def certificate_blocks(data: bytes, label: str) -> list[tuple[str, bytes]]:
+    """Returns the kind and the DER of each certificate. Only DER and PKCS#7 load the library cryptography."""
+    found = []
+    for kind, body in parse_blocks(data, label):
+        if kind.endswith("CERTIFICATE") or kind in _PKCS7_KINDS:
+            der = _decode_body(kind, body, label)
+            is_pkcs7 = kind in _PKCS7_KINDS or _is_pkcs7(der)  # AD CS labels PKCS#7 as CERTIFICATE
+            found += _der_certificates(der, label) if is_pkcs7 else [(kind, der)]
+    return found or _der_certificates(_without_base64(data, label), label)
 
 
 def private_key(data: bytes, label: str) -> bytes:
     """Returns the first private key of a PEM or DER file."""
-    for kind, body in _parse_blocks(data, label):
+    for kind, body in parse_blocks(data, label):
         if kind == "ENCRYPTED PRIVATE KEY" or "4,ENCRYPTED" in body:
             raise _encrypted_key_error(label)
         if kind.endswith("PRIVATE KEY"):
-            return _normalize_block(kind, body, label)
+            return _encode_block(kind, _decode_body(kind, body, label))
     return _der_key(data, label)
 
 
-def _parse_blocks(data: bytes, label: str) -> Iterator[tuple[str, str]]:
-    """Yields each block's kind and content. Refuses a block without END, as in a half-written file."""
+def parse_blocks(data: bytes, label: str) -> Iterator[tuple[str, str]]:
+    """Yields the kind and content of each block that is no comment. Refuses a block that is cut off."""
     text = decode(data, label, errors="replace")
     boundaries = _BOUNDARY.finditer(text)
+    is_in_comment = False  # a `#` before BEGIN is enough
     for begin in boundaries:
-        if begin[1] == "END" or text[max(0, begin.start() - 4) : begin.start()].rstrip(" ").endswith("#"):
-            continue  # a block that was turned into a comment
+        kind = begin["kind"]
+        if begin["comment"] or (is_in_comment and begin["edge"] == "END"):
+            is_in_comment = begin["edge"] == "BEGIN"
+            continue
+        if begin["edge"] == "END":
+            raise ConfigError(f"{label}: END {kind} has no BEGIN; copy the whole file")
         end = next(boundaries, None)
-        if end is None or end.groups() != ("END", begin[2]):
-            raise ConfigError(f"{label}: BEGIN {begin[2]} has no END; copy the whole file")
-        yield begin[2], text[begin.end() : end.start()]
+        if end is None or end.group("edge", "kind") != ("END", kind):
+            raise ConfigError(f"{label}: BEGIN {kind} has no END; copy the whole file")
+        yield kind, text[begin.end() : end.start()]
+    if _CUT_BOUNDARY.search(text):
+        raise ConfigError(f"{label}: the last BEGIN has no END; copy the whole file")
 
 
-def _normalize_block(kind: str, body: str, label: str) -> bytes:
-    return _encode_block(kind, decode_base64("".join(body.split()), f"{label}: the text after BEGIN {kind}"))
+def _decode_body(kind: str, body: str, label: str) -> bytes:
+    return decode_base64(_SPACE.sub("", body), f"{label}: the text after BEGIN {kind}")
+
+
+def _without_base64(data: bytes, label: str) -> bytes:
+    """Returns the DER of a file without blocks. Some CAs show it as bare base64."""
+    try:
+        return _decode_body("CERTIFICATE", decode(data, label), label)
+    except ConfigError:
+        return data
+
+
+def _is_pkcs7(der: bytes) -> bool:
+    return _SIGNED_DATA in der[:20]
 
 
 def _encode_block(kind: str, der: bytes) -> bytes:
@@ -55,14 +89,25 @@ def _encode_block(kind: str, der: bytes) -> bytes:
     return "\n".join((f"-----BEGIN {kind}-----", *lines, f"-----END {kind}-----\n")).encode()
 
 
-def _der_certificate(data: bytes, label: str) -> bytes:
+def _der_certificates(der: bytes, label: str) -> list[tuple[str, bytes]]:
     from cryptography import x509  # slow to import, and most files are PEM
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives.serialization import Encoding, pkcs7
 
-    try:
-        x509.load_der_x509_certificate(data)
-    except (ValueError, x509.InvalidVersion):
-        raise ConfigError(f"{label}: is not a certificate; use a PEM file with BEGIN CERTIFICATE") from None
-    return _encode_block("CERTIFICATE", data)
+    found: list[x509.Certificate] = []
+    with (
+        suppress(ValueError, x509.InvalidVersion, UnsupportedAlgorithm),
+        warnings.catch_warnings(action="ignore"),  # about PKCS#7 in BER, which is read all the same
+    ):
+        if _is_pkcs7(der):
+            unordered = pkcs7.load_der_pkcs7_certificates(der)
+            issuers = [certificate.issuer for certificate in unordered]
+            found = sorted(unordered, key=lambda it: issuers.count(it.subject))  # TLS needs the leaf first
+        else:
+            found = [x509.load_der_x509_certificate(der)]
+    if not found:
+        raise ConfigError(f"{label}: is not a certificate; give certificates as PEM, DER or PKCS#7")
+    return [("CERTIFICATE", certificate.public_bytes(Encoding.DER)) for certificate in found]
 
 
 def _der_key(data: bytes, label: str) -> bytes:

@@ -132,19 +132,15 @@ def install_chain(api: ApiClient, form: str, files: tuple[str, ...]) -> None:
 
 
 def _read_as_pem(name: str) -> str:
-    """Returns the certificates in a file or standard input as PEM. Raises ChainRefused.
+    """Returns the certificates in a file or standard input as PEM. Raises UsageError.
 
     The file is parsed here, so that a private key in it is never sent.
     """
     from cryptography.hazmat.primitives.serialization import Encoding
 
     from ca.certificate_files import FILE_BYTES_MAX, read_certificates
-    from ca.errors import ChainRefused
 
-    try:
-        certificates = read_certificates(read_file_or_stdin(name, "", FILE_BYTES_MAX))
-    except ChainRefused as error:
-        raise ChainRefused(f"{input_label(name)}: {error}") from error
+    certificates = read_certificates(read_file_or_stdin(name, "", FILE_BYTES_MAX), input_label(name))
     return "".join(certificate.public_bytes(Encoding.PEM).decode() for certificate in certificates)
 
 

@@ -6,7 +6,6 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from ca.bundle import read_der
 from ca.certificate_files import read_certificates
-from ca.errors import ChainRefused
 from ca.external_chain import chain_warnings
 from weft.answers import operator as answers
 from weft.kernel.timestamps import rfc3339
@@ -14,7 +13,6 @@ from weft.protocol.warning_header import warning_header
 
 from ...catalog.state import State
 from ...catalog.tables.roots import CaRoot, active_root
-from ..http.errors import BadRequest
 from ..http.handling import Call
 from ..http.respond import Reply
 from .certificates import render_external_chain
@@ -33,10 +31,7 @@ async def create_request(call: Call) -> Reply:
 
 async def install_chain(call: Call) -> Reply:
     text = call.parse_body(lambda fields: fields.long_text("Certificates"))
-    try:
-        offered = read_certificates(text.encode(errors="replace"))
-    except ChainRefused as error:
-        raise BadRequest(f"Certificates: {error}") from error
+    offered = read_certificates(text.encode(errors="replace"), "Certificates")
     before = call.parts.log.view()
     return _render_change(call, before, changed=await call.parts.server.external_ca.install(offered))
 

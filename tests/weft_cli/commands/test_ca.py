@@ -83,7 +83,7 @@ def test_ca_moves_under_a_root_of_plain_openssl_and_back(tmp_path, monkeypatch, 
         )
         openssl("crl2pkcs7 -nocrl -certfile root.pem -certfile ca.pem -outform DER -out chain.p7b")
         assert "the chain is incomplete" in weft("install-chain ca.pem", code=1)
-        assert "root.key: it holds a private key" in weft("install-chain ca.pem root.key", code=2)
+        assert "root.key: holds a private key" in weft("install-chain ca.pem root.key", code=2)
         assert "Installed the chain." in weft("install-chain root.pem ca.pem")
         assert json.loads(weft("install-chain chain.p7b --format json"))["Changed"] is False
         assert "CN=Root" in weft("roots")
