@@ -26,6 +26,10 @@ def decode(data: bytes, label: str, *, is_secret: bool = False, errors: str = "s
 
     `errors="replace"` is for a reader that looks only at parts in ASCII.
     """
+    if b"\0" in data[:2] or data[2:4] == b"\0\0":
+        raise ConfigError(
+            f"{label}: has NUL bytes (UTF-32, or UTF-16 without a BOM?); save the file as UTF-8"
+        )
     try:
         text, _ = webencodings.decode(data, webencodings.UTF8, errors)
     except UnicodeDecodeError as error:
@@ -34,10 +38,6 @@ def decode(data: bytes, label: str, *, is_secret: bool = False, errors: str = "s
         raise ConfigError(
             f"{label}: line {line}: {culprit} is not {error.encoding.upper()}; save the file as UTF-8"
         ) from None
-    if "\0" in text[:2]:
-        raise ConfigError(
-            f"{label}: has NUL bytes (UTF-32, or UTF-16 without a BOM?); save the file as UTF-8"
-        )
     return normalize_newlines(text).lstrip(BOM)
 
 
@@ -81,7 +81,13 @@ def parse_json(text: str, label: str) -> Any:
 
 
 def describe_json_error(error: JSONDecodeError) -> str:
-    return f"is not valid JSON: line {error.lineno}, column {error.colno}: {error.msg}"
+    """The parsers name neither comments nor trailing commas, which HCL allows and JSON does not."""
+    reason = error.msg
+    if error.doc.startswith(("//", "/*", "#"), error.pos):
+        reason = "JSON has no comments; remove this one"
+    elif error.doc.startswith(("}", "]"), error.pos) and error.doc[: error.pos].rstrip().endswith(","):
+        reason = "JSON has no comma after the last item; remove it"
+    return f"is not valid JSON: line {error.lineno}, column {error.colno}: {reason}"
 
 
 def body_as_utf8(body: bytes) -> bytes:

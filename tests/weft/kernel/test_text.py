@@ -34,10 +34,10 @@ def test_decode_normalizes_bom_and_line_endings(spell):
         (b"a\r\nf\xfcr", "line 2: the byte 0xfc is not UTF-8"),
         (codecs.BOM_UTF8 + b"a\n\n\xfc", "line 3: the byte 0xfc is not UTF-8"),
         ("a\nb".encode("utf-16")[:-1], "line 2: the byte 0x62 is not UTF-16"),
-        ("ab".encode("utf-16-le"), "has NUL bytes .*UTF-16 without a BOM"),
+        ("für".encode("utf-16-le"), "has NUL bytes .*UTF-16 without a BOM"),
         ("ab".encode("utf-16-be"), "has NUL bytes .*UTF-16 without a BOM"),
         (codecs.BOM_UTF32_LE + "ab".encode("utf-32-le"), "has NUL bytes .UTF-32"),
-        (codecs.BOM_UTF32_BE + "ab".encode("utf-32-be"), "line 1: the byte 0xfe is not UTF-8"),
+        (codecs.BOM_UTF32_BE + "ab".encode("utf-32-be"), "has NUL bytes .UTF-32"),
     ],
 )
 def test_other_encodings_are_refused_with_their_cause(data, says):
@@ -105,7 +105,7 @@ def test_invalid_setting_error_includes_file_and_key(line, tmp_path):
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ('// ours\n{"a": 1}', "is not valid JSON: line 1, column 1"),
+        ('// ours\n{"a": 1}', "line 1, column 1: JSON has no comments"),
         ('[{"a": 1}]', "is a JSON list"),
         ('{"a": 1,\n}', "not valid JSON"),
     ],
