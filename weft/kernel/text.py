@@ -92,5 +92,4 @@ def describe_json_error(error: JSONDecodeError) -> str:
 
 def body_as_utf8(body: bytes) -> bytes:
     """Converts a JSON request body to UTF-8. `curl --data-binary @FILE` sends the file's own encoding."""
-    is_marked = body[:1] in (b"\xef", b"\xfe", b"\xff")  # a byte order mark; JSON never begins with these
-    return decode(body, "the body", is_secret=True).encode() if is_marked else body
+    return decode(body, "the body", is_secret=True).encode()

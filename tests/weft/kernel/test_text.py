@@ -15,7 +15,7 @@ from weft.kernel import pem
 from weft.kernel.clock import SystemClock
 from weft.kernel.errors import ConfigError, UsageError
 from weft.kernel.files import read_text, read_token
-from weft.kernel.text import decode
+from weft.kernel.text import body_as_utf8, decode
 from weft_cli.client import api
 from weft_cli.commands import server
 from weft_cli.program import run
@@ -43,6 +43,11 @@ def test_decode_normalizes_bom_and_line_endings(spell):
 def test_other_encodings_are_refused_with_their_cause(data, says):
     with pytest.raises(ConfigError, match=f"^a.hcl: {says}.*save the file as UTF-8$"):
         decode(data, "a.hcl")
+
+
+def test_request_body_in_another_encoding_is_refused_with_its_cause():
+    with pytest.raises(ConfigError, match="the body: line 1: a byte is not UTF-8"):
+        body_as_utf8('{"Name": "für"}'.encode("cp1252"))
 
 
 def test_a_file_over_its_limit_is_refused(tmp_path):
