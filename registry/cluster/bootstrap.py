@@ -110,9 +110,8 @@ class Bootstrap:
     async def _attempt(self) -> None:
         self._callers |= self._replica.pop_foreign_callers()
         others = await self._identify_servers({*self._addresses, *self._callers})
-        if old := next((server for server in others if server.is_too_old and server.leader), None):
+        if old := next((server for server in others if server.is_too_old), None):
             raise BootstrapFailed(server_too_old(old.address))
-        others = [server for server in others if not server.is_too_old]
         begun = [server for server in others if server.cluster_id]
         # Prefer servers that have a leader, because a stray server of an earlier cluster may answer too.
         begun = [server for server in begun if server.leader] or begun

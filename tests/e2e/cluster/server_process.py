@@ -8,19 +8,20 @@ import argparse
 import faulthandler
 import signal
 import sys
-from types import SimpleNamespace
 
 
 def _be_the_next_version() -> None:
-    """Autopilot's command as if it came with a level that this version does not know yet."""
-    from registry.catalog import schema
-    from registry.catalog.tables import autopilot
+    """The next release, as if autopilot's command were new in it."""
+    from registry.catalog.tables import cluster_version
 
-    level = schema.COMMAND_VERSION + 1
-    autopilot.FeatureLevel = SimpleNamespace(**autopilot.FeatureLevel.__members__ | {"AUTOPILOT": level})
-    for name, module in sys.modules.items():
-        if name.startswith("registry.") and hasattr(module, "COMMAND_VERSION"):
-            module.COMMAND_VERSION = level
+    cluster_version.PREVIOUS_VERSION = cluster_version.COMMAND_VERSION
+    cluster_version.COMMAND_VERSION += 1
+
+    from registry.catalog import upgrade_gate
+    from tools.terms import all_terms
+
+    terms = all_terms() - {("Command", "configure_autopilot")}
+    upgrade_gate.previous_terms = lambda: terms
 
 
 def main() -> int:

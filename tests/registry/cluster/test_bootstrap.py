@@ -1,6 +1,7 @@
 """How servers find each other, without sockets: who bootstraps, who joins, who is refused."""
 
 import asyncio
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
@@ -17,6 +18,7 @@ from registry.raft.config import Member
 from registry.replica.errors import Twin
 from registry.replica.server_file import derive_cluster_id
 from weft.pb.raft.v1 import raft_pb2 as pb
+from weft.protocol.releases import too_old
 
 
 @dataclass
@@ -31,6 +33,7 @@ class Fake:
     joined: list[str] = field(default_factory=list)
     reachable: bool = True
     admits_from: int = 0
+    is_too_old: bool = False
     strangers: set[str] = field(default_factory=set)
     named: str = ""  # the id in the catalog; a restore changes it
 
@@ -60,6 +63,7 @@ class Fake:
             leader=self.leader,
             members=members,
             admits_from=self.admits_from,
+            is_too_old=self.is_too_old,
         )
 
     def pop_foreign_callers(self) -> set[str]:
@@ -209,6 +213,27 @@ async def keeps_running(work) -> bool:
     if task.done():
         task.result()
     return task.cancel()
+
+
+@pytest.mark.invariant("versions")
+async def test_new_server_does_not_join_servers_that_are_too_old() -> None:
+    old, new = world("old", "new")
+    await form([old], 1)
+    old.is_too_old = True
+    with pytest.raises(BootstrapFailed, match=re.escape(too_old("the server at old:8300"))):
+        await asyncio.wait_for(Bootstrap(new, 0, [old.address]).run(), 60)
+    assert not new.joined
+
+
+@pytest.mark.invariant("versions")
+async def test_member_stops_only_if_a_server_that_is_too_old_leads() -> None:
+    old, new = world("old", "new")
+    await form((old, new), 2)
+    old.is_too_old = True
+    assert await keeps_running(Rejoiner(new, (), "").run())
+    old.leader = old.address
+    with pytest.raises(BootstrapFailed, match=re.escape(too_old("the server at old:8300"))):
+        await asyncio.wait_for(Rejoiner(new, (), "").run(), 60)
 
 
 async def founded_again() -> tuple[Fake, Fake]:

@@ -10,12 +10,13 @@ from typing import Any
 
 import pytest
 
+from registry.catalog import upgrade_gate
 from registry.catalog.cross_table.registrations import deregister_node, register
-from registry.catalog.tables.cluster_version import COMMAND_VERSION
+from registry.catalog.tables.cluster_version import COMMAND_VERSION, PREVIOUS_VERSION
 from registry.catalog.tables.intentions import INTENTIONS, WATCH_INTENTIONS, set_intention
+from registry.catalog.tables.kv import set_kv
 from registry.errors import (
     DiskFull,
-    InvalidCommand,
     NotFound,
     NotReady,
     OutcomeUnknown,
@@ -25,7 +26,7 @@ from registry.errors import (
 )
 from registry.raft.config import Member
 from registry.raft.errors import ChangeRefused
-from registry.replica import limits
+from registry.replica import limits, listener
 from registry.replica.member_rules import Join
 from registry.replica.replica import Replica
 from tests.support.control_plane import catalog
@@ -456,52 +457,82 @@ async def test_longest_event_loop_stall_is_recorded(virtual_clock) -> None:
         await until(lambda: cluster.servers[0].longest_stall_s > 0.05, "the stall was noticed")
 
 
-async def _registered_leader(cluster: InProcess) -> Replica:
-    leader = await cluster.leader()
-    await leader.propose(register(stamp(), catalog.node("n1"), [catalog.server(leader.server_id)]))
-    return leader
+async def _register(cluster: InProcess, server: Replica, name: str, version: int) -> None:
+    row = replace(catalog.server(server.server_id, version), node=name)
+    command = register(stamp(), catalog.node(name), [row])
+    command.version = PREVIOUS_VERSION
+    await (await cluster.leader()).propose(command)
 
 
-def _at_level(level: int) -> Command:
-    command = _write(f"level-{level}")
-    command.version = level
-    return command
+def _last_version(server: Replica) -> int:
+    return Command.FromString(next(server.newest_commands())).version
 
 
-@pytest.mark.invariant("versions")
-async def test_unregistered_members_feature_level_comes_from_handshake() -> None:
-    older = COMMAND_VERSION - 1
-    async with running_cluster(1) as cluster:
-        leader, new = await cluster.leader(), await cluster.start()
-        new.supported_level = lambda: older
-        await new.join(leader.address)
-        await until(lambda: new.status().leader_id, "the leader has reached the new server")
-        await _registered_leader(cluster)
-        await leader.propose(_at_level(older))
-        with pytest.raises(InvalidCommand, match=f"supports only level {older}"):
-            await leader.propose(_at_level(COMMAND_VERSION))
-        assert _names(leader) == {f"level-{older}"}
-
-
-async def test_unreachable_learner_blocks_no_write() -> None:
-    async with running_cluster(1) as cluster:
-        leader = await _registered_leader(cluster)
-        await leader.membership.request(Join("behind-a-firewall", f"127.0.0.1:{free_port()}"))
-        await leader.propose(_at_level(COMMAND_VERSION))
-        assert _names(leader) == {f"level-{COMMAND_VERSION}"}
+@pytest.fixture
+def intentions_are_new(monkeypatch):
+    terms = upgrade_gate.previous_terms() - {("Command", "set_intention")}
+    monkeypatch.setattr(upgrade_gate, "previous_terms", lambda: terms)
 
 
 @pytest.mark.invariant("versions")
-async def test_follower_names_the_server_that_is_too_old_for_a_write() -> None:
-    older = COMMAND_VERSION - 1
+@pytest.mark.parametrize("via", ["leader", "follower"])
+async def test_version_rises_only_after_the_last_server_has_registered_it(intentions_are_new, via) -> None:
     async with running_cluster(2) as cluster:
         leader = await cluster.leader()
         [follower] = await _followers(cluster)
-        for name, server, level in ("old", leader, older), ("new", follower, COMMAND_VERSION):
-            row = replace(catalog.server(server.server_id, level), node=name)
-            await follower.propose(register(stamp(), catalog.node(name), [row]))
-        with pytest.raises(ServerTooOld, match=f"but old supports only level {older}: upgrade"):
-            await follower.propose(_at_level(COMMAND_VERSION))
+        server = leader if via == "leader" else follower
+        await _register(cluster, follower, "old", PREVIOUS_VERSION)
+        await server.propose(set_kv(stamp(), "key"))
+        assert _last_version(leader) == PREVIOUS_VERSION
+        with pytest.raises(ServerTooOld, match="but old may still run"):
+            await server.propose(_write("new"))
+        await _register(cluster, follower, "old", COMMAND_VERSION)
+        await server.read_index()
+        await server.propose(_write("new"))
+        assert _last_version(leader) == COMMAND_VERSION
+
+
+@pytest.mark.invariant("versions")
+async def test_handshake_shows_a_rollback_before_the_catalog_does(monkeypatch) -> None:
+    monkeypatch.setattr(listener, "COMMAND_VERSION", PREVIOUS_VERSION)
+    async with running_cluster(2) as cluster:
+        leader = await cluster.leader()
+        [follower] = await _followers(cluster)
+        await _register(cluster, follower, "back", COMMAND_VERSION)
+        await leader.propose(_write("a"))
+        assert _last_version(leader) == PREVIOUS_VERSION
+
+
+@pytest.mark.invariant("versions")
+async def test_leader_lowers_the_version_of_a_follower_that_knows_less() -> None:
+    async with running_cluster(2) as cluster:
+        leader = await cluster.leader()
+        [follower] = await _followers(cluster)
+        leader.peer_version = lambda _: PREVIOUS_VERSION
+        await follower.propose(_write("a"))
+        assert _last_version(leader) == PREVIOUS_VERSION
+
+
+async def test_unreachable_learner_blocks_no_write_of_an_upgraded_cluster(intentions_are_new) -> None:
+    async with running_cluster(1) as cluster:
+        leader = await cluster.leader()
+        await leader.propose(set_kv(stamp(), "key"))
+        await leader.membership.request(Join("behind-a-firewall", f"127.0.0.1:{free_port()}"))
+        await leader.propose(_write("new"))
+        assert _names(leader) == {"new"}
+
+
+@pytest.mark.invariant("versions")
+async def test_link_to_a_server_that_is_too_old_carries_nothing(monkeypatch) -> None:
+    monkeypatch.setattr(listener, "COMMAND_VERSION", PREVIOUS_VERSION - 1)
+    async with running_cluster(1) as cluster:
+        leader = await cluster.leader()
+        old = await cluster.start()
+        assert (await leader.identify(old.address)).is_too_old
+        await old.join(leader.address)
+        await until(lambda: leader.peer_version(old.server_id), "the handshake is done")
+        await asyncio.sleep(5)
+        assert not old.initialised
 
 
 async def test_leaders_reason_to_retry_reaches_the_follower(monkeypatch) -> None:

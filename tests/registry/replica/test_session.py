@@ -1,20 +1,24 @@
 """What two servers may say to each other, when, and what becomes of anything else."""
 
+from functools import partial
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from registry.catalog.tables.cluster_version import COMMAND_VERSION, PREVIOUS_VERSION
 from registry.replica import limits
 from registry.replica.errors import PeerRefused
 from registry.replica.handshake import PROTOCOL, LocalInfo, refusal_reason
 from registry.replica.lanes import Kind, Lane, Outbox
 from registry.replica.session import ALLOWED_KINDS, PeerMessage, Phase, Session
 from weft.pb.raft.v1 import raft_pb2 as pb
+from weft.protocol.releases import PREVIOUS_RELEASE, THIS_RELEASE, too_old
 
-KNOWN = LocalInfo("b", "cluster", 3)
+KNOWN = LocalInfo("b", "cluster", PREVIOUS_VERSION)
 HELLO = pb.Hello(cluster_id="cluster", sender="a", receiver="b", address="h:1")
-OPENING = pb.Opening(protocol=PROTOCOL, level=3, hello=HELLO)
-OPENED = pb.Opened(protocol=PROTOCOL, level=3, accepted=pb.Accepted())
+OPENING = pb.Opening(protocol=PROTOCOL, version=PREVIOUS_VERSION, hello=HELLO)
+OPENED = pb.Opened(protocol=PROTOCOL, version=PREVIOUS_VERSION, accepted=pb.Accepted())
 
 
 def _pass(sender: Session, receiver: Session) -> list[PeerMessage]:
@@ -107,15 +111,25 @@ def test_mismatched_hello_is_rejected(change: dict[str, str], why: str) -> None:
 
 
 @pytest.mark.invariant("versions")
-def test_server_below_feature_level_in_use_is_rejected() -> None:
-    newer = KNOWN._replace(level=4)
-    assert "uses commands of level 4, but the caller supports level 3: upgrade it" in refusal_reason(
-        OPENING, newer
-    )
-    join = pb.Opening(protocol=PROTOCOL, level=3, join=pb.JoinRequest(server_id="a", address="h:1"))
-    assert refusal_reason(join, KNOWN) == ""
-    assert "upgrade it" in refusal_reason(join, newer)
-    assert refusal_reason(pb.Opening(protocol=PROTOCOL, identify=pb.IdentifyRequest()), newer) == ""
+@pytest.mark.parametrize(
+    ("version", "cluster_version", "reason"),
+    [
+        (PREVIOUS_VERSION - 1, PREVIOUS_VERSION, too_old("the server at h:1")),
+        (PREVIOUS_VERSION, PREVIOUS_VERSION, ""),
+        (
+            PREVIOUS_VERSION,
+            COMMAND_VERSION,
+            f"the server at h:1 runs {PREVIOUS_RELEASE}, its cluster {THIS_RELEASE}: upgrade it",
+        ),
+        (COMMAND_VERSION + 1, COMMAND_VERSION, ""),
+    ],
+)
+def test_server_below_the_clusters_version_may_only_ask_who_answers(version, cluster_version, reason):
+    local = KNOWN._replace(version=cluster_version)
+    opening = partial(pb.Opening, protocol=PROTOCOL, version=version)
+    assert refusal_reason(opening(hello=HELLO), local) == reason
+    assert refusal_reason(opening(join=pb.JoinRequest(server_id="a", address="h:1")), local) == reason
+    assert refusal_reason(opening(identify=pb.IdentifyRequest()), local) == ""
 
 
 def test_unbootstrapped_server_rejects_raft_connections() -> None:

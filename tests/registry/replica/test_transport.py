@@ -70,8 +70,8 @@ def test_unknown_message_or_entry_kind_is_rejected() -> None:
 def _opening(hello: pb.Hello | None = None) -> pb.Opening:
     """A question who answers, or a hello."""
     if hello is None:
-        return pb.Opening(protocol=PROTOCOL, level=COMMAND_VERSION, identify=pb.IdentifyRequest())
-    return pb.Opening(protocol=PROTOCOL, level=COMMAND_VERSION, hello=hello)
+        return pb.Opening(protocol=PROTOCOL, version=COMMAND_VERSION, identify=pb.IdentifyRequest())
+    return pb.Opening(protocol=PROTOCOL, version=COMMAND_VERSION, hello=hello)
 
 
 async def _told(address: str, tls: PeerTls, opening: pb.Opening | None = None) -> str:
@@ -146,7 +146,7 @@ async def test_peer_with_other_protocol_or_old_feature_level_is_rejected() -> No
         assert f"this server speaks protocol {PROTOCOL}, the caller 77" in told
         told = await _told(server.address, cluster.issue(), pb.Opening(protocol=PROTOCOL))
         assert "unknown handshake type" in told
-        old = pb.Opening(protocol=PROTOCOL, level=1, join=pb.JoinRequest(server_id="x", address="y:1"))
+        old = pb.Opening(protocol=PROTOCOL, version=1, join=pb.JoinRequest(server_id="x", address="y:1"))
         assert "upgrade it" in await _told(server.address, cluster.issue(), old)
 
 

@@ -3,16 +3,19 @@
 import asyncio
 import itertools
 from collections.abc import AsyncIterator, Iterator
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from registry.catalog.cross_table.registrations import register
+from registry.catalog.cross_table.registrations import deregister_node, register
+from registry.catalog.tables.cluster_version import PREVIOUS_VERSION
 from registry.catalog.tables.intentions import set_intention
 from registry.catalog.tables.roots import WATCH_ROOTS
 from registry.catalog.tables.services import Service, read_service_names, watch_service
+from registry.catalog.upgrade_gate import is_upgraded
 from registry.errors import DiskFull, LogCorrupt, NotReady, OutcomeUnknown, UnknownCommand
 from registry.replica import limits as replica_limits
 from registry.replica.etcd import limits
@@ -22,7 +25,7 @@ from registry.replica.etcd.engine import EtcdLog, open_etcd
 from registry.replica.etcd.errors import EtcdDenied, EtcdRolledBack, EtcdUnreachable, HistoryCompacted
 from registry.replica.etcd.layout import Keys, encode_batch, prefix_end
 from registry.replica.etcd.order import Batch
-from tests.support.control_plane.catalog import intention, node, service, stamp
+from tests.support.control_plane.catalog import intention, node, server, service, stamp
 from tests.support.other_programs.etcd import ADDRESS, OUTAGE_S, EtcdCluster, Opener, running_etcd
 from tests.support.waiting import until
 from weft.pb.catalog.v1.command_pb2 import Command
@@ -403,6 +406,19 @@ async def test_an_unknown_command_halts_every_server(
     assert _names(log) == {"web"} and log.status().leader == ""
     with pytest.raises(error):
         await opened(url)
+
+
+@pytest.mark.invariant("versions")
+async def test_stopped_server_of_the_previous_release_holds_the_version_until_it_is_removed(shared, opened):
+    log = await opened(shared.url(_prefix()))
+    stopped = register(stamp(), node("s2"), [replace(server("s2", PREVIOUS_VERSION), node="s2")])
+    stopped.version = PREVIOUS_VERSION
+    await log.propose(stopped)
+    await log.propose(_write())
+    await log.propose(deregister_node(stamp(), "s2"))
+    assert not is_upgraded(log.view())
+    await log.propose(_write("later"))
+    assert is_upgraded(log.view())
 
 
 async def test_log_with_missing_entries_is_reported_as_corrupt(shared: EtcdCluster, opened: Opener) -> None:
