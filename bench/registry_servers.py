@@ -33,7 +33,7 @@ def weft(
     token = str(uuid.uuid4())
     write_private(directory / "token", token.encode())
     operator_key.generate_file(directory / "ca.key")
-    run("tls", "ca", "create", "--directory", str(directory))
+    run("tls", "ca", "create", "--dir", str(directory))
     names = [f"s{number}" for number in range(size)]
     for name in (*names, "client"):
         _certificate(directory, name)
@@ -93,7 +93,7 @@ def _certificate(directory: Path, name: str) -> None:
     home = directory / f"certificate-{name}"
     home.mkdir()
     root = ["--ca", str(directory / "weft-server-ca.pem"), "--key", str(directory / "weft-server-ca-key.pem")]
-    run("tls", "cert", "create", *root, "--node", name, "--address", _HOST, "--directory", str(home))
+    run("tls", "cert", "create", *root, "--node", name, "--address", _HOST, "--dir", str(home))
     [key] = home.glob("*-key.pem")
     [chain] = (file for file in home.glob("*.pem") if file != key)
     for made, wanted in zip((chain, key), _files(name), strict=True):

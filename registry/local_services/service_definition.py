@@ -1,11 +1,11 @@
 """Reads a service's definition, the body of `PUT /v1/agent/service/register`."""
 
-import ipaddress
 import re
 from dataclasses import dataclass, replace
 
 import orjson
 
+from weft.kernel.addresses import is_loopback_ip
 from weft.protocol.transparent import TRANSPARENT
 
 from ..acl.access import Access
@@ -304,16 +304,9 @@ def _validate_upstream(upstream: Upstream, fields: Fields, *, needs_listener: bo
         raise InvalidDefinition(
             f"Invalid {fields.path('LocalBindSocketMode')}: use octal digits such as 0600"
         )
-    if upstream.local_bind_address and not _is_loopback(upstream.local_bind_address):
+    if upstream.local_bind_address and not is_loopback_ip(upstream.local_bind_address):
         # Loopback only, because any client that reaches the listener can call with this service's identity.
         raise InvalidDefinition(f"Invalid {fields.path('LocalBindAddress')}: use a loopback address")
-
-
-def _is_loopback(address: str) -> bool:
-    try:
-        return ipaddress.ip_address(address).is_loopback
-    except ValueError:
-        return False
 
 
 def _validate_proxy(service: Service) -> None:

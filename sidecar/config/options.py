@@ -1,16 +1,13 @@
 """How one sidecar process is run; every field is a flag of `weft sidecar`."""
 
-import re
 from dataclasses import dataclass
-from ipaddress import ip_address
 from pathlib import Path
 
+from weft.kernel.addresses import is_loopback_ip, parse_address
 from weft.kernel.errors import ConfigError
 
-PORT_MAX = 65535
 WORKERS_MAX = 64  # a worker takes about 50 MB; a service that needs more should add instances
 DRAIN_TIMEOUT_S_MAX = 3600.0  # a longer drain is pointless: a stream that lasts an hour may never end
-_HOST_PORT = re.compile(r"(?:\[([0-9A-Fa-f:.]+)\]|([A-Za-z0-9._-]{1,253})):([0-9]{1,5})")
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,11 +50,7 @@ def parse_registry(text: str) -> str:
 def parse_admin_address(text: str) -> tuple[str, int]:
     """Host and port of --admin-address. Raises ConfigError."""
     host, port = split_address("--admin-address", text)
-    try:
-        loopback = ip_address(host).is_loopback
-    except ValueError:
-        loopback = False
-    if not loopback:
+    if not is_loopback_ip(host):
         # The admin port reveals the topology, and has no authentication.
         raise ConfigError(
             f"--admin-address {text!r}: must be a loopback IP, as the port has no access control"
@@ -67,7 +60,7 @@ def parse_admin_address(text: str) -> tuple[str, int]:
 
 def split_address(flag: str, text: str) -> tuple[str, int]:
     """Parses `host:port` or `[IPv6]:port`. Raises a ConfigError that names `flag`."""
-    match = _HOST_PORT.fullmatch(text)
-    if not match or int(match[3]) > PORT_MAX:
-        raise ConfigError(f"{flag} {text[:80]!r}: must be host:port, as in 127.0.0.1:8502")
-    return match[1] or match[2], int(match[3])
+    try:
+        return parse_address(text, lowest_port=0)
+    except ValueError:
+        raise ConfigError(f"{flag} {text[:80]!r}: must be host:port, as in 127.0.0.1:8502") from None

@@ -102,7 +102,7 @@ class Shop(BootedMesh):
 
     def set_up(self):
         self.form()
-        self.weft("ca config --leaf-ttl 72h")
+        self.weft("ca set-config --leaf-ttl 72h")
         for pair in ("web orders", "orders web"):
             self.weft(f"intention create {pair}")
         self.start(self.caller, "web", WEB)

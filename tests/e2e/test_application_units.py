@@ -122,7 +122,7 @@ class Shop(BootedMesh):
 def set_up(shop):
     each(lambda it: it.run("dpkg --force-unsafe-io --install weft.deb", timeout_s=STEP_S), shop.hosts)
     shop.form()
-    shop.weft("ca config --leaf-ttl 72h")
+    shop.weft("ca set-config --leaf-ttl 72h")
     for pair in ("shop web", "web orders", "worker orders", "worker db"):
         shop.weft(f"intention create {pair}")
     shop.server.run("systemctl start postgresql@15-main")

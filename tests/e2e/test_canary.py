@@ -89,7 +89,7 @@ def only(calls: Any, name: str) -> Any:
 async def test_healthy_canary_is_promoted_and_no_user_returns_to_old_version(shop: Shop) -> None:
     async with calling(shop.url) as calls:
         await until(only(calls, "v1"), "calls to v1")
-        done = await shop.weft("canary", "start", SERVICE, "--to", "v2", *QUICK, *ANY_SPEED, "--wait")
+        done = await shop.weft("canary", "start", SERVICE, "--to", "v2", *QUICK, *ANY_SPEED, "--watch")
         assert done.returncode == 0, done.stderr
         await until(only(calls, "v2"), "all calls go to v2")
         graph = await shop.ask(f"mesh/graph?service={SERVICE}&window=60s")

@@ -74,7 +74,7 @@ class BootedMesh:
         self.founding_file = first.path(f"{KEYS}/servers.join").read_text()
         for host in self.servers[1:]:
             host.write("/etc/weft/server/servers.join", self.founding_file)
-        self.weft(f"ca config --leaf-ttl {LEAF_S}s", at=first)
+        self.weft(f"ca set-config --leaf-ttl {LEAF_S}s", at=first)
         each(self._start_server, self.servers[1:])
         each(self._join, self.vms)
 

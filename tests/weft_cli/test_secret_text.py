@@ -47,8 +47,8 @@ Told = Callable[..., str]
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """With what a server needs to come as far as its tokens."""
     found = tmp_path_factory.mktemp("tls")
-    assert run(["tls", "ca", "create", "--directory", str(found)]) == 0
-    assert run(["tls", "cert", "create", "--node", "a", "--directory", str(found)]) == 0
+    assert run(["tls", "ca", "create", "--dir", str(found)]) == 0
+    assert run(["tls", "cert", "create", "--node", "a", "--dir", str(found)]) == 0
     return found
 
 

@@ -9,7 +9,6 @@ from release.version import PROJECT
 from tools.command_tree import leaves, shown_options
 from weft_cli.options.aliases import FlagAlias
 from weft_cli.program import TASKS
-from weft_cli.views.output import TEXT_ALIASES
 
 PAGE = PROJECT / "docs" / "reference" / "flags.md"
 INTRO = """\
@@ -181,7 +180,6 @@ def _aliases(commands: dict[str, click.Context]) -> Iterator[Row]:
                     f"`{path} {param.opts[0]}`",
                     f"`{target}`" if is_flag else f"the argument `{target.upper()}`",
                 )
-    yield _code(f"--format {alias}" for alias in TEXT_ALIASES), "`--format text`"
 
 
 def render() -> str:

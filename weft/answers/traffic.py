@@ -196,10 +196,9 @@ class InstanceTraffic(Figures):
     FailingSince: Time | None
     EjectedBy: Annotated[int, "The number of callers that eject it."]
     CallerStates: Annotated[
-        dict[str, int] | None,
+        dict[str, int],
         "The number of callers' sidecars that now see it as `ejected`, `not_responding`, `check_failed`, "
-        "`unreachable`, `busy` or `unchecked` (its agent is lost, but it answers). Null only with "
-        "`source`, if an older server has forwarded an ejection without its caller.",
+        "`unreachable`, `busy` or `unchecked` (its agent is lost, but it answers).",
     ]
 
 

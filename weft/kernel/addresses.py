@@ -1,6 +1,9 @@
 """Sans-IO. Formats and splits network addresses. An IPv6 host needs brackets if a port may follow it."""
 
+import re
 from ipaddress import ip_address
+
+_NAME = re.compile(r"[\w.-]{1,253}", re.ASCII)  # Docker Compose allows "_" in a host's name
 
 
 def bracket_host(host: str) -> str:
@@ -21,12 +24,24 @@ def port_of(address: str) -> int:
     return int(address.rpartition(":")[2] or 0)
 
 
-def split_host_port(text: str) -> tuple[str, int]:
-    """Parses a user's `host:port`, `[v6]:port` or `:port`. Raises ValueError."""
+def split_host_port(text: str, *, lowest_port: int = 1) -> tuple[str, int]:
+    """Splits `host:port`, `[v6]:port` or `:port`, and validates only the port. Raises ValueError."""
     host, port = split_authority(text)
-    if not (port.isascii() and port.isdigit() and 0 < int(port) < 65536):
+    if not (port.isascii() and port.isdigit() and lowest_port <= int(port) < 65536):
         raise ValueError(text)
     return host, int(port)
+
+
+def parse_address(text: str, default_port: int | None = None, *, lowest_port: int = 1) -> tuple[str, int]:
+    """Parses a user's `host:port` or `[v6]:port`, and normalises an IP address. Raises ValueError.
+
+    With `default_port`, a host alone will do.
+    """
+    if default_port is not None and (":" not in text or is_ip(text.strip("[]"))):
+        host, port = text.strip("[]"), default_port
+    else:
+        host, port = split_host_port(text, lowest_port=lowest_port)
+    return host if _NAME.fullmatch(host) else str(ip_address(host)), port
 
 
 def split_authority(text: str) -> tuple[str, str]:
@@ -50,5 +65,9 @@ def is_ipv6(host: str) -> bool:
     return ":" in host and is_ip(host)
 
 
+def is_loopback_ip(host: str) -> bool:
+    return is_ip(host) and ip_address(host).is_loopback
+
+
 def is_loopback(host: str) -> bool:
-    return host == "localhost" or (is_ip(host) and ip_address(host).is_loopback)
+    return host == "localhost" or is_loopback_ip(host)

@@ -15,6 +15,8 @@ from typing import Any, TypeVar
 
 from aiohappyeyeballs import AddrInfoType, start_connection
 
+from .addresses import is_ip
+
 HEAD_START_S = 0.25  # the delay between two addresses (RFC 8305 section 5), as in aiohttp and grpcio
 
 Addresses = Sequence[AddrInfoType]
@@ -33,7 +35,7 @@ async def create_connection(
     A caller with an address policy passes what it allows of `resolve_host` as `among`. No others are tried.
     """
     loop = asyncio.get_running_loop()
-    if _is_ip(host):
+    if is_ip(host):
         return await loop.create_connection(factory, host, port, **tls)
     if tls.get("ssl") and tls.get("server_hostname") is None:
         tls["server_hostname"] = host
@@ -108,12 +110,4 @@ def _has_running_loop() -> bool:
         asyncio.get_running_loop()
     except RuntimeError:
         return False
-    return True
-
-
-def _is_ip(host: str) -> bool:
-    try:
-        socket.inet_pton(socket.AF_INET, host)
-    except (OSError, ValueError):
-        return ":" in host
     return True

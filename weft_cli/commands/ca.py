@@ -9,7 +9,6 @@ from weft.kernel.escape import printable
 
 from ..client.api import ApiClient, api_options
 from ..client.impact import write_after_warning, yes_option
-from ..options.aliases import command_alias
 from ..options.basic import input_label, read_file_or_stdin
 from ..views.output import show, show_result, takes_format
 
@@ -53,7 +52,6 @@ def get_config(api: ApiClient, form: str) -> None:
     _show_config(api, form)
 
 
-@command_alias(command, "config")
 @command.command("set-config")
 @click.option("--leaf-ttl", metavar="DURATION", help="How long a service's certificate is valid.")
 @click.option("--root-ttl", metavar="DURATION", help="How long the next root is valid.")

@@ -66,7 +66,6 @@ def _parse_sticky(_context: click.Context, option: click.Parameter, value: str |
     return [{"Field": _STICKY[kind], "FieldValue": name}]
 
 
-@flag_alias("--wait", of="--watch")
 @command.command(cls=GroupedCommand)
 @click.argument("service", shell_complete=name_completion.complete_services)
 @click.option("--to", "subset", required=True, metavar="SUBSET", help="The new version.")

@@ -135,8 +135,7 @@ def _describe_problem(instance: InstanceTraffic) -> str:
     if instance["State"] in ("failing", "degraded"):
         part = failure_rate(instance)
         words += [f"{format_percent(part)} fail"] if part else ["hang"] if instance["Waiting"] else []
-    states = instance["CallerStates"] or ()
-    return ", ".join([*words, *(state.replace("_", " ") for state in states)])
+    return ", ".join([*words, *(state.replace("_", " ") for state in instance["CallerStates"])])
 
 
 def _instance_row(row: "ServiceEntry") -> tuple[str, ...]:

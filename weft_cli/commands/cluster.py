@@ -8,7 +8,6 @@ from weft.kernel.files import read_certificates, read_token
 
 from ..client import cluster_store
 from ..client.api import ApiClient
-from ..options.aliases import command_alias
 from ..views.output import report, show, takes_format
 
 _FILE = click.Path(path_type=Path)
@@ -22,7 +21,6 @@ def command() -> None:
     """
 
 
-@command_alias(command, "add")
 @command.command()
 @click.argument("name")
 @click.option("--http-addr", required=True, metavar="URL", help="Its HTTP API, such as https://HOST:8501.")
@@ -65,7 +63,6 @@ def list_clusters(form: str) -> None:
     show(form, document, ("Name", "Address", "CA file", "Token file", "Login at"), rows, "no clusters")
 
 
-@command_alias(command, "remove")
 @command.command()
 @click.argument("name")
 def delete(name: str) -> None:

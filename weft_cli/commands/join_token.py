@@ -5,7 +5,6 @@ import click
 from weft.answers.operator import JoinToken
 
 from ..client.api import ApiClient, api_options
-from ..options.aliases import command_alias
 from ..options.basic import description_option
 from ..views.output import say, show, show_result, takes_format
 
@@ -99,7 +98,6 @@ def list_(api: ApiClient, form: str) -> None:
     show(form, rows, ("ID", "For", "Ends", "Used by", "Description"), shown, "no join tokens")
 
 
-@command_alias(command, "revoke")
 @command.command()
 @click.argument("token_id", metavar="ID")
 @api_options

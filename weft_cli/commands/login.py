@@ -6,14 +6,14 @@ from pathlib import Path
 import click
 
 from weft.answers.acl import Token
-from weft.kernel.addresses import is_loopback, split_host_port
+from weft.kernel.addresses import split_host_port
 from weft.kernel.errors import ConfigError
 from weft.kernel.text import parse_token_text
 
 from ..client import cluster_store, login_store, oidc_flows
 from ..client.api import ApiClient, ApiError, api_options, token_variable
 from ..client.browser import find_browser
-from ..options.basic import parse_pair, read_text_or_stdin
+from ..options.basic import HostPort, parse_pair, read_text_or_stdin
 from ..views.output import say, show_result, takes_format
 
 BEARER_BYTES_MAX = 64 * 1024  # ample: a JSON Web Token takes a few KiB
@@ -38,18 +38,6 @@ another file. --token, --token-file and their environment variables override the
 """
 
 
-def _parse_listen(
-    _context: click.Context, _option: click.Parameter, text: str | None
-) -> tuple[str, int] | None:
-    if text is None:
-        return None
-    with contextlib.suppress(ValueError):
-        host, port = split_host_port(text)
-        if is_loopback(host):
-            return host, port
-    raise click.BadParameter("must be a loopback address with a port, such as localhost:8550")
-
-
 @click.command(epilog=EPILOG)
 @click.option(
     "--method",
@@ -67,7 +55,7 @@ def _parse_listen(
 @click.option(
     "--oidc-callback-listen-addr",
     "listen",
-    callback=_parse_listen,
+    type=HostPort("a loopback address with a port, such as localhost:8550", is_local=True),
     metavar="HOST:PORT",
     help="Wait for the browser at this loopback address, even over SSH.  [default: localhost:8550]",
 )
@@ -93,7 +81,7 @@ def command(
     method: str | None,
     bearer: str | None,
     device: bool,
-    listen: tuple[str, int] | None,
+    listen: str | None,
     kind: str | None,
     meta: tuple[str, ...],
     sink: Path | None,
@@ -156,7 +144,7 @@ def _oidc_login(
     api: ApiClient,
     method: str | None,
     meta: dict[str, str],
-    listen: tuple[str, int] | None,
+    listen: str | None,
     *,
     is_device: bool,
 ) -> Token:
@@ -166,7 +154,9 @@ def _oidc_login(
     browser = find_browser()
     if is_device or not (browser or listen):
         return oidc_flows.device_flow(api, method, meta)
-    return oidc_flows.code_flow(api, method, meta, listen or LISTEN_DEFAULT, browser)
+    return oidc_flows.code_flow(
+        api, method, meta, split_host_port(listen) if listen else LISTEN_DEFAULT, browser
+    )
 
 
 def _choose_method(names: list[str], wanted: str | None) -> str:

@@ -18,7 +18,6 @@ from weft.protocol.transparent import LISTENER_PORT
 from weft.telemetry import logs
 
 from ..doctor.redirects import name_problems, redirect_states
-from ..options.aliases import command_alias, flag_alias
 from ..options.basic import parse_unit_name
 from ..options.redirect import (
     build_redirect,
@@ -72,7 +71,6 @@ def command() -> None:
 command.add_command(redirect_names.command)
 
 
-@flag_alias("--service", of="SERVICE")
 @command.command()
 @click.argument("service", callback=_parse_service_name)
 @click.option(
@@ -124,7 +122,6 @@ def on(service: str, unit: tuple[str, ...], dry_run: bool, **params: Any) -> Non
         say(problem, err=True)
 
 
-@flag_alias("--service", of="SERVICE")
 @command.command()
 @click.argument("service", callback=_parse_service_name)
 def off(service: str) -> None:
@@ -140,7 +137,6 @@ def off(service: str) -> None:
     report(f"{service} is no longer redirected.", has_changed=is_configured or bool(loaded))
 
 
-@command_alias(command, "status")
 @command.command("list")
 @takes_format
 def list_all(form: str) -> None:

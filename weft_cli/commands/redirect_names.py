@@ -11,7 +11,6 @@ from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.files import read_token
 
 from ..client.permissions import warn_if_management_token
-from ..options.aliases import flag_alias
 from ..options.dns import parse_aliases
 from ..options.redirect import dry_run_option
 from ..redirect.machine import find_program
@@ -27,8 +26,6 @@ LINK = "weft0"
 LINK_ADDRESS = "169.254.88.53/32"  # systemd-resolved ignores a link without an address
 
 
-@flag_alias("--token-file", of="--dns-token-file")
-@flag_alias("--alias", of="--dns-alias")
 @click.command("names")
 @click.option(
     "--dns-token-file",

@@ -1,6 +1,5 @@
 """`weft server`: runs one server of a registry cluster, which has one, three or five servers."""
 
-import ipaddress
 import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -8,15 +7,14 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from weft.host import linux
-from weft.kernel.addresses import is_ipv6, join_host_port
 from weft.kernel.errors import ConfigError
 from weft.kernel.files import read_token
 from weft.kernel.text import parse_token_text
 
 from ..options.agent_timeouts import agent_timeout_options, agent_timeouts
 from ..options.basic import (
-    HOST,
     GroupedCommand,
+    HostPort,
     consensus_option,
     host_option,
     log_level_option,
@@ -67,26 +65,6 @@ Every server gets the same weft-server-ca.pem, ca.key and management.token, and 
 _FILE = click.Path(path_type=Path)
 
 
-def _parse_addresses(
-    _context: click.Context, _option: click.Parameter, texts: tuple[str, ...]
-) -> tuple[str, ...]:
-    return tuple(dict.fromkeys(map(_parse_address, texts)))
-
-
-def _parse_address(text: str) -> str:
-    """Normalises `host`, `host:port` or `[v6]:port` to an address with a port."""
-    try:
-        return join_host_port(str(ipaddress.ip_address(text.strip("[]"))), SERVER_PORT)
-    except ValueError:
-        host, colon, port = text.rpartition(":") if ":" in text else (text, ":", str(SERVER_PORT))
-    inner = host.strip("[]")
-    if not (HOST.fullmatch(host) or is_ipv6(inner)) or not (port.isascii() and port.isdigit()):
-        raise click.BadParameter(f"{text!r}: must be host or host:port")
-    if not 1 <= int(port) <= 65535:
-        raise click.BadParameter(f"{text!r}: the port must be 1 to 65535")
-    return f"{host}{colon}{port}"
-
-
 @click.command(
     cls=GroupedCommand,
     usual=(
@@ -120,7 +98,8 @@ def _parse_address(text: str) -> str:
 @click.option(
     "--retry-join",
     multiple=True,
-    callback=_parse_addresses,
+    type=HostPort("host or host:port, and the port must be 1 to 65535", default_port=SERVER_PORT),
+    callback=lambda _context, _option, addresses: tuple(dict.fromkeys(addresses)),
     metavar="HOST[:PORT]",
     help=f"Another server's address. The default port is {SERVER_PORT}. May be repeated. This server "
     "retries until it gets an answer.",

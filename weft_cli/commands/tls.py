@@ -64,7 +64,6 @@ _DATACENTER = click.option(
 )
 
 
-@flag_alias("--directory", of="--dir")
 @authority.command("create")
 @_DATACENTER
 @click.option(
@@ -91,7 +90,6 @@ def create_authority(datacenter: str, days: int, directory: Path) -> None:
     )
 
 
-@flag_alias("--directory", of="--dir")
 @flag_alias("--ca", of="--ca-file")
 @flag_alias("--key", of="--key-file")
 @certificate.command("create")

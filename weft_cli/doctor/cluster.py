@@ -181,7 +181,7 @@ def check_log_time(ours: Sequence[Server], now: datetime, remedies: Remedies) ->
     span = format_span(ahead.total_seconds())
     yield problem(
         f"the log's time is {span} ahead, because a leader once had a fast clock; the "
-        "leader sets it back once every server runs the current version, so upgrade the older ones",
+        "leader sets it back by itself once all servers have registered",
         remedies.run_weft("members"),
     )
 

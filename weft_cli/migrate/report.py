@@ -77,14 +77,14 @@ def show_check(summary: "Json", *, with_read: bool) -> None:
         _show_input_counts(summary)
     say("")
     columns = ("Kind", "Planned", "In Weft", "Planned hash", "Hash in Weft")
-    show("table", None, columns, [list(balance.values()) for balance in summary["Balances"]])
+    show("text", None, columns, [list(balance.values()) for balance in summary["Balances"]])
     _show_changes(summary, "Missing in Weft", "Different in Weft")
     _show_names("Only in Weft", summary["OnlyInWeft"])
 
 
 def _show_input_counts(summary: "Json") -> None:
     columns = ("Kind", "Read", "Whole", "Partial", "Left out")
-    show("table", None, columns, [list(counts.values()) for counts in summary["Read"]])
+    show("text", None, columns, [list(counts.values()) for counts in summary["Read"]])
 
 
 def _show_changes(summary: "Json", new: str, different: str) -> None:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.decorators import FC
 
+from weft.kernel.addresses import is_loopback, join_host_port, parse_address
 from weft.kernel.durations import InvalidDuration, format_duration, parse_duration_s
 from weft.kernel.files import read_bounded
 from weft.kernel.text import decode, trim
@@ -37,6 +38,40 @@ class GroupedCommand(click.Command):
         for heading, group in group_options(options, self._usual).items():
             with formatter.section(heading):
                 formatter.write_dl([row for option in group if (row := option.get_help_record(ctx))])
+
+
+class HostPort(click.ParamType[str]):
+    """An address, which the command gets as `host:port`. `expected` describes a valid one, after "must be".
+
+    With `default_port`, a host alone will do. With `default_host`, a port alone will.
+    """
+
+    name = "address"
+
+    def __init__(
+        self,
+        expected: str,
+        *,
+        default_host: str = "",
+        default_port: int | None = None,
+        is_local: bool = False,
+    ) -> None:
+        self._expected = expected
+        self._default_host = default_host
+        self._default_port = default_port
+        self._is_local = is_local
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        text = trim(str(value))
+        if not text and param and param.default == "":
+            return ""
+        if self._default_host and (port_only := re.fullmatch(r"(?:localhost:|:)?(\d+)", text)):
+            text = join_host_port(self._default_host, port_only[1])
+        with suppress(ValueError):
+            host, port = parse_address(text, self._default_port)
+            if is_loopback(host) or not self._is_local:
+                return join_host_port(host, port)
+        raise click.BadParameter(f"{text[:80]!r}: must be {self._expected}", ctx, param)
 
 
 def parse_host_option(_context: click.Context, _option: click.Parameter, text: str) -> str:

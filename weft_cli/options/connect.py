@@ -1,13 +1,14 @@
 """Flags in Consul's style and the look-up of a proxy, for the `weft connect` commands."""
 
 import socket
+from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
-from urllib.parse import urlsplit
 
 import click
 
 from weft.formats.json_fields import canonical_key
+from weft.kernel import addresses
 from weft.kernel.errors import ConfigError
 from weft.kernel.text import trim
 
@@ -140,11 +141,8 @@ def parse_address(text: str, label: str) -> "Address":
     text = trim(text)
     if text.startswith("unix://"):
         return text.removeprefix("unix://")
-    try:
-        parts = urlsplit(text if "://" in text else f"//{text}")
-        if parts.hostname and parts.port is not None:
-            addresses = socket.getaddrinfo(parts.hostname, None, type=socket.SOCK_STREAM)
-            return str(min(addresses, key=lambda address_info: address_info[0])[4][0]), parts.port
-    except (ValueError, OSError):
-        pass
+    with suppress(ValueError, OSError):
+        host, port = addresses.parse_address(text.rpartition("://")[2].rstrip("/"), lowest_port=0)
+        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        return str(min(found, key=lambda address_info: address_info[0])[4][0]), port
     raise ConfigError(f"{label} {text[:80]!r}: must be HOST:PORT with a resolvable host, or unix://PATH")

@@ -1,13 +1,12 @@
 """The options of mesh discovery, for `weft run`, `weft sidecar` and `weft enable`."""
 
 from collections.abc import Mapping
-from ipaddress import ip_address
 from typing import Any
 
 import click
 from click.decorators import FC
 
-from weft.kernel.addresses import is_loopback, join_host_port, split_host_port
+from .basic import HostPort
 
 
 def discovery_options(function: FC, *, starts_application: bool = False) -> FC:
@@ -15,7 +14,9 @@ def discovery_options(function: FC, *, starts_application: bool = False) -> FC:
     function = click.option(
         "--discovery-addr",
         default="",
-        callback=_parse_address,
+        type=HostPort(
+            "ADDRESS:PORT on loopback, such as 127.0.0.1:8510", default_host="127.0.0.1", is_local=True
+        ),
         metavar="ADDRESS",
         help="The loopback address of --mesh-discovery, such as 127.0.0.1:8510."
         + "  [default: a free port]" * starts_application,
@@ -38,17 +39,3 @@ def discovery_address(params: Mapping[str, Any], registry: str) -> str:
     if address == registry.partition("://")[2].replace("localhost:", "127.0.0.1:"):
         raise click.UsageError(f"--discovery-addr {address} is the registry's address; give another")
     return address
-
-
-def _parse_address(_context: click.Context, _option: click.Parameter, text: str) -> str:
-    if not (text := text.strip()):
-        return ""
-    try:
-        host, port = split_host_port(text if ":" in text else f":{text}")
-    except ValueError:
-        raise click.BadParameter(f"{text[:80]!r}: must be ADDRESS:PORT, such as 127.0.0.1:8510") from None
-    if host in ("", "localhost"):
-        host = "127.0.0.1"
-    if not is_loopback(host):
-        raise click.BadParameter(f"{text[:80]!r}: must be on loopback, like the upstreams that it names")
-    return join_host_port(str(ip_address(host)), port)

@@ -1,16 +1,17 @@
 """The options for extra listeners of the HTTP API: a Unix socket, and plain HTTP for containers."""
 
 import grp
-import ipaddress
 import pwd
 import re
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 from click.decorators import FC
 
+from weft.kernel.addresses import is_ip, parse_address
 from weft.kernel.errors import ConfigError
 from weft.kernel.text import trim
 
@@ -18,19 +19,16 @@ if TYPE_CHECKING:
     from registry.processes.settings import ListenerSettings, SocketSettings
 
 SOCKET_MODE = "0660"
-_ADDRESS = re.compile(r"(?:\[(.+)\]|([^:]+)|(.*:.*:.*))(?::(\d{1,5}))?", re.ASCII)
 _NAME = re.compile(r"\w([\w.-]{0,251}\w)?", re.ASCII)  # a host name; Docker Compose allows "_" in it
 _ID_MAX = 2**32 - 2
 
 
 def _parse_address(text: str, port: int) -> tuple[str, int]:
     """Parses `IP`, `IP:PORT` or `[v6]:PORT`. Raises ConfigError."""
-    match = _ADDRESS.fullmatch(trim(text))
-    try:
-        if match and int(match[4] or 0) <= 65535:
-            return str(ipaddress.ip_address(match[1] or match[2] or match[3])), int(match[4] or port)
-    except ValueError:
-        pass
+    with suppress(ValueError):
+        host, port = parse_address(trim(text), port, lowest_port=0)
+        if is_ip(host):
+            return host, port
     raise ConfigError(
         f"--plain-http-address {text[:80]!r}: must be IP or IP:PORT; for a name, use --plain-http-host"
     )

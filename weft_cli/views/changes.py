@@ -82,7 +82,7 @@ def diff_lines(entries: Iterable[EntryChange]) -> Iterator[str]:
 
 
 def verdict_reason(watch: ChangeWatch) -> str:
-    """Only an older server's verdict is a stored sentence."""
+    """A verdict that was stored without findings has only its sentence."""
     return watch["Reason"] if "Findings" in watch else reword(watch["Reason"])
 
 

@@ -12,19 +12,19 @@ from weft.telemetry import journal
 
 UNCHANGED = "unchanged"
 CLIENT_KEY = "weft.api"  # the key of the command's ApiClient in click's `context.meta`
-TEXT_ALIASES = ("table", "tree", "graph")  # older names of `--format text`
 F = TypeVar("F", bound=Callable[..., Any])
-
-
-class _Format(click.Choice[str]):
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        return super().convert("text" if value in TEXT_ALIASES else value, param, ctx)
 
 
 def format_option(*forms: str, what: str = "The output format.", **settings: Any) -> Callable[[F], F]:
     """Adds `--format`, given to the command as `form`. The first form is the default."""
     return click.option(
-        "--format", "form", type=_Format(forms), default=forms[0], show_default=True, help=what, **settings
+        "--format",
+        "form",
+        type=click.Choice(forms),
+        default=forms[0],
+        show_default=True,
+        help=what,
+        **settings,
     )
 
 

@@ -37,7 +37,7 @@ def client(agent: Agent) -> Any:
 
 
 def test_agent_serves_https_with_verifiable_certificate(cluster: LoopbackServers, tmp_path: Path) -> None:
-    assert run(["tls", "cert", "create", "--node", "agent", "--directory", str(cluster.folder)]) == 0
+    assert run(["tls", "cert", "create", "--node", "agent", "--dir", str(cluster.folder)]) == 0
     files = [str(cluster.folder / f"dc1-server-agent{end}") for end in (".pem", "-key.pem")]
     flags = ("--https-port", "0", "--tls-cert", files[0], "--tls-key", files[1])
     with running_agents(cluster, 1, *flags, names=("secure",)) as (agent,):

@@ -112,11 +112,11 @@ def test_peer_rejects_cloned_cluster_and_keeps_serving_original(tmp_path, capsys
         east.weft("operator rotate-key")
         peer(east, west)
         assert get(original)[0] == 200
-        east.weft("ca config --leaf-ttl 30s")
+        east.weft("ca set-config --leaf-ttl 30s")
         stop(web)
         _, original = east.web()
         east.weft("ca rotate")
-        east.weft("ca config --leaf-ttl 72h")
+        east.weft("ca set-config --leaf-ttl 72h")
         assert get(cloned)[0] == 200, "only the retirement ends the clone's calls"
 
         def is_retired() -> bool:

@@ -37,7 +37,7 @@ Pair = tuple[ClusterOnHosts, ClusterOnHosts]
 
 def start(site: ClusterOnHosts) -> None:
     site.start_servers()
-    site.type(f"weft ca config --leaf-ttl {LEAF_TTL}")
+    site.type(f"weft ca set-config --leaf-ttl {LEAF_TTL}")
     site.start_agents()
     site.start_gateways()
     site.start_services(3, UPSTREAMS)

@@ -58,7 +58,7 @@ def call(host, uid, target=NAME):
 
 
 def states(host):
-    return {it["Service"]: it["State"] for it in json.loads(host.run("weft redirect status --format json"))}
+    return {it["Service"]: it["State"] for it in json.loads(host.run("weft redirect list --format json"))}
 
 
 def child(host, service, word):
@@ -173,7 +173,7 @@ def test_second_redirect_for_same_user_or_service_is_rejected(vm):
         "--user 1 --redirect-port 15001",
     ):  # as after a lost race
         assert "Error" in vm.run(f"{hold} --service x {claim} --dry-run > r && nft -c -f r", check=False)
-    assert "stop it first" in vm.run("weft redirect off --service web", check=False)
+    assert "stop it first" in vm.run("weft redirect off web", check=False)
 
 
 def test_redirect_reports_overlapping_network_and_missing_systemd_slice(hosts):
@@ -183,7 +183,7 @@ def test_redirect_reports_overlapping_network_and_missing_systemd_slice(hosts):
     assert "CAP_NET_ADMIN" in s1.run(f"setpriv --bounding-set -net_admin {hold} --user 1", check=False)
     s1.run("ip route add 242.0.0.0/16 dev eth0")
     assert "eth0 has a route to 242.0.0.0/16" in s1.run(f"{hold} --user 1", check=False)
-    s1.run(f"weft redirect on --service a-b.c --user 1 --catch {OLD_ADDRESS}=x --dry-run > r && nft -c -f r")
+    s1.run(f"weft redirect on a-b.c --user 1 --catch {OLD_ADDRESS}=x --dry-run > r && nft -c -f r")
     assert s1.run("nft list ruleset") == ""
 
 
@@ -235,7 +235,7 @@ def test_redirected_calls_survive_hot_restart_of_multi_worker_sidecar(vm):
     assert outcomes | {call(vm, uid)} == {"web"}
     vm.run("kill $(cat own.pid)")
     assert holder.wait(60) == 0
-    vm.run("weft redirect off --service own")
+    vm.run("weft redirect off own")
 
 
 def test_agent_outage_breaks_dns_but_not_calls_to_known_addresses(vm):
@@ -274,6 +274,6 @@ def test_nftables_rules_are_removed_on_stop_and_reported_by_doctor_after_kill(vm
     )
     assert call(vm, WEB) == call(vm, WEB, OLD_ADDRESS) == REFUSED
     assert ": weft redirect off web" in vm.run("weft doctor", check=False)
-    vm.run("weft redirect off --service web")
+    vm.run("weft redirect off web")
     assert vm.run("nft list tables inet; ip route show root 240.0.0.0/4") == ""
     assert call(vm, WEB, OLD_ADDRESS) == "plain"

@@ -90,13 +90,13 @@ def test_only_selected_systemd_unit_is_redirected(machine):
     assert other_names_resolve(machine)
     shell(machine, "systemctl restart web systemd-resolved")
     calls_end_as(machine, "web")
-    assert re.search(r"web +on +weft_web.slice +15001 +[1-9]", shell(machine, "weft redirect status"))
+    assert re.search(r"web +on +weft_web.slice +15001 +[1-9]", shell(machine, "weft redirect list"))
 
 
 def test_enabling_redirect_twice_restarts_no_systemd_unit(machine):
     ask = "systemctl show -p MainPID weft-service@web weft-redirect@web"
     before = shell(machine, ask)
-    assert shell(machine, "weft redirect on --service web") == "Redirected: web, for web.service\nunchanged"
+    assert shell(machine, "weft redirect on web") == "Redirected: web, for web.service\nunchanged"
     assert shell(machine, ask) == before
 
 
@@ -128,15 +128,15 @@ def test_redirect_survives_reboot(machine):
 
 
 def test_per_user_redirect_covers_all_systemd_units_of_user_until_disabled(machine):
-    shell(machine, "weft redirect on --service web --user www-data")
+    shell(machine, "weft redirect on web --user www-data")
     calls_end_as(machine, "web", "twin")
-    shell(machine, "weft redirect off --service web")
+    shell(machine, "weft redirect off web")
     assert shell(machine, "nft list ruleset; ip route; find /etc -path '*weft*redirect*'") == ""
     assert machine.shows("weft-service@web", "ActiveState") == "active"
 
 
 def test_leave_removes_redirect_rules_files_and_interface(machine):
-    assert "systemctl restart twin.service" in shell(machine, "weft redirect on --service web --unit twin")
+    assert "systemctl restart twin.service" in shell(machine, "weft redirect on web --unit twin")
     shell(machine, f"weft leave --token-file {KEYS}/management.token")
     assert shell(machine, "nft list ruleset; find /etc -path '*weft*' ! -path '*server*'") == "/etc/weft"
     assert "weft0" not in shell(machine, "ip link")

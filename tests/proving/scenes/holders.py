@@ -59,7 +59,7 @@ def start(mesh):
 
     mesh.front.write("dns.token", mesh.token("dns", guides.file("../reference/dns", "dns.hcl")))
     mesh.front.write("/etc/resolv.conf", "nameserver 127.0.0.53\n", 0o644)
-    mesh.front.run("weft redirect names --token-file dns.token")
+    mesh.front.run("weft redirect names --dns-token-file dns.token")
 
 
 def busiest(mesh):

@@ -56,7 +56,7 @@ def rotate_management_token_by_hand(mesh):
 def rotate_agents_join(mesh):
     """The VMs keep the old one, as they do for most operators."""
     new = mesh.weft("join-token create --reusable --ttl 87600h")
-    mesh.weft(f"join-token revoke {mesh.secrets['agents.join'].split('.')[1]}")
+    mesh.weft(f"join-token delete {mesh.secrets['agents.join'].split('.')[1]}")
     replace(mesh, "agents.join", new)
 
 

@@ -31,9 +31,9 @@ class StillClock(Clock):
 def made(folder: Path, *names: str) -> Path:
     """A root, and a certificate of each name under it."""
     folder.mkdir()
-    assert run(["tls", "ca", "create", "--directory", str(folder)]) == 0
+    assert run(["tls", "ca", "create", "--dir", str(folder)]) == 0
     for name in names:
-        assert run(["tls", "cert", "create", "--directory", str(folder), "--node", name]) == 0
+        assert run(["tls", "cert", "create", "--dir", str(folder), "--node", name]) == 0
     return folder
 
 

@@ -149,7 +149,7 @@ class LoopbackServers:
         """A new server, with a certificate of its own; not started yet."""
         name = name or f"s{len(self.servers) + 1}"
         directory = str(self.folder)
-        assert run(["tls", "cert", "create", "--node", name, "--directory", directory]) == 0
+        assert run(["tls", "cert", "create", "--node", name, "--dir", directory]) == 0
         ports = (f"--{kind}-port={free_port()}" for kind in ("http", "https", "grpc", "agent"))
         base = (
             *ports,  # also when it starts again
@@ -214,7 +214,7 @@ class LoopbackServers:
 
 def prepare(folder: Path) -> LoopbackServers:
     """A folder with what servers share: root, operator's key, management token."""
-    assert run(["tls", "ca", "create", "--directory", str(folder)]) == 0
+    assert run(["tls", "ca", "create", "--dir", str(folder)]) == 0
     for name, text in (("ca.key", base64.b64encode(os.urandom(32)).decode()), ("token", TOKEN)):
         (folder / name).touch(mode=0o600)
         (folder / name).write_text(text + "\n")

@@ -26,6 +26,27 @@ def test_malformed_address_is_rejected(text) -> None:
         addresses.split_host_port(text)
 
 
+@pytest.mark.parametrize(
+    ("text", "address"),
+    [
+        ("my_db", ("my_db", 80)),
+        ("db.example.:81", ("db.example.", 81)),
+        ("10.0.0.1", ("10.0.0.1", 80)),
+        ("0::1", ("::1", 80)),
+        ("[::1]", ("::1", 80)),
+        ("[0::1]:81", ("::1", 81)),
+    ],
+)
+def test_users_address_gets_the_default_port(text, address) -> None:
+    assert addresses.parse_address(text, 80) == address
+
+
+@pytest.mark.parametrize("text", ["", ":80", "db:", "db:0", "a b", "a/b:80", "http://db", "[::g]:80", "dß"])
+def test_users_address_needs_a_valid_host_and_port(text) -> None:
+    with pytest.raises(ValueError):
+        addresses.parse_address(text, 80)
+
+
 def test_authority_needs_no_port() -> None:
     assert [addresses.split_authority(it) for it in ("db", "[::1]", "[::1].example")] == [
         ("db", ""),

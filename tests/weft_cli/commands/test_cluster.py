@@ -85,7 +85,7 @@ def test_watched_apply_waits_for_a_baseline_and_plans_again(weft, clusters, monk
 
 
 def test_write_and_delete_are_idempotent(weft):
-    for line, names in ("add a --http-addr 127.0.0.1:1 --token-file token", ["a"]), ("remove a", []):
+    for line, names in ("write a --http-addr 127.0.0.1:1 --token-file token", ["a"]), ("delete a", []):
         assert ["unchanged" in weft(f"cluster {line}") for _ in range(2)] == [False, True]
         assert [it["Name"] for it in weft("cluster list --format json")] == names
         assert "of-file" not in cluster_store.file().read_text()

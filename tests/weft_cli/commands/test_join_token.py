@@ -31,13 +31,13 @@ def test_a_token_is_made_listed_and_revoked(dev: Dev, capsys: pytest.CaptureFixt
     assert text.id in out
     assert "node vm-1" in out
     assert text.secret not in out
-    said(capsys, dev, "join-token", "revoke", text.id)
+    said(capsys, dev, "join-token", "delete", text.id)
     assert text.id not in said(capsys, dev, "join-token", "list")[0]
 
 
 def test_removing_unknown_token_or_agent_fails(dev: Dev, capsys: pytest.CaptureFixture[str]) -> None:
     for command, told in (
-        (("join-token", "revoke", "0123456789abcdef"), "there was no join token 0123456789abcdef"),
+        (("join-token", "delete", "0123456789abcdef"), "there was no join token 0123456789abcdef"),
         (("operator", "remove-agent", "vm-9"), "no agent had joined as vm-9"),
     ):
         assert run([*command, "--http-addr", dev.http]) == 1

@@ -7,7 +7,7 @@ from click.testing import CliRunner
 
 from weft_cli.commands.redirect import command
 
-ON = "on --service web --redirect-port 15001"
+ON = "on web --redirect-port 15001"
 
 
 def dry_run(typed):
@@ -24,8 +24,8 @@ def test_each_nftables_redirect_rule_matches_on_uid_and_destination():
 @pytest.mark.parametrize(
     ("typed", "problem"),
     [
-        ("on --service 'a; b'", "letters, digits"),
-        ("on --service ../a", "letters, digits"),
+        ("on 'a; b'", "letters, digits"),
+        ("on ../a", "letters, digits"),
         (f"{ON} --unit ../a", "not a valid unit name"),
         (f"{ON} --unit a --user 1", "either --unit or --user"),
         (f"{ON} --user no-such-user", "there is no user"),
@@ -38,9 +38,9 @@ def test_each_nftables_redirect_rule_matches_on_uid_and_destination():
         (f"{ON} --catch 10.0.0.7:80=%n", "letters, digits"),
         (f"{ON} --catch 10.0.0.7:80=a --catch 10.0.0.7:80=b", "two services"),
         ("hold --service a --sidecar-user 0 --slice a-b.slice", "without dashes"),
-        ("names --alias 'a b=c'", "must be HOST=SERVICE"),
-        ("names --alias a..b=c", "label is empty"),
-        ("names --alias a.b=c --search 'x y'", "no --dns-alias ends in"),
+        ("names --dns-alias 'a b=c'", "must be HOST=SERVICE"),
+        ("names --dns-alias a..b=c", "label is empty"),
+        ("names --dns-alias a.b=c --search 'x y'", "no --dns-alias ends in"),
     ],
 )
 def test_bad_input_is_refused(typed, problem):
@@ -56,5 +56,5 @@ def test_plain_alias_of_a_migration_gets_a_warning_and_no_routing_domain():
 
 
 def test_custom_search_domain_precedes_virtual_consul_domain():
-    done = dry_run("names --alias a.staging.svc=a.staging --search staging.svc --short")
+    done = dry_run("names --dns-alias a.staging.svc=a.staging --search staging.svc --short")
     assert "~a.staging.svc staging.svc virtual.consul\n" in done.output

@@ -114,8 +114,8 @@ def test_inconsistent_options_are_rejected(
 ) -> None:
     missing = [part if part.startswith("--") else str(tmp_path / part) for part in MINIMUM]
     if "--tls-ca" not in told:
-        assert run(["tls", "ca", "create", "--directory", str(tmp_path)]) == 0
-        assert run(["tls", "cert", "create", "--directory", str(tmp_path), "--node", "s1"]) == 0
+        assert run(["tls", "ca", "create", "--dir", str(tmp_path)]) == 0
+        assert run(["tls", "cert", "create", "--dir", str(tmp_path), "--node", "s1"]) == 0
         names = {
             "a": "weft-server-ca.pem",
             "c": "dc1-server-s1.pem",

@@ -158,8 +158,8 @@ def test_an_agent_without_servers_is_a_problem(
 def test_expiring_https_certificate_is_reported(
     sound: FakeRegistry, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert run(["tls", "ca", "create", "--directory", str(tmp_path)]) == 0
-    assert run(["tls", "cert", "create", "--node", "s1", "--days", "10", "--directory", str(tmp_path)]) == 0
+    assert run(["tls", "ca", "create", "--dir", str(tmp_path)]) == 0
+    assert run(["tls", "cert", "create", "--node", "s1", "--days", "10", "--dir", str(tmp_path)]) == 0
     capsys.readouterr()
     sound.prove(tmp_path / "dc1-server-s1.pem", tmp_path / "dc1-server-s1-key.pem")
     ca = str(tmp_path / "weft-server-ca.pem")

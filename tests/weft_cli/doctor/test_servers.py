@@ -20,8 +20,8 @@ def test_acl_token_is_sent_only_to_tls_verified_server(
     ours = tmp_path / "ours"
     for name in ("ours", "other"):
         (tmp_path / name).mkdir()
-        assert run(["tls", "ca", "create", "--directory", str(tmp_path / name)]) == 0
-    assert run(["tls", "cert", "create", "--node", "s1", "--directory", str(ours)]) == 0
+        assert run(["tls", "ca", "create", "--dir", str(tmp_path / name)]) == 0
+    assert run(["tls", "cert", "create", "--node", "s1", "--dir", str(ours)]) == 0
     fake.prove(ours / "dc1-server-s1.pem", ours / "dc1-server-s1-key.pem")
     fake.answers("10.0.0.1:8300", "/v1/status/leader")
     fake.answers(["10.0.0.1:8300"], "/v1/status/peers")

@@ -1,4 +1,4 @@
-"""Every released spelling still works."""
+"""The spellings of the previous release still work, except those that the changelog maps."""
 
 import click
 import pytest
@@ -9,11 +9,21 @@ from weft_cli.options.aliases import FlagAlias
 from weft_cli.program import run
 
 COMMANDS = leaves()
+REMOVED_COMMANDS = {"ca config", "cluster add", "cluster remove", "join-token revoke", "redirect status"}
+REMOVED_FLAGS = {
+    "canary start": {"--wait"},
+    "redirect names": {"--alias=X", "--token-file=X"},
+    "redirect off": {"--service=X"},
+    "redirect on": {"--service=X"},
+    "tls ca create": {"--directory=X"},
+    "tls cert create": {"--directory=X"},
+}
 
 
-@pytest.mark.parametrize("path", RELEASED_COMMANDS)
+@pytest.mark.parametrize("path", sorted(RELEASED_COMMANDS.keys() - REMOVED_COMMANDS))
 def test_flags_and_arguments_from_previous_release_still_parse(path, monkeypatch):
-    context, words = COMMANDS[path], RELEASED_COMMANDS[path].split()
+    context = COMMANDS[path]
+    words = [it for it in RELEASED_COMMANDS[path].split() if it not in REMOVED_FLAGS.get(path, ())]
     for it in context.command.params:  # X is no file, port or duration
         if not isinstance(it, FlagAlias):
             monkeypatch.setattr(it, "callback", None)
@@ -40,17 +50,12 @@ def test_flags_and_arguments_from_previous_release_still_parse(path, monkeypatch
     ("path", "old", "new"),
     [
         ("config read", "--name b --kind a", "a b"),
-        ("config list", "--kind a --format table", "a"),
-        ("canary start", "a --to b --wait", "a --to b --watch"),
+        ("config list", "--kind a", "a"),
         ("chaos start", "a --percent 10", "a --percent 10%"),
         ("debug", "--duration 1m --output a", "--for 60s --out a"),
         ("drain", "a --wait 0s", "a --drain-timeout 0s"),
-        ("graph", "--format graph", "--format text"),
-        ("redirect on", "--service a", "a"),
-        ("redirect names", "--alias a --alias b", "--dns-alias a --dns-alias b"),
-        ("redirect names", "--token-file a", "--dns-token-file a"),
         ("run", "--drain-timeout 90 --stop-timeout 0.5 a", "--drain-timeout 1m30s --stop-timeout 500ms a"),
-        ("tls cert create", "--ca a --key b --directory /", "--ca-file a --key-file b --dir /"),
+        ("tls cert create", "--ca a --key b", "--ca-file a --key-file b"),
     ],
 )
 def test_old_and_new_flag_spellings_parse_equally(path, old, new):
@@ -66,14 +71,14 @@ def test_name_given_as_argument_and_flag_is_rejected(fake, capsys):
     assert fake.asked == []
 
 
-@pytest.mark.parametrize("verb", ["delete", "revoke"])
+@pytest.mark.parametrize("verb", ["put", "write"])
 def test_an_alias_runs_its_command(fake, verb):
-    fake.answers([{"ID": "a"}])
-    assert run(["join-token", verb, "a"]) == 0
-    assert fake.asked[-1] == "DELETE /v1/join-token/a"
+    fake.answers(True)
+    assert run(["kv", verb, "a", "b"]) == 0
+    assert fake.asked[-1].startswith("PUT /v1/kv/a")
 
 
-@pytest.mark.parametrize(("path", "alias"), [("join-token", "revoke"), ("config read", "--kind")])
+@pytest.mark.parametrize(("path", "alias"), [("canary", "stop "), ("config read", "--kind")])
 def test_aliases_are_hidden_from_help(path, alias, capsys):
     assert run([*path.split(), "--help"]) == 0
     assert alias not in capsys.readouterr().out

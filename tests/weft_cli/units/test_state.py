@@ -37,7 +37,14 @@ def machine(monkeypatch):
     ("lines", "reason"),
     [
         ([WARNING, "weft: the join token has expired"], "the join token has expired"),
-        (["weft: port 8443 is taken", "weft: it did not start; see the line above"], "port 8443 is taken"),
+        (
+            [
+                "weft: port 8443 is taken",
+                "weft: it did not start; see the line above",
+                '{"exit_cause": "child_failed"}',
+            ],
+            "port 8443 is taken",
+        ),
         (
             ["Traceback (most recent call last):", '  File "x"', "ImportError: no grpc"],
             "ImportError: no grpc",

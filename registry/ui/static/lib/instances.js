@@ -9,7 +9,7 @@ import { health } from "./widgets.js";
 
 /** @import { Coverage, Figures, Graph, Onset, SickInstance, Verdict } from "./traffic.js" */
 
-/** @typedef {{CallerStates?: Record<string, number> | null}} Seen */
+/** @typedef {{CallerStates?: Record<string, number>}} Seen */
 /** @typedef {Figures & Verdict & Onset & Seen & {Node: string, ID: string, Status: string}} Measured */
 /** @typedef {Figures & {Source: string, Route: string, Target: string, State: string}} Route */
 /** @typedef {Figures & {Method: string, State: string}} Method */
