@@ -115,7 +115,7 @@ def _show(graph: ShownGraph, form: str) -> None:
         from ..views.graph import to_dot
 
         show_text(to_dot(graph))
-        for note in graph.get("Notes", ()):
+        for note in graph["Notes"]:
             say(note, err=True)
     elif graph["Services"]:
         _draw(graph)

@@ -102,7 +102,7 @@ def test_oidc_method_is_created_and_updated_without_showing_its_secret(acl, tmp_
 
 def test_an_update_prints_no_secret(acl, made):
     token = json.loads(acl(f"token read {made('token')} --format json"))
-    for form in ("table", "json"):
+    for form in ("text", "json"):
         assert token["SecretID"] not in acl(f"token update {token['AccessorID']} --role '' --format {form}")
 
 

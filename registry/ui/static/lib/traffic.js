@@ -131,7 +131,7 @@ const BYTES = {
   title: "Bytes",
   numeric: true,
   optional: true,
-  value: (figures) => (figures.Open ? figures.RequestBytes + figures.ResponseBytes : 0),
+  value: (figures) => (figures.Open ? (figures.RequestBytes ?? 0) + (figures.ResponseBytes ?? 0) : 0),
   cell: (figures) =>
     figures.Open ? bytes(Number(BYTES.value(figures))) : h("span", { class: "muted" }, "–"),
 };
