@@ -23,8 +23,6 @@ from weft.kernel.escape import printable
 from weft.kernel.text import trim
 from weft.telemetry import journal
 
-from .views.stored_texts import reword
-
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
@@ -255,7 +253,7 @@ def _exit_on_signal(number: int, _frame: object) -> None:
 
 
 def _print_error(message: str, exit_code: int, error: Exception | None = None) -> int:
-    line = "weft: " + printable(" ".join(reword(message).split()))
+    line = "weft: " + printable(" ".join(message.split()))
     print(journal.for_stderr(line, "error"), file=sys.stderr)
     coded = first_code(error)
     if coded.code is Code.OTHER and type(error) is click.BadParameter:

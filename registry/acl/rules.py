@@ -170,7 +170,7 @@ def _parse_labelled_rules(key: str, value: Value) -> Iterator[Rule]:
         raise InvalidRules(f"Rules: {key!r}: there are no namespaces and partitions here; remove the rule")
     if resource not in LABELLED:
         resources = ", ".join(sorted((*PLAIN, *LABELLED, *(name + _PREFIX for name in LABELLED))))
-        raise InvalidRules(f"Rules: {key[:40]!r} is no resource; use one of {resources}")
+        raise InvalidRules(f"Rules: {key[:40]!r} is not a valid resource; use one of {resources}")
     for group in _as_list(value):
         if not isinstance(group, dict):
             raise InvalidRules(f'Rules: write {key} "<name>" {{ policy = "read" }}')
@@ -187,7 +187,9 @@ def _parse_rule(key: str, resource: str, label: str, body: Value) -> Rule:
         raise InvalidRules(f'Rules: {where}: write {{ policy = "read" }}')
     unknown = body.keys() - {"policy", "intentions"}
     if unknown or ("intentions" in body and resource != "service"):
-        raise InvalidRules(f"Rules: {where}: {min(unknown or {'intentions'})[:40]!r} is not known here")
+        name = min(unknown or {"intentions"})[:40]
+        hint = "; write `intentions`" if name == "intention" else ""
+        raise InvalidRules(f"Rules: {where}: {name!r} is an unknown field{hint}")
     grant = _parse_grant(where, body.get("policy"), lists=resource == "key")
     intentions = _parse_grant(f"{where}: intentions", body["intentions"]) if "intentions" in body else None
     return Rule(resource, label, key != resource, grant, intentions)

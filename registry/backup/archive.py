@@ -55,7 +55,7 @@ class Meta:
     weft: str  # the version that wrote the snapshot
     records: int
     size: int  # the bytes of state.bin
-    level: int = 0  # the writer's newest feature level; 0.3.0 and older do not name it
+    level: int = 0  # the writer's COMMAND_VERSION; 0.3.0 and older do not name it
     version: int = META_VERSION
 
     def to_json(self) -> bytes:

@@ -44,7 +44,7 @@ OPEN_MIN = 1.0  # the lowest "normal" number of open calls; a rollback then need
 LOST_MIN = 3  # a version with no healthy instance is rolled back once this many calls have failed or wait
 BROKEN_SHARE = 0.01  # an instance that fails no more than this share of its calls is not broken
 PERHAPS = "perhaps worse: "
-DOUBT = "in doubt, as one side alone says so: "
+DOUBT = "in doubt, as only callers or only instances report it: "
 OLD_VERSION = "for the old version"
 
 
@@ -213,7 +213,7 @@ def _describe_shortfall(canary: ServiceCanary, step: StepStats) -> str:
     lacking = f"{canary.subset} has {step.new.failures.good} of {canary.min_requests} calls that are needed"
     if step.new.by_callers.calls >= canary.min_requests and step.new.undelivered > step.new.confirmed:
         reported = step.new.by_callers.calls
-        return f"{lacking} (callers tell of {reported}, the sidecars of {canary.subset} do not)"
+        return f"{lacking} (callers report {reported}, the sidecars of {canary.subset} do not)"
     if canary.interval_ms / 1000 < (needed_s := _time_to_min_requests(canary, step)) < math.inf:
         return f"{lacking} (they take about {_format_seconds(needed_s)} at this rate)"
     return lacking
@@ -336,7 +336,7 @@ def _hold_or_roll_back(
     canary: ServiceCanary, observed: Observation, why: str, *, is_urgent: bool = False
 ) -> Decision:
     if _has_timed_out(canary, observed, is_urgent=is_urgent):
-        reason = f"{why}, and the version was not proven good within {_format_seconds(observed.waited_s)}"
+        reason = f"{why}, and the new version did not pass within {_format_seconds(observed.waited_s)}"
         return Decision(Action.ROLL_BACK, reason)
     return Decision(Action.HOLD, why)
 

@@ -43,7 +43,7 @@ class PreviousSteps:
         """The old version's figures, to store for the next leader in case that version gets no more calls."""
         gauges = {WAITING: self.waiting, OPEN: self.open}
         rows = {**self.baseline, **{name: OldCalls(Count(sure=value)) for name, value in gauges.items()}}
-        if self.baseline:  # an older leader takes any row for a sign of a whole baseline
+        if self.baseline:
             rows |= self._rarest_operations(ITEMS_MAX - len(rows))
         return tuple(
             CanaryBaseline(measure=name, seconds=row.seconds, counts=tuple(map(float, row.calls)))

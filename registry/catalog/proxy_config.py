@@ -65,7 +65,10 @@ class TransparentSettings:
 def read_transparent(rest_json: bytes) -> TransparentSettings:
     """Parses Proxy.TransparentProxy. Raises InvalidCommand."""
     section = _Section(rest_json, "Proxy").section("TransparentProxy")
-    section.refuse_if_set("DialedDirectly", "is not supported; list the addresses in the caller's Addresses")
+    section.refuse_if_set(
+        "DialedDirectly",
+        "is not supported in a registration; set it in service-defaults, or list the addresses in Addresses",
+    )
     addresses = section.get_string_map("Addresses", ADDRESSES_MAX)
     for address in addresses:
         try:

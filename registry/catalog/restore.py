@@ -100,7 +100,7 @@ def _rebase_state(draft: Draft, restored: State) -> State:
     if restored.cluster is None or (here and restored.cluster.datacenter != here.datacenter):
         theirs = restored.cluster.datacenter if restored.cluster else "no cluster"
         raise InvalidCommand(
-            f"the snapshot is of {theirs}, this cluster of {here.datacenter if here else 'none'}; "
+            f"the snapshot is from {theirs}, but this cluster is in {here.datacenter if here else 'none'}; "
             "give one of this datacenter"
         )
     slots = restored.slots | {RESTORE_PARTS: Tree(), CLUSTER_VERSION: draft.state[CLUSTER_VERSION]}

@@ -154,7 +154,7 @@ def _decode_header(record: bytes) -> state_pb2.SnapshotHead:
     try:
         head = state_pb2.SnapshotHead.FromString(record)
     except DecodeError as error:
-        raise LogCorrupt(f"the snapshot's head does not decode ({error}); restore a backup") from error
+        raise LogCorrupt(f"failed to decode the snapshot's header ({error}); restore a backup") from error
     if head.version != SNAPSHOT_VERSION:
         raise LogCorrupt(f"the snapshot is of version {head.version}; this Weft reads {SNAPSHOT_VERSION}")
     return head

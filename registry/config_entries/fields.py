@@ -42,7 +42,7 @@ def text(
             raise InvalidEntry(path, f"is longer than {maximum} characters")
         if spellings and value:
             if value.lower() not in spellings:
-                raise InvalidEntry(path, f"{value[:50]!r} is none of {', '.join(choices)}")
+                raise InvalidEntry(path, f"{value[:50]!r} must be one of {', '.join(choices)}")
             value = spellings[value.lower()]
         if check and value:
             check(value, path)

@@ -177,7 +177,7 @@ class Rotation:
 
     def _switch_root(self, state: State, row: Authority, now: datetime) -> _Build:
         root, key = self.self_signed_successor(state, now)
-        # Older servers know only `activate_root`, so it serves until the operator turns to an external CA.
+        # `activate_root` serves until the operator turns to an external CA.
         command = switch_root if row.pending_key or row.chain_ends_ms else activate_root
         return lambda stamp: command(stamp, root, key, row.indexes.modify)
 

@@ -53,7 +53,7 @@ NO_DEFINITIONS = DefinitionPaths()
 class Ids(NamedTuple):
     services: frozenset[str] = frozenset()
     checks: frozenset[str] = frozenset()
-    sidecar_checks: frozenset[str] = frozenset()  # 0.4.0 would deregister these if `checks` had them
+    sidecar_checks: frozenset[str] = frozenset()
 
     @property
     def all_checks(self) -> frozenset[str]:

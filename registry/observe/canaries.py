@@ -231,7 +231,7 @@ class Canaries:
             try:
                 check_start(canary, *splitter_and_resolver(state, canary.name))
             except InvalidEntry as error:
-                return Decision(Action.END, f"it cannot begin any more: {error}")
+                return Decision(Action.END, f"the canary failed to start: {error}")
         if (trial := self.trial(canary)) and (peer_calls := trial.new.peer_calls):
             reason = f"{decision.reason}; judged without {peer_calls} calls from peers"
             return replace(decision, reason=reason)

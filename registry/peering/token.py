@@ -61,4 +61,6 @@ def validate_servers(addresses: Sequence[str], roots_pem: str) -> None:
     try:
         x509.load_pem_x509_certificates(roots_pem.encode())
     except (ValueError, x509.InvalidVersion):
-        raise PeeringRefused("the root of the peer's servers is no certificate; get a new token") from None
+        raise PeeringRefused(
+            "the root of the peer's servers is not a valid certificate; get a new token"
+        ) from None

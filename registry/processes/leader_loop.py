@@ -38,14 +38,12 @@ SILENT_OUTPUT = "The leader does not hear this server"
 
 
 async def enable_virtual_addresses(writer: Writer) -> None:
-    """Enables virtual addresses and their delayed reuse. These commands are refused, without an error here,
-    until all servers support them."""
+    """Enables virtual addresses and their delayed reuse."""
     state = writer.view()
-    with suppress(CommandRefused):
-        if state.cluster and not state.addressing:
-            await writer.propose(enable_addresses)
-        if state.cluster and not state[ADDRESS_HEAD].rest:
-            await writer.propose(enable_reuse_delay)
+    if state.cluster and not state.addressing:
+        await writer.propose(enable_addresses)
+    if state.cluster and not state[ADDRESS_HEAD].rest:
+        await writer.propose(enable_reuse_delay)
 
 
 class LeaderLoop:

@@ -112,8 +112,8 @@ class ServerSecrets:
             SigningKey(supplied if is_alone else self.keyring).decrypt(state)
 
     async def _enable_management_token(self) -> None:
-        """Enables the management token from a new server's join file. A stale token stays disabled while
-        servers of an older version run, because the log cannot supply the current token until then."""
+        """Enables the management token from a new server's join file. A stale token stays disabled until
+        the log holds the cluster's secrets, which supply the current one."""
         own = self._own
         current = self._held.rotating_secrets()
         token = self._held.configured_token

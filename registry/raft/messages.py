@@ -49,7 +49,7 @@ class SnapshotMeta:
     server that has yet to join.
 
     `log_hash` belongs to the driver: the index at which its hash of the log began, and that hash's value at
-    `index`. Older releases omit it, so it does not tell two snapshots apart.
+    `index`. The snapshots of 0.4.0 and before lack it, so it does not tell two snapshots apart.
     """
 
     index: int = 0

@@ -59,7 +59,7 @@ class ClockPoller:
         return due
 
     async def _read_peer_clock(self, server_id: str) -> None:
-        """Reads and records a peer's clock. An older peer refuses, so `time_ms` is 0, which is ignored."""
+        """Reads and records a peer's clock."""
         with suppress(WeftError, TimeoutError):
             async with asyncio.timeout(READ_TIMEOUT_S):
                 answer = await self._transport.call(server_id, pb.Call(read_clock=pb.ReadClock()))

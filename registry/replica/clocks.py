@@ -42,7 +42,7 @@ class ClusterClock:
         return int(self.machine.wall() * 1000)
 
     def record_reading(self, server_id: str, time_ms: int) -> None:
-        """Records a fresh reading of another server's wall clock. Older versions report 0."""
+        """Records a fresh reading of another server's wall clock. A failed call gives 0."""
         if time_ms:
             self._origins_s[server_id] = time_ms / 1000 - self.monotonic()
 

@@ -106,7 +106,7 @@ def _merge_pairs(pairs: list[tuple[str, Value]], repeated: Repeated) -> dict[str
 
 
 def _reject_constant(name: str) -> NoReturn:
-    raise ValueError(f"{name} is no JSON number")
+    raise ValueError(f"{name} is not a valid JSON number")
 
 
 def _parse_int(digits: str) -> int:

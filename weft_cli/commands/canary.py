@@ -20,7 +20,6 @@ from ..options.aliases import command_alias, flag_alias
 from ..options.basic import GroupedCommand, percent
 from ..views.automatic_steps import is_stuck
 from ..views.output import say, show, show_json, show_result, takes_format, warn_if_acl_filtered
-from ..views.stored_texts import reword
 from .chaos import note_blind_conditions, services_in_conditions
 
 KIND = "service-canary"
@@ -368,7 +367,7 @@ def _status_row(row: ListedCanary) -> tuple[str, ...]:
         str(live["Requests"]) if live else "-",
         f"{live['ErrorRate'] * 100:.2f} %" if live and live["Requests"] else "-",
         f"{live['P99Ms']:.1f} ms" if live and live["Requests"] else "-",
-        reword((live and live["Next"]) or (f"nothing; finished ({reason})" if reason else "")),
+        (live and live["Next"]) or (f"nothing; finished ({reason})" if reason else ""),
     )
 
 
@@ -377,7 +376,7 @@ def _history(row: CanaryEntry) -> list[CanaryEvent]:
 
 
 def _event_row(event: CanaryEvent) -> tuple[str, ...]:
-    return event["Time"], event["Event"], f"{event.get('Weight', 0):g} %", reword(event.get("Reason", ""))
+    return event["Time"], event["Event"], f"{event.get('Weight', 0):g} %", event.get("Reason", "")
 
 
 def _watch(api: ApiClient, service: str, form: str) -> None:
@@ -422,7 +421,7 @@ def _log_progress(rows: Iterator[ListedCanary], *, err: bool) -> ListedCanary:
     for row in rows:
         lines = ["  ".join(_event_row(event)) for event in _history(row) if event not in printed]
         if not lines and "Live" in row and time.monotonic() - printed_at >= PROGRESS_S:
-            lines = [f"  at {row['Weight']:g} %: {reword(row['Live']['Next'])}"]
+            lines = [f"  at {row['Weight']:g} %: {row['Live']['Next']}"]
         if lines:
             say(*lines, err=err)
             printed = _history(row)

@@ -10,7 +10,6 @@ from weft.answers.traffic import CanaryEntry, Graph
 from ..views.automatic_steps import is_stuck, stuck_changes
 from ..views.changes import verdict_reason
 from ..views.figures import failure_rate, format_failing_since, format_operation
-from ..views.stored_texts import reword
 from .finding import Finding, format_names, note, problem
 from .remedies import Remedies
 
@@ -59,7 +58,7 @@ def check_stuck_steps(
 ) -> Iterator[Finding]:
     """Reports each rollback or undo that the leader could not carry out."""
     for canary in filter(is_stuck, canaries):
-        reason = reword(canary["Status"]["History"][-1]["Reason"])
+        reason = canary["Status"]["History"][-1]["Reason"]
         step = remedies.run_weft(f"canary status {quote(canary['Name'])}")
         yield problem(f"the canary of {canary['Name']} is stuck: {reason}", step)
     for change in stuck_changes(changes):

@@ -9,8 +9,6 @@ from rich.text import Text
 
 from weft.answers.traffic import CanaryEvent, CanaryFigures, ListedCanary
 
-from .stored_texts import reword
-
 BAR_CELLS = 40
 HISTORY_LINES = 12
 _STYLES = {"running": "cyan", "paused": "yellow", "promoted": "green"}  # other phases are red
@@ -55,7 +53,7 @@ def _render_live_stats(row: ListedCanary) -> Text:
         return Text("")
     seen = _format_stats(live) if live["Requests"] else "no calls yet"
     old = f"\nold version: {_format_stats(live['Old'])}" if live.get("Old", {}).get("Requests") else ""
-    return Text(f"{seen}; {reword(live['Next'])}{old}")
+    return Text(f"{seen}; {live['Next']}{old}")
 
 
 def _format_stats(stats: CanaryFigures) -> str:
@@ -67,5 +65,5 @@ def _history_table(events: list[CanaryEvent]) -> Table:
     for event in events[-HISTORY_LINES:]:
         at = event["Time"].partition("T")[2][:8]
         weight = f"{event.get('Weight', 0):g} %"
-        table.add_row(Text(at, "dim"), event["Event"], weight, Text(reword(event.get("Reason", ""))))
+        table.add_row(Text(at, "dim"), event["Event"], weight, Text(event.get("Reason", "")))
     return table

@@ -16,8 +16,6 @@ from weft.answers.config import (
     RuleCalls,
 )
 
-from .stored_texts import reword
-
 HISTORY_COLUMNS = ("Change", "Time", "By", "How", "Entries", "Note")
 _SIGNS = {"create": "+", "update": "~", "delete": "-"}
 _VERDICTS = {
@@ -61,7 +59,7 @@ def format_finding(row: Finding | PlanError | RuleCalls) -> str:
     place = (
         f"{row['File']}:{row['Line']}: " if "File" in row else f"{name_of(row)}: " if "Kind" in row else ""
     )
-    return f"{place}{reword(row['Text'])}" + (f" [{risk}]" if (risk := row.get("Risk")) else "")
+    return f"{place}{row['Text']}" + (f" [{risk}]" if (risk := row.get("Risk")) else "")
 
 
 def name_of(entry: EntryChange | Finding | RuleCalls) -> str:
@@ -83,7 +81,7 @@ def diff_lines(entries: Iterable[EntryChange]) -> Iterator[str]:
 
 def verdict_reason(watch: ChangeWatch) -> str:
     """A verdict that was stored without findings has only its sentence."""
-    return watch["Reason"] if "Findings" in watch else reword(watch["Reason"])
+    return watch["Reason"]
 
 
 def format_verdict(number: int, watch: ChangeWatch) -> str:

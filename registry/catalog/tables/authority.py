@@ -208,7 +208,7 @@ def _apply_configure_ca(draft: Draft, command: command_pb2.ConfigureCa) -> str:
     if is_rotation_due and (peers := peers_blocking_rotation(draft.state)):
         names = ", ".join(peers)
         until = _format_time(due_ms(rotation_state(draft.state)))
-        raise Conflict(f"a rotation waits for {names} until {until}; mend or delete these peerings")
+        raise Conflict(f"a rotation waits for {names} until {until}; repair or delete these peerings")
     if command.rotate and phase is not Phase.REQUESTED:
         phase = _next_phase(row, Step.REQUEST)
     changed = replace(row, settings=settings, phase=phase)
@@ -323,7 +323,7 @@ def _apply_redate_root(draft: Draft, command: command_pb2.RedateRoot) -> str:
         current.signing_key_id,
         current.trust_domain,
     ):
-        raise Conflict("this is not the key in force")
+        raise Conflict("this is not the current operator key")
     refuse_unless(root.active, "Root: must be active")
     others = [own_root for own_root in _own_roots(draft, root.trust_domain) if not own_root.active]
     put_own_roots(draft, root.trust_domain, [*others, root])
@@ -361,7 +361,7 @@ def _apply_reseal_key(draft: Draft, command: command_pb2.ResealKey) -> str:
     key = sealed_from_pb(command.key)
     _validate_key(key)
     if all(sealed.key_id != key.key_id for sealed in row.sealed_keys):
-        raise Conflict("this is not the key in force")
+        raise Conflict("this is not the current operator key")
     active, pending, oldest = (
         key if sealed and sealed.key_id == key.key_id else sealed
         for sealed in (row.key, row.pending_key, row.oldest_key)

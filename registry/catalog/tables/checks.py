@@ -208,7 +208,7 @@ def _apply_update_check(draft: Draft, command: command_pb2.UpdateCheck) -> str:
 def put_check(draft: Draft, node: Node, row: Check) -> None:
     """Validates and stores a check. Raises InvalidCommand, or NotFound if its service is missing."""
     if row.node != node.name:
-        raise InvalidCommand(f"Check {row.id[:64]!r}: is of another node")
+        raise InvalidCommand(f"Check {row.id[:64]!r}: belongs to another node")
     validate_check(row)
     service = draft.state[SERVICES].get((row.node, row.service_id)) if row.service_id else None
     if row.service_id and not service:

@@ -125,7 +125,9 @@ def _apply_record_leaf(draft: Draft, command: command_pb2.RecordLeaf) -> str:
     """Records a signed leaf certificate, unless the credential or the CA roots changed during signing."""
     credential = draft.state[CREDENTIALS].get((command.instance_key,))
     if not credential or credential.digest != command.digest:
-        raise CredentialRefused(f"the credential of instance {command.instance_key[:128]!r} is not in force")
+        raise CredentialRefused(
+            f"the credential of instance {command.instance_key[:128]!r} was revoked or replaced"
+        )
     put_leaf(draft, command.instance_key, command)
     return ""
 

@@ -198,7 +198,7 @@ def validate_key(key: str, *, is_prefix: bool = False) -> None:
     if len(key.encode()) > KV_KEY_BYTES_MAX:
         raise InvalidCommand(f"Key {key[:64]!r}...: use at most {KV_KEY_BYTES_MAX} bytes")
     if "../" in key:
-        raise InvalidCommand(f"Key {key[:256]!r}: must not hold '../'")
+        raise InvalidCommand(f"Key {key[:256]!r}: must not contain '../'")
     if key != key.strip(" "):
         raise InvalidCommand(f"Key {key[:256]!r}: must not begin or end with a space")
 
@@ -226,7 +226,7 @@ def run_op(draft: Draft, op: kv_pb2.KvOp) -> bool:
         case kv_pb2.KvOp.DELETE | kv_pb2.KvOp.DELETE_CAS:
             pass  # gone already
         case _:
-            raise InvalidCommand(f"verb {op.verb}: is no operation on a key")
+            raise InvalidCommand(f"verb {op.verb}: is not a valid operation on a key")
     return True
 
 

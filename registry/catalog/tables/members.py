@@ -264,7 +264,7 @@ def _require_valid_token(draft: Draft, command: enrolment_pb2.RedeemJoinToken) -
     if row.expires_ms <= draft.now_ms:
         raise CredentialRefused(REFUSED)
     if not row.allows_node(command.node):
-        raise CredentialRefused(f"the join token is not for a node of the name {command.node}")
+        raise CredentialRefused(f"the join token is not for a node named {command.node}")
     return row
 
 
@@ -274,7 +274,7 @@ def check_name_available(draft: Draft, row: JoinToken, node: str) -> None:
     if is_server(draft, node):
         raise CredentialRefused(f"{node} is the node of a registry server: give the agent another name")
     if is_name_taken(draft.state, row, node):
-        raise Conflict(f"an agent of the name {node} has joined already: use another name")
+        raise Conflict(f"an agent named {node} has joined already: use another name")
 
 
 def namesakes(state: State, node: str) -> list[str]:
@@ -326,7 +326,7 @@ def _apply_record_agent_leaf(draft: Draft, command: enrolment_pb2.RecordAgentLea
     """Records an agent's renewed certificate. The old one stays valid, since connections may still use it."""
     proof = int.from_bytes(command.proof_serial, "big")
     if agent_leaf(draft.state, command.node, proof, draft.now_ms) is None:
-        raise CredentialRefused(f"the certificate of agent {command.node[:128]!r} is not in force")
+        raise CredentialRefused(f"the certificate of agent {command.node[:128]!r} was revoked or replaced")
     put_leaf(draft, agent_leaf_key(command.node), command.leaf)
     return ""
 

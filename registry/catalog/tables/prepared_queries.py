@@ -91,7 +91,7 @@ def _apply_set_query(draft: Draft, command: query_pb2.SetQuery) -> str:
     if command.update and old is None:
         raise NotFound("Query not found")
     if not command.update and old is not None:
-        raise Conflict(f"ID {row.id}: is another query's")
+        raise Conflict(f"ID {row.id}: is used by another query")
     other = draft.state[QUERIES_BY_NAME].get((row.template, row.name)) if row.is_named else None
     if other and other.id != row.id:
         raise Conflict(f"name {row.name[:128]!r} aliases an existing query name")

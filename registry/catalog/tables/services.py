@@ -251,9 +251,9 @@ def sidecars_of(state: State, row: Service) -> Iterator[Service]:
 
 def put_service(draft: Draft, node: Node, row: Service) -> None:
     if row.node != node.name:
-        raise InvalidCommand(f"Service {row.id[:64]!r}: is of another node")
+        raise InvalidCommand(f"Service {row.id[:64]!r}: belongs to another node")
     if row.datacenter != node.datacenter:
-        raise InvalidCommand(f"Service {row.id[:64]!r}: is of another datacenter than its node")
+        raise InvalidCommand(f"Service {row.id[:64]!r}: belongs to another datacenter than its node")
     validate_service(row)
     draft.put(SERVICES, row)
 

@@ -105,7 +105,7 @@ def _apply_create_session(draft: Draft, command: session_pb2.CreateSession) -> s
     if (row.node,) not in draft.state[NODES]:
         raise SessionRefused(f"Missing node registration: {row.node[:128]!r}")
     if (row.id,) in draft.state[SESSIONS]:
-        raise Conflict(f"ID {row.id}: is another session's")
+        raise Conflict(f"ID {row.id}: is used by another session")
     for check_id in (*row.node_checks, *row.service_checks):
         check = draft.state[CHECKS].get((row.node, check_id))
         if check is None:

@@ -6,8 +6,7 @@ to a new address, which bounds the table. Invariant: used and freed numbers toge
 An imported service gets a local number under the key `orders@west`. The peer's number could collide.
 If a service sets DialedDirectly, each of its instances gets a number too, under the key `etcd/etcd-1`.
 
-Addresses and the reuse delay are each switched on by a command with its own feature level. Otherwise older
-servers would assign no addresses, or different ones, and the states would diverge.
+Addresses and the reuse delay are each switched on by a command, so the logs from before replay without them.
 """
 
 from collections.abc import Generator, Iterator
@@ -82,8 +81,7 @@ class FreedAddress:
 class AddressHead(NamedTuple):
     """Holds one flag, `rest`: whether a freed virtual address is withheld for a while before its reuse.
 
-    The delay is REUSE_DELAY_MS. The flag is a table so that an older version refuses the snapshot. It would
-    ignore a new header field.
+    The delay is REUSE_DELAY_MS.
     """
 
     rest: bool

@@ -45,12 +45,12 @@ def test_empty_policy_is_valid() -> None:
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ('services "a" { policy = "read" }', "'services' is no resource; use one of"),
+        ('services "a" { policy = "read" }', "'services' is not a valid resource; use one of"),
         ('service "a" { policy = "list" }', 'service "a": the policy must be "read", "write" or "deny"'),
         ('key "a" { policy = "all" }', 'one of "read", "list", "write", "deny"'),
         ('key "a" { }', 'key "a": the policy must be'),
-        ('key "a" { policy = "read" sentinel = "x" }', "'sentinel' is not known here"),
-        ('key "a" { policy = "read" intentions = "read" }', "'intentions' is not known here"),
+        ('key "a" { policy = "read" sentinel = "x" }', "'sentinel' is an unknown field"),
+        ('key "a" { policy = "read" intentions = "read" }', "'intentions' is an unknown field"),
         ('service "a" { policy = "read" intentions = "all" }', 'service "a": intentions: the policy must be'),
         ('operator { policy = "read" }', "operator: the policy must be"),
         ('operator = "list"', "operator: the policy must be"),
@@ -80,7 +80,7 @@ def test_arbitrary_text_parses_or_raises_invalid_rules(text: str) -> None:
     ("body", "text"),
     [
         ('intentions = "write"', 'the policy must be "read", "write" or "deny", not \'None\''),
-        ('policy = "read" intention = "read"', "'intention' is not known here"),
+        ('policy = "read" intention = "read"', "'intention' is an unknown field"),
     ],
 )
 def test_error_text_is_stable_because_servers_store_it(body: str, text: str) -> None:

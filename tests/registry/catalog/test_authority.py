@@ -136,7 +136,7 @@ def test_mismatched_key_or_trust_domain_is_rejected(world: MemoryCatalog) -> Non
     ask(world)
     with pytest.raises(InvalidCommand, match="not the key of the root"):
         world.do(activate_root(stamp(), root("r2", signing_key_id="bb"), sealed("aa"), index(world)))
-    with pytest.raises(Conflict, match="not the key in force"):
+    with pytest.raises(Conflict, match="not the current operator key"):
         world.do(reseal_key(stamp(), sealed("bb"), index(world)))
     with pytest.raises(InvalidCommand, match="not this cluster's"):
         other = root("r2", signing_key_id="bb", trust_domain="elsewhere.weft")

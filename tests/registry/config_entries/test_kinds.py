@@ -126,7 +126,7 @@ def test_valid_examples_cover_every_kind() -> None:
 BAD: list[tuple[str, dict[str, Any], str]] = [
     ("service-defaults", {"Mode": "transparent"}, "Mode: is not supported"),
     ("service-defaults", {"EnvoyExtensions": [{"Name": "x"}]}, "EnvoyExtensions: is not supported"),
-    ("proxy-defaults", {"MutualTLSMode": "permissive"}, "MutualTLSMode: 'permissive' is none of strict"),
+    ("proxy-defaults", {"MutualTLSMode": "permissive"}, "MutualTLSMode: 'permissive' must be one of strict"),
     ("service-defaults", {"Namespace": "other"}, "Namespace: is not supported"),
     (
         "service-defaults",

@@ -112,7 +112,7 @@ async def test_fake_success_reports_from_one_caller_do_not_promote_failing_canar
     await sidecars.tell("orders", answered(good=5, failed=5), version="v2")
     await sidecars.canary(Patience="2s")
     status = await ended(sidecars.client, "rolled-back")
-    assert "in doubt, as one side alone says so: " in status["History"][-1]["Reason"]
+    assert "in doubt, as only callers or only instances report it: " in status["History"][-1]["Reason"]
 
 
 @pytest.mark.system

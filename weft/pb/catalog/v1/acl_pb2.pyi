@@ -53,17 +53,15 @@ class AclToken(_message.Message):
     """0: never"""
     created_ms: _builtins.int
     expires_zone_s: _builtins.int
-    """the offset from UTC with which the expiry was written; level 35"""
+    """the offset from UTC with which the expiry was written"""
     login_name: _builtins.str
-    """what the provider calls the person who signed in; level 43"""
+    """what the provider calls the person who signed in"""
     create_index: _builtins.int
     modify_index: _builtins.int
     @_builtins.property
     def grants(self) -> Global___AclGrants: ...
     @_builtins.property
-    def login(self) -> Global___AclLogin:
-        """level 34"""
-
+    def login(self) -> Global___AclLogin: ...
     def __init__(
         self,
         *,
@@ -355,7 +353,7 @@ class AclAuthMethod(_message.Message):
     token_locality: _builtins.str
     config_json: _builtins.bytes
     secret_sealed_by: _builtins.str
-    """The sealed client secret of the type "oidc"; level 43."""
+    """The sealed client secret of the type "oidc"."""
     secret_nonce: _builtins.bytes
     secret_ciphertext: _builtins.bytes
     create_index: _builtins.int
@@ -510,7 +508,7 @@ class SetAcl(_message.Message):
     SIGN_IN_FIELD_NUMBER: _builtins.int
     mode: Global___SetAcl.Mode.ValueType
     expected_index: _builtins.int
-    """Level 34. Refused unless each row has this modify index. An absent row has 0."""
+    """Refused unless each row has this modify index. An absent row has 0."""
     @_builtins.property
     def tokens(self) -> _containers.RepeatedCompositeFieldContainer[Global___AclToken]: ...
     @_builtins.property
@@ -523,7 +521,7 @@ class SetAcl(_message.Message):
     def binding_rules(self) -> _containers.RepeatedCompositeFieldContainer[Global___AclBindingRule]: ...
     @_builtins.property
     def sign_in(self) -> Global___AclSignIn:
-        """Level 43. Refused if this sign-in has given a token before."""
+        """Refused if this sign-in has given a token before."""
 
     def __init__(
         self,
@@ -676,7 +674,7 @@ Global___EndUiSession: _TypeAlias = EndUiSession  # noqa: Y015
 @_typing.final
 class ShareRoles(_message.Message):
     """Gives or withdraws one consent to shared roles. The peering must be established.
-    From level 42, withdrawing a block needs no peering.
+    Withdrawing a block needs no peering.
     """
 
     DESCRIPTOR: _descriptor.Descriptor

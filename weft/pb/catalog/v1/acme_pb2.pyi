@@ -20,7 +20,7 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class SetAcmeOrder(_message.Message):
-    """Level 30. Replaces the row of one acme-certificate, if its modify index is `expected_index`.
+    """Replaces the row of one acme-certificate, if its modify index is `expected_index`.
     `registry/catalog/tables/acme_orders.py` explains the fields.
     """
 
@@ -70,7 +70,6 @@ class SetAcmeOrder(_message.Message):
     is_running: _builtins.bool
     error: _builtins.str
     issued_ms: _builtins.int
-    """Level 36. A command of an older level leaves these as they are."""
     is_leaked: _builtins.bool
     aside_error: _builtins.str
     aside_attempts: _builtins.int
@@ -126,7 +125,7 @@ Global___SetAcmeOrder: _TypeAlias = SetAcmeOrder  # noqa: Y015
 
 @_typing.final
 class SetSpareKey(_message.Message):
-    """Level 36. Replaces the sealed key of a gateway's spare certificate. Without a key, deletes the spare."""
+    """Replaces the sealed key of a gateway's spare certificate. Without a key, deletes the spare."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -156,7 +155,7 @@ Global___SetSpareKey: _TypeAlias = SetSpareKey  # noqa: Y015
 
 @_typing.final
 class RenewLeaked(_message.Message):
-    """Level 36. Marks the keys of these acme-certificates as leaked, and those of the spares with these chains."""
+    """Marks the keys of these acme-certificates as leaked, and those of the spares with these chains."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -111,19 +111,15 @@ class Command(_message.Message):
     SET_PENDING_KEY_FIELD_NUMBER: _builtins.int
     SWITCH_ROOT_FIELD_NUMBER: _builtins.int
     version: _builtins.int
-    """Level of this schema that a server must know to apply the command."""
+    """Fixes the command's result. It rises once for each release (registry/catalog/tables/cluster_version.py)."""
     time_ms: _builtins.int
     """Proposer's clock. The state takes max(previous, proposed). Only SettleTime sets it back."""
     request_id: _builtins.bytes
     """16 random bytes. A command with a recent request id is not applied again, and gets the first result."""
     @_builtins.property
-    def author(self) -> _change_pb2.Author:
-        """Level 29."""
-
+    def author(self) -> _change_pb2.Author: ...
     @_builtins.property
-    def maker(self) -> _acl_pb2.AclMaker:
-        """Level 42."""
-
+    def maker(self) -> _acl_pb2.AclMaker: ...
     @_builtins.property
     def init_cluster(self) -> Global___InitCluster: ...
     @_builtins.property
@@ -147,9 +143,7 @@ class Command(_message.Message):
     @_builtins.property
     def expire(self) -> Global___Expire: ...
     @_builtins.property
-    def configure_ca(self) -> Global___ConfigureCa:
-        """Level 2."""
-
+    def configure_ca(self) -> Global___ConfigureCa: ...
     @_builtins.property
     def activate_root(self) -> Global___ActivateRoot: ...
     @_builtins.property
@@ -159,55 +153,37 @@ class Command(_message.Message):
     @_builtins.property
     def record_service_leaf(self) -> Global___RecordServiceLeaf: ...
     @_builtins.property
-    def configure_autopilot(self) -> Global___ConfigureAutopilot:
-        """Level 3."""
-
+    def configure_autopilot(self) -> Global___ConfigureAutopilot: ...
     @_builtins.property
     def restore(self) -> Global___Restore: ...
     @_builtins.property
-    def set_config_entry(self) -> Global___SetConfigEntry:
-        """Level 5."""
-
+    def set_config_entry(self) -> Global___SetConfigEntry: ...
     @_builtins.property
     def delete_config_entry(self) -> Global___DeleteConfigEntry: ...
     @_builtins.property
-    def set_acl(self) -> _acl_pb2.SetAcl:
-        """Level 6."""
-
+    def set_acl(self) -> _acl_pb2.SetAcl: ...
     @_builtins.property
     def delete_acl(self) -> _acl_pb2.DeleteAcl: ...
     @_builtins.property
     def bootstrap_acl(self) -> _acl_pb2.BootstrapAcl: ...
     @_builtins.property
-    def change_kv(self) -> _kv_pb2.ChangeKv:
-        """Level 7."""
-
+    def change_kv(self) -> _kv_pb2.ChangeKv: ...
     @_builtins.property
-    def create_session(self) -> _session_pb2.CreateSession:
-        """Level 8."""
-
+    def create_session(self) -> _session_pb2.CreateSession: ...
     @_builtins.property
     def end_session(self) -> _session_pb2.EndSession: ...
     @_builtins.property
-    def txn(self) -> _txn_pb2.Txn:
-        """Level 9."""
-
+    def txn(self) -> _txn_pb2.Txn: ...
     @_builtins.property
-    def fire_event(self) -> _event_pb2.FireEvent:
-        """Level 10."""
-
+    def fire_event(self) -> _event_pb2.FireEvent: ...
     @_builtins.property
     def set_coordinate(self) -> _event_pb2.SetCoordinate: ...
     @_builtins.property
-    def set_query(self) -> _query_pb2.SetQuery:
-        """Level 11."""
-
+    def set_query(self) -> _query_pb2.SetQuery: ...
     @_builtins.property
     def delete_query(self) -> _query_pb2.DeleteQuery: ...
     @_builtins.property
-    def create_join_token(self) -> _enrolment_pb2.CreateJoinToken:
-        """Level 13."""
-
+    def create_join_token(self) -> _enrolment_pb2.CreateJoinToken: ...
     @_builtins.property
     def delete_join_token(self) -> _enrolment_pb2.DeleteJoinToken: ...
     @_builtins.property
@@ -219,23 +195,15 @@ class Command(_message.Message):
     @_builtins.property
     def remove_agent(self) -> _enrolment_pb2.RemoveAgent: ...
     @_builtins.property
-    def move_canary(self) -> Global___MoveCanary:
-        """Level 14."""
-
+    def move_canary(self) -> Global___MoveCanary: ...
     @_builtins.property
-    def start_experiment(self) -> _experiment_pb2.StartExperiment:
-        """Level 15."""
-
+    def start_experiment(self) -> _experiment_pb2.StartExperiment: ...
     @_builtins.property
     def end_experiments(self) -> _experiment_pb2.EndExperiments: ...
     @_builtins.property
-    def give_addresses(self) -> Global___GiveAddresses:
-        """Level 16."""
-
+    def give_addresses(self) -> Global___GiveAddresses: ...
     @_builtins.property
-    def invite_peer(self) -> _peering_pb2.InvitePeer:
-        """Level 20."""
-
+    def invite_peer(self) -> _peering_pb2.InvitePeer: ...
     @_builtins.property
     def redeem_peering_token(self) -> _peering_pb2.RedeemPeeringToken: ...
     @_builtins.property
@@ -249,21 +217,15 @@ class Command(_message.Message):
     @_builtins.property
     def import_from_peer(self) -> _peering_pb2.ImportFromPeer: ...
     @_builtins.property
-    def reseal_tokens(self) -> _acl_pb2.ResealTokens:
-        """Level 22."""
-
+    def reseal_tokens(self) -> _acl_pb2.ResealTokens: ...
     @_builtins.property
-    def record_leaf_holder(self) -> Global___RecordLeafHolder:
-        """Level 23."""
-
+    def record_leaf_holder(self) -> Global___RecordLeafHolder: ...
     @_builtins.property
     def revoke_by_token(self) -> Global___RevokeByToken: ...
     @_builtins.property
     def end_ui_session(self) -> _acl_pb2.EndUiSession: ...
     @_builtins.property
-    def note_backup(self) -> Global___NoteBackup:
-        """Level 25."""
-
+    def note_backup(self) -> Global___NoteBackup: ...
     @_builtins.property
     def settle_time(self) -> Global___SettleTime: ...
     @_builtins.property
@@ -275,35 +237,23 @@ class Command(_message.Message):
     @_builtins.property
     def set_acme_order(self) -> _acme_pb2.SetAcmeOrder: ...
     @_builtins.property
-    def note_token_addresses(self) -> _peering_pb2.NoteTokenAddresses:
-        """Level 28."""
-
+    def note_token_addresses(self) -> _peering_pb2.NoteTokenAddresses: ...
     @_builtins.property
-    def apply_entries(self) -> _change_pb2.ApplyEntries:
-        """Level 29."""
-
+    def apply_entries(self) -> _change_pb2.ApplyEntries: ...
     @_builtins.property
     def end_watch(self) -> _change_pb2.EndWatch: ...
     @_builtins.property
     def note_calls(self) -> _change_pb2.NoteCalls: ...
     @_builtins.property
-    def reseal_retired_key(self) -> _change_pb2.ResealRetiredKey:
-        """Level 33."""
-
+    def reseal_retired_key(self) -> _change_pb2.ResealRetiredKey: ...
     @_builtins.property
-    def share_roles(self) -> _acl_pb2.ShareRoles:
-        """Level 35."""
-
+    def share_roles(self) -> _acl_pb2.ShareRoles: ...
     @_builtins.property
-    def set_spare_key(self) -> _acme_pb2.SetSpareKey:
-        """Level 36."""
-
+    def set_spare_key(self) -> _acme_pb2.SetSpareKey: ...
     @_builtins.property
     def renew_leaked(self) -> _acme_pb2.RenewLeaked: ...
     @_builtins.property
-    def set_pending_key(self) -> Global___SetPendingKey:
-        """Level 44."""
-
+    def set_pending_key(self) -> Global___SetPendingKey: ...
     @_builtins.property
     def switch_root(self) -> Global___SwitchRoot: ...
     def __init__(
@@ -427,7 +377,7 @@ class Register(_message.Message):
     REPLACE_CHECKS_OF_FIELD_NUMBER: _builtins.int
     RESUMED_DIGEST_FIELD_NUMBER: _builtins.int
     resumed_digest: _builtins.bytes
-    """Level 39. The digest of a suspended credential, which works again."""
+    """The digest of a suspended credential, which works again."""
     @_builtins.property
     def node(self) -> _state_pb2.Node: ...
     @_builtins.property
@@ -473,7 +423,7 @@ class Deregister(_message.Message):
     expected_modify_index: _builtins.int
     """Not zero: only if the row still has this modify index."""
     suspends_credentials: _builtins.bool
-    """Level 39. The node's agent may resume the credentials of the removed instances."""
+    """The node's agent may resume the credentials of the removed instances."""
     @_builtins.property
     def service_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -509,7 +459,6 @@ class UpdateCheck(_message.Message):
     output: _builtins.str
     expected_modify_index: _builtins.int
     code: _builtins.str
-    """level 47"""
     def __init__(
         self,
         *,
@@ -535,7 +484,7 @@ class SetIntention(_message.Message):
     INTENTION_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def intention(self) -> _state_pb2.Intention:
-        """level 5: with permissions"""
+        """with permissions"""
 
     def __init__(
         self,
@@ -681,10 +630,10 @@ class MintCredential(_message.Message):
     instance_key: _builtins.str
     digest: _builtins.bytes
     accessor_id: _builtins.str
-    """the token that requested the credential; level 23"""
+    """the token that requested the credential"""
     @_builtins.property
     def login(self) -> _acl_pb2.AclLogin:
-        """of that token; level 35"""
+        """of that token"""
 
     def __init__(
         self,
@@ -757,7 +706,7 @@ Global___RecordLeaf: _TypeAlias = RecordLeaf  # noqa: Y015
 
 @_typing.final
 class SetRoots(_message.Message):
-    """Replaces all roots of this cluster's CA. Level 1; refused once the CA's key
+    """Replaces all roots of this cluster's CA. Refused once the CA's key
     is in the log.
     """
 
@@ -1036,7 +985,7 @@ class RecordLeafHolder(_message.Message):
     serial: _builtins.bytes
     @_builtins.property
     def login(self) -> _acl_pb2.AclLogin:
-        """of that token; level 35"""
+        """of that token"""
 
     def __init__(
         self,
@@ -1087,7 +1036,7 @@ class ConfigureAutopilot(_message.Message):
     expected_index: _builtins.int
     """0: unconditional"""
     if_unset: _builtins.bool
-    """level 4: apply only if no settings exist yet"""
+    """apply only if no settings exist yet"""
     @_builtins.property
     def settings(self) -> _state_pb2.Autopilot: ...
     def __init__(
@@ -1142,7 +1091,7 @@ Global___Restore: _TypeAlias = Restore  # noqa: Y015
 
 @_typing.final
 class NoteBackup(_message.Message):
-    """A backup of the state at `index` was written and verified. Level 25."""
+    """A backup of the state at `index` was written and verified."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1171,7 +1120,7 @@ Global___NoteBackup: _TypeAlias = NoteBackup  # noqa: Y015
 
 @_typing.final
 class SettleTime(_message.Message):
-    """Sets the log's time to that of the command, and deletes what has surely expired. Level 25."""
+    """Sets the log's time to that of the command, and deletes what has surely expired."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1197,7 +1146,7 @@ Global___SettleTime: _TypeAlias = SettleTime  # noqa: Y015
 
 @_typing.final
 class RedateRoot(_message.Message):
-    """Replaces the certificate of the active root by one with the same key that is valid now. Level 25."""
+    """Replaces the certificate of the active root by one with the same key that is valid now."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

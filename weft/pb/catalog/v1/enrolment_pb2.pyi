@@ -139,7 +139,6 @@ class RedeemJoinToken(_message.Message):
     node: _builtins.str
     key_digest: _builtins.bytes
     is_ephemeral: _builtins.bool
-    """level 45"""
     @_builtins.property
     def leaf(self) -> Global___AgentLeaf: ...
     @_builtins.property
@@ -147,9 +146,7 @@ class RedeemJoinToken(_message.Message):
         """the agent's own token; absent if ACLs are off"""
 
     @_builtins.property
-    def returning(self) -> Global___Returning:
-        """level 25"""
-
+    def returning(self) -> Global___Returning: ...
     def __init__(
         self,
         *,
@@ -324,7 +321,7 @@ class AgentReport(_message.Message):
         GONE: AgentReport._Verdict.ValueType  # 3
         """its node is deregistered"""
         DEAD: AgentReport._Verdict.ValueType  # 4
-        """level 45: another machine may take this ephemeral node's name"""
+        """another machine may take this ephemeral node's name"""
 
     class Verdict(_Verdict, metaclass=_VerdictEnumTypeWrapper): ...
     VERDICT_UNSPECIFIED: AgentReport.Verdict.ValueType  # 0
@@ -334,7 +331,7 @@ class AgentReport(_message.Message):
     GONE: AgentReport.Verdict.ValueType  # 3
     """its node is deregistered"""
     DEAD: AgentReport.Verdict.ValueType  # 4
-    """level 45: another machine may take this ephemeral node's name"""
+    """another machine may take this ephemeral node's name"""
 
     NODE_FIELD_NUMBER: _builtins.int
     VERDICT_FIELD_NUMBER: _builtins.int
@@ -347,9 +344,9 @@ class AgentReport(_message.Message):
     expected_index: _builtins.int
     """For other verdicts: the modify index that the member must have."""
     is_ephemeral: _builtins.bool
-    """level 45; ALIVE stores it in the member"""
+    """ALIVE stores it in the member"""
     suspends_credentials: _builtins.bool
-    """level 46; for GONE, if the node is not ephemeral"""
+    """for GONE, if the node is not ephemeral"""
     @_builtins.property
     def row(self) -> _state_pb2.Node:
         """For ALIVE: the row to register if the catalog lacks the node."""
@@ -375,7 +372,7 @@ Global___AgentReport: _TypeAlias = AgentReport  # noqa: Y015
 @_typing.final
 class RemoveAgent(_message.Message):
     """Ends a membership: certificates, token of the access control list, and the node. Value: "removed", or ""
-    when there was none. From level 25, the removal is remembered.
+    when there was none. The removal is remembered.
     """
 
     DESCRIPTOR: _descriptor.Descriptor

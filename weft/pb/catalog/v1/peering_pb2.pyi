@@ -498,7 +498,7 @@ class ImportFromPeer(_message.Message):
     def removed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def acl(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]:
-        """level 35; as in an Update"""
+        """as in an Update"""
 
     def __init__(
         self,

@@ -244,7 +244,7 @@ class Service(_message.Message):
     id: _builtins.str
     name: _builtins.str
     kind: _builtins.str
-    """"", "connect-proxy"; level 20: a kind of gateway"""
+    """"", "connect-proxy", or a kind of gateway"""
     address: _builtins.str
     port: _builtins.int
     socket_path: _builtins.str
@@ -265,9 +265,7 @@ class Service(_message.Message):
     @_builtins.property
     def proxy(self) -> Global___Proxy: ...
     @_builtins.property
-    def ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___NamedPort]:
-        """level 30"""
-
+    def ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___NamedPort]: ...
     def __init__(
         self,
         *,
@@ -393,11 +391,8 @@ class Upstream(_message.Message):
     config_json: _builtins.bytes
     rest_json: _builtins.bytes
     destination_peer: _builtins.str
-    """level 20"""
     destination_port: _builtins.str
-    """level 30"""
     destination_instance: _builtins.str
-    """level 32"""
     def __init__(
         self,
         *,
@@ -457,7 +452,7 @@ class Check(_message.Message):
     registered_by: _builtins.str
     """accessor id of the token whose rights an alias check uses; "": all rights"""
     code: _builtins.str
-    """level 47; "": the output says it"""
+    """"": the output says it"""
     @_builtins.property
     def service_tags(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -639,9 +634,8 @@ class Intention(_message.Message):
     permissions_json: _builtins.bytes
     """Canonical JSON of a list of permissions. If set, `allow` is ignored."""
     source_peer: _builtins.str
-    """level 20"""
     source_group: _builtins.str
-    """level 28: a sameness group, instead of a peer"""
+    """a sameness group, instead of a peer"""
     @_builtins.property
     def meta(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -704,7 +698,7 @@ class Root(_message.Message):
     def intermediates_der(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
     def external_chain_der(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """level 44: from this key's certificate to the external root"""
+        """from this key's certificate to the external root"""
 
     @_builtins.property
     def indexes(self) -> Global___Indexes: ...
