@@ -10,7 +10,7 @@ WeftError
 │   ├── ServerSilent          no connection, or no response on it
 │   ├── OldServer             a server is from before a restore or a recovery
 │   ├── ServerBusy            a server answers with an error
-│   └── ServerTooOld          a server lacks the endpoint
+│   └── ServerTooOld          a server cannot describe its cluster
 └── MembershipDamaged expected: the file that holds the membership cannot be read (DataDirProblem)
 """
 
@@ -58,7 +58,7 @@ class ServerBusy(ServersUnreachable):
 
 
 class ServerTooOld(ServersUnreachable):
-    """Expected. The server runs an earlier version."""
+    """Expected. The server is so old that it cannot describe its cluster."""
 
 
 class MembershipDamaged(DataDirProblem):

@@ -30,7 +30,7 @@ from weft.protocol.peers import server_name
 from ..identity.join_text import JoinText, public_key_pin, root_pins
 from ..identity.old_key import sign_csr
 from ..replica.peer_tls import dns_names
-from .errors import JoinRefused, NameRefused, ServerSilent, ServersUnreachable, ServerTooOld, UntrustedServer
+from .errors import JoinRefused, NameRefused, ServerSilent, ServersUnreachable, UntrustedServer
 from .files import Membership, MembershipFiles
 from .lookup import Endpoint, look_up_cluster, one_line
 from .schedule import failover_delay_s
@@ -156,12 +156,11 @@ async def _put(
 ) -> pb.JoinResponse:
     """Sends `request` and parses the response. Raises JoinRefused for errors that a retry cannot fix."""
     body = json_format.MessageToJson(request, indent=None)
-    status, text, _ = await endpoint.call(session, path, body, TIMEOUT_S)
+    status, text = await endpoint.call(session, "PUT", path, TIMEOUT_S, body)
     if status in (400, 403, 409):
         raise (NameRefused if status == 409 else JoinRefused)(f"{endpoint.address} refuses: {one_line(text)}")
     if status != 200:
-        error_type = ServerTooOld if status == 404 else ServersUnreachable
-        raise error_type(f"{endpoint.address} returned HTTP {status}: {one_line(text)}")
+        raise ServersUnreachable(f"{endpoint.address} returned HTTP {status}: {one_line(text)}")
     try:
         return json_format.Parse(text, pb.JoinResponse(), ignore_unknown_fields=True)
     except json_format.ParseError:

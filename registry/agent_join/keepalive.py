@@ -158,7 +158,7 @@ class KeepAlive:
         )
 
     def _record_server_time(self, now_ms: int) -> None:
-        if now_ms:
+        if now_ms:  # a reply that grants no lease has no time
             self._server_clock = now_ms / 1000 - self._clock.monotonic()
             self.clock_ahead_s = self._clock.wall() - now_ms / 1000
 
@@ -216,7 +216,7 @@ class KeepAlive:
         if self.membership.key_pem != before.key_pem:  # the agent has joined again meanwhile
             return
         self._files.save_later(renewed)
-        # Old servers send no time, so the agent takes it from the certificate.
+        # Without a lease, an agent whose clock is ahead would otherwise renew again at once.
         self._record_server_time(int(issued_at_s(renewed.not_before_s, renewed.not_after_s) * 1000))
         self._set_membership(renewed)
         log.info("agent certificate renewed", expires=renewed.not_after_s)
@@ -315,7 +315,7 @@ class KeepAlive:
             call.cancel()
 
     async def _end_lease(self, call: _LeaseCall) -> None:
-        """Asks the server to end the lease, and waits. Servers too old for `Ending` also end the lease."""
+        """Asks the server to end the lease, and waits."""
         self._must_announce_exit = False
         with suppress(grpc.aio.AioRpcError):
             await self._send(

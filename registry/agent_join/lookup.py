@@ -2,16 +2,22 @@
 
 import ssl
 from dataclasses import dataclass
-from email.utils import parsedate_to_datetime
 
 import aiohttp
-import orjson
 from google.protobuf import json_format
 
 from weft.kernel.outgoing.bodies import BodyTooLarge, read_all
 from weft.pb.agent.v1 import agent_pb2 as pb
+from weft.protocol.releases import too_old
 
-from .errors import CertificateTimeInvalid, ServerBusy, ServerSilent, ServersUnreachable, UntrustedServer
+from .errors import (
+    CertificateTimeInvalid,
+    ServerBusy,
+    ServerSilent,
+    ServersUnreachable,
+    ServerTooOld,
+    UntrustedServer,
+)
 
 RESPONSE_BYTES_MAX = 1024 * 1024
 # The lookup timeout; it covers a handshake with a busy server, which answers from memory.
@@ -29,14 +35,13 @@ class Endpoint:
     name: str = ""
 
     async def call(
-        self, session: aiohttp.ClientSession, path: str, body: str | None, within_s: float
-    ) -> tuple[int, str, str]:
-        """Sends a GET, or a PUT of `body`. Returns status, body, Date. Raises UntrustedServer,
-        ServersUnreachable."""
+        self, session: aiohttp.ClientSession, method: str, path: str, within_s: float, body: str | None = None
+    ) -> tuple[int, str]:
+        """Returns the response's status and body. Raises UntrustedServer, ServersUnreachable."""
         is_plain = self.address.startswith("http://")
         try:
             async with session.request(
-                "GET" if body is None else "PUT",
+                method,
                 f"{self.address if is_plain else f'https://{self.address}'}{path}",
                 data=body,
                 ssl=self.context or True,
@@ -45,7 +50,7 @@ class Endpoint:
                 timeout=aiohttp.ClientTimeout(within_s),
             ) as answer:
                 content = await read_all(answer.content, RESPONSE_BYTES_MAX)
-                return answer.status, content.decode("utf-8", "replace"), answer.headers.get("Date", "")
+                return answer.status, content.decode("utf-8", "replace")
         except BodyTooLarge as error:
             raise ServersUnreachable(f"{self.address}: {error}") from None
         except (aiohttp.ClientError, TimeoutError, OSError, UnicodeError) as error:
@@ -67,25 +72,25 @@ class Endpoint:
 
 
 async def look_up_cluster(session: aiohttp.ClientSession, endpoint: Endpoint) -> pb.ClusterResponse:
-    """Returns the server's description of its cluster. An old server (commit 9ff5510) supplies only its trust
-    domain and time. Raises UntrustedServer, ServersUnreachable."""
-    status, text, date = await endpoint.call(session, "/v1/join/cluster", None, LOOKUP_TIMEOUT_S)
-    is_old = status == 404
-    if is_old:
-        status, text, date = await endpoint.call(
-            session, "/v1/connect/ca/roots?stale", None, LOOKUP_TIMEOUT_S
-        )
+    """Returns the server's description of its cluster. Raises UntrustedServer, ServersUnreachable."""
+    status, text = await endpoint.call(session, "GET", "/v1/join/cluster", LOOKUP_TIMEOUT_S)
+    if status == 404:
+        raise ServerTooOld(too_old(f"server {endpoint.address}"))
     if status != 200:
         raise ServerBusy(f"{endpoint.address} returned HTTP {status}: {one_line(text)}")
     try:
-        if not is_old:
-            return json_format.Parse(text, pb.ClusterResponse(), ignore_unknown_fields=True)
-        return pb.ClusterResponse(
-            cluster=pb.Cluster(trust_domain=orjson.loads(text)["TrustDomain"]),
-            now_unix_ms=int(parsedate_to_datetime(date).timestamp() * 1000) if date else 0,
-        )
-    except (json_format.ParseError, ValueError, KeyError, TypeError):
+        return json_format.Parse(text, pb.ClusterResponse(), ignore_unknown_fields=True)
+    except json_format.ParseError:
         raise ServersUnreachable(f"{endpoint.address} is not a Weft server") from None
+
+
+async def look_up_version(session: aiohttp.ClientSession, endpoint: Endpoint) -> str:
+    """Returns "0.5.0" or "" for a server whose ClusterResponse has no version. Raises as `call` does.
+
+    An agent's token may not read the version, so this asks whether the server has a route that 0.5.0 added.
+    """
+    status, _ = await endpoint.call(session, "OPTIONS", "/v1/mesh/enforcement", LOOKUP_TIMEOUT_S)
+    return "" if status == 404 else "0.5.0"
 
 
 def one_line(text: str) -> str:

@@ -23,7 +23,6 @@ from .keepalive import KeepAlive
 from .known_lineage import KnownLineage
 from .machine_identity import MachineIdentity
 from .membership_state import (
-    NOT_EPHEMERAL_YET,
     RESTORED_SERVERS,
     SET_CLOCK,
     MembershipStatus,
@@ -86,7 +85,6 @@ class Member:
         self._reply = pb.LeaseReply()
         self._reported: MembershipStatus | None = None
         self._is_clock_wrong = False
-        self._has_warned_of_old_servers = False
         self._tasks = Tasks()
 
     def start(self) -> None:
@@ -145,7 +143,7 @@ class Member:
         return pb.RejoinRequest(node_id=node_id, was_seated=self._machine.saved.was_seated)
 
     def _admit_server(self, address: str, lineage: pb.Lineage) -> None:
-        self._parts.lineage.admit(address, Lineage.of(lineage, self.keepalive.membership.trust_domain))
+        self._parts.lineage.admit(address, Lineage.of(lineage))
 
     def _on_reply(self, reply: pb.LeaseReply) -> None:
         if self._sent_holder_id != self._machine.holder_id:  # the reply is stale: the holder id has changed
@@ -162,17 +160,11 @@ class Member:
             self._machine.confirm(is_logged=reply.is_seated)
             self._reply = reply
             self._last_status = UNLISTED if reply.is_failed else JOINED
-            self._warn_of_old_servers()
         was_restored = self._reply.restored_index != before.restored_index
         is_news = was_restored or self._reply.is_failed > before.is_failed
         if is_news or reply.held_by or was_confirmed != self._machine.is_confirmed:
             self._parts.on_change()
         self._report_state_change()
-
-    def _warn_of_old_servers(self) -> None:
-        if not (self.is_ephemeral or self._has_warned_of_old_servers) and self._parts.hello().is_ephemeral:
-            self._has_warned_of_old_servers = True
-            log.warning(NOT_EPHEMERAL_YET)
 
     async def _recovery_loop(self) -> None:
         monotonic = self._parts.clock.monotonic

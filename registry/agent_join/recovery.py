@@ -6,15 +6,12 @@ certificate is the cause, the agent rejoins with its last key and its join token
 
 import asyncio
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from datetime import UTC, datetime
-from urllib.parse import urlsplit
 
 import aiohttp
 import structlog
 
 from weft.identity.svid import UntrustedPeer, Verifier
-from weft.kernel.addresses import join_host_port, port_of
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import ConfigError, WeftError
 from weft.kernel.outgoing.sessions import open_session
@@ -23,14 +20,7 @@ from weft.protocol.lineage import Lineage
 from weft.protocol.peers import server_name
 
 from ..identity.join_text import JoinText
-from .errors import (
-    CertificateTimeInvalid,
-    JoinRefused,
-    NameRefused,
-    ServersUnreachable,
-    ServerTooOld,
-    UntrustedServer,
-)
+from .errors import CertificateTimeInvalid, JoinRefused, NameRefused, ServersUnreachable, UntrustedServer
 from .files import Membership, MembershipFiles
 from .joining import pinned_endpoint, request_join, request_rejoin, tls_context_for
 from .keepalive import KeepAlive
@@ -82,7 +72,6 @@ class Recovery:
         self._seeds = tuple(seeds)
         self._tokens = tokens
         self._proof = proof
-        self._began_expired = keeper.membership.not_after_s <= keeper.server_time()
 
     async def attempt(self, text: JoinText | None, *, as_stranger: bool = False) -> MembershipStatus | None:
         """Makes one recovery attempt. Returns None if the agent got a new certificate, or else its current
@@ -96,8 +85,7 @@ class Recovery:
                 self.last_server = endpoint.address
                 if answer.is_leaderless and self._keepalive.lease_server:
                     return MembershipStatus(State.JOINING)
-                cluster = self._with_agent_addresses(endpoint, answer.cluster)
-                await self._keepalive.update_cluster_info(cluster, answer.now_unix_ms)
+                await self._keepalive.update_cluster_info(answer.cluster, answer.now_unix_ms)
                 if as_stranger and text:
                     await self._join(session, endpoint, text)
                     return None
@@ -164,21 +152,12 @@ class Recovery:
                 endpoint = await pinned_endpoint(address, text.pins, membership.datacenter)
                 answer = await look_up_cluster(session, endpoint)
             if answer.cluster.trust_domain == membership.trust_domain:
-                self._lineage.admit(address, Lineage.of(answer.lineage, membership.trust_domain))
+                self._lineage.admit(address, Lineage.of(answer.lineage))
         except WeftError as error:
             return error
         if not answer.cluster.trust_domain:
             return ServersUnreachable(f"{address} has no cluster yet")
         return endpoint, answer
-
-    def _with_agent_addresses(self, endpoint: Endpoint, cluster: pb.Cluster) -> pb.Cluster:
-        """Returns `cluster` if it lists addresses for agents. An old server lists none: the result then
-        combines that server's host with the ports of the agent's previous servers."""
-        if cluster.agent_addresses:
-            return cluster
-        host = urlsplit(f"//{endpoint.address.removeprefix('http://')}").hostname or ""
-        ports = dict.fromkeys(port_of(address) for address in self._keepalive.membership.agent_addresses)
-        return pb.Cluster(agent_addresses=[join_host_port(host, port) for port in ports])
 
     def _certificate_problem(self, cluster: pb.Cluster) -> str:
         """Returns why these servers cannot accept the certificate, or "" if no reason is known."""
@@ -203,10 +182,7 @@ class Recovery:
         membership = self._keepalive.membership
         key = await asyncio.to_thread(self._files.pending_key)
         try:
-            try:
-                answer = await request_rejoin(session, endpoint, text, membership, key, self._proof())
-            except ServerTooOld:
-                return await self._rejoin_legacy_server(session, endpoint, text, obstacle)
+            answer = await request_rejoin(session, endpoint, text, membership, key, self._proof())
         except NameRefused as error:
             return MembershipStatus(State.REMOVED, str(error))
         except JoinRefused as error:
@@ -216,17 +192,6 @@ class Recovery:
         await self._keepalive.adopt_membership(Membership.from_response(membership.node, key, answer))
         log.info("agent rejoined the cluster", node=membership.node, server=endpoint.address, after=obstacle)
         return None
-
-    async def _rejoin_legacy_server(
-        self, session: aiohttp.ClientSession, endpoint: Endpoint, text: JoinText | None, obstacle: str
-    ) -> MembershipStatus | None:
-        """Joins through an old server, which keeps no record of removed agents. To avoid undoing a removal,
-        the agent joins only if it started with an expired certificate, or has a new token."""
-        if text and (self._began_expired or text != self._tokens.at_start):
-            with suppress(NameRefused):
-                await self._join(session, endpoint, text)
-                return None
-        return MembershipStatus(State.EXPIRED, f"{obstacle}, and {endpoint.address} is too old to replace it")
 
     async def _join(self, session: aiohttp.ClientSession, endpoint: Endpoint, text: JoinText) -> None:
         """Joins at `endpoint` with the join token `text`, then uses and saves the new membership.

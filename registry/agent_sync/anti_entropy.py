@@ -20,7 +20,7 @@ from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
 
 from ..catalog.feature_level import SERVER_SERVICE
-from ..catalog.tables.checks import CRITICAL, NODE_ALIVE_ID, PASSING
+from ..catalog.tables.checks import NODE_ALIVE_ID, PASSING
 from ..catalog.tables.nodes import Node, watch_node
 from .errors import NodeNameTaken, ServerRefused
 from .local_log import LocalLog
@@ -216,13 +216,7 @@ class AntiEntropy:
         removals = [removal for step in refused for removal in deregister_conflicts(step, self._remote)]
         if await self._send_steps(removals):
             refused = await self._converge()
-        steps = plan_sync_failure_checks(refused, self._remote)
-        accepted = await self._send_steps(steps)
-        # An older server also refuses the check that reports the refusal.
-        left = [step for step in steps if isinstance(step, Register) and step not in accepted]
-        await self._send_steps(
-            [Deregister(step.owner) for step in left if step.checks[0]["Status"] == CRITICAL]
-        )
+        await self._send_steps(plan_sync_failure_checks(refused, self._remote))
 
     async def _converge(self) -> list[Register]:
         """Sends the writes that make the catalog match the local state. Returns the refused registrations."""
@@ -335,7 +329,7 @@ class AntiEntropy:
                 # The catalog suspends the credential of an instance that was deregistered behind our back.
                 digest = self._tokens.credential_digest(owner) if service and not step.by_node else ""
                 query = {"resume": digest} if digest else {}
-                # Servers before 0.4.0 refuse a code in the body, but ignore the query.
+                # Servers ignore a code in the body, where Consul's clients repeat what they have read.
                 if any("Code" in check for check in checks):
                     query["codes"] = ",".join(check.get("Code", "") for check in checks)
                 path = f"{REGISTER}?{urlencode(query)}" if query else REGISTER

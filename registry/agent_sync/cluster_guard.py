@@ -17,10 +17,11 @@ from yarl import URL
 
 from weft.kernel.errors import WeftError
 from weft.protocol.lineage import Lineage
+from weft.protocol.releases import is_too_old, too_old
 
-from ..agent_join.errors import OldServer, ServerBusy
+from ..agent_join.errors import OldServer, ServerBusy, ServerTooOld
 from ..agent_join.known_lineage import KnownLineage
-from ..agent_join.lookup import Endpoint, look_up_cluster
+from ..agent_join.lookup import Endpoint, look_up_cluster, look_up_version
 from ..agent_join.recovery import describe_other_cluster
 from .errors import ForeignServer
 
@@ -48,6 +49,7 @@ class ClusterGuard:
         self._now = now
         self._passed_at: dict[str, float] = {}  # when each server's last successful check began
         self._lineages: dict[str, Lineage] = {}  # of each server, at its last check
+        self._versions: dict[str, str] = {}  # of each server; empty if it is too old to tell
         self._locks: dict[str, asyncio.Lock] = {}
 
     async def check(self, session: aiohttp.ClientSession, endpoint: Endpoint) -> None:
@@ -64,17 +66,28 @@ class ClusterGuard:
             asked_at = self._now()
             try:
                 answer = await look_up_cluster(session, endpoint)
+            except ServerTooOld:
+                self._record_version(address, "")
+                raise
             except ServerBusy:
                 # Accept a server that passed before. It is probably rate limiting, as the caller will see.
                 if address in self._passed_at:
                     self._verify_lineage(address)
                     return
                 raise
+            if answer.version or address not in self._versions:
+                self._record_version(address, answer.version or await look_up_version(session, endpoint))
             self._passed_at.pop(address, None)
             self._verify_trust_domain(address, answer.cluster.trust_domain, answer.is_restored)
-            self._lineages[address] = Lineage.of(answer.lineage, answer.cluster.trust_domain)
+            self._lineages[address] = Lineage.of(answer.lineage)
             self._verify_lineage(address)
             self._passed_at[address] = asked_at
+
+    def _record_version(self, address: str, version: str) -> None:
+        """Reports a server that is too old, once. The agent goes on using it, as it may have no other."""
+        if is_too_old(version) and self._versions.get(address) != version:
+            log.error("server is too old for this agent", error=too_old(f"server {address}", version))
+        self._versions[address] = version
 
     def _verify_lineage(self, address: str) -> None:
         try:

@@ -1,7 +1,4 @@
-"""`/v1/event/list` at an agent: the cluster's events, filtered by this node and its own services.
-
-An old server ignores the parameter EVERY_NODE, and returns only the events for its own node.
-"""
+"""`/v1/event/list` at an agent: the cluster's events, filtered by this node and its own services."""
 
 from collections.abc import Sequence
 from urllib.parse import urlencode

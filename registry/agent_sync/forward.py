@@ -13,7 +13,7 @@ from aiohttp import web
 from multidict import CIMultiDict
 
 from weft.host import linux
-from weft.kernel.codes import HEADER, Code
+from weft.kernel.codes import Code
 from weft.kernel.errors import UsageError
 
 from ..api.acl.context import DEFAULT_TOKEN_HEADER
@@ -116,20 +116,11 @@ class Forwarder:
             self._reads.serve(outgoing, control, secret) if control else self._servers.send(outgoing)
         )
         if answer.rest is None:
-            return web.Response(status=answer.status, headers=_with_code(answer), body=answer.head)
+            return web.Response(status=answer.status, headers=answer.headers, body=answer.head)
         try:
             return await _stream_response(request, answer, answer.rest)
         finally:
             answer.close()
-
-
-def _with_code(answer: OpenResponse) -> CIMultiDict[str]:
-    """Returns a server response's headers, with the error code header added if an older server omitted it."""
-    if answer.status < 400 or HEADER in answer.headers:
-        return answer.headers
-    headers = answer.headers.copy()  # other clients may share the answer
-    headers.update(answer.coded.headers())
-    return headers
 
 
 def _too_large_error(request: web.BaseRequest) -> type[BodyTooLarge]:

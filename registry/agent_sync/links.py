@@ -25,7 +25,7 @@ log = structlog.get_logger(__name__)
 
 # The connect timeout, for dead machines. A handshake across a continent takes a tenth of this.
 CONNECT_S = 3.0
-WITHOUT_LINK_S = 30.0  # the wait before retrying a server without link support, which may get upgraded
+WITHOUT_LINK_S = 30.0  # the wait after a server has refused a link, as it does through a proxy
 SEARCH_EVERY_S = 0.5
 # A server counts as silent if an attempt takes this long to fail. A refusal takes a thousandth of this.
 SILENT_S = 0.5
@@ -113,7 +113,7 @@ class Links:
         return link if link and not link.is_draining and not link.is_silent else None
 
     async def open(self, address: str, within_s: float) -> Link | None:
-        """Returns a link to `address`, or None if that server does not support links. Raises NotProcessed."""
+        """Returns a link to `address`, or None if that server refuses links. Raises NotProcessed."""
         reason = "server is not responding"
         link = self._current.get(address)
         if link and link.is_silent:
@@ -233,7 +233,7 @@ class Links:
             else:
                 self._servers.prefer(address)
                 self._drain_others(link)
-        # A server too old for links reports no health, but is still better than a silent server.
+        # A server without a link reports no health, but is still better than a silent server.
         elif link is None:
             for unhealthy in self._unhealthy_links():
                 if unhealthy.is_silent:

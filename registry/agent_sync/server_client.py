@@ -1,8 +1,8 @@
 """Sends an agent's requests over a link to any server that answers.
 
 A failed request goes to the next server if it is a read, or if no server can have started it. A write whose
-response is lost raises OutcomeUnknown. A request gets its own HTTPS connection only if the server is too old
-for links, or if it fits no frame, like a snapshot upload.
+response is lost raises OutcomeUnknown. A request gets its own HTTPS connection only if the server refuses a
+link, or if it fits no frame, like a snapshot upload.
 """
 
 import asyncio

@@ -70,7 +70,6 @@ def _encode_registration(rows: Registration) -> bytes:
         "service": _to_dict(service_to_pb(rows.service)) if rows.service else None,
         # Checks are stored without the service's tags, which may be large. `apply` restores them.
         "checks": [_to_dict(check_to_pb(replace(row, service_tags=(), code=""))) for row in rows.checks],
-        # An older agent refuses an unknown field inside a check, but ignores one here.
         "codes": {row.id: row.code for row in rows.checks if row.code},
         "has_new_tags": rows.has_new_tags,
     }

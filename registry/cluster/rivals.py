@@ -7,6 +7,7 @@ server stops because of a rival: the restore may be a rehearsal.
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import NamedTuple
 
 import grpc
@@ -89,14 +90,9 @@ class Rivals:
 
     async def _call(self, address: str, client: LeaderClient, proof: ServerProof) -> None:
         own = self.describe_self()
-        try:
-            lineage = Lineage.of((await client.meet(address, own, [proof.metadata()])).lineage)
-        except grpc.aio.AioRpcError as error:
-            if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
-                return
-            # It has our keys, but its version is too old for it to belong to the restored cluster.
-            lineage = Lineage(own.lineage.trust_domain)
-        self.on_meeting(_to_pb(address, lineage))
+        with suppress(grpc.aio.AioRpcError):
+            answer = await client.meet(address, own, [proof.metadata()])
+            self.on_meeting(_to_pb(address, Lineage.of(answer.lineage)))
 
 
 def _to_pb(address: str, lineage: Lineage) -> pb.Rival:

@@ -36,13 +36,9 @@ class Lineage(NamedTuple):
     restored_ms: int = 0
 
     @classmethod
-    def of(cls, message: LineageFields, trust_domain: str = "") -> Self:
-        """Builds a Lineage from the fields of a message.
-
-        An older server leaves them empty, which stands for the original cluster of `trust_domain`.
-        """
+    def of(cls, message: LineageFields) -> Self:
         restored_ms = min(max(message.restored_ms, 0), _MS_MAX)
-        return cls(message.trust_domain or trust_domain, message.branch, restored_ms)
+        return cls(message.trust_domain, message.branch, restored_ms)
 
     @classmethod
     def parse(cls, text: str) -> Self:

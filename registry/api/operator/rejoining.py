@@ -4,6 +4,7 @@ import structlog
 from google.protobuf import json_format
 from google.protobuf.message import Message
 
+from weft import __version__
 from weft.pb.agent.v1.agent_pb2 import ClusterResponse, RejoinRequest
 
 from ...local_services.errors import Undecodable
@@ -28,6 +29,7 @@ async def get_cluster_info(call: Call) -> Reply:
         is_leaderless=not call.parts.log.status().leader,
         lineage=info.lineage(),
         rivals=call.parts.server.rivals.running(),
+        version=__version__,
     )
     return _json_reply(response)
 

@@ -1,9 +1,7 @@
 """Rights do not grow on the way to a server, and bad news gets there without them."""
 
 import orjson
-import pytest
 
-from registry.local_services import authorization
 from registry.processes.settings import AclSettings
 from tests.registry.agent_sync.relayed_agent import site
 from tests.support.waiting import until
@@ -34,10 +32,7 @@ async def test_check_output_and_log_redact_url_password(tmp_path):
         assert f"http://[redacted]@{it.server.registry.http}/v1/status/leader?password=[redacted]&a=b" in text
 
 
-@pytest.mark.parametrize("server_is_old", [False, True])
-async def test_check_failure_syncs_even_after_service_token_is_gone(tmp_path, monkeypatch, server_is_old):
-    if server_is_old:
-        monkeypatch.setattr(authorization, "_is_sync_failure_check", lambda _: False)
+async def test_check_failure_syncs_even_after_service_token_is_gone(tmp_path):
     async with site(tmp_path, acl=AclSettings()) as it:
 
         async def ask(to, *request, token=it.management):
@@ -64,12 +59,10 @@ async def test_check_failure_syncs_even_after_service_token_is_gone(tmp_path, mo
         await ask(it.server, "DELETE", f"/v1/acl/token/{team['AccessorID']}")
         assert await serves_after("check/pass/service:shop?note=new")
         assert not await serves_after("check/fail/service:shop")
-        if not server_is_old:
-            (finding,) = check_health(
-                await ask(it.server, "GET", "/v1/health/state/critical"), (), Remedies(here="a1")
-            )
-            assert "shop on a1" in finding.text and "token has ended" in finding.text
-            assert await serves_after("check/pass/service:shop")
+        critical = await ask(it.server, "GET", "/v1/health/state/critical")
+        (finding,) = check_health(critical, (), Remedies(here="a1"))
+        assert "shop on a1" in finding.text and "token has ended" in finding.text
+        assert await serves_after("check/pass/service:shop")
         assert not await serves_after("service/maintenance/shop?enable=true")
         await ask(it.agent, *register)
         await serves_after("check/pass/service:shop")

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from weft.pb.mesh.v1 import trouble_pb2 as weft_dot_mesh_dot_v1_dot_trouble__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19weft/agent/v1/agent.proto\x12\rweft.agent.v1\x1a\x1aweft/mesh/v1/trouble.proto\"N\n\x0bJoinRequest\x12\x10\n\x08token_id\x18\x01 \x01(\t\x12\x0e\n\x06secret\x18\x02 \x01(\t\x12\x0c\n\x04node\x18\x03 \x01(\t\x12\x0f\n\x07\x63sr_der\x18\x04 \x01(\x0c\"\x95\x01\n\x0cJoinResponse\x12/\n\x0b\x63\x65rtificate\x18\x01 \x01(\x0b\x32\x1a.weft.agent.v1.Certificate\x12\'\n\x07\x63luster\x18\x02 \x01(\x0b\x32\x16.weft.agent.v1.Cluster\x12\x17\n\x0f\x61\x63l_accessor_id\x18\x03 \x01(\t\x12\x12\n\nacl_secret\x18\x04 \x01(\t\"\x98\x01\n\rRejoinRequest\x12(\n\x04join\x18\x01 \x01(\x0b\x32\x1a.weft.agent.v1.JoinRequest\x12\x11\n\tchain_der\x18\x02 \x03(\x0c\x12\x11\n\tsignature\x18\x03 \x01(\x0c\x12\x12\n\nacl_secret\x18\x04 \x01(\t\x12\x0f\n\x07node_id\x18\x05 \x01(\t\x12\x12\n\nwas_seated\x18\x06 \x01(\x08\"\xca\x01\n\x0f\x43lusterResponse\x12\'\n\x07\x63luster\x18\x01 \x01(\x0b\x32\x16.weft.agent.v1.Cluster\x12\x13\n\x0bis_restored\x18\x02 \x01(\x08\x12\x13\n\x0bnow_unix_ms\x18\x03 \x01(\x03\x12\x15\n\ris_leaderless\x18\x04 \x01(\x08\x12\'\n\x07lineage\x18\x05 \x01(\x0b\x32\x16.weft.agent.v1.Lineage\x12$\n\x06rivals\x18\x06 \x03(\x0b\x32\x14.weft.agent.v1.Rival\"D\n\x07Lineage\x12\x14\n\x0ctrust_domain\x18\x01 \x01(\t\x12\x0e\n\x06\x62ranch\x18\x02 \x01(\t\x12\x13\n\x0brestored_ms\x18\x03 \x01(\x03\"A\n\x05Rival\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\'\n\x07lineage\x18\x02 \x01(\x0b\x32\x16.weft.agent.v1.Lineage\"\x1f\n\x0cRenewRequest\x12\x0f\n\x07\x63sr_der\x18\x01 \x01(\x0c\"\x92\x01\n\rRenewResponse\x12/\n\x0b\x63\x65rtificate\x18\x01 \x01(\x0b\x32\x1a.weft.agent.v1.Certificate\x12\'\n\x07\x63luster\x18\x02 \x01(\x0b\x32\x16.weft.agent.v1.Cluster\x12\'\n\x07lineage\x18\x03 \x01(\x0b\x32\x16.weft.agent.v1.Lineage\"\x80\x01\n\x0b\x43\x65rtificate\x12\x11\n\tchain_der\x18\x01 \x03(\x0c\x12\x11\n\tspiffe_id\x18\x02 \x01(\t\x12\x19\n\x11not_before_unix_s\x18\x03 \x01(\x03\x12\x18\n\x10not_after_unix_s\x18\x04 \x01(\x03\x12\x16\n\x0esigning_key_id\x18\x05 \x01(\x0c\"\xa9\x01\n\x07\x43luster\x12\x12\n\ndatacenter\x18\x01 \x01(\t\x12\x14\n\x0ctrust_domain\x18\x02 \x01(\t\x12\x11\n\troots_der\x18\x03 \x03(\x0c\x12\x17\n\x0fregistry_ca_pem\x18\x04 \x01(\t\x12\x17\n\x0f\x61gent_addresses\x18\x05 \x03(\t\x12\x16\n\x0egrpc_addresses\x18\x06 \x03(\t\x12\x17\n\x0fhttps_addresses\x18\x07 \x03(\t\"\x95\x01\n\x0cLeaseRequest\x12%\n\x05hello\x18\x01 \x01(\x0b\x32\x14.weft.agent.v1.HelloH\x00\x12-\n\tkeepalive\x18\x02 \x01(\x0b\x32\x18.weft.agent.v1.KeepAliveH\x00\x12\'\n\x06\x65nding\x18\x03 \x01(\x0b\x32\x15.weft.agent.v1.EndingH\x00\x42\x06\n\x04kind\"\xca\x02\n\x05Hello\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x43\n\x10tagged_addresses\x18\x03 \x03(\x0b\x32).weft.agent.v1.Hello.TaggedAddressesEntry\x12,\n\x04meta\x18\x04 \x03(\x0b\x32\x1e.weft.agent.v1.Hello.MetaEntry\x12\x0f\n\x07version\x18\x05 \x01(\t\x12\x0c\n\x04seat\x18\x06 \x01(\t\x12\x12\n\nhas_stayed\x18\x07 \x01(\x08\x12\x14\n\x0cis_ephemeral\x18\x08 \x01(\x08\x1a\x36\n\x14TaggedAddressesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a+\n\tMetaEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"4\n\tKeepAlive\x12\'\n\x08troubles\x18\x01 \x03(\x0b\x32\x15.weft.mesh.v1.Trouble\"\x1c\n\x06\x45nding\x12\x12\n\nis_leaving\x18\x01 \x01(\x08\"\xcd\x02\n\nLeaseReply\x12\x14\n\x0ckeepalive_ms\x18\x01 \x01(\r\x12\x16\n\x0esigning_key_id\x18\x02 \x01(\x0c\x12\x17\n\x0f\x61gent_addresses\x18\x03 \x03(\t\x12\x16\n\x0egrpc_addresses\x18\x04 \x03(\t\x12\x17\n\x0fhttps_addresses\x18\x05 \x03(\t\x12\r\n\x05waits\x18\x06 \x01(\x08\x12\x0f\n\x07held_by\x18\x07 \x01(\t\x12\x11\n\tis_seated\x18\x08 \x01(\x08\x12\x11\n\tis_failed\x18\t \x01(\x08\x12\x13\n\x0bnow_unix_ms\x18\n \x01(\x03\x12\x16\n\x0erestored_index\x18\x0b \x01(\x04\x12\x15\n\ris_leaderless\x18\x0c \x01(\x08\x12\x14\n\x0cis_ephemeral\x18\r \x01(\x08\x12\'\n\x07lineage\x18\x14 \x01(\x0b\x32\x16.weft.agent.v1.Lineage2\x91\x01\n\x06\x41gents\x12\x42\n\x05Renew\x12\x1b.weft.agent.v1.RenewRequest\x1a\x1c.weft.agent.v1.RenewResponse\x12\x43\n\x05Lease\x12\x1b.weft.agent.v1.LeaseRequest\x1a\x19.weft.agent.v1.LeaseReply(\x01\x30\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19weft/agent/v1/agent.proto\x12\rweft.agent.v1\x1a\x1aweft/mesh/v1/trouble.proto\"N\n\x0bJoinRequest\x12\x10\n\x08token_id\x18\x01 \x01(\t\x12\x0e\n\x06secret\x18\x02 \x01(\t\x12\x0c\n\x04node\x18\x03 \x01(\t\x12\x0f\n\x07\x63sr_der\x18\x04 \x01(\x0c\"\x95\x01\n\x0cJoinResponse\x12/\n\x0b\x63\x65rtificate\x18\x01 \x01(\x0b\x32\x1a.weft.agent.v1.Certificate\x12\'\n\x07\x63luster\x18\x02 \x01(\x0b\x32\x16.weft.agent.v1.Cluster\x12\x17\n\x0f\x61\x63l_accessor_id\x18\x03 \x01(\t\x12\x12\n\nacl_secret\x18\x04 \x01(\t\"\x98\x01\n\rRejoinRequest\x12(\n\x04join\x18\x01 \x01(\x0b\x32\x1a.weft.agent.v1.JoinRequest\x12\x11\n\tchain_der\x18\x02 \x03(\x0c\x12\x11\n\tsignature\x18\x03 \x01(\x0c\x12\x12\n\nacl_secret\x18\x04 \x01(\t\x12\x0f\n\x07node_id\x18\x05 \x01(\t\x12\x12\n\nwas_seated\x18\x06 \x01(\x08\"\xdb\x01\n\x0f\x43lusterResponse\x12\'\n\x07\x63luster\x18\x01 \x01(\x0b\x32\x16.weft.agent.v1.Cluster\x12\x13\n\x0bis_restored\x18\x02 \x01(\x08\x12\x13\n\x0bnow_unix_ms\x18\x03 \x01(\x03\x12\x15\n\ris_leaderless\x18\x04 \x01(\x08\x12\'\n\x07lineage\x18\x05 \x01(\x0b\x32\x16.weft.agent.v1.Lineage\x12$\n\x06rivals\x18\x06 \x03(\x0b\x32\x14.weft.agent.v1.Rival\x12\x0f\n\x07version\x18\x07 \x01(\t\"D\n\x07Lineage\x12\x14\n\x0ctrust_domain\x18\x01 \x01(\t\x12\x0e\n\x06\x62ranch\x18\x02 \x01(\t\x12\x13\n\x0brestored_ms\x18\x03 \x01(\x03\"A\n\x05Rival\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\'\n\x07lineage\x18\x02 \x01(\x0b\x32\x16.weft.agent.v1.Lineage\"\x1f\n\x0cRenewRequest\x12\x0f\n\x07\x63sr_der\x18\x01 \x01(\x0c\"\x92\x01\n\rRenewResponse\x12/\n\x0b\x63\x65rtificate\x18\x01 \x01(\x0b\x32\x1a.weft.agent.v1.Certificate\x12\'\n\x07\x63luster\x18\x02 \x01(\x0b\x32\x16.weft.agent.v1.Cluster\x12\'\n\x07lineage\x18\x03 \x01(\x0b\x32\x16.weft.agent.v1.Lineage\"\x80\x01\n\x0b\x43\x65rtificate\x12\x11\n\tchain_der\x18\x01 \x03(\x0c\x12\x11\n\tspiffe_id\x18\x02 \x01(\t\x12\x19\n\x11not_before_unix_s\x18\x03 \x01(\x03\x12\x18\n\x10not_after_unix_s\x18\x04 \x01(\x03\x12\x16\n\x0esigning_key_id\x18\x05 \x01(\x0c\"\xa9\x01\n\x07\x43luster\x12\x12\n\ndatacenter\x18\x01 \x01(\t\x12\x14\n\x0ctrust_domain\x18\x02 \x01(\t\x12\x11\n\troots_der\x18\x03 \x03(\x0c\x12\x17\n\x0fregistry_ca_pem\x18\x04 \x01(\t\x12\x17\n\x0f\x61gent_addresses\x18\x05 \x03(\t\x12\x16\n\x0egrpc_addresses\x18\x06 \x03(\t\x12\x17\n\x0fhttps_addresses\x18\x07 \x03(\t\"\x95\x01\n\x0cLeaseRequest\x12%\n\x05hello\x18\x01 \x01(\x0b\x32\x14.weft.agent.v1.HelloH\x00\x12-\n\tkeepalive\x18\x02 \x01(\x0b\x32\x18.weft.agent.v1.KeepAliveH\x00\x12\'\n\x06\x65nding\x18\x03 \x01(\x0b\x32\x15.weft.agent.v1.EndingH\x00\x42\x06\n\x04kind\"\xca\x02\n\x05Hello\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\x12\x43\n\x10tagged_addresses\x18\x03 \x03(\x0b\x32).weft.agent.v1.Hello.TaggedAddressesEntry\x12,\n\x04meta\x18\x04 \x03(\x0b\x32\x1e.weft.agent.v1.Hello.MetaEntry\x12\x0f\n\x07version\x18\x05 \x01(\t\x12\x0c\n\x04seat\x18\x06 \x01(\t\x12\x12\n\nhas_stayed\x18\x07 \x01(\x08\x12\x14\n\x0cis_ephemeral\x18\x08 \x01(\x08\x1a\x36\n\x14TaggedAddressesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a+\n\tMetaEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"4\n\tKeepAlive\x12\'\n\x08troubles\x18\x01 \x03(\x0b\x32\x15.weft.mesh.v1.Trouble\"\x1c\n\x06\x45nding\x12\x12\n\nis_leaving\x18\x01 \x01(\x08\"\xcd\x02\n\nLeaseReply\x12\x14\n\x0ckeepalive_ms\x18\x01 \x01(\r\x12\x16\n\x0esigning_key_id\x18\x02 \x01(\x0c\x12\x17\n\x0f\x61gent_addresses\x18\x03 \x03(\t\x12\x16\n\x0egrpc_addresses\x18\x04 \x03(\t\x12\x17\n\x0fhttps_addresses\x18\x05 \x03(\t\x12\r\n\x05waits\x18\x06 \x01(\x08\x12\x0f\n\x07held_by\x18\x07 \x01(\t\x12\x11\n\tis_seated\x18\x08 \x01(\x08\x12\x11\n\tis_failed\x18\t \x01(\x08\x12\x13\n\x0bnow_unix_ms\x18\n \x01(\x03\x12\x16\n\x0erestored_index\x18\x0b \x01(\x04\x12\x15\n\ris_leaderless\x18\x0c \x01(\x08\x12\x14\n\x0cis_ephemeral\x18\r \x01(\x08\x12\'\n\x07lineage\x18\x14 \x01(\x0b\x32\x16.weft.agent.v1.Lineage2\x91\x01\n\x06\x41gents\x12\x42\n\x05Renew\x12\x1b.weft.agent.v1.RenewRequest\x1a\x1c.weft.agent.v1.RenewResponse\x12\x43\n\x05Lease\x12\x1b.weft.agent.v1.LeaseRequest\x1a\x19.weft.agent.v1.LeaseReply(\x01\x30\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -43,33 +43,33 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_REJOINREQUEST']._serialized_start=305
   _globals['_REJOINREQUEST']._serialized_end=457
   _globals['_CLUSTERRESPONSE']._serialized_start=460
-  _globals['_CLUSTERRESPONSE']._serialized_end=662
-  _globals['_LINEAGE']._serialized_start=664
-  _globals['_LINEAGE']._serialized_end=732
-  _globals['_RIVAL']._serialized_start=734
-  _globals['_RIVAL']._serialized_end=799
-  _globals['_RENEWREQUEST']._serialized_start=801
-  _globals['_RENEWREQUEST']._serialized_end=832
-  _globals['_RENEWRESPONSE']._serialized_start=835
-  _globals['_RENEWRESPONSE']._serialized_end=981
-  _globals['_CERTIFICATE']._serialized_start=984
-  _globals['_CERTIFICATE']._serialized_end=1112
-  _globals['_CLUSTER']._serialized_start=1115
-  _globals['_CLUSTER']._serialized_end=1284
-  _globals['_LEASEREQUEST']._serialized_start=1287
-  _globals['_LEASEREQUEST']._serialized_end=1436
-  _globals['_HELLO']._serialized_start=1439
-  _globals['_HELLO']._serialized_end=1769
-  _globals['_HELLO_TAGGEDADDRESSESENTRY']._serialized_start=1670
-  _globals['_HELLO_TAGGEDADDRESSESENTRY']._serialized_end=1724
-  _globals['_HELLO_METAENTRY']._serialized_start=1726
-  _globals['_HELLO_METAENTRY']._serialized_end=1769
-  _globals['_KEEPALIVE']._serialized_start=1771
-  _globals['_KEEPALIVE']._serialized_end=1823
-  _globals['_ENDING']._serialized_start=1825
-  _globals['_ENDING']._serialized_end=1853
-  _globals['_LEASEREPLY']._serialized_start=1856
-  _globals['_LEASEREPLY']._serialized_end=2189
-  _globals['_AGENTS']._serialized_start=2192
-  _globals['_AGENTS']._serialized_end=2337
+  _globals['_CLUSTERRESPONSE']._serialized_end=679
+  _globals['_LINEAGE']._serialized_start=681
+  _globals['_LINEAGE']._serialized_end=749
+  _globals['_RIVAL']._serialized_start=751
+  _globals['_RIVAL']._serialized_end=816
+  _globals['_RENEWREQUEST']._serialized_start=818
+  _globals['_RENEWREQUEST']._serialized_end=849
+  _globals['_RENEWRESPONSE']._serialized_start=852
+  _globals['_RENEWRESPONSE']._serialized_end=998
+  _globals['_CERTIFICATE']._serialized_start=1001
+  _globals['_CERTIFICATE']._serialized_end=1129
+  _globals['_CLUSTER']._serialized_start=1132
+  _globals['_CLUSTER']._serialized_end=1301
+  _globals['_LEASEREQUEST']._serialized_start=1304
+  _globals['_LEASEREQUEST']._serialized_end=1453
+  _globals['_HELLO']._serialized_start=1456
+  _globals['_HELLO']._serialized_end=1786
+  _globals['_HELLO_TAGGEDADDRESSESENTRY']._serialized_start=1687
+  _globals['_HELLO_TAGGEDADDRESSESENTRY']._serialized_end=1741
+  _globals['_HELLO_METAENTRY']._serialized_start=1743
+  _globals['_HELLO_METAENTRY']._serialized_end=1786
+  _globals['_KEEPALIVE']._serialized_start=1788
+  _globals['_KEEPALIVE']._serialized_end=1840
+  _globals['_ENDING']._serialized_start=1842
+  _globals['_ENDING']._serialized_end=1870
+  _globals['_LEASEREPLY']._serialized_start=1873
+  _globals['_LEASEREPLY']._serialized_end=2206
+  _globals['_AGENTS']._serialized_start=2209
+  _globals['_AGENTS']._serialized_end=2354
 # @@protoc_insertion_point(module_scope)

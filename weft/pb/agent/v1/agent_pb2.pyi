@@ -22,7 +22,7 @@ DESCRIPTOR: _descriptor.FileDescriptor
 @_typing.final
 class JoinRequest(_message.Message):
     """PUT /v1/join, as JSON: redeems a join token. The agent may retry with the same key if the answer is lost.
-    An ephemeral agent adds `?ephemeral`, because released servers refuse unknown fields.
+    An ephemeral agent adds `?ephemeral`, because servers refuse unknown fields here.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -132,7 +132,7 @@ Global___RejoinRequest: _TypeAlias = RejoinRequest  # noqa: Y015
 
 @_typing.final
 class ClusterResponse(_message.Message):
-    """GET /v1/join/cluster, as JSON. Agents of 9ff5510 refuse unknown fields, so these are not in Cluster."""
+    """GET /v1/join/cluster, as JSON."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -142,11 +142,14 @@ class ClusterResponse(_message.Message):
     IS_LEADERLESS_FIELD_NUMBER: _builtins.int
     LINEAGE_FIELD_NUMBER: _builtins.int
     RIVALS_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
     is_restored: _builtins.bool
     """its state comes from a snapshot"""
     now_unix_ms: _builtins.int
     is_leaderless: _builtins.bool
     """the server knows no leader, so all of this may be old"""
+    version: _builtins.str
+    """the server's Weft version; 0.5.0 sends none"""
     @_builtins.property
     def cluster(self) -> Global___Cluster: ...
     @_builtins.property
@@ -162,10 +165,11 @@ class ClusterResponse(_message.Message):
         is_leaderless: _builtins.bool = ...,
         lineage: Global___Lineage | None = ...,
         rivals: _abc.Iterable[Global___Rival] | None = ...,
+        version: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "lineage", b"lineage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "is_leaderless", b"is_leaderless", "is_restored", b"is_restored", "lineage", b"lineage", "now_unix_ms", b"now_unix_ms", "rivals", b"rivals"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "is_leaderless", b"is_leaderless", "is_restored", b"is_restored", "lineage", b"lineage", "now_unix_ms", b"now_unix_ms", "rivals", b"rivals", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -441,6 +445,7 @@ class Hello(_message.Message):
     address: _builtins.str
     """where the node is reached by others"""
     version: _builtins.str
+    """the server refuses an agent that is older than the previous release"""
     seat: _builtins.str
     """Identifies the machine that holds the lease. A copy of the data directory elsewhere has another value."""
     has_stayed: _builtins.bool
@@ -547,7 +552,7 @@ class LeaseReply(_message.Message):
     is_leaderless: _builtins.bool
     """the agent then looks for a server that knows a leader"""
     is_ephemeral: _builtins.bool
-    """the agent has asked for that, and all servers support it"""
+    """the servers treat the node as ephemeral"""
     @_builtins.property
     def agent_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """host:port of the servers' ports for agents. Set in the first reply, and after each change."""
