@@ -7,7 +7,6 @@ RESTORED_SERVERS = (
     "stop the old servers, and let the agent reach the restored ones; to keep the old cluster instead, "
     "save a snapshot on one of its servers, and restore it there"
 )
-NOT_EPHEMERAL_YET = "--ephemeral takes effect only once all servers are upgraded"
 SET_CLOCK = "correct the clock: `timedatectl set-ntp true`"
 
 

@@ -122,7 +122,6 @@ def _join_as_agent(
     ephemeral: bool | None,
     form: str,
 ) -> None:
-    from registry.agent_join.membership_state import NOT_EPHEMERAL_YET
     from registry.identity.join_text import SERVER_PREFIX, JoinText
     from weft.kernel.files import read_secret
     from weft.kernel.text import parse_token_text
@@ -178,8 +177,6 @@ def _join_as_agent(
             systemd.start(AGENT, restart=True)
         raise EnvironmentProblem(f"{error}; the agent keeps its earlier settings and token") from None
     await_joined(agent)
-    if ephemeral and not _fetch_membership(agent).get("Ephemeral"):
-        say(f"warning: {NOT_EPHEMERAL_YET}", err=True)
     if before or len(servers) > 1:  # a first join proves its only address
         _warn_of_wrong_servers(servers, pins)
     report(

@@ -51,18 +51,12 @@ def test_changing_servers_needs_no_token_and_keeps_other_settings(answers, capsy
     assert settings == {"server": [new], "http_port": 8510, "enable_script_checks": True}
 
 
-def test_ephemeral_stays_until_it_is_turned_off_and_warns_of_old_servers(answers, capsys, monkeypatch):
+def test_ephemeral_stays_until_it_is_turned_off(answers, capsys, monkeypatch):
     monkeypatch.setattr(join, "_warn_of_wrong_servers", lambda *_: None)
-    for flags, is_supported, setting in (
-        (["--ephemeral"], False, True),
-        (["--ephemeral"], True, True),
-        ([], True, True),
-        (["--no-ephemeral"], True, None),
-    ):
-        answers[:] = [{"State": "joined", "Ephemeral": is_supported}] * 3
+    for flags, setting in (["--ephemeral"], True), ([], True), (["--no-ephemeral"], None):
+        answers[:] = [{"State": "joined"}] * 3
         assert run(["join", "127.0.0.1", *flags]) == 0
         assert tomllib.loads(join.SETTINGS_FILE.read_text()).get("ephemeral") is setting
-        assert ("once all servers are upgraded" in capsys.readouterr().err) is not is_supported
     assert run(["join", "127.0.0.1", "--as-server", "--ephemeral"]) == 2
     assert "a server cannot be ephemeral" in capsys.readouterr().err
 
