@@ -16,6 +16,7 @@ from ca.provider import private_pem
 from registry.agent_join.keepalive import CONNECT_TIMEOUT_S, CONNECT_TIMEOUT_S_MAX
 from registry.agent_join.schedule import HANDSHAKE_S_MAX, HANDSHAKE_S_MIN, failover_delay_s
 from registry.liveness.limits import REPLY_TIMEOUT_S
+from weft import __version__
 from weft.identity.tls import client_context
 from weft.kernel.aio import Tasks, run_until_first
 from weft.kernel.backoff import opening_timeout_s
@@ -89,7 +90,8 @@ class Agent:
 
     async def _hold(self, channel: Channel, connect_s: float) -> None:
         stream = channel.call("/weft.agent.v1.Agents/Lease")
-        hello = pb.Hello(node_id=f"00000000-0000-4000-8000-{self.number:012x}", address=self.address)
+        node_id = f"00000000-0000-4000-8000-{self.number:012x}"
+        hello = pb.Hello(node_id=node_id, address=self.address, version=__version__)
         channel.send(stream, pb.LeaseRequest(hello=hello))
         while True:
             async with self._cluster.lag.timeout(REPLY_TIMEOUT_S if self.leased.is_set() else connect_s):

@@ -1,6 +1,7 @@
 """weft.agent.v1.Agents: certificate renewal and leases."""
 
 import asyncio
+from functools import lru_cache
 from typing import Any
 
 import grpc
@@ -11,6 +12,7 @@ from weft.kernel.clock import Clock
 from weft.kernel.pacing import LoopLag, in_step
 from weft.pb.agent.v1 import agent_pb2 as pb
 from weft.pb.agent.v1 import agent_pb2_grpc
+from weft.protocol.releases import is_too_old, too_old
 
 from ..catalog import limits, rules
 from ..catalog.feature_level import all_servers_support
@@ -30,13 +32,14 @@ from ..liveness.limits import KEEPALIVE_S_MAX, KEEPALIVE_S_MIN
 from ..observe.troubles import read_troubles
 from ..push.session import ProtocolViolation
 from ..replica.port import Log
-from .errors import LeaseEnded, Superseded
+from .errors import AgentTooOld, LeaseEnded, Superseded
 from .respond import abort
 
 log = structlog.get_logger(__name__)
 
 Context = grpc.aio.ServicerContext[Any, Any]
 HELLO_TIMEOUT_S = 10.0  # how long an agent may take to send Hello after it opens the stream
+REFUSED_NODES_MAX = 16_384  # refused agents that a server remembers, to log each once; above any fleet's size
 
 
 class Agents(agent_pb2_grpc.AgentsServicer):
@@ -64,6 +67,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
         self._clock = clock
         self._lag = lag
         self._monotonic = lag.responsive_time_s
+        self._log_refusal_once = lru_cache(REFUSED_NODES_MAX)(_log_refusal)
 
     async def Renew(self, request: pb.RenewRequest, context: Context) -> pb.RenewResponse:
         try:
@@ -80,6 +84,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
         try:
             peer = await self._authenticate(context)
             hello = await _read_hello(peer, context)
+            self._check_version(peer.identity.node, hello.version)
             if await self._acquire_lease(peer, hello, context):
                 await self._hold_lease(peer, hello, context)
         except Exception as error:
@@ -98,6 +103,14 @@ class Agents(agent_pb2_grpc.AgentsServicer):
     def _check_certificate(self, peer: AgentPeer) -> None:
         if not self._proof.is_valid(peer):
             raise Unauthenticated(CERTIFICATE_INVALID)
+
+    def _check_version(self, node: str, version: str) -> None:
+        """Raises AgentTooOld. Only a Hello has the version, so such an agent can still join and renew its
+        certificate. It thus needs no new join token after its upgrade."""
+        if is_too_old(version):
+            refusal = too_old(f"agent {node}", version)
+            self._log_refusal_once(node, refusal)
+            raise AgentTooOld(refusal)
 
     async def _acquire_lease(self, peer: AgentPeer, hello: pb.Hello, context: Context) -> bool:
         """Waits until the agent may hold its node's lease, and returns True. Raises Unauthenticated.
@@ -192,6 +205,10 @@ class Agents(agent_pb2_grpc.AgentsServicer):
         if not self._lease_table.renew(lease, self._monotonic()):
             raise Superseded(f"the agent of {lease.node} has opened a newer connection")
         return True
+
+
+def _log_refusal(node: str, refusal: str) -> None:
+    log.error("refused an agent that is too old", node=node, error=refusal)
 
 
 async def _read_hello(peer: AgentPeer, context: Context) -> pb.Hello:

@@ -12,6 +12,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
+from structlog.testing import capture_logs
 
 from ca.authority import issue_leaf_for_key, new_root
 from ca.bundle import chain_to_pem, der_to_pem
@@ -31,6 +32,7 @@ from tests.support.protocols.grpc_eof import EOF
 from tests.support.waiting import until
 from weft.identity.spiffe import AgentId
 from weft.pb.agent.v1 import agent_pb2 as pb
+from weft.protocol.releases import too_old
 
 pytestmark = pytest.mark.usefixtures("short_rounds")
 
@@ -354,3 +356,18 @@ async def test_lease_carries_troubles_and_ends_when_the_server_falls_behind(clie
         with pytest.raises(grpc.aio.AioRpcError, match="fallen behind") as refusal:
             await call.read()
         assert refusal.value.code() is Code.UNAVAILABLE
+
+
+@pytest.mark.parametrize("version", ["0.4.0.dev0", ""])
+async def test_too_old_agent_gets_no_lease_but_stays_a_member(client: Client, member: Membership, version):
+    async with of(client, member) as line:
+        stub = agents(line)
+        with capture_logs() as logs:
+            for _ in range(2):
+                with pytest.raises(grpc.aio.AioRpcError) as refusal:
+                    await stub.Lease(iter([hello(version=version)])).read()
+                assert refusal.value.code() is Code.INVALID_ARGUMENT  # at which released agents back off
+                assert refusal.value.details() == too_old("agent vm-1", version)
+        assert [row["node"] for row in logs if "too old" in row["event"]] == ["vm-1"]
+        assert (await stub.Renew(pb.RenewRequest(csr_der=csr()))).certificate.chain_der
+        assert (await stub.Lease(iter([hello(version="0.5.0.dev0")])).read()).keepalive_ms

@@ -10,6 +10,7 @@ from registry.agent_join.files import Membership, MembershipFiles
 from registry.agent_join.joining import Joiner
 from registry.identity.join_text import JoinText
 from tests.support.control_plane.registry import Client
+from weft import __version__
 from weft.pb.agent.v1 import agent_pb2 as pb
 from weft.pb.agent.v1 import agent_pb2_grpc
 from weft.protocol.peers import server_name
@@ -47,7 +48,7 @@ def agents(of: grpc.aio.Channel) -> Any:
 
 
 def hello(number: int = 1, **fields: Any) -> pb.LeaseRequest:
-    told = {"node_id": NODE_ID.format(number), "address": "127.0.0.1", **fields}
+    told = {"node_id": NODE_ID.format(number), "address": "127.0.0.1", "version": __version__, **fields}
     return pb.LeaseRequest(hello=pb.Hello(**told))
 
 
