@@ -15,6 +15,7 @@ from weft.kernel.codes import Code
 from weft.kernel.limits import CLOCK_SKEW_S
 from weft.kernel.timestamps import rfc3339
 from weft.protocol.check_outputs import code_of_check, is_expired
+from weft.protocol.releases import is_too_old, too_old
 
 from ..client.rows import intention_source
 from ..supervisor import exposure
@@ -41,15 +42,25 @@ RENEW_CHAIN = "have a new request signed, and install the answer with weft ca in
 
 def check_membership(node: str, rows: Iterable[Json], remedies: Remedies) -> Iterator[Finding]:
     """Checks that this machine's agent holds a lease. `rows` come from /v1/agent/members."""
-    status = next((row["Status"] for row in rows if row["Name"] == node), None)
+    member = next((row for row in rows if row["Name"] == node), {})
+    status = member.get("Status")
     if status == ALIVE:
         yield Finding("ok", f"{node} is a member of the cluster, and its agent is alive")
     elif status is None:
         text = f"{node} has not joined, so servers do not know whether it is alive"
         yield note(text, *(remedies.join_agent(node) if remedies.server else ()))
+    elif refusal := _refusal(member):
+        yield problem(f"{refusal}; its instances {STILL_SERVING}", explains=[node])
     else:
         text = f"servers have lost contact with {node}, whose agent runs, but is cut off"
         yield problem(f"{text}; its instances {STILL_SERVING}", remedies.show_log(node), explains=[node])
+
+
+def _refusal(member: Json) -> str:
+    """Returns the line with which the servers refuse a member of /v1/agent/members as too old, or ""."""
+    tags = member.get("Tags", {})
+    is_refused = tags.get("role") == "node" and "build" in tags and is_too_old(tags["build"])
+    return too_old(f"agent {member['Name']}", tags["build"]) if is_refused else ""
 
 
 def check_lost_nodes(
@@ -63,7 +74,8 @@ def check_lost_nodes(
     nodes = [check["Node"] for check in checks if check["CheckID"] == AGENT_CHECK]
     agents = [member["Name"] for member in members if member.get("Tags", {}).get("role") == "node"]
     servers = {member["Name"] for member in members}.difference(agents)
-    if agents and set(agents) <= set(nodes) and remedies.address and remedies.has_units:
+    refusals = {member["Name"]: refusal for member in members if (refusal := _refusal(member))}
+    if agents and set(agents) <= set(nodes) - refusals.keys() and remedies.address and remedies.has_units:
         # All agents are silent, as after a restore of the servers at new addresses. Suggest `weft join`,
         # which is harmless if the agent already knows the address.
         steps = (Step(agent, f"weft join {remedies.join_address}") for agent in agents)
@@ -84,7 +96,9 @@ def check_lost_nodes(
             else f"servers have lost contact with {node}"
         )
         who += f"; its instances {STILL_SERVING}"
-        if node == remedies.here:
+        if node in refusals:
+            yield problem(f"{refusals[node]}; its instances {STILL_SERVING}", explains=[node])
+        elif node == remedies.here:
             yield problem(who, remedies.show_log(node), explains=[node])
         else:
             process = "server" if node in servers else "agent"

@@ -67,6 +67,14 @@ def test_unresponsive_node_only_gets_advice_to_run_doctor_there(node: str) -> No
     assert steps == [f"on {node}: weft doctor"]
 
 
+def test_too_old_agents_are_named_as_such_and_not_as_cut_off() -> None:
+    tags = {"role": "node", "build": "0.4.0"}
+    members = [{"Name": name, "Status": 4, "Tags": tags} for name in ("vm1", "vm2")]
+    checks = [check(Node=member["Name"], CheckID="serfHealth") for member in members]
+    findings = [*mesh.check_membership("vm1", members, HERE), *mesh.check_lost_nodes(checks, members, HERE)]
+    assert ["runs Weft 0.4.0, too old" in finding.text for finding in findings] == [True] * 3
+
+
 def test_rejoin_is_suggested_when_all_agents_are_unresponsive() -> None:
     assert silent("vm1", "vm2")[0][2:] == ["on vm1: weft join 10.0.0.1", "on vm2: weft join 10.0.0.1"]
 
