@@ -260,7 +260,7 @@ def _export_instance(entry: ServiceEntry) -> Instance:
 
 
 def strip_long_tags(export: ExportedService) -> None:
-    """Drops long tags, which older peers refuse. Subsets are already resolved, so routing is unaffected."""
+    """Drops long tags, to shrink an export. Subsets are already resolved, so routing is unaffected."""
     for instance in export.instances:
         if are_long_tags(instance.service.tags):
             instance.service.tags[:] = drop_long_tags(instance.service.tags)

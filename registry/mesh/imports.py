@@ -5,16 +5,14 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
-from weft.pb.peering.v1.exports_pb2 import ExportedService, ExportedTarget
+from weft.pb.peering.v1.exports_pb2 import ExportedTarget
 from weft.protocol.peers import instance_sni, qualified, target_sni
 from weft.proxy_rules.values import Unusable
 
 from ..catalog.state import State
-from ..catalog.tables.checks import NODE_ALIVE_ID, PASSING
 from ..catalog.tables.imported_services import ImportedService
 from ..catalog.tables.peer_gateways import PEER_GATEWAYS
 from ..catalog.tables.peer_health import health_of
-from ..catalog.tables.services import split_instance_key
 from ..discovery_chain.chain import TargetRef
 from ..errors import InvalidCommand
 from .gateway_addresses import inside_listeners
@@ -44,7 +42,6 @@ def decode_import(row: ImportedService) -> Import:
         export.ClearField("port_routes")
         for exported in export.targets:
             exported.ClearField("ports")
-    _mark_unknown(export)
     routes = export.port_routes or export.routes
     ids = {
         exported.target.id: TargetRef(exported.target.service, exported.target.subset, "", row.peer).id
@@ -63,33 +60,6 @@ def decode_import(row: ImportedService) -> Import:
             mirror.target = ids[mirror.target]
     targets = {exported.target.id: exported for exported in export.targets}
     return Import(export.protocol, routes, targets, frozenset(export.sameness_groups))
-
-
-def _mark_unknown(export: ExportedService) -> None:
-    """Sets `is_unknown` on the imported endpoints whose only failing check is their agent's liveness.
-
-    Older peers do not set that flag, but they export the checks.
-    """
-    unhealthy = [
-        endpoint
-        for target in export.targets
-        for endpoint in target.endpoints.endpoints
-        if not endpoint.healthy
-    ]
-    if not unhealthy:
-        return
-    failing = {
-        (instance.node.name, instance.service.id): {
-            check.id for check in instance.checks if check.status != PASSING
-        }
-        for instance in export.instances
-    }
-    for endpoint in unhealthy:
-        _, node, proxy_id = split_instance_key(endpoint.instance_key)
-        if endpoint.weight and failing.get((node, proxy_id)) == failing.get((node, endpoint.service_id)) == {
-            NODE_ALIVE_ID
-        }:
-            endpoint.is_unknown = True
 
 
 class PeerPath(NamedTuple):

@@ -7,14 +7,15 @@ recognised by its outdated count.
 import hashlib
 import hmac
 
+from weft import __version__
 from weft.kernel.limits import CLOCK_SKEW_S
 from weft.pb.peering.v1 import peering_pb2 as pb
+from weft.protocol.releases import is_too_old, too_old
 
 from ..catalog.state import State
 from ..catalog.tables.peer_links import DELETED_LINKS, PEER_LINKS_BY_ID, PeerLink
 from ..identity.errors import Unauthenticated
-from . import limits
-from .errors import DiallerIsCopy, InviterIsCopy, PeeringDeleted, PeeringRefused
+from .errors import DiallerIsCopy, InviterIsCopy, PeeringDeleted, PeerTooOld
 
 COPY_REMEDY = "if it replaces the original, run `weft peering invite` and `accept` again with the same names"
 
@@ -24,17 +25,18 @@ def digest(data: bytes) -> bytes:
 
 
 def supported_versions() -> pb.Versions:
-    return pb.Versions(oldest=limits.VERSION_OLDEST, newest=limits.VERSION_NEWEST)
+    return pb.Versions(oldest=1, newest=1, weft=__version__)
 
 
-def check_versions(*, dialler: pb.Versions, inviter: pb.Versions) -> None:
-    """Raises PeeringRefused unless both sides have a version in common."""
-    for side, old, new in (("dialling", dialler, inviter), ("inviting", inviter, dialler)):
-        if old.newest < new.oldest:
-            raise PeeringRefused(
-                f"the {side} cluster speaks peering version {old.newest}, and the other needs {new.oldest}; "
-                f"upgrade the {side} cluster"
-            )
+def check_version(peer: str, version: str, inventory: pb.Inventory) -> None:
+    """Raises PeerTooOld if the peer, which has named its Weft `version` or none, is too old.
+
+    0.5.0 names none, and sends the same frames as 0.3.0 and 0.4.0. So these three count as 0.5.0. Still
+    older ones lack `accepts_roles`, and would never revoke a role that their cluster has shared.
+    """
+    counts_as = version or ("0.5.0" if inventory.HasField("accepts_roles") else "")
+    if is_too_old(counts_as):
+        raise PeerTooOld(too_old(f"peer {peer}", version))
 
 
 def clock_problem(difference_ms: int) -> str:
@@ -57,7 +59,6 @@ def authenticate(state: State, opening: pb.Open) -> PeerLink:
         )
     if link.deleted_ms or link.is_terminated:
         raise PeeringDeleted("the peering was deleted")
-    check_versions(dialler=opening.versions, inviter=supported_versions())
     return link
 
 

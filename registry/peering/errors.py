@@ -14,6 +14,10 @@ class UnknownToPeer(PeeringRefused):
     """Expected. The peer does not accept our secret."""
 
 
+class PeerTooOld(PeeringRefused):
+    """Expected. The peer is older than the previous release."""
+
+
 class PeeringDeleted(PeeringRefused):
     """Expected. One side has deleted the peering."""
 

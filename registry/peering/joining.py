@@ -20,7 +20,7 @@ from ..catalog.tables.cluster import cluster_to_pb
 from ..catalog.tables.peerings import PEERINGS
 from ..levels import FeatureLevel
 from . import limits
-from .admission import check_versions, clock_problem, digest, supported_versions
+from .admission import clock_problem, digest, supported_versions
 from .dependencies import PeeringDeps
 from .dial_paths import outbound_gateways, paths_to
 from .errors import LinkBroken, PeeringRefused
@@ -134,7 +134,6 @@ async def redeem(parts: PeeringDeps, request: pb.EstablishRequest) -> None:
     )
     build = peering_command(redeem_peering_token=command)
     dry_run(parts.log.view(), parts.writer.build_command(build))  # a wrong token must cause no write
-    check_versions(dialler=request.versions, inviter=supported_versions())
     if problem := clock_problem(difference_ms):
         raise PeeringRefused(problem)
     if request.expected_trust_domain != parts.cluster().trust_domain:

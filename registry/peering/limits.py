@@ -1,16 +1,12 @@
 """Sans-IO. Bounds and intervals of peering. docs/operating/peering.md states them."""
 
-# The supported versions of the peering protocol.
-VERSION_OLDEST = 1
-VERSION_NEWEST = 1
-
-
 TOKEN_TTL_S_DEFAULT = 24 * 3600.0  # long enough to hand the token to another team
 TOKEN_TTL_S_MAX = 30 * 24 * 3600.0  # as for join tokens
 TOKEN_CHARS_MAX = 128 * 1024  # room for the root certificates in base64, plus headroom
 SERVER_ROOTS_CHARS_MAX = 64 * 1024  # dozens of certificates
 SECRET_BYTES = 32
 EPOCH_CHARS_MAX = 64
+VERSION_CHARS_MAX = 64
 REASON_CHARS_MAX = 400  # a peer's error text is cut to this length
 
 HEARTBEAT_S = 1.0

@@ -13,6 +13,7 @@ from weft.kernel.aio import Tasks
 from weft.kernel.backoff import exponential_delay, with_jitter
 from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
+from weft.kernel.escape import printable
 from weft.pb.catalog.v1.peering_pb2 import ForgetPeering, PeerHealth, PeerServers
 from weft.pb.peering.v1 import peering_pb2 as pb
 
@@ -23,14 +24,7 @@ from ..catalog.tables.peerings import PEERINGS
 from ..catalog.tables.roots import active_root
 from ..errors import NotReady
 from . import limits
-from .admission import (
-    COPY_REMEDY,
-    authenticate,
-    check_connection_count,
-    check_versions,
-    digest,
-    supported_versions,
-)
+from .admission import COPY_REMEDY, authenticate, check_connection_count, digest, supported_versions
 from .dependencies import PeeringDeps
 from .dial_paths import DialPath, gateways_on_path, is_withdrawn, merge_addresses, paths_for_link
 from .errors import (
@@ -38,6 +32,7 @@ from .errors import (
     InviterIsCopy,
     LinkBroken,
     PeeringDeleted,
+    PeerTooOld,
     StreamRestart,
     UnknownToPeer,
     sanitise_text,
@@ -59,6 +54,7 @@ class PeerState:
     explained: Session | None = None  # the newest session at the time when `error` was set
     fresh_at: float | None = None  # the monotonic time up to which our imports are known to be current
     recorded_at: float = 0.0
+    started_at: float = 0.0  # the monotonic time at which `session` began
     tried: list[str] = field(default_factory=list)  # the addresses connected to, the most recent last
     path: DialPath | None = None  # the network path of the last stream that we dialled
     # Two flags of the last dial's preferred path: it used our mesh gateway, and it used the peer's.
@@ -157,7 +153,8 @@ class PeerLinks:
                 await (self._report_deletion if link.deleted_ms else self._dial)(link, contact)
             except WeftError as error:
                 self._record_error(contact, error)
-                if isinstance(error, UnknownToPeer) and pause_s >= limits.REDIAL_S_MAX:
+                is_unknown = isinstance(error, UnknownToPeer) and pause_s >= limits.REDIAL_S_MAX
+                if is_unknown or isinstance(error, PeerTooOld):
                     await asyncio.sleep(limits.REDIAL_REFUSED_S)
                     continue
             except Exception:  # a bug must not end the dialling
@@ -188,13 +185,12 @@ class PeerLinks:
             contact.path = path
             wire = FrameStream(stub.Exchange(), str(path))
             opened = (await wire.expect("opened", after=pb.Frame(open=opening))).opened
-            check_versions(dialler=supported_versions(), inviter=opened.versions)
             yield wire, opened
 
     async def _dial(self, link: PeerLink, contact: PeerState) -> None:
         try:
             async with self._open_stream(link, contact) as (wire, opened):
-                session = await self._start_session(link, contact, wire, link.connections, opened.epoch)
+                session = await self._start_session(link, contact, wire, link.connections, opened)
                 await session.run()
         except PeeringDeleted:
             await self._terminate(link)
@@ -216,7 +212,7 @@ class PeerLinks:
         try:
             async with contact.admitting:
                 link = await self._admit(contact, opening)
-                session = await self._start_session(link, contact, wire, opening.connections, opening.epoch)
+                session = await self._start_session(link, contact, wire, opening.connections, opening)
             await session.run(pb.Frame(opened=pb.Opened(versions=supported_versions(), epoch=link.epoch)))
         except asyncio.CancelledError:
             if session:
@@ -246,6 +242,10 @@ class PeerLinks:
         if opening.deleted:
             await self._terminate(link)
             raise PeeringDeleted("the peering was deleted")
+        # A peer that is too old redials each second, and each stream would cost both clusters a write.
+        is_recent = self._now() - contact.started_at < limits.REDIAL_REFUSED_S
+        if is_recent and contact.session and isinstance(contact.session.end_reason, PeerTooOld):
+            raise PeerTooOld(str(contact.session.end_reason))
         return link
 
     async def _is_stream_alive(self, contact: PeerState) -> bool:
@@ -262,14 +262,16 @@ class PeerLinks:
     # Both sides
 
     async def _start_session(
-        self, link: PeerLink, contact: PeerState, wire: FrameStream, count: int, epoch: str
+        self, link: PeerLink, contact: PeerState, wire: FrameStream, count: int, theirs: pb.Open | pb.Opened
     ) -> Session:
         """Stores `count` + 1 as the link's number of connections, and creates the stream's session."""
-        epoch = epoch[: limits.EPOCH_CHARS_MAX]
+        epoch = theirs.epoch[: limits.EPOCH_CHARS_MAX]
         await self._update(link, connections=count + 1, confirmed=count, peer_epoch=epoch)
         fence = link.fence
         fence.connections = count + 1
-        contact.session = Session(self.parts, wire, fence, contact.on_heartbeat)
+        version = printable(theirs.versions.weft[: limits.VERSION_CHARS_MAX])
+        contact.session = Session(self.parts, wire, fence, version, contact.on_heartbeat)
+        contact.started_at = self._now()
         return contact.session
 
     async def _terminate(self, link: PeerLink) -> None:

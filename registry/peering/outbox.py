@@ -71,10 +71,8 @@ class Outbox:
             raise PeeringRefused(f"the inventory must have at most {limits.SERVICES_MAX} printable names")
         self.refused: dict[str, str] = {}  # subject -> why the peer refused it
         self.roles = roles  # None unless the peer accepts them
-        self.knows_roles = inventory.HasField("accepts_roles")
         self._peer = peer
         self._began = now
-        self._takes_long_tags = inventory.takes_long_tags
         self._peer_digests = {**inventory.services, TRUST: inventory.trust, GATEWAYS: inventory.gateways}
         self._listed: Read[tuple[str, ...]] | None = None
         self._names: set[str] = set()
@@ -185,7 +183,7 @@ class Outbox:
         if subject not in self._names:
             return None, ()
         service = export_service(state, self._peer, subject)
-        if not self._takes_long_tags or service.rows.ByteSize() > limits.SERVICE_BYTES_MAX:
+        if service.rows.ByteSize() > limits.SERVICE_BYTES_MAX:
             # With long tags the peer would refuse the service, and keep calling its outdated instances.
             strip_long_tags(service.rows)
         return service.rows.SerializeToString(deterministic=True), service.keys

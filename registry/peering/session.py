@@ -12,19 +12,18 @@ from typing import NoReturn, TypeVar
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import WeftError
 from weft.kernel.limits import BUNDLE_ROOTS_MAX
-from weft.pb.catalog.v1.peering_pb2 import ImportFromPeer, PeerFence, PeerServers
+from weft.pb.catalog.v1.peering_pb2 import PeerFence, PeerServers
 from weft.pb.peering.v1 import peering_pb2 as pb
 
 from ..catalog.cross_table.peerings import peering_command, update_link
 from ..catalog.state import State, WatchKey
-from ..catalog.tables.imported_acl import IMPORTED_ACL
 from ..catalog.tables.peer_links import WATCH_PEER_LINKS, PeerLink, link_if_current
 from ..catalog.tables.peer_trust import PEER_TRUST
 from ..catalog.tables.peerings import established_peer
 from ..catalog.tables.shared_roles import ROLE_IMPORTS
 from ..errors import InvalidCommand, NotReady
 from . import limits
-from .admission import digest
+from .admission import check_version, digest
 from .dependencies import PeeringDeps
 from .errors import LinkBroken, PeeringRefused, StreamRestart
 from .freshness import Freshness
@@ -46,7 +45,12 @@ class Session:
     if `fence` is outdated, because the peering was deleted, restored or renewed."""
 
     def __init__(
-        self, parts: PeeringDeps, wire: FrameStream, fence: PeerFence, on_heartbeat: Callable[[], None]
+        self,
+        parts: PeeringDeps,
+        wire: FrameStream,
+        fence: PeerFence,
+        version: str,
+        on_heartbeat: Callable[[], None],
     ) -> None:
         peering = established_peer(parts.log.view(), fence.name)
         if peering is None:
@@ -56,6 +60,7 @@ class Session:
         self._on_heartbeat = on_heartbeat
         self.wire = wire
         self.fence = fence
+        self.version = version  # the peer's Weft version, or "" if it names none
         self.freshness = Freshness(self._now())
         self._peering = peering
         self._consent = self._role_import_index(parts.log.view())
@@ -156,6 +161,7 @@ class Session:
                 self._receive_heartbeat(frame.heartbeat)
             case "inventory" if self.outbox is None:
                 held = frame.inventory
+                check_version(self.fence.name, self.version, held)
                 roles = None
                 if held.accepts_roles:
                     roles = RoleOutbox(self._peering, held.acl, self._parts.secret_box)
@@ -225,8 +231,6 @@ class Session:
         # The inviter confirms the connection count. The dialler stored it before it sent its inventory.
         if not self._require_link(self._parts.log.view()).dials:
             await self._parts.writer.propose(update_link(self.fence, confirmed=self.fence.connections))
-        if not outbox.knows_roles:
-            await self._drop_imported_acl()
         while True:
             self._work.clear()
             while outbox.has_work:
@@ -237,16 +241,6 @@ class Session:
             if not is_synced and (is_synced := outbox.lag_s(self._now()) is not None):
                 self._beat_now.set()
             await self._work.wait()
-
-    async def _drop_imported_acl(self) -> None:
-        """Deletes all roles and tokens that were imported from this peer.
-
-        A peer that went back to an older version would never revoke what it has shared.
-        """
-        rows = self._parts.log.view()[IMPORTED_ACL].prefix((self.fence.name,))
-        if removed := {row.key: b"" for row in rows}:
-            command = ImportFromPeer(fence=self.fence, acl=removed)
-            await self._parts.writer.propose(peering_command(import_from_peer=command))
 
     def _next_update(self, outbox: Outbox) -> pb.Update | None:
         state = self._parts.log.view()

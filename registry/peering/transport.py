@@ -122,8 +122,6 @@ async def _probe(channel: Any, path: DialPath) -> str:
 def from_grpc_error(error: grpc.aio.AioRpcError) -> WeftError:
     details = sanitise_text(error.details() or error.code().name)
     match error.code():
-        case Code.UNIMPLEMENTED:
-            return PeeringRefused("the peer's server runs a version without peering; upgrade all its servers")
         case Code.UNAUTHENTICATED:
             return UnknownToPeer(f"the peer refuses: {details}")
         case Code.INVALID_ARGUMENT:

@@ -169,8 +169,6 @@ def _export_status(
     if outbox is None:
         confirmed = 0
         problem = "the peer is not connected, so no revocation reaches it"
-    elif not outbox.knows_roles:
-        problem = "the peer's version cannot import roles; upgrade its servers"
     elif outbox.roles is None:
         problem = "the peer does not accept our roles; there, run: weft acl peer accept"
     else:

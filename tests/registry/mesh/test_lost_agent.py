@@ -6,7 +6,6 @@ from unittest.mock import Mock
 import pytest
 
 from registry.catalog.tables.checks import NODE_ALIVE_ID, NODE_MAINTENANCE, CheckDefinition
-from registry.catalog.tables.imported_services import IMPORTED_SERVICES, ImportedService
 from registry.config_entries.routing import Subset
 from registry.local_services.alias import aggregate_status
 from registry.measurements.monitored import Version
@@ -79,16 +78,10 @@ def test_maintenance_excludes_an_instance_whose_agent_is_lost():
     assert [it.service_id for it in endpoints(world.state, "orders").endpoints] == ["orders-2"]
 
 
-@pytest.mark.parametrize("is_older", [False, True])
-def test_peer_learns_which_instances_are_unknown(is_older):
+def test_peer_learns_which_instances_are_unknown():
     east, west = joined()
     lose_both(west.world)
     east.sync(west)
-    if is_older:
-        export = east.world.state[IMPORTED_SERVICES].get(("west", "orders")).decode()
-        for it in export.targets[0].endpoints.endpoints:
-            it.ClearField("is_unknown")
-        east.write(IMPORTED_SERVICES, ImportedService("west", "orders", export.SerializeToString()))
     assert [verdict(it) for it in east.sidecar().targets[WEST].instances] == ["unknown", "critical"]
 
 

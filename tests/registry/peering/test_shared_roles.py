@@ -316,10 +316,6 @@ async def test_peer_cannot_overwrite_or_reference_local_acl_objects():
         assert "does not decode" in await refusals(wire, acl={f"token/{local['AccessorID']}": b"\xff"})
         assert "ACL not found" in await refusal(api, foreign)
 
-        older = await dial()
-        await older.write(pb.Frame(inventory={}))
-        await until(lambda: not state(api)[IMPORTED_ACL], "a version that cannot revoke shares nothing")
-
 
 async def test_sign_in_at_a_provider_works_at_the_peer_under_the_persons_name(pair, weft, tmp_path):
     site = OidcRegistry(pair.home.client)

@@ -14,7 +14,7 @@ from registry.catalog.tables.peer_links import PEER_LINKS
 from registry.catalog.tables.peer_trust import PEER_TRUST
 from registry.catalog.tables.roots import active_root
 from registry.peering import limits
-from registry.peering.errors import LinkBroken, PeeringDeleted, UnknownToPeer
+from registry.peering.errors import PeeringDeleted, UnknownToPeer
 from tests.support.control_plane.peering import (
     Cable,
     accept,
@@ -268,10 +268,11 @@ async def test_peer_with_anothers_ca_name_is_told_and_a_new_chain_mends_it(east,
 
 async def test_protocol_violations_close_stream(west, monkeypatch):
     async with hand_driven(west) as dial:
+        services = dict.fromkeys(map(str, range(10_001)), b"")
         for text, frame in (
             ("out of order", pb.Frame(ack={})),
             ("more than 256 services", pb.Frame(update={"removed": ["a"] * 257})),
-            ("at most 10000", pb.Frame(inventory={"services": dict.fromkeys(map(str, range(10_001)), b"")})),
+            ("at most 10000", pb.Frame(inventory={"services": services, "accepts_roles": False})),
         ):
             assert text in await ends(await dial(), frame)
         monkeypatch.setattr(
@@ -284,8 +285,6 @@ async def test_stream_requires_secret_of_existing_peering(west):
     async with hand_driven(west) as dial:
         with pytest.raises(UnknownToPeer):
             await dial(stream_secret="wrong")
-        with pytest.raises(LinkBroken, match="upgrade the dialling cluster"):
-            await dial(versions={})
         wire = await dial()
         await west.call("DELETE", "/v1/peering/east")
         assert "deleted" in await ends(wire)

@@ -14,7 +14,6 @@ from registry.identity.management import ManagementToken
 from registry.peering import joining
 from registry.peering.token import Remote, parse_token
 from registry.processes.settings import AclSettings
-from registry.rpc.permission import RULES
 from tests.support.control_plane.peering import (
     Cable,
     accept,
@@ -28,7 +27,6 @@ from tests.support.control_plane.peering import (
 )
 from tests.support.control_plane.registry import running_registry
 from tests.support.real_processes.servers import TOKEN
-from weft.pb.peering.v1.peering_pb2 import Versions
 
 
 async def refused(east, west, token, text, name="west", **more):
@@ -117,13 +115,6 @@ async def test_bad_input_does_not_use_up_the_token(east, west, monkeypatch):
     with monkeypatch.context() as patch:
         shift_clock(patch, east, -120_000)
         await refused(east, west, token, "certificates allow 60 s; synchronise both")
-    with monkeypatch.context() as patch:
-        spoken = iter((Versions(oldest=2, newest=3), Versions(oldest=1, newest=1)))
-        patch.setattr(joining, "supported_versions", lambda: next(spoken))
-        await refused(east, west, token, "needs 2; upgrade the inviting cluster")
-    with monkeypatch.context() as patch:
-        patch.delitem(RULES, "/weft.peering.v1.Peering/Establish")
-        await refused(east, west, token, "a version without peering; upgrade")
     await refused(east, west, token, "not the gRPC port", ServerExternalAddresses=[west.registry.http])
     async with Cable(None) as dead:
         await refused(east, west, token, f"answers: {dead.address} (", ServerExternalAddresses=[dead.address])

@@ -79,7 +79,7 @@ def test_largest_tags_fit_in_log_commands_and_snapshot():
     assert {row.service_tags for row in restored[CHECKS].values()} == {LARGEST}
 
 
-async def test_export_drops_long_tags_only_for_old_peer_or_size_limit(monkeypatch):
+async def test_export_drops_long_tags_only_at_the_size_limit(monkeypatch):
     async with peered() as (east, west):
         await west.register({"Name": "web", "Tags": TAGS, "Check": {"TTL": "1h"}})
         await export(west, "east", "web")
@@ -88,11 +88,7 @@ async def test_export_drops_long_tags_only_for_old_peer_or_size_limit(monkeypatc
         assert entry["Service"]["Tags"] == entry["Checks"][-1]["ServiceTags"] == TAGS
         state = west.registry.log.view()
 
-    def sent(held):
-        update, _ = Outbox("east", held, 0).next_update(state, float)
-        return ExportedService.FromString(update.services["web"]).instances[0].service.tags
-
-    short = [TAGS[0], *TAGS[2:65]]
-    assert sent(Inventory()) == short
     monkeypatch.setattr(limits, "SERVICE_BYTES_MAX", 10_000)
-    assert sent(Inventory(takes_long_tags=True)) == short
+    update, _ = Outbox("east", Inventory(), 0).next_update(state, float)
+    sent = ExportedService.FromString(update.services["web"])
+    assert sent.instances[0].service.tags == [TAGS[0], *TAGS[2:65]]

@@ -25,23 +25,26 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class Versions(_message.Message):
-    """The versions of this protocol that a server speaks."""
-
     DESCRIPTOR: _descriptor.Descriptor
 
     OLDEST_FIELD_NUMBER: _builtins.int
     NEWEST_FIELD_NUMBER: _builtins.int
+    WEFT_FIELD_NUMBER: _builtins.int
     oldest: _builtins.int
+    """The versions of this protocol that the server speaks. 0.5.0 refuses a range without 1."""
     newest: _builtins.int
+    weft: _builtins.str
+    """the server's Weft version; 0.5.0 sends none"""
     def __init__(
         self,
         *,
         oldest: _builtins.int = ...,
         newest: _builtins.int = ...,
+        weft: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["newest", b"newest", "oldest", b"oldest"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["newest", b"newest", "oldest", b"oldest", "weft", b"weft"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -268,9 +271,9 @@ class Inventory(_message.Message):
     trust: _builtins.bytes
     gateways: _builtins.bytes
     takes_long_tags: _builtins.bool
-    """the importer accepts over 64 tags, and tags of over 240 characters"""
+    """always set, or 0.5.0 drops long tags from its exports"""
     accepts_roles: _builtins.bool
-    """Whether the importer accepts our roles. Absent in versions that share none. A change ends the stream."""
+    """Whether the importer accepts our roles. A peer that omits it is too old. A change ends the stream."""
     @_builtins.property
     def services(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]: ...
     @_builtins.property
