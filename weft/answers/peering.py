@@ -41,6 +41,7 @@ class Stream(TypedDict):
     HasActiveRoot: Annotated[bool, "The peer has acknowledged this cluster's active root."]
     Gateways: Annotated[int, "The peer's healthy mesh gateways."]
     TokenExpirationTime: Annotated[Time | None, "The end of an unused token."]
+    Version: NotRequired[Annotated[str, "The Weft version of the peer's leader, if it has named one."]]
 
 
 class SharedRoles(TypedDict):

@@ -204,7 +204,7 @@ def _render_link(reading: ReadRequest, link: PeerLink, contact: PeerState) -> an
     root = active_root(state)
     changed = state.moved.get(watch_imports(link.name))
     gateways = state[PEER_GATEWAYS].get((link.name,))
-    return {
+    stream: answers.Stream = {
         "Dials": link.dials,
         "Connected": session is not None,
         "Address": session.wire.address if session else "",
@@ -219,6 +219,9 @@ def _render_link(reading: ReadRequest, link: PeerLink, contact: PeerState) -> an
         "Gateways": sum(gateway.healthy for gateway in gateways.decode().gateways) if gateways else 0,
         "TokenExpirationTime": _format_time(link.token_expires_ms if link.token_digest else 0),
     }
+    if contact.session and contact.session.version:
+        stream["Version"] = contact.session.version
+    return stream
 
 
 def _render_shared_roles(reading: ReadRequest, row: Peering) -> answers.Sharing:

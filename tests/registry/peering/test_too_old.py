@@ -1,0 +1,62 @@
+"""A peer that is older than the previous release is refused, whichever side dials."""
+
+import asyncio
+
+import pytest
+
+from registry.peering import limits, links
+from registry.peering.inbox import Inbox
+from tests.support.control_plane.peering import accept, active, export, imports, invite, join, shown
+from weft import __version__
+from weft.pb.peering.v1.peering_pb2 import Versions
+from weft.protocol.releases import too_old
+
+
+def name_version(patch, version):
+    patch.setattr(links, "supported_versions", lambda: Versions(oldest=1, newest=1, weft=version))
+
+
+def omit_roles(patch, peer):
+    """The cluster that calls its peer `peer` behaves like an early 0.3.0."""
+    inventory = Inbox.inventory
+
+    def without_roles(inbox, state):
+        held = yield from inventory(inbox, state)
+        if inbox._peering.name == peer:
+            held.ClearField("accepts_roles")
+        return held
+
+    name_version(patch, "")
+    patch.setattr(Inbox, "inventory", without_roles)
+
+
+@pytest.mark.parametrize("old", ["east", "west"])
+async def test_too_old_peer_fails_without_a_write_per_dial_and_recovers(east, west, monkeypatch, old):
+    today, name = (west, "west") if old == "east" else (east, "east")
+    older = east if today is west else west
+    monkeypatch.setattr(limits, "REDIAL_REFUSED_S", 1.0)
+    await today.register({"Name": "web"})
+    await export(today, old, "web")
+    with monkeypatch.context() as patch:
+        omit_roles(patch, name)
+        assert (await accept(east, await invite(west)))[0] == 200
+        await shown(today, old, "FAILING", too_old(f"peer {old}"))
+        await shown(older, name, "FAILING", too_old(f"peer {old}"))
+        await asyncio.sleep(0.3)
+        assert (await shown(today, old, "FAILING", too_old(f"peer {old}")))["Link"]["Connections"] == 1
+        assert not imports(older, name)
+    await active(today, old)
+    assert (await shown(today, old, "ACTIVE"))["Link"]["Version"] == __version__
+
+
+async def test_peer_that_names_an_older_version_is_refused(east, west, monkeypatch):
+    name_version(monkeypatch, "0.4.0")
+    assert (await accept(east, await invite(west)))[0] == 200
+    await shown(west, "east", "FAILING", "runs Weft 0.4.0, too old")
+
+
+@pytest.mark.parametrize("version", ["", "0.5.0.dev0", "7.0.0"])
+async def test_previous_release_and_later_ones_are_admitted(east, west, monkeypatch, version):
+    name_version(monkeypatch, version)
+    await join(east, west)
+    assert (await shown(east, "west", "ACTIVE"))["Link"].get("Version", "") == version
