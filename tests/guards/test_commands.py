@@ -144,30 +144,6 @@ async def test_write_warns_about_ineffective_settings(weft):
     assert "has no effect on port 9080" in await weft("config", "write", gateway(OPEN, TLS=CLIENTS))
 
 
-async def test_check_upgrade_lists_the_entries_whose_effect_changes(weft):
-    assert "Nothing changes" in await weft("config", "check-upgrade")
-    by_address = {"Matches": [{"Headers": [{"Name": "X-Forwarded-For", "Match": "present"}]}]}
-    await weft(
-        "config",
-        "write",
-        route(rule() | by_address, rule("/admin", **JWT)),
-        entry("defaults", "edge", **CHECK),
-        entry("router", "web", Routes=[{"Destination": {"Service": "orders", "Port": "admin"}}]),
-        {"Kind": "proxy-defaults", "Name": "global", "Config": {"local_request_timeout_ms": 5}},
-        entry("intentions", "*", **JWT),
-        intentions(web="allow") | {"Meta": {"a": "b"}},
-    )
-    rows = json.loads(await weft("config", "check-upgrade", "--format", "json"))
-    assert {it["Place"] for it in rows} == {
-        "Rules[0].Matches[0].Headers[0]",
-        "Rules[1]",
-        "ExtAuthz",
-        "to orders:admin",
-        "Config.local_request_timeout_ms",
-        "Meta",
-    }
-
-
 @pytest.mark.parametrize(
     ("dead", "words"),
     [

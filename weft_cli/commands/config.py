@@ -11,17 +11,16 @@ from ..client.api import ApiClient, ApiError, api_options
 from ..client.enforcement import confirm_enforced, enforced_option, loss_by_entries
 from ..doctor.dead_ends import warn_of_dead_ends
 from ..folders.files import entry_key
-from ..folders.own_cluster import ineffective_denials
 from ..options.aliases import flag_alias
 from ..options.basic import input_label, read_text_or_stdin
 from ..options.changes import modify_index_option, note_option, note_query
 from ..views.output import prints_json, say, show, show_json, show_result, takes_format
-from . import config_history
+from . import config_check_upgrade, config_history
 
 ENTRY_BYTES_MAX = 256 * 1024  # the registry's limit
 
 
-@click.group(commands=config_history.COMMANDS)
+@click.group(commands=[*config_history.COMMANDS, config_check_upgrade.check_upgrade])
 def command() -> None:
     """Manage config entries: routing, defaults, permissions, faults, limits."""
 
@@ -122,42 +121,6 @@ def _fetch_all_entries(api: ApiClient, query: dict[str, str]) -> list[dict[str, 
             if not refusal.has_code(Code.UNKNOWN_KIND):
                 raise
     return entries
-
-
-@command.command("check-upgrade")
-@api_options
-@takes_format
-def check_upgrade(api: ApiClient, form: str) -> None:
-    """List entries whose effect changes with an upgrade.
-
-    It works with older servers, so run it before an upgrade. CHANGELOG.md explains each change.
-    A condition with Invert on a header's value does not match requests without that header.
-    Older versions match them. "not denied" means that a deny permission now leaves such requests to later
-    permissions.
-    """
-    from registry.changes.upgrade import changed_guards
-    from registry.config_entries.inverted import KINDS, find_affected_matches
-
-    entries = _fetch_all_entries(api, {})
-    changes = [
-        change
-        for kind in KINDS
-        for entry in entries
-        if entry["Kind"] == kind
-        for change in find_affected_matches(entry)
-    ]
-    guards = list(dict.fromkeys((*changed_guards(entries), *ineffective_denials(api, entries))))
-    columns = ("Kind", "Name", "Place", "Header", "Without")
-    documents = [dict(zip(columns, change, strict=True)) for change in changes]
-    documents += (dict(zip(columns, (*guard[:3], "", ""), strict=True), Effect=guard[3]) for guard in guards)
-    if not documents and (why := api.acl_filter_hint(is_empty=True)):
-        raise click.ClickException(f"cannot check every entry, because {why}")
-    if changes or form == "json":
-        show(form, documents, (*columns[:-1], "Requests without the header"), changes)
-    elif not guards:
-        say("Nothing changes: no entry has such a condition.")
-    if guards and form != "json":
-        show(form, documents, (*columns[:3], "After the upgrade"), guards)
 
 
 @flag_alias("--kind", of="KIND")

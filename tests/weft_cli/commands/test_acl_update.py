@@ -146,7 +146,7 @@ def test_templated_policy_binding_rule_can_change_bind_type(acl, guarded):
 
 def test_check_upgrade_fails_without_read_permission(guarded, capsys):
     assert run(["config", "check-upgrade", "--http-addr", guarded.http]) == 1
-    assert "cannot check every entry, because no token" in capsys.readouterr().err
+    assert "cannot check everything, because no token" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("kind", ["role", "policy"])

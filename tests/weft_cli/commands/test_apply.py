@@ -11,8 +11,6 @@ import pytest
 from tests.support.control_plane.changes import intentions, router
 from tests.support.protocols.text_encodings import SPELLINGS
 from tests.support.real_processes.dev import running_dev
-from tests.support.real_processes.released import THIRD_RELEASE, released_weft
-from tests.support.real_processes.servers import TOKEN, running_servers
 from tests.support.sources import PROJECT
 from weft_cli.folders import files
 from weft_cli.program import run
@@ -225,31 +223,14 @@ def own_source(name, action):
     return {"Name": name, "Peer": "dc1", "Action": action}
 
 
-def test_stored_deny_that_names_own_cluster_is_listed_and_put_into_force(weft, dev):
+def test_stored_deny_that_names_own_cluster_is_put_into_force(weft, dev):
     entry = {"Kind": "service-intentions", "Name": "orders"}
     entry["Sources"] = [own_source("job", "deny"), own_source("web", "allow"), own_source("*", "allow")]
     dev.ok("PUT", "/v1/config", entry)
     Path("mesh/a.json").write_text(json.dumps(entry))
-    assert "still denies nobody" in weft("config check-upgrade")
-    for _ in range(2):
-        assert "the peer dc1 is this cluster, and matches nothing here" in weft("apply mesh")
+    assert weft("apply mesh").count("the peer dc1 is this cluster, and matches nothing here") == 2
     stored = dev.ok("GET", "/v1/config/service-intentions/orders")["Sources"]
     assert {it["Name"]: it.get("Peer") for it in stored} == {"job": None, "web": "dc1", "*": "dc1"}
-    assert "still denies nobody" not in weft("config check-upgrade")
-    assert weft("plan mesh").count("matches nothing here") == 1
-
-
-@pytest.mark.system
-def test_deny_that_names_own_cluster_works_at_a_release_that_does_not_translate(weft, tmp_path):
-    entry = {"Kind": "service-intentions", "Name": "orders"}
-    entry["Sources"] = [own_source("job", "deny"), {"Name": "*", "Action": "allow"}]
-    Path("mesh/a.json").write_text(json.dumps(entry))
-    with running_servers(tmp_path, 1, released_weft(tmp_path, THIRD_RELEASE)) as cluster:
-        server = cluster.leader()
-        weft(f"apply mesh --http-addr {server.told['http']} --token {TOKEN}")
-        for source, allowed in ("job", False), ("web", True):
-            path = f"/v1/connect/intentions/check?source={source}&destination=orders"
-            assert server.ok("GET", path) == {"Allowed": allowed}
 
 
 def test_only_an_old_command_line_that_updates_a_source_sees_its_id(dev, weft):

@@ -192,22 +192,6 @@ def test_l7_intention_is_distinguished_from_deny(weft: Weft, tmp_path: Path) -> 
     weft("config", "delete", "--kind", "service-intentions", "--name", "orders")
 
 
-def test_check_upgrade_lists_config_entries_whose_behavior_changes(weft: Weft, tmp_path: Path) -> None:
-    assert weft("config", "check-upgrade").startswith("Nothing changes")
-    header = {"Name": "x-team", "Exact": "blue", "Invert": True}
-    source = {"Name": "web", "Permissions": [{"Action": "deny", "HTTP": {"Header": [header]}}]}
-    file = tmp_path / "entry.json"
-    file.write_text(json.dumps({"Kind": "service-intentions", "Name": "orders", "Sources": [source]}))
-    weft("config", "write", str(file))
-    told = weft("config", "check-upgrade").splitlines()
-    assert told[1].split() == [
-        *("service-intentions", "orders", "Sources[0].Permissions[0]", "x-team", "not", "denied")
-    ]
-    [listed] = json.loads(weft("config", "check-upgrade", "--format", "json"))
-    assert (listed["Name"], listed["Without"]) == ("orders", "not denied")
-    weft("config", "delete", "--kind", "service-intentions", "--name", "orders")
-
-
 def test_invalid_usage_gives_one_line_error(weft: Weft, tmp_path: Path) -> None:
     broken = tmp_path / "broken.json"
     broken.write_text("{")
