@@ -19,7 +19,7 @@ from ..client.api import ApiClient, ApiError
 from ..views.changes import format_finding
 from ..views.output import say, show_json
 from .files import EntryFile, read_folder
-from .own_cluster import LocalFolder, localize
+from .own_cluster import cluster_name_warnings
 
 PACKED_BYTES_MAX = 512 * 1024  # the API's limit for a body
 
@@ -46,7 +46,6 @@ class Folder:
             raise UsageError("--prune needs --owner, because it removes only that owner's entries")
         self._path = path
         self._form = form
-        self._by_cluster: dict[ApiClient, LocalFolder] = {}
         self.files, errors, unread = read_folder(path)
         self._options = {"Owner": owner, "Prune": prune and not unread}
         if strict:
@@ -61,17 +60,8 @@ class Folder:
     def plan(self, api: ApiClient, since: int | None = None) -> Plan:
         plan: Plan = self.send(api, "POST", "plan", {"Since": since})
         if not plan["Errors"]:
-            plan["Warnings"] += self._localized(api).warnings_besides(plan["Warnings"])
+            plan["Warnings"] += cluster_name_warnings(api, self.files)
         return self._add_locations(plan, prints_json=False)
-
-    def _localized(self, api: ApiClient) -> LocalFolder:
-        """Returns the folder's entries as rewritten for this cluster.
-
-        The result is cached, so that an apply sends the same entries as its plan.
-        """
-        if api not in self._by_cluster:
-            self._by_cluster[api] = localize(api, self.files)
-        return self._by_cluster[api]
 
     def check(self) -> Plan:
         from registry.changes.offline import validate_offline
@@ -79,7 +69,7 @@ class Folder:
         return self._add_locations(validate_offline([file.body for file in self.files]))
 
     def send(self, api: ApiClient, method: str, what: str, options: Json, note: str = "") -> Any:
-        entries = b",".join(self._localized(api).bodies)
+        entries = b",".join(file.body for file in self.files)
         body = gzip.compress(b'{"Entries":[%s],%s' % (entries, orjson.dumps(self._options | options)[1:]), 6)
         if len(body) > PACKED_BYTES_MAX:
             raise UsageError(f"{self._path} is over {PACKED_BYTES_MAX:,} bytes when compressed; split it")
