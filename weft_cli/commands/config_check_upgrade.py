@@ -14,6 +14,7 @@ from weft.answers.traffic import Proxies
 from weft.protocol.releases import PREVIOUS_RELEASE, THIS_RELEASE, is_too_old, too_old
 
 from ..client.api import ApiClient, ApiError, api_options
+from ..client.suggestions import SIDECAR
 from ..views.output import say, show_json, takes_format
 
 
@@ -116,7 +117,7 @@ def _running_instances(api: ApiClient) -> set[str]:
     failing = set[str]()
     failed_nodes = set[str]()
     for check in api.get("/v1/health/state/any"):
-        instance = f"{check['Node']}/{check['ServiceID'].removesuffix('-sidecar-proxy')}"
+        instance = f"{check['Node']}/{check['ServiceID'].removesuffix(SIDECAR)}"
         checked.add(instance)
         if check["Status"] == "critical" and check["ServiceID"]:
             failing.add(instance)
