@@ -8,7 +8,6 @@ from weft.answers.config import Change
 from weft.answers.traffic import CanaryEntry, Graph
 
 from ..views.automatic_steps import is_stuck, stuck_changes
-from ..views.changes import verdict_reason
 from ..views.figures import failure_rate, format_failing_since, format_operation
 from .finding import Finding, format_names, note, problem
 from .remedies import Remedies
@@ -63,5 +62,5 @@ def check_stuck_steps(
         yield problem(f"the canary of {canary['Name']} is stuck: {reason}", step)
     for change in stuck_changes(changes):
         if change["Watch"] and now - datetime.fromisoformat(change["Time"]) < STUCK_CHANGE_AGE:
-            text = f"change {change['Number']} is harmful, and stays: {verdict_reason(change['Watch'])}"
+            text = f"change {change['Number']} is harmful, and stays: {change['Watch']['Reason']}"
             yield problem(text, remedies.run_weft("config history"))

@@ -79,14 +79,9 @@ def diff_lines(entries: Iterable[EntryChange]) -> Iterator[str]:
     yield ""
 
 
-def verdict_reason(watch: ChangeWatch) -> str:
-    """A verdict that was stored without findings has only its sentence."""
-    return watch["Reason"]
-
-
 def format_verdict(number: int, watch: ChangeWatch) -> str:
     outcome = watch["Outcome"]
-    reason = verdict_reason(watch)
+    reason = watch["Reason"]
     return f"Change {number} {_VERDICTS.get(outcome, outcome)}{': ' if reason else ''}{reason}."
 
 
