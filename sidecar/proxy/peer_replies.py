@@ -5,7 +5,6 @@ denial is counted only for the pair of services between which it happened.
 """
 
 from weft.kernel.outcomes import CANCELLED
-from weft.protocol import older_texts
 
 from ..h2.block import Block, Literal
 from ..h2.primitives import encode_raw
@@ -27,12 +26,9 @@ def attribute_error(exchange: Exchange, error: Block, from_sidecar: bool) -> Blo
         get_details(exchange).grpc_message = _header_value(error, b"grpc-message") or b"CANCELLED"
     elif error.head.grpc_status > 0:
         keep_grpc_message(exchange, _header_value(error, b"grpc-message"))
-    reason = own_reply_reason(error)
-    if not reason:
-        return error
     if from_sidecar:
-        exchange.reason = reason
-    elif exchange.plan.series.call.direction is Direction.INBOUND:
+        exchange.reason = own_reply_reason(error) or exchange.reason
+    elif exchange.plan.series.call.direction is Direction.INBOUND and _needs_mark(error):
         return Block(error.head, error.extra.with_wire(error.extra.wire + _MARK))
     return error
 
@@ -50,7 +46,7 @@ def own_reply_reason(error: Block) -> str:
 
     Returns "" for other errors, and for a local reply that was only relayed.
     """
-    reason = _local_reply_reason(error)
+    reason = _BY_FIELD.get(_header_value(error, b"x-weft-reason"), "")
     return "" if reason and _header_value(error, RELAYED) else reason
 
 
@@ -59,16 +55,13 @@ def is_stale_reply(error: Block) -> bool:
     return bool(_header_value(error, STALE_HEADER)) and own_reply_reason(error) == STALE.reason
 
 
-def _local_reply_reason(error: Block) -> str:
-    """Returns the reason if an error response is any sidecar's local reply, and else "".
+def _needs_mark(error: Block) -> bool:
+    """Whether the caller's sidecar would take our application's error for a local reply of ours.
 
-    Older sidecars send gRPC errors without x-weft-reason, and recognise them by grpc-message. So those
-    messages count too, even if an application has passed on only the message.
+    One of 0.5.0 also goes by grpc-message, which may be all that the application has passed on.
     """
-    field = _header_value(error, b"x-weft-reason")
-    if field or error.head.grpc_status <= 0:
-        return _BY_FIELD.get(field, "")
-    return older_texts.of_local_reply(_header_value(error, b"grpc-message"))
+    has_local_message = _header_value(error, b"grpc-message").startswith(b"weft: ")
+    return bool(own_reply_reason(error)) or (has_local_message and not _header_value(error, RELAYED))
 
 
 def _header_value(block: Block, name: bytes) -> bytes:

@@ -24,7 +24,6 @@ from ..kernel.errors import ConfigError
 from ..kernel.limits import CONFIG_MESSAGE_BYTES_MAX
 from ..kernel.outgoing.channels import handshake_timeout, open_channel
 from ..kernel.timestamps import rfc3339
-from ..protocol import older_texts
 from ..protocol.features import HEARTBEATS, SERVERS
 from ..protocol.lineage import METADATA_KEY as LINEAGE_KEY
 from ..protocol.lineage import Lineage
@@ -346,8 +345,7 @@ def _is_cancelled() -> bool:
 
 def _code_of(error: grpc.aio.AioRpcError) -> Code:
     trailers: Any = error.trailing_metadata() or ()  # the stubs have the type of the blocking API
-    sent = dict(tuple(trailers)).get(codes.METADATA_KEY)
-    return (codes.parse(sent) if sent else older_texts.of_grpc_error(error.details() or "")).code
+    return codes.parse(dict(tuple(trailers)).get(codes.METADATA_KEY, "")).code
 
 
 def _from_rpc_error(error: grpc.aio.AioRpcError, address: str) -> CredentialRejected | RegistryUnreachable:

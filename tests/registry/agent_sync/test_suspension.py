@@ -22,7 +22,6 @@ from tests.support.waiting import until
 from weft.identity.credential import Credential
 from weft.kernel.clock import SystemClock
 from weft.mesh_client.errors import CredentialRejected, CredentialSuspended
-from weft.protocol import older_texts
 
 REGISTER = "/v1/agent/service/register"
 WEB = {"Name": "web", "Port": 80, "Connect": {"SidecarService": {}}}
@@ -60,10 +59,7 @@ def is_accepted(server, credential):
     return False
 
 
-async def test_sidecar_waits_for_its_agent_but_exits_on_deregistration_there(
-    server, agent, tmp_path, monkeypatch
-):
-    monkeypatch.setattr(older_texts, "_GRPC_ERRORS", ())  # the server must send the code
+async def test_sidecar_waits_for_its_agent_but_exits_on_deregistration_there(server, agent, tmp_path):
     (await deploy(agent)).write(tmp_path / "credential")
     config, switches = SidecarConfig(tmp_path / "credential", admin_port=0), []
 
