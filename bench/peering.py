@@ -21,10 +21,10 @@ import aiohttp
 import click
 import grpc
 
+from weft import __version__
 from weft.identity.credential import Credential
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.mesh.v1.mesh_pb2_grpc import MeshStub
-from weft.protocol.features import PEERING
 
 from . import procfs, registry_servers
 from .errors import LoadFailed
@@ -98,7 +98,8 @@ async def _next_endpoints(stream: Any, service: int) -> None:
     while True:
         delta = await stream.read()
         await stream.write(pb.SubscribeRequest(ack=pb.Ack(nonce=delta.nonce)))
-        if any(upsert.name.startswith(f"endpoints/s{service}.") for upsert in delta.upserts):
+        changed = *delta.upserts, *(patch.resource for patch in delta.patches)
+        if any(resource.name.startswith(f"endpoints/s{service}.") for resource in changed):
             return
 
 
@@ -165,7 +166,7 @@ async def measure(stack: ExitStack, directory: Path, services: int, instances: i
         async with grpc.aio.secure_channel(east.told["grpc"], trust) as channel:
             stub: Any = MeshStub(channel)
             stream = stub.Subscribe(metadata=[credential.metadata()], timeout=3 * TIMEOUT_S)
-            await stream.write(pb.SubscribeRequest(hello=pb.Hello(features=[PEERING])))
+            await stream.write(pb.SubscribeRequest(hello=pb.Hello(sidecar_version=__version__)))
             await _next_endpoints(stream, 0)
             for kind in ("health", "registration"):
                 found[kind] = await _phase(sides, _changes(west, stream, kind, changes, instances))

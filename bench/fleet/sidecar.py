@@ -12,24 +12,22 @@ from cryptography import x509
 from registry.measurements.report_interval import PERIODS_S
 from sidecar.control_plane.load_reports import next_report_time
 from sidecar.control_plane.measurements import pack_successes
-from sidecar.control_plane.subscription import FEATURES
 from weft import __version__
 from weft.identity.credential import Credential
 from weft.kernel.aio import Tasks, run_until_first
 from weft.kernel.backoff import opening_timeout_s
 from weft.mesh_client.heartbeats import GRACE_S, OPENING_S
-from weft.mesh_client.patches import apply_patch, patched_names
+from weft.mesh_client.patches import PATCHED, apply_patch
 from weft.mesh_client.renewal import ROTATION_SPREAD_S, backoff_s
 from weft.mesh_client.session import HANDSHAKE_S_MAX, HANDSHAKE_S_MIN, SIGN_TIMEOUT_S, shuffled
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.mesh.v1.observe_pb2 import Observation, ObservationRequest
-from weft.protocol.features import HEARTBEATS, ON_DEMAND
+from weft.protocol.features import HEARTBEATS, ON_DEMAND, SIDECAR_FEATURES
 
 from .agent import CSR_DER, Agent
 from .servers import FleetServers
 
 SIGN_ATTEMPTS = 60
-_LISTS = patched_names(FEATURES)
 
 
 @dataclass(slots=True)
@@ -174,7 +172,7 @@ class Sidecar:
         hello = pb.Hello(
             versions=self.versions,
             sidecar_version=__version__,
-            features=(*FEATURES, ON_DEMAND, HEARTBEATS),
+            features=(*SIDECAR_FEATURES, ON_DEMAND, HEARTBEATS),
             called=called,
         )
         self._channel.send(stream, pb.SubscribeRequest(hello=hello))
@@ -228,7 +226,7 @@ class Sidecar:
             self.versions[name] = version
         for upsert in delta.upserts:
             self.versions[upsert.name] = upsert.version
-            if upsert.name.startswith(_LISTS) and upsert.version not in self._lists:
+            if upsert.name.startswith(PATCHED) and upsert.version not in self._lists:
                 self._lists[upsert.version] = _content(pb.Resource.FromString(upsert.SerializeToString()))
             elif upsert.HasField("bundle"):
                 if self.root not in (b"", upsert.bundle.signing_key_id):

@@ -17,7 +17,6 @@ from ca.errors import KeyUnusable
 from weft.identity.site_certificates import parse_leaf
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import WeftError
-from weft.protocol.features import FILTERS
 
 from ..catalog.feature_level import all_servers_support
 from ..catalog.state import State
@@ -140,11 +139,9 @@ class Renewer:
                 await self._save_order(replace(row, error="no gateway runs that could answer the authority"))
 
     async def _challenge_gateways(self) -> set[str]:
-        """Returns the connected services whose proxies are all new enough to answer ACME challenges."""
+        """Returns the connected services whose proxies all get the ACME challenges."""
         proxies = [connection.proxy for connection in (await self._proxies.list_all())[0]]
-        return {proxy.service for proxy in proxies} - {
-            proxy.service for proxy in proxies if FILTERS not in proxy.features
-        }
+        return {proxy.service for proxy in proxies} - {proxy.service for proxy in proxies if proxy.is_too_old}
 
     def _decrypt_key(self, state: State, label: str, sealed: str) -> str:
         with suppress(KeyUnusable):

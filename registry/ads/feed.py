@@ -19,11 +19,11 @@ from weft.mesh_client.identity import Identity, Svid
 from weft.mesh_client.renewal import backoff_s
 from weft.mesh_client.session import Resources, Session, apply_delta, build_ack
 from weft.pb.mesh.v1 import mesh_pb2 as pb
-from weft.protocol.features import CLEAN_TUNNELS, PATCHES, RULE_PATCHES
+from weft.protocol.features import XDS_FEATURES
 from weft.proxy_rules.usable import NOTHING, InvalidResource, ValidatedConfig, validate_config
 
 from ..errors import Conflict
-from ..xds.planes import XDS_FEATURES, Plane
+from ..xds.planes import Plane
 from .credentials import CredentialStore
 from .peer_prober import PeerProber
 from .protocol import version_of
@@ -175,7 +175,7 @@ class Feed:
             hello = pb.Hello(
                 versions={name: resource.version for name, resource in self._view.items()},
                 sidecar_version=__version__,
-                features=sorted({*XDS_FEATURES, PATCHES, RULE_PATCHES, CLEAN_TUNNELS}),
+                features=sorted(XDS_FEATURES),
                 data_plane=self._reported,
             )
             try:
@@ -213,7 +213,7 @@ class Feed:
         with suppress(TimeoutError):
             async with asyncio.timeout(ACK_TIMEOUT_S):
                 await self._all_acked.wait()
-        await self._report_status()
+        self._report_status()
         return build_ack(delta, self._usable.problems)
 
     async def _renew_certificate(self, identity: Identity) -> None:
@@ -270,13 +270,13 @@ class Feed:
             await self._progressed.wait()
             await asyncio.sleep(ACK_TIMEOUT_S)
             self._progressed.clear()
-            await self._report_status()
+            self._report_status()
 
-    async def _report_status(self) -> None:
+    def _report_status(self) -> None:
         status = self._status()
         if self._session and status != self._reported:
             self._reported = status
-            await self._session.report(status)
+            self._session.report(status)
 
     def _status(self) -> pb.DataPlane:
         clients = self._clients

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from weft.guards.ingress import IngressGuards
 from weft.guards.kinds import Denial, Guards, intention_guards, port_guards
 from weft.pb.mesh.v1 import mesh_pb2 as pb
-from weft.protocol.features import PEERING, PORTS
+from weft.protocol.features import SIDECAR_FEATURES
 from weft.protocol.peers import qualified, split_qualified
 from weft.protocol.ports import ANY_PORT
 
@@ -107,7 +107,7 @@ def compile_gateway(state: State, kind: str, name: str) -> Generator[None, None,
                 "",
                 Proxy(name, upstreams=(upstream,)),
                 peers,
-                frozenset((PEERING, PORTS)),
+                SIDECAR_FEATURES,
             )
             compiled = compiler.resources(caller).resources
             # A chain omits the fail-overs of a target that is itself only a fail-over.

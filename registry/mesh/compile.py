@@ -10,20 +10,8 @@ from functools import lru_cache, partial
 
 from weft.identity.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2 as pb
-from weft.protocol.features import (
-    BUFFERING,
-    CLAIMS,
-    FILTERS,
-    GATEWAYS,
-    PEERING,
-    PLAINTEXT,
-    PORTS,
-    REQUEST_LIMIT,
-    SHEDDING,
-)
+from weft.protocol.features import SIDECAR_FEATURES
 from weft.protocol.transparent import TRANSPARENT
-from weft.proxy_rules.filters import needs_inbound_filters
-from weft.proxy_rules.ports import limits_requests
 
 from ..catalog.listen_address import listener_address
 from ..catalog.proxy_config import DEFAULT_PROTOCOL, read_proxy, read_transparent
@@ -57,7 +45,6 @@ from ..intentions.groups import WATCH_GROUPS
 from ..intentions.match import WATCH_DEFAULTS, policy_tables
 from .endpoints import application_of, locality_of
 from .exports import export_watch_keys
-from .gateways.old_ingress import without_buffering, without_filters
 from .gateways.roles import GatewayPlanner, as_proxy
 from .guards import all_authorizers, defaults_of, has_port_guards
 from .inbound import (
@@ -71,21 +58,18 @@ from .inbound import (
 )
 from .matching import PROTOCOLS
 from .memo import Memo, versioned_resource
-from .old_claims import TOO_OLD, has_newer_claims
 from .outbound import Caller, Outbound, OutboundCompiler
-from .peer_trust import NO_PEERS, REVOCATIONS_MAX, Peers, peer_bundle, peer_revocations, trusted_peers
-from .permissive import apply_plaintext_address, is_permissive, why_closed
+from .peer_trust import REVOCATIONS_MAX, Peers, peer_bundle, peer_revocations, trusted_peers
+from .permissive import NO_ADDRESS, apply_plaintext_address, is_permissive
 from .ports import Ports, default_port_of, parse_upstream_name
 from .transparent import UpstreamInference, inference_watch_keys, to_direct_mode
 
 Features = frozenset[str]
 """The features that a sidecar announces in its Hello."""
 
-ALL_FEATURES: Features = frozenset(
-    (PEERING, GATEWAYS, TRANSPARENT, PORTS, FILTERS, BUFFERING, REQUEST_LIMIT, SHEDDING, CLAIMS, PLAINTEXT)
-)
 # `Proxy.protocol` can carry only these protocols. `Proxy.app_protocol` can carry any.
 _SERVED = ("grpc", "http2")
+_NO_PORTS = "access rules use named ports, but DestinationServiceID matches no instance that has them"
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +88,7 @@ class ProxyCompiler:
         self._inference = UpstreamInference(self._memo, settings.default_allow)
 
     def resources(
-        self, state: State, instance_key: str, features: Features = ALL_FEATURES
+        self, state: State, instance_key: str, features: Features = SIDECAR_FEATURES
     ) -> dict[str, pb.Resource]:
         """Returns a sidecar's resources by name. They are shared: do not change them.
 
@@ -123,7 +107,7 @@ class ProxyCompiler:
                 f"instance {instance_key[:128]!r} has no sidecar; register it with Connect.SidecarService"
             )
         proxy = self.effective_proxy(state, instance_key, row.proxy, features)
-        peers = self.peers(state, features)
+        peers = self.peers(state)
         caller = Caller(state, cluster, instance_key, proxy, peers, features)
         outbound = self.outbound.resources(caller)
         left_out = list(outbound.left_out)
@@ -139,23 +123,16 @@ class ProxyCompiler:
         if row.is_gateway:
             of_service = partial(self._intentions_resource, state, cluster, peers=peers)
             plan = self._gateways.plan(state, row, lambda name, ports: of_service(name, ports).intentions)
-            plan = plan if FILTERS in features else without_filters(plan)
-            plan = plan if BUFFERING in features else without_buffering(plan)
             resources += (
                 resource if resource.version else versioned_resource(name, resource)
                 for name, resource in plan.resources.items()
             )
             left_out += plan.left_out
-        elif why := _fail_closed_reason(state, row, own.proxy, resources[1].intentions, features):
+        elif application_of(state, row) is None and has_port_guards(state, own.proxy.service):
             resources[1] = versioned_resource("intentions", pb.Resource(intentions=pb.Intentions()))
-            left_out.append(f"intentions: {why} (denies all)")
-        if REQUEST_LIMIT not in features and not row.is_gateway and limits_requests(own.proxy):
-            left_out.append("proxy: this sidecar is too old for MaxInboundRequests; upgrade it (no limit)")
-        is_open = resources[1].intentions.allow_plaintext and not row.is_gateway
-        if is_open and (why := why_closed(own.proxy, can_listen=PLAINTEXT in features)):
-            left_out.append(f"proxy: MutualTLSMode: {why} (stays strict)")
-        if CLAIMS not in features and has_newer_claims(resources):
-            left_out.append(f"JWT: this proxy is {TOO_OLD}")
+            left_out.append(f"intentions: {_NO_PORTS} (denies all)")
+        elif resources[1].intentions.allow_plaintext and not own.proxy.plaintext_address:
+            left_out.append(f"proxy: MutualTLSMode: {NO_ADDRESS} (stays strict)")
         if left_out:
             resources[0] = _with_omissions(resources[0].proxy, left_out)
         return outbound.resources | {resource.name: resource for resource in resources}, outbound
@@ -179,12 +156,12 @@ class ProxyCompiler:
         return as_proxy(state, row) if row and row.is_gateway else row
 
     def effective_proxy(
-        self, state: State, instance_key: str, proxy: Proxy, features: Features = ALL_FEATURES
+        self, state: State, instance_key: str, proxy: Proxy, features: Features = SIDECAR_FEATURES
     ) -> Proxy:
         """Returns `proxy` with the upstreams that it really gets, which include its authorisers."""
         proxy = self._apply_proxy_mode(state, instance_key, proxy, features)
         own = defaults_of(state, proxy.destination_service)
-        if FILTERS not in features or not (own.ext_authz or own.ports):
+        if not (own.ext_authz or own.ports):
             return proxy
         return self._memo.get("asking", instance_key, (proxy, own), partial(_with_authorizers, proxy, own))
 
@@ -195,10 +172,8 @@ class ProxyCompiler:
             return self._memo.get("direct", instance_key, (proxy,), partial(to_direct_mode, proxy))
         return self._inference.add_upstreams(state, state.cluster, instance_key, proxy)
 
-    def peers(self, state: State, features: Features = ALL_FEATURES) -> Peers:
-        """Returns the peers that a sidecar trusts. A sidecar that predates peering gets no peers."""
-        if PEERING not in features:
-            return NO_PEERS
+    def peers(self, state: State) -> Peers:
+        """Returns the peers that a sidecar trusts."""
         inputs = (state[PEERINGS], state[PEER_TRUST], state[ROOTS], state[REVOCATIONS])
         return self._memo.get("peers", "", inputs, lambda: trusted_peers(state))
 
@@ -305,16 +280,6 @@ def proxy_watch_keys(
     if proxy.is_transparent:
         keys.update(inference_watch_keys(state, proxy.proxy))
     return frozenset(keys | {watch_config_entry(*entry) for entry in entries})
-
-
-def _fail_closed_reason(
-    state: State, row: Service, proxy: pb.Proxy, rules: pb.Intentions, features: Features
-) -> str:
-    if FILTERS not in features and needs_inbound_filters(proxy, rules):
-        return "this proxy is too old for ExtAuthz and ProxyProtocol; upgrade it"
-    if application_of(state, row) is None and has_port_guards(state, proxy.service):
-        return "access rules use named ports, but DestinationServiceID matches no instance that has them"
-    return ""
 
 
 def _with_authorizers(proxy: Proxy, own: ServiceDefaults) -> Proxy:

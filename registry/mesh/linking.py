@@ -24,7 +24,7 @@ from .peer_trust import Peers
 from .ports import NO_PORTS, Ports, default_port_of, has_named_port, routes_for_port
 from .routes import DEFAULT, compile_routes, default_target, set_splits
 
-# Joined fail-over lists and header edits must stay within these limits of a sidecar of version 0.1.0.
+# The limits of fail-over lists and header edits that join ours and a peer's.
 JOINED_FAILOVER_MAX = 32
 JOINED_EDITS_MAX = 64
 

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
-from weft.proxy_rules.claims import Claim, provider_with_claims
+from weft.proxy_rules.claims import Claim
 from weft.proxy_rules.paths import encode_path
 
 from ..config_entries import matching as entries
@@ -99,7 +99,7 @@ def _hash_input_to_pb(policy: entries.HashPolicy) -> pb.HashPolicy.Input:
     return message
 
 
-def jwt_to_pb(jwt: entries.JwtRequirement | None, *, denies: bool = False) -> pb.JwtRequirement | None:
+def jwt_to_pb(jwt: entries.JwtRequirement | None) -> pb.JwtRequirement | None:
     if jwt is None:
         return None
     message = pb.JwtRequirement()
@@ -108,7 +108,7 @@ def jwt_to_pb(jwt: entries.JwtRequirement | None, *, denies: bool = False) -> pb
             Claim(path=claim.path, value=claim.value, word=claim.word, boolean=claim.boolean)
             for claim in provider.claims
         ]
-        message.providers.append(provider_with_claims(provider.name, claims, denies=denies))
+        message.providers.add(name=provider.name, claims=claims)
     return message
 
 
@@ -121,7 +121,7 @@ def permissions_to_pb(permissions: Sequence[Permission]) -> list[pb.Permission]:
         pb.Permission(
             allow=permission.action == "allow",
             match=http_match(permission.http, permission.grpc),
-            jwt=jwt_to_pb(permission.jwt, denies=permission.action != "allow"),
+            jwt=jwt_to_pb(permission.jwt),
             excepted=[
                 place for place, is_narrower in covered_jwt_allows(permissions, at).items() if is_narrower
             ],

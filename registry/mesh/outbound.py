@@ -7,7 +7,7 @@ from itertools import product
 from typing import NamedTuple, TypeVar
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
-from weft.protocol.features import PEERING, PORTS, SHEDDING
+from weft.protocol.features import SHEDDING
 from weft.protocol.instance_names import with_instance
 from weft.protocol.peers import qualified
 from weft.protocol.ports import with_port, without_port
@@ -69,7 +69,7 @@ _SNI_BYTES = 128  # estimated size of the SNI that we add to an imported endpoin
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """The proxy whose upstreams are being compiled. `peers` is empty if it is too old to support peering."""
+    """The proxy whose upstreams are being compiled."""
 
     state: State
     cluster: Cluster
@@ -77,14 +77,6 @@ class Caller:
     proxy: Proxy
     peers: Peers
     features: frozenset[str]
-
-    @property
-    def knows_peering(self) -> bool:
-        return PEERING in self.features
-
-    @property
-    def knows_ports(self) -> bool:
-        return PORTS in self.features
 
 
 class Fitted(NamedTuple):
@@ -135,7 +127,7 @@ class OutboundCompiler:
             result.resources.update((resource.name, resource) for resource in resources)
             return result
 
-        key = (*_cache_key(caller.proxy), caller.knows_peering, caller.knows_ports)
+        key = (*_cache_key(caller.proxy), SHEDDING in caller.features)
         return self._cache_per_state(caller.state, key, make)
 
     def _cache_per_state(self, state: State, key: Hashable, make: Callable[[], T]) -> T:
@@ -153,7 +145,7 @@ class OutboundCompiler:
             _cache_inputs(state, service),
             lambda: pb.Resource(endpoints=endpoints(state, service, subset)),
         )
-        return self._filter_by_port(whole, port, knows_ports=True), self._memo.size(whole)
+        return self._filter_by_port(whole, port), self._memo.size(whole)
 
     def _iter_resources(
         self, caller: Caller, upstreams: UpstreamSettings, fitted: Fitted, result: Outbound
@@ -169,7 +161,7 @@ class OutboundCompiler:
             address = caller.state[ADDRESSES].get((name,)) if proxy.mode else None
             inputs = (caller.cluster, address, caller.state[CONFIG_ENTRIES], linked)
             protocol = self._listener_protocol(caller.state, upstream, linked)
-            of = (upstream, protocol, proxy.mode, proxy.rest_json, caller.knows_peering, caller.knows_ports)
+            of = (upstream, protocol, proxy.mode, proxy.rest_json)
             make = partial(_compile_upstream, caller, upstream, linked, protocol)
             yield self._memo.resource(f"upstream/{upstream.name}", of, inputs, make)
             for (key, target), port in product(linked.chain.targets.items(), linked.leads_to):
@@ -187,24 +179,23 @@ class OutboundCompiler:
         for (key, port), (target, linked, name) in here.items():
             local_settings = upstreams.resolve(name, target.leg.service)
             resource = self._local_target(caller, target, port, linked, local_settings)
-            may_use_gateway = caller.knows_peering and not target.leg.instance_id
-            if may_use_gateway and (outside := route_via_gateway(caller.state, resource.target)):
+            if not target.leg.instance_id and (outside := route_via_gateway(caller.state, resource.target)):
                 yield versioned_resource(resource.name, pb.Resource(target=outside[0]))
                 instances = versioned_resource(f"endpoints/{key}", pb.Resource(endpoints=outside[1]))
             else:
                 yield resource
                 instances = self._local_endpoints(caller.state, caller.cluster, target)
-                if target.leg.datacenter == caller.cluster.datacenter and (caller.knows_ports or not port):
+                if target.leg.datacenter == caller.cluster.datacenter:
                     selection = Selection(key, target.leg.service, subset_of(target), port)
                     about = selection, self._memo.size(instances), users[key, port]
                     result.endpoints[with_port(instances.name, port)] = about
-            yield self._filter_by_port(instances, port, caller.knows_ports)
+            yield self._filter_by_port(instances, port)
         for (_, port), (remote, linked, name) in in_peers.items():
             leg = remote.target.leg
             settings = upstreams.resolve(name, qualified(leg.service, leg.peer))
             yield self._peer_target(caller, remote, port, linked, settings)
             imported = self._peer_endpoints(caller.state, remote, gateway_mode(settings))
-            yield self._filter_by_port(imported, port, caller.knows_ports)
+            yield self._filter_by_port(imported, port)
 
     def _listener_protocol(self, state: State, row: Upstream, linked: LinkedChain) -> "pb.Protocol.ValueType":
         """Returns the protocol of an upstream's local listener, which is normally the declared one.
@@ -222,14 +213,11 @@ class OutboundCompiler:
         needs_http = self._memo.get(f"http rules/{service}", port, inputs, make)
         return pb.PROTOCOL_UNSPECIFIED if needs_http else pb.PROTOCOL_TCP
 
-    def _filter_by_port(self, instances: pb.Resource, port: str, knows_ports: bool) -> pb.Resource:
-        """Returns the endpoints that have the port. A proxy that knows no ports gets none, because it would
-        call their default port."""
+    def _filter_by_port(self, instances: pb.Resource, port: str) -> pb.Resource:
+        """Returns the endpoints that have the port."""
         if not port:
             return instances
         name = with_port(instances.name, port)
-        if not knows_ports:
-            return self._memo.resource(name, "none", (), lambda: pb.Resource(endpoints=pb.Endpoints()))
         return self._memo.resource(
             name, "", (instances,), lambda: endpoints_for_port(instances.endpoints, port)
         )
@@ -267,7 +255,7 @@ class OutboundCompiler:
         linked = {
             name: self._compile_routes(caller, row, settings, caller.peers) for name, row in rows.items()
         }
-        if caller.proxy.mode == TRANSPARENT and caller.knows_ports:
+        if caller.proxy.mode == TRANSPARENT:
             for name in sorted(_extra_port_upstreams(linked) - rows.keys()):
                 rows[name] = self._memo.get("port", name, (), partial(parse_upstream_name, name))
                 linked[name] = self._compile_routes(caller, rows[name], settings, caller.peers)
@@ -277,11 +265,7 @@ class OutboundCompiler:
             for name, demand in demands.items()
             if caller.peers and linked[name].chain.peer_targets
         }
-        left_out = [
-            f"upstream/{name}: this proxy is too old for named ports; upgrade it (calls to them fail)"
-            for name, chain in linked.items()
-            if not caller.knows_ports and any(chain.leads_to)
-        ]
+        left_out = []
         spare = min(spare_bytes(demands, PROXY_BUDGET), spare_bytes(importing, IMPORTS_BUDGET))
         for name in sorted(upstreams_over_budget(importing, IMPORTS_BUDGET)):
             linked[name] = self._compile_routes(caller, rows[name], settings, NO_PEERS)
@@ -407,10 +391,10 @@ class OutboundCompiler:
         def make() -> pb.Resource:
             export = remote.export.target if remote.export else None
             message = imported_target(caller.cluster, remote.target, linked.chain, settings, export)
-            message.peer = remote.target.leg.peer if caller.knows_peering else ""
+            message.peer = remote.target.leg.peer
             return target_for_port(message, port)
 
-        inputs = (caller.cluster, caller.proxy, linked, caller.state[CONFIG_ENTRIES], caller.knows_peering)
+        inputs = (caller.cluster, caller.proxy, linked, caller.state[CONFIG_ENTRIES])
         name = f"target/{with_port(remote.target.leg.id, port)}"
         return self._memo.resource(name, caller.instance_key, inputs, make)
 
@@ -488,15 +472,12 @@ def _failover_count(remote: PeerTarget) -> int:
 def _compile_upstream(
     caller: Caller, row: Upstream, linked: LinkedChain, protocol: "pb.Protocol.ValueType"
 ) -> pb.Resource:
-    """Builds an upstream's resource. A sidecar that is too old gets `orders@west` or `orders:grpc` as a plain
-    service name, and answers calls to it with 503."""
-    is_known = caller.knows_peering and (caller.knows_ports or not row.destination_port)
     has_socket = bool(row.local_bind_socket_path)
     return pb.Resource(
         upstream=pb.Upstream(
-            name=with_instance(row.destination_name, row.destination_instance) if is_known else row.name,
-            peer=row.destination_peer if is_known else "",
-            port=row.destination_port if is_known else "",
+            name=with_instance(row.destination_name, row.destination_instance),
+            peer=row.destination_peer,
+            port=row.destination_port,
             datacenter=caller.cluster.datacenter,
             trust_domain=caller.cluster.trust_domain,
             bind_address="" if has_socket else bind_address(row),
@@ -507,9 +488,7 @@ def _compile_upstream(
             default_port=default_port_of(linked.ports),
             routes=linked.routes,
             default_target=default_target(linked.routes),
-            original_destinations=original_destinations(
-                caller.state, caller.proxy, row, linked.ports, caller.knows_ports
-            ),
+            original_destinations=original_destinations(caller.state, caller.proxy, row, linked.ports),
         )
     )
 

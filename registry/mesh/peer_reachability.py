@@ -64,8 +64,6 @@ def explain_peer_targets(
 
 def _peering_problem(caller: Caller, peer: str) -> str:
     row = caller.state[PEERINGS].get((peer,))
-    if not caller.knows_peering:
-        return "this sidecar is too old to call peers, so it gets no such target; upgrade it"
     if row is None:
         return f"there is no peering {peer}; run `weft peering invite {peer}`"
     if peer not in caller.peers:

@@ -15,8 +15,7 @@ from ..config_entries.mesh_wide import Mesh
 from ..config_entries.service_defaults import ServiceDefaults
 from .guards import defaults_of
 
-_TOO_OLD = "the proxy is too old to open the plaintext port; upgrade it"
-_NO_ADDRESS = "the instance needs a registered port, and an IP address other than its application's"
+NO_ADDRESS = "the instance needs a registered port, and an IP address other than its application's"
 
 
 def is_permissive(state: State, service: str) -> bool:
@@ -53,10 +52,3 @@ def apply_plaintext_address(proxy: pb.Proxy, application: Service, node: Node | 
     if proxy.app_socket_path or (host, application.port) != (proxy.app_address, proxy.app_port):
         proxy.plaintext_address = host
         proxy.plaintext_port = application.port
-
-
-def why_closed(proxy: pb.Proxy, *, can_listen: bool) -> str:
-    """Returns why a permissive service's proxy opens no plaintext port, or "" if it does."""
-    if not can_listen:
-        return _TOO_OLD
-    return "" if proxy.plaintext_address else _NO_ADDRESS

@@ -78,9 +78,7 @@ def to_direct_mode(proxy: Proxy) -> Proxy:
     )
 
 
-def original_destinations(
-    state: State, proxy: Proxy, row: Upstream, ports: Ports, knows_ports: bool
-) -> list[str]:
+def original_destinations(state: State, proxy: Proxy, row: Upstream, ports: Ports) -> list[str]:
     """The addresses at which the application calls an upstream. `ports` are those of its service."""
     if proxy.mode != TRANSPARENT:
         return []
@@ -88,11 +86,11 @@ def original_destinations(
     virtual = virtual_address(state, row.host)
     defaults = get_config(state, ServiceDefaults.KIND, row.destination)
     only = defaults.virtual_port if isinstance(defaults, ServiceDefaults) else 0
-    numbers = _virtual_ports(row.destination_port, ports, only, knows_ports) if virtual else ()
+    numbers = _virtual_ports(row.destination_port, ports, only) if virtual else ()
     return [*(f"{virtual}:{number}" if number else virtual for number in numbers), *real]
 
 
-def _virtual_ports(port: str, ports: Ports, only: int, knows_ports: bool) -> list[int]:
+def _virtual_ports(port: str, ports: Ports, only: int) -> list[int]:
     """Returns the port numbers at a service's virtual IP address that lead to its named port `port`.
 
     The port "" is the default port. The number 0 stands for every number that no other port has. A number
@@ -109,7 +107,7 @@ def _virtual_ports(port: str, ports: Ports, only: int, knows_ports: bool) -> lis
     if port:
         return [number for number in own if number != only]
     # Once the ports are known, a stray number may be that of a removed port, and must not reach another.
-    if only or not names or (knows_ports and not default_port_of(ports) and max(names.values()) == 1):
+    if only or not names or (not default_port_of(ports) and max(names.values()) == 1):
         return [only]
     return own if _HTTP_PORT in names else [*own, _HTTP_PORT]
 

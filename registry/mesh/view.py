@@ -4,6 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.protocol.features import SIDECAR_FEATURES
 
 from ..catalog.state import State, WatchKey
 from ..catalog.tables.config_entries import get_config
@@ -15,7 +16,7 @@ from ..catalog.tables.services import (
     watch_service,
 )
 from ..errors import NotFound
-from .compile import ALL_FEATURES, Features, ProxyCompiler
+from .compile import ProxyCompiler
 from .endpoints import EndpointHealth, endpoint_health, endpoints, health_of_entries, subset_of
 from .gateway_addresses import WATCH_MESH_GATEWAYS
 from .gateways.egress_links import Link, find_egress_link, has_healthy_endpoint, link_watch_keys, replicas_of
@@ -46,7 +47,6 @@ def build_view(
     service: str,
     instance: str = "",
     reads: Callable[[str], bool] = lambda _node: True,
-    features: Features = ALL_FEATURES,
 ) -> View:
     """Returns the annotated configuration of one of the service's proxies. Raises NotFound. `instance` is the
     id of an instance or of its proxy; "" selects the first. A node is ignored if `reads(node)` is False. A
@@ -60,7 +60,7 @@ def build_view(
     result = View(
         row.instance_key,
         tuple(proxy_row.instance_key for proxy_row, _ in proxies),
-        compiler.resources(state, row.instance_key, features),
+        compiler.resources(state, row.instance_key),
         inbound_origins(state, service),
         {},
         compiler.watch_keys(state, row.instance_key)
@@ -75,11 +75,11 @@ def build_view(
         )
     result.origins.update(denial_origins(intentions, service))
     if state.cluster:
-        proxy = compiler.effective_proxy(state, row.instance_key, proxy, features)
-        peers = compiler.peers(state, features)
+        proxy = compiler.effective_proxy(state, row.instance_key, proxy)
+        peers = compiler.peers(state)
         if peers:
             result.exports.extend(explain_exports(state, service, peers, _has_instance(state, service)))
-        caller = Caller(state, state.cluster, row.instance_key, proxy, peers, features)
+        caller = Caller(state, state.cluster, row.instance_key, proxy, peers, SIDECAR_FEATURES)
         _annotate_upstreams(result, compiler, caller)
     return result
 
@@ -146,7 +146,4 @@ def _annotate_upstreams(result: View, compiler: ProxyCompiler, caller: Caller) -
                 result.endpoint_health[target_id] = endpoint_health(state, leg.service, subset_of(target))
                 if link := find_egress_link(state, leg.service):
                     result.endpoint_health[target_id] = _replica_health(state, link, leg.service, leg.subset)
-                    too_old = "" if caller.knows_peering else ", which this sidecar is too old to use"
-                    result.origins[f"target/{target_id}"].append(
-                        f"terminating-gateway/{link.gateway}{too_old}"
-                    )
+                    result.origins[f"target/{target_id}"].append(f"terminating-gateway/{link.gateway}")

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from weft.kernel.pacing import collect_in_slices
@@ -75,7 +75,7 @@ async def await_enforcement(state: State, scope: Scope, proxies: Proxies, links:
     pause_s = PAUSE_MIN_S
     while True:
         needed = {key: enforcer.needed_index for key, enforcer in enforcers.items()}
-        statuses, gaps = await proxies.find_confirmations(needed, ASK_S)
+        statuses, silent = await proxies.find_confirmations(needed, ASK_S)
         waiting = [place for link in peers if (place := _judge_peer(links, link, revoked_at))]
         for key, enforcer in list(enforcers.items()):
             if (status := statuses.get(key)) and status.confirmed_index >= enforcer.needed_index:
@@ -84,7 +84,7 @@ async def await_enforcement(state: State, scope: Scope, proxies: Proxies, links:
                     why = "proxyless gRPC accepts a revoked certificate; deny its service by an intention"
                     settled.append(_proxy_place(state, enforcer.row, why))
             else:
-                waiting.append(_judge_proxy(state, enforcer.row, status, gaps))
+                waiting.append(_judge_proxy(state, enforcer.row, status, silent))
         if not any(place.may_answer for place in waiting) or time.monotonic() + pause_s >= ends:
             told = {link.name for link in peers} - {place.name for place in waiting if place.kind == PEER}
             return Report(sorted((*settled, *waiting)), sorted(told))
@@ -118,7 +118,9 @@ def _may_run(state: State, row: Service) -> bool:
     return any(state[LEAVES].has_prefix((key,)) for key in keys)
 
 
-def _judge_proxy(state: State, row: Service, status: ProxyStatus | None, gaps: Mapping[str, bool]) -> Place:
+def _judge_proxy(state: State, row: Service, status: ProxyStatus | None, silent: Collection[str]) -> Place:
+    if status and status.is_too_old:
+        return _proxy_place(state, row, status.refused)
     if status and not status.has_left and not status.is_stale and not status.reason:
         reason = "it has not answered yet, or its disk hangs"
         return _proxy_place(state, row, reason)._replace(may_answer=True)
@@ -127,9 +129,8 @@ def _judge_proxy(state: State, row: Service, status: ProxyStatus | None, gaps: M
         return _proxy_place(state, row, reason)._replace(may_answer=status.waiting and not status.is_stale)
     if (row.node, NODE_ALIVE_ID) in state[LOST_NODES]:
         return _proxy_place(state, row, "its node is cut off or down")
-    if gaps:
-        why = "is too old to tell" if all(gaps.values()) else "does not answer"
-        return _proxy_place(state, row, f"it is not connected, or its server {why}")
+    if silent:
+        return _proxy_place(state, row, "it is not connected, or its server does not answer")
     return _proxy_place(state, row, "it is not connected to a server")
 
 

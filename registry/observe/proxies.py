@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
+from itertools import takewhile
 from typing import NamedTuple
 
 import grpc
@@ -37,6 +38,7 @@ GAPS_MAX = 32
 LINE_CHARS_MAX = 1000
 NAME_CHARS_MAX = 64
 LEFT_MIN = 1024  # the proxies that have left are pruned at this number, and then whenever it has doubled
+TOO_OLD_SHOWN_MS = 120_000  # after its last attempt; such a proxy dials one of the servers every 10 s
 
 
 @dataclass(slots=True)
@@ -59,7 +61,12 @@ class ProxyStatus:
     row_key: str = ""  # of the proxy's own row in the catalog; only its own server knows it
     held_index: int = 0  # as of this index, the subscriber needs nothing that it has not accepted
     confirmed_index: int = 0  # the same, but its xDS clients have accepted it too, and its disk works
-    has_left: bool = False  # the stream has ended; set only in the result of `find_confirmations`
+    has_left: bool = False  # the stream has ended; lists have such a proxy only if it is too old
+
+    @property
+    def is_too_old(self) -> bool:
+        """Whether its server has refused it. `refused` says why."""
+        return self.has_left and bool(self.refused)
 
     @property
     def state(self) -> str:
@@ -139,6 +146,7 @@ class Proxies:
         self._local: dict[int, ProxyStatus] = {}
         self._left: dict[str, int] = {}  # what proxies had confirmed when their streams ended
         self._left_max = LEFT_MIN
+        self._too_old: dict[str, ProxyStatus] = {}  # by `row_key`, in the order of their last attempts
 
     @contextmanager
     def track_subscription(
@@ -154,12 +162,31 @@ class Proxies:
             self._remember(status)
 
     def _remember(self, status: ProxyStatus) -> None:
+        self._forget_too_old()
+        was_too_old = self._too_old.pop(status.row_key, None) is not None
+        if status.is_too_old:
+            self._too_old[status.row_key] = status
+            if not was_too_old:
+                log.warning("proxy refused", instance=status.instance_key, error=status.refused)
         if status.confirmed_index:
             self._left[status.row_key] = status.confirmed_index
         if len(self._left) > self._left_max:
             state = self._log.view()
             self._left = {key: index for key, index in self._left.items() if get_instance(state, key)}
             self._left_max = max(LEFT_MIN, 2 * len(self._left))
+
+    def _forget_too_old(self) -> None:
+        shown_since_ms = self._now_ms() - TOO_OLD_SHOWN_MS
+        for status in list(takewhile(lambda old: old.since_ms < shown_since_ms, self._too_old.values())):
+            del self._too_old[status.row_key]
+
+    @property
+    def too_old(self) -> list[ProxyStatus]:
+        """The registered proxies that this server has lately refused, and does not serve now."""
+        self._forget_too_old()
+        state = self._log.view()
+        unserved = self._too_old.keys() - {status.row_key for status in self._local.values()}
+        return [self._too_old[key] for key in unserved if get_instance(state, key)]
 
     def _own_key(self, key: str) -> str:
         """Returns the key of the proxy's own row. A credential may name its application instead."""
@@ -179,7 +206,8 @@ class Proxies:
         }
 
     async def list_local(self, *, checks_state: bool) -> Sequence[ProxyStatus]:
-        return await self._check_local(self.local) if checks_state and self._local else self.local
+        connected = await self._check_local(self.local) if checks_state and self._local else self.local
+        return [*connected, *self.too_old]
 
     async def list_all(
         self, *, checks_state: bool = False
@@ -203,9 +231,7 @@ class Proxies:
                 for status in map(_from_message, answer.proxies if answer else ())
             ]
         silent = (row.node.name for row, answer in zip(rows, answers, strict=True) if answer is None)
-        return tuple(sorted(proxies, key=lambda proxy: (proxy.proxy.instance_key, proxy.server))), tuple(
-            silent
-        )
+        return tuple(sorted(_without_repeated_refusals(proxies), key=_list_order)), tuple(silent)
 
     async def local_confirmations(self, keys: Collection[str]) -> list[ProxyStatus]:
         """Returns what this server knows of the proxies whose own rows have these keys. Of two streams of
@@ -217,22 +243,22 @@ class Proxies:
             key: ProxyStatus(key, "", "", 0, confirmed_index=self._left[key], has_left=True)
             for key in wanted & self._left.keys()
         }
-        for status in sorted(checked, key=lambda status: -status.confirmed_index):
+        refused = [status for status in self.too_old if status.row_key in wanted]
+        for status in (*refused, *sorted(checked, key=lambda status: -status.confirmed_index)):
             found[status.row_key] = replace(status, instance_key=status.row_key)
         return list(found.values())
 
     async def find_confirmations(
         self, needed: Mapping[str, int], timeout_s: float
-    ) -> tuple[dict[str, ProxyStatus], dict[str, bool]]:
+    ) -> tuple[dict[str, ProxyStatus], set[str]]:
         """Asks all servers what the proxies have confirmed, until each has reached its `needed` index.
 
-        Returns the best status of each proxy that a server knows. It also returns the servers that did not
-        tell in time, and for each whether that is because it is too old.
+        Returns the best status of each proxy that a server knows, and the servers that did not tell in time.
         """
         best: dict[str, ProxyStatus] = {}
         missing = set(needed)
         rows = other_servers(self._log.view(), self._log.status().server_id) if self._to_leader else ()
-        gaps = dict.fromkeys((self._own_name, *(row.node.name for row in rows)), False)
+        silent = {self._own_name, *(row.node.name for row in rows)}
         request = ProxiesRequest(confirming=needed)
 
         def take(statuses: Iterable[ProxyStatus]) -> None:
@@ -246,21 +272,15 @@ class Proxies:
 
         async def ask_here() -> None:
             take(await self.local_confirmations(needed))
-            del gaps[self._own_name]
+            silent.discard(self._own_name)
 
         async def ask(row: ServerEntry) -> None:
-            if (answer := await self._list_remote(row, request, timeout_s)) is None:
-                return
-            statuses = map(_from_message, answer.proxies)
-            if answer.has_confirmations:
-                take(statuses)
-                gaps.pop(row.node.name, None)
-            else:
-                take(map(self._from_older_server, statuses))
-                gaps[row.node.name] = True
+            if (answer := await self._list_remote(row, request, timeout_s)) is not None:
+                take(map(_from_message, answer.proxies))
+                silent.discard(row.node.name)
 
         if not needed:
-            return {}, {}
+            return {}, set()
         tasks = Tasks()
         asking = {tasks.spawn(ask_here(), "own confirmations")}
         asking.update(tasks.spawn(ask(row), f"confirmations at {row.node.name}") for row in rows)
@@ -271,14 +291,7 @@ class Proxies:
                         _, asking = await asyncio.wait(asking, return_when=asyncio.FIRST_COMPLETED)
         finally:
             await tasks.close()
-        return best, gaps
-
-    def _from_older_server(self, status: ProxyStatus) -> ProxyStatus:
-        """An older server shows only the last delta that was accepted. It cannot tell that none is due."""
-        status.instance_key = self._own_key(status.instance_key)
-        status.on_current(status.index)
-        status.has_left = not status.waiting
-        return status
+        return best, silent
 
     async def _list_remote(
         self, row: ServerEntry, request: ProxiesRequest, timeout_s: float = 0
@@ -297,13 +310,25 @@ class Proxies:
         return None
 
 
-def _rank(status: ProxyStatus) -> tuple[bool, bool, int]:
-    return not status.has_left, not status.is_stale, status.confirmed_index
+def _without_repeated_refusals(proxies: Sequence[ConnectedProxy]) -> list[ConnectedProxy]:
+    """A proxy that is too old dials each server in turn. Keeps one refusal, or none if it has a stream."""
+    connected = [entry for entry in proxies if not entry.proxy.is_too_old]
+    served = {entry.proxy.instance_key for entry in connected}
+    refused = {entry.proxy.instance_key: entry for entry in proxies if entry.proxy.instance_key not in served}
+    return [*connected, *refused.values()]
+
+
+def _list_order(entry: ConnectedProxy) -> tuple[str, str]:
+    return entry.proxy.instance_key, entry.server
+
+
+def _rank(status: ProxyStatus) -> tuple[bool, bool, bool, int]:
+    return not status.has_left, status.is_too_old, not status.is_stale, status.confirmed_index
 
 
 def proxies_response(statuses: Sequence[ProxyStatus]) -> ProxiesResponse:
     return ProxiesResponse(
-        has_confirmations=True,
+        has_confirmations=True,  # servers of 0.5.0 read it
         proxies=[
             ProxyMessage(
                 instance_key=status.instance_key,

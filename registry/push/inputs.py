@@ -9,7 +9,6 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from weft.pb.mesh.v1.mesh_pb2 import Resource
-from weft.protocol.features import PEERING
 
 from ..catalog.state import State, WatchKey
 from ..catalog.tables.config_entries import watch_config_entry
@@ -82,7 +81,7 @@ def compile_with_inputs(
     keys = compiler.watch_keys(state, key) | {watch_credential(key)}
     row = compiler.proxy_row(state, key)
     assert row and row.proxy  # it was compiled
-    sources = {"revocations": Source(revocations_fact(features & {PEERING}))}
+    sources = {"revocations": Source(REVOCATIONS)}
     if row.is_gateway or outbound.spare_bytes < 0:  # the rest depends on the instances too
         return resources, Inputs(keys, sources=sources)
     own = row.proxy.destination_service
@@ -97,10 +96,6 @@ def compile_with_inputs(
         )
     keys = keys - frequent - {WATCH_REVOCATIONS, WATCH_PEER_TRUST}
     return resources, Inputs(keys, frozenset(facts), sources, outbound.spare_bytes)
-
-
-def revocations_fact(features: Features) -> Fact:
-    return Fact(_read_revocations, features, _TRUST_KEYS)
 
 
 @lru_cache(16_384)
@@ -134,12 +129,13 @@ def _read_endpoints(compiler: ProxyCompiler, state: State, selection: Selection)
     return SizedResource(*compiler.outbound.select_endpoints(state, selection))
 
 
-def _read_revocations(compiler: ProxyCompiler, state: State, features: Features) -> SizedResource:
-    return SizedResource(compiler.revocations(state, compiler.peers(state, features)))
+def _read_revocations(compiler: ProxyCompiler, state: State, _: None) -> SizedResource:
+    return SizedResource(compiler.revocations(state, compiler.peers(state)))
 
 
 def _read_peer_roots(compiler: ProxyCompiler, state: State, _: None) -> object:
     return {name: list(peer.trust.roots_der) for name, peer in compiler.peers(state).items()}
 
 
+REVOCATIONS = Fact(_read_revocations, None, _TRUST_KEYS)
 PEERS = Fact(_read_peer_roots, None, _TRUST_KEYS)

@@ -49,7 +49,7 @@ class Stream:
         self.record = record
         self.status = status
         self.proxy = Subscriber(record.instance_key, status.features, _upstream_names(hello.called))
-        self.session = Session(hello.versions, status.features)
+        self.session = Session(hello.versions)
         self.outbox = asyncio.Queue[OutgoingDelta | Exception]()
         self.deferred: Ticket | None = None  # a push waits for the last one's Ack
         self.timer: asyncio.TimerHandle | None = None

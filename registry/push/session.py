@@ -2,14 +2,14 @@
 
 At most one delta is unacknowledged, and later changes are folded into the next. A refused delta is not sent
 again until the configuration changes. Its intentions, roots and revocations follow in a delta of their own,
-because a sidecar of 0.1.0 refuses a whole delta for one bad route.
+so that a bad resource cannot hold up a denial.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 
 from weft.kernel.errors import UsageError, WeftError
 from weft.mesh_client import PROBLEMS_MAX
-from weft.mesh_client.patches import patched_names
+from weft.mesh_client.patches import PATCHED
 from weft.pb.mesh.v1.mesh_pb2 import Ack, Resource
 
 from .deltas import OutgoingDelta
@@ -26,19 +26,22 @@ class ProtocolViolation(UsageError):
     """Expected. The sidecar broke the order of Hello, Delta, Ack."""
 
 
+class ProxyTooOld(WeftError):
+    """Expected. The proxy would ignore rules, so it gets no configuration. It keeps the one that it has."""
+
+
 class TooManyStreams(WeftError):
     """Expected. The server is full, or an instance has more streams than a hot restart needs."""
 
 
 class Session:
-    def __init__(self, versions: Mapping[str, str], features: Collection[str] = ()) -> None:
+    def __init__(self, versions: Mapping[str, str]) -> None:
         if len(versions) > HELD_MAX:
             raise ProtocolViolation(f"Hello.versions has more than {HELD_MAX} entries")
         self._acked_versions = dict(versions)
         self._target: dict[str, str] = {}
         # The versions that the sidecar refused: first the whole configuration, then each partial retry.
         self._refused: list[dict[str, str]] = []
-        self._patched = patched_names(features)
         self._last: Mapping[str, Resource] = {}  # the resources of the last call, and their versions
         self._versions: dict[str, str] = {}
         self._called: int | None = None
@@ -69,7 +72,7 @@ class Session:
         elif not (target := self._security_only_versions(target)):
             return None
         changed = [name for name, version in target.items() if self._acked_versions.get(name) != version]
-        lists = [name for name in changed if name.startswith(self._patched) and name in last]
+        lists = [name for name in changed if name.startswith(PATCHED) and name in last]
         bases = {name: last[name] for name in lists if versions[name] == self._acked_versions.get(name)}
         removed = sorted(self._acked_versions.keys() - target.keys())
         self._nonce += 1

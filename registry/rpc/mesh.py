@@ -13,20 +13,11 @@ from weft.identity.credential import ADDRESSES_MAX, METADATA_KEY, SUSPENDED
 from weft.kernel.aio import Tasks, run_until_first
 from weft.kernel.codes import Code
 from weft.kernel.pacing import FIGURES, READS, LoopLag, Pacer
-from weft.mesh_client import DATA_PLANE_KEY
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.mesh.v1 import mesh_pb2_grpc
-from weft.protocol.features import (
-    CLEAN_TUNNELS,
-    HEARTBEATS,
-    METHOD_REPORTS,
-    METRICS,
-    ON_DEMAND,
-    PATCHES,
-    RULE_PATCHES,
-    SERVERS,
-)
+from weft.protocol.features import HEARTBEATS, ON_DEMAND, SERVERS, SIDECAR_FEATURES, is_proxy_too_old
 from weft.protocol.lineage import METADATA_KEY as LINEAGE_KEY
+from weft.protocol.releases import too_old
 
 from ..catalog.feature_level import SERVER_SERVICE
 from ..catalog.state import State
@@ -39,14 +30,13 @@ from ..identity.admission import Admission
 from ..identity.credentials import authenticate, may_work_again
 from ..identity.errors import Unauthenticated
 from ..identity.issuer import Issuer, identity_of
-from ..mesh.compile import ALL_FEATURES
 from ..observe.aggregator import Aggregator
-from ..observe.proxies import Proxies
+from ..observe.proxies import Proxies, ProxyStatus
 from ..observe.taps import TapHub
 from ..push.deltas import OutgoingDelta
 from ..push.heartbeats import Heartbeats
 from ..push.pusher import Pusher, Stream
-from ..push.session import ProtocolViolation, TooManyStreams
+from ..push.session import ProtocolViolation, ProxyTooOld, TooManyStreams
 from ..replica.port import Log
 from .drains import Drains
 from .observe import ObserveStream, instance_service_name
@@ -58,7 +48,8 @@ HELLO_TIMEOUT_S = 10.0  # how long a sidecar may take to send Hello after it ope
 STREAMS_PER_INSTANCE_MAX = 4  # one in use, one left by a dead connection, and headroom
 VERSION_CHARS_MAX = 64  # the version text in a sidecar's Hello is cut to this length
 SERVERS_RECHECK_S = 600.0  # only bounds a wait: a change of the servers ends it at once
-_FEATURES = ALL_FEATURES | {METRICS, PATCHES, RULE_PATCHES, ON_DEMAND, CLEAN_TUNNELS, METHOD_REPORTS}
+_FEATURES = SIDECAR_FEATURES | {ON_DEMAND}
+_TAKES_DATA_PLANES = "weft-data-plane", "1"  # an agent of 0.5.0 reports on its xDS clients only after this
 Context = grpc.aio.ServicerContext[Any, Any]
 
 
@@ -141,7 +132,8 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
                 status.features = _FEATURES.intersection(hello.features)
                 if hello.HasField("data_plane"):
                     status.set_data_plane(hello.data_plane)
-                headers = [(DATA_PLANE_KEY, "1")] if hello.HasField("data_plane") else []
+                _refuse_if_too_old(status)
+                headers = [_TAKES_DATA_PLANES] if hello.HasField("data_plane") else []
                 await _send_headers(context, (LINEAGE_KEY, lineage_of(self._log.view()).to_text()), *headers)
                 with self.pusher.subscribe(stream := Stream(record, hello, status)):
                     heartbeats = Heartbeats(stream, self.pusher.streams, self._lag)
@@ -258,6 +250,15 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
             streams[key] -= 1
             if not streams[key]:
                 del streams[key]
+
+
+def _refuse_if_too_old(status: ProxyStatus) -> None:
+    """Raises ProxyTooOld. For an xDS client, the version is that of the agent, which reads its rules."""
+    if is_proxy_too_old(status.sidecar_version, status.features):
+        who = "the agent of proxy" if status.data_plane else "proxy"
+        status.refused = too_old(f"{who} {status.instance_key}", status.sidecar_version)
+        status.has_left = True
+        raise ProxyTooOld(status.refused)
 
 
 async def _send_headers(context: Context, *metadata: tuple[str, str]) -> None:

@@ -15,7 +15,7 @@ from ..identity.errors import SignRateExceeded, TokenUnknown, Unauthenticated
 from ..limits.errors import LimitError
 from ..local_services.errors import NoPortLeft, UnknownCheck, UnknownService
 from ..observe.taps import TooManyTaps
-from ..push.session import TooManyStreams
+from ..push.session import ProxyTooOld, TooManyStreams
 from .errors import Superseded
 
 log = structlog.get_logger(__name__)
@@ -27,6 +27,7 @@ _STATUSES: tuple[tuple[type[WeftError], grpc.StatusCode], ...] = (
     (CredentialRefused, Code.UNAUTHENTICATED),
     (PermissionDenied, Code.PERMISSION_DENIED),
     (TokenUnknown, Code.PERMISSION_DENIED),
+    (ProxyTooOld, Code.FAILED_PRECONDITION),  # every release takes this for an outage, and serves on
     (SignRateExceeded, Code.RESOURCE_EXHAUSTED),
     (TooManyStreams, Code.RESOURCE_EXHAUSTED),
     (LimitError, Code.RESOURCE_EXHAUSTED),

@@ -3,10 +3,6 @@
 from enum import Enum
 
 from weft.kernel.errors import UsageError
-from weft.protocol.features import CLAIMS, FILTERS, PEERING, PLAINTEXT, PORTS, REQUEST_LIMIT
-
-XDS_FEATURES = frozenset((PEERING, PORTS, FILTERS, REQUEST_LIMIT, CLAIMS, PLAINTEXT))
-"""The `Hello.features` of an agent that subscribes for an xDS client."""
 
 
 class UnsupportedProxy(UsageError):

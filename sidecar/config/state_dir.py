@@ -21,13 +21,10 @@ from weft.mesh_client.errors import RegistryUnreachable
 from weft.mesh_client.identity import Svid, svid_of_pem
 from weft.mesh_client.saved_servers import SERVERS_FILE, encode_servers, load_servers
 from weft.pb.mesh.v1 import mesh_pb2
-from weft.protocol.ports import split_port
-from weft.proxy_rules.filters import needs_filters, needs_inbound_filters
 
 MAGIC = b"weft sidecar state "
-VERSION = b"1"
-# The same format, with named ports or guards. An older sidecar would ignore those, so it must refuse it.
-GUARDED_VERSION = b"2"
+VERSION = b"2"
+READABLE_VERSIONS = (b"1", VERSION)  # the same format; releases up to 0.5.0 wrote either
 MODE_DIRECTORY = 0o700
 
 log = structlog.get_logger(__name__)
@@ -62,7 +59,7 @@ class StateDir:
         head, _, rest = _read(self.config, "cached configuration").partition(b"\n")
         if not head.startswith(MAGIC):
             raise DataDirProblem(f"{self.config} is not a Weft state file; use another --state-dir")
-        if head not in (MAGIC + VERSION, MAGIC + GUARDED_VERSION):
+        if head.removeprefix(MAGIC) not in READABLE_VERSIONS:
             raise DataDirProblem(
                 f"{self.config} was written by another version; upgrade, or remove the file to start anew"
             )
@@ -119,23 +116,12 @@ class StateDir:
 
 def encode_config(resources: Mapping[str, mesh_pb2.Resource], index: int) -> bytes:
     body = mesh_pb2.Delta(index=index, upserts=resources.values()).SerializeToString()
-    return b"".join((MAGIC, _format_version(resources), b"\n", hashlib.sha256(body).digest(), body))
+    return b"".join((MAGIC, VERSION, b"\n", hashlib.sha256(body).digest(), body))
 
 
 def _rule_versions(resources: Mapping[str, mesh_pb2.Resource]) -> dict[str, str]:
     """The versions of all resources that may decide on access. Lists of instances do not."""
     return {name: it.version for name, it in resources.items() if not it.HasField("endpoints")}
-
-
-def _format_version(resources: Mapping[str, mesh_pb2.Resource]) -> bytes:
-    for resource in resources.values():
-        if (
-            split_port(resource.target.id)[1]
-            or needs_inbound_filters(resource.proxy, resource.intentions)
-            or any(map(needs_filters, resource.ingress.ports))
-        ):
-            return GUARDED_VERSION
-    return VERSION
 
 
 def _read(path: Path, what: str) -> bytes:

@@ -13,24 +13,7 @@ from weft.mesh_client.errors import RegistryUnreachable
 from weft.mesh_client.renewal import backoff_s
 from weft.mesh_client.session import Resources, Session, apply_delta, build_ack
 from weft.pb.mesh.v1 import mesh_pb2
-from weft.protocol.features import (
-    BUFFERING,
-    CLAIMS,
-    CLEAN_TUNNELS,
-    FILTERS,
-    GATEWAYS,
-    METHOD_REPORTS,
-    METRICS,
-    ON_DEMAND,
-    PATCHES,
-    PEERING,
-    PLAINTEXT,
-    PORTS,
-    REQUEST_LIMIT,
-    RULE_PATCHES,
-    SHEDDING,
-)
-from weft.protocol.transparent import TRANSPARENT
+from weft.protocol.features import ON_DEMAND, SIDECAR_FEATURES
 from weft.proxy_rules.usable import InvalidResource
 
 from ..config.snapshot import Snapshot
@@ -38,23 +21,6 @@ from ..policy.compile import compile_snapshot
 from ..telemetry.stats import Telemetry
 from .called_upstreams import CalledUpstreams
 
-FEATURES = (
-    PEERING,
-    GATEWAYS,
-    TRANSPARENT,
-    METRICS,
-    PORTS,
-    FILTERS,
-    BUFFERING,
-    PATCHES,
-    RULE_PATCHES,
-    CLEAN_TUNNELS,
-    METHOD_REPORTS,
-    REQUEST_LIMIT,
-    SHEDDING,
-    CLAIMS,
-    PLAINTEXT,
-)
 REASON_CHARS_MAX = 500  # the longest error text in an Ack
 VERSION_CHARS = 16  # the length of the configuration hash; enough to tell versions apart in a dashboard
 
@@ -79,7 +45,7 @@ class Subscription:
         on_demand: bool = False,
     ) -> None:
         self.called = CalledUpstreams(session.report_called)
-        self._features = (*FEATURES, ON_DEMAND) if on_demand else FEATURES
+        self._features = sorted(SIDECAR_FEATURES | {ON_DEMAND} if on_demand else SIDECAR_FEATURES)
         self._session = session
         self._on_snapshot = take
         self._rng = rng

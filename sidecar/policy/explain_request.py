@@ -11,7 +11,6 @@ from weft.answers.traffic import ProxyMetadata, Standing
 from weft.identity.spiffe import SpiffeId
 from weft.kernel.errors import UsageError
 from weft.pb.mesh.v1 import mesh_pb2
-from weft.protocol.features import PEERING
 from weft.protocol.peers import qualified, split_qualified
 from weft.protocol.ports import split_port, with_port, without_port
 
@@ -85,11 +84,9 @@ class ProxyView:
 @dataclass(frozen=True)
 class Explainer:
     """Explains how the proxies would handle a request.
-    `view(service, instance, omitted_feature)` returns a proxy's configuration, and may raise Unexplained.
-    `is_old(proxy)` returns True if the running sidecar is too old to support peering."""
+    `view(service, instance)` returns a proxy's configuration, and may raise Unexplained."""
 
-    view: Callable[[str, str, str], ProxyView]
-    is_old: Callable[[ProxyView], bool]
+    view: Callable[[str, str], ProxyView]
     now_unix_s: float
 
     def explain(self, source: str, destination: str, call: Request, instance: str = "") -> Json:
@@ -99,9 +96,7 @@ class Explainer:
         return self._explain_local_call(source, destination, call, instance)
 
     def _explain_local_call(self, source: str, destination: str, call: Request, instance: str) -> Json:
-        caller = self.view(source, instance, "")
-        if _needs_peering(caller) and self.is_old(caller):
-            caller = self.view(source, instance, PEERING)
+        caller = self.view(source, instance)
         document = {
             "Source": source,
             "Destination": destination,
@@ -206,7 +201,7 @@ class Explainer:
         if split_qualified(destination)[1]:
             raise UsageError("SOURCE and DESTINATION both name a peer; one must be a service of this cluster")
         service, port = split_port(destination)
-        called = self.view(service, "", "")
+        called = self.view(service, "")
         if why := _not_callable_reason(called):
             raise Unexplained(why)
         domain = next(
@@ -214,8 +209,6 @@ class Explainer:
         )
         if domain is None:
             raise Unexplained(f"there is no established peering {peer}; see `weft peering status`")
-        if self.is_old(called):
-            raise Unexplained(f"the sidecar of {destination} needs a Weft upgrade to accept peer calls")
         caller = SpiffeId(domain, "any", name)  # "any": intentions ignore the datacenter
         result = self._explain_inbound(caller, service, call.to_head(service).fields, port)
         return {
@@ -238,7 +231,7 @@ class Explainer:
         asks_on: bool = True,
     ) -> Json:
         try:
-            called = self.view(service, "", "")
+            called = self.view(service, "")
         except Unexplained as error:
             return {"Unknown": str(error)}
         if why := _not_callable_reason(called):
@@ -284,7 +277,7 @@ class Explainer:
 
     def _gateway_hint(self, service: str) -> str:
         try:
-            return _not_callable_reason(self.view(service, "", ""))
+            return _not_callable_reason(self.view(service, ""))
         except UsageError:
             return ""
 
@@ -315,11 +308,6 @@ def _peer_decision_hint(source: str, service: str, peer: str, target: str) -> Js
     called = with_port(service, split_port(target)[1])
     remedy = f"run `weft explain {source}@PEER {called}` in that cluster, with its name for this one as PEER"
     return {"Service": qualified(service, peer), "Unknown": remedy}
-
-
-def _needs_peering(view: ProxyView) -> bool:
-    linked = any(target.spiffe_id.service != target.service for target in view.snapshot.targets.values())
-    return linked or bool(view.body.get("Crossings"))
 
 
 def _add_excluded_instances(document: Json, standings: dict[str, list[Standing]]) -> None:

@@ -56,9 +56,8 @@ def _peer_node(crossing: Json) -> Node:
         else "current"
     )
     gateways = _gateway_nodes(crossing["Gateways"])
-    if (
-        crossing["Mode"] == "local" and (onward := crossing.get("OnwardGateways")) is not None
-    ):  # old servers omit it
+    if crossing["Mode"] == "local":
+        onward = crossing["OnwardGateways"]
         down = f"{crossing['Peer']} has no healthy mesh gateway; run `weft gateway mesh` there"
         gateways.append(
             (f"then through those of {crossing['Peer']}" if onward else down, _gateway_nodes(onward))

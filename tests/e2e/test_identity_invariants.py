@@ -21,6 +21,7 @@ from ca.provider import private_pem
 from registry.identity.signing_key import SigningKey
 from tests.e2e.fake_sidecar import Identity, identity_of, sign, tripwire
 from tests.e2e.pairs import Pair
+from tests.support.control_plane.mesh_streams import proxy_hello
 from tests.support.control_plane.registry import running_registry
 from tests.support.identity.pki import Domain, csr
 from tests.support.processes import free_port
@@ -30,7 +31,7 @@ from tests.support.real_processes.dev_mesh import DevMesh, Member, has_cached, i
 from tests.support.real_processes.matrix_app import Wish
 from tests.support.waiting import eventually, until
 from weft.identity.spiffe import SpiffeId
-from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc
+from weft.pb.mesh.v1 import mesh_pb2_grpc
 
 UNAUTHENTICATED = grpc.StatusCode.UNAUTHENTICATED
 
@@ -67,7 +68,7 @@ async def test_config_subscription_requires_instance_credential(
 
 def _subscribe(mesh: DevMesh, metadata: tuple[tuple[str, str], ...]) -> grpc.StatusCode:
     """The status that ends the stream. Blocking: grpc.aio would tell of its own failed write instead."""
-    hello = mesh_pb2.SubscribeRequest(hello=mesh_pb2.Hello())
+    hello = proxy_hello()
     with grpc.secure_channel(mesh.grpc_address, mesh.registry_trust) as channel:
         stub: Any = mesh_pb2_grpc.MeshStub(channel)
         with pytest.raises(grpc.RpcError) as caught:

@@ -11,15 +11,16 @@ from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.named_ports import NamedPort
 from registry.changes.ignored import ignored_settings
 from registry.config_entries.kinds import KINDS, encode_entry
-from registry.mesh.compile import ALL_FEATURES, ProxyCompiler, Settings
+from registry.mesh.compile import ProxyCompiler, Settings
 from registry.xds.compile import compile_xds
 from registry.xds.names import SERVER_LISTENER_PREFIX
-from registry.xds.planes import XDS_FEATURES, Plane
+from registry.xds.planes import Plane
 from sidecar.policy.compile import compile_snapshot
 from tests.guards.samples import LISTENER, OBJECTS, ORDERS, SUBSETS, TLS, leaves, pairs
 from tests.registry.mesh.cluster_catalogs import UPSTREAMS, joined
 from tests.sidecar.gateways.jwt_rules import PROVIDER, asks
 from tests.support.control_plane.catalog import check, proxy, service, stamp
+from weft.protocol.features import SIDECAR_FEATURES, XDS_FEATURES
 
 pytestmark = pytest.mark.system
 REGION = b'{"Region":"eu","Zone":"a"}'
@@ -123,7 +124,7 @@ def mesh_with(role, kind):
 def obeyed(role, state):
     """What the role's engine reads of its configuration, and the gaps that its compiler names."""
     resources = ProxyCompiler(Settings(False)).resources(
-        state, "dc1/n1/it", XDS_FEATURES if role in PLANES else ALL_FEATURES
+        state, "dc1/n1/it", XDS_FEATURES if role in PLANES else SIDECAR_FEATURES
     )
     if role in PLANES:
         listeners = ["orders", f"{SERVER_LISTENER_PREFIX}0.0.0.0:21000"]

@@ -41,7 +41,7 @@ async def test_caller_cannot_make_forged_headers_pass(tmp_path, protocol, admin)
             assert await site.receives(it) == model.receives(it), it
         compiled = ProxyCompiler(Settings(True)).inbound(client.registry.log.view(), "dc1/n1/orders")
     unsafe = {it.call.place for it in forgeries if model.receives(it) == FORGED}
-    assert set(unread_ports(*compiled, cleans_tunnels=True)) == unsafe
+    assert set(unread_ports(*compiled)) == unsafe
 
 
 @pytest.mark.invariant("caller")

@@ -13,9 +13,9 @@ from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.tables.changes import HISTORY_HEAD
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.levels import FeatureLevel
-from registry.mesh.compile import ALL_FEATURES, ProxyCompiler, Settings
+from registry.mesh.compile import ProxyCompiler, Settings
 from registry.xds.compile import compile_xds
-from registry.xds.planes import XDS_FEATURES, Plane
+from registry.xds.planes import Plane
 from sidecar.h2 import frames
 from sidecar.h2.errors import ErrorCode
 from sidecar.policy.compile import compile_snapshot
@@ -29,7 +29,7 @@ from tests.support.data_plane.http1 import calling
 from tests.support.data_plane.ingress import definition
 from tests.support.waiting import until
 from tests.traffic.traffic_mesh import App, TrafficMesh
-from weft.protocol import features
+from weft.protocol.features import SIDECAR_FEATURES, XDS_FEATURES
 
 ADDRESS = "127.0.0.2"
 STRICT = {"Kind": "service-defaults", "Name": "api"}
@@ -72,7 +72,7 @@ class Site(TrafficMesh):
         status, *headers, answer = await self.client.call(method, path, body)
         return status, f"{headers} {answer.decode()}"
 
-    def compiled(self, instance="a", known=ALL_FEATURES):
+    def compiled(self, instance="a", known=SIDECAR_FEATURES):
         state = self.client.registry.log.view()
         return ProxyCompiler(Settings(True)).resources(state, f"dc1/n1/{instance}", known)
 
@@ -209,9 +209,8 @@ async def test_proxy_that_cannot_listen_says_so(site):
     await site.open()
     await site.start(definition("api", site.application.port) | {"ID": "b", "Address": "127.0.0.1"})
     assert not site.compiled()["proxy"].proxy.left_out
-    for resources in site.compiled("b"), site.compiled(known=ALL_FEATURES - {features.PLAINTEXT}):
-        (line,) = resources["proxy"].proxy.left_out
-        assert "stays strict" in line
+    (line,) = site.compiled("b")["proxy"].proxy.left_out
+    assert "stays strict" in line
     for plane in Plane.ENVOY, Plane.GRPC_GO:
         compiled = compile_xds(site.compiled(known=XDS_FEATURES).values(), plane, now_unix_ms=1, listeners=[])
         assert "MutualTLSMode" in str(compiled.gaps)

@@ -4,9 +4,6 @@ Begin with `session.py`, which calls the registry. `identity.py` renews the cert
 `server_list.py` and `saved_servers.py` hold the known servers, for an agent's own requests too.
 """
 
-DATA_PLANE_KEY = "weft-data-plane"
-"""A server that accepts DataPlane reports sets this key in the subscription's initial metadata."""
-
 PROBLEMS_MAX = 16
 """An Ack lists at most this many problems, and counts the rest."""
 CALLED_MAX = 16_384  # upstreams in one Called

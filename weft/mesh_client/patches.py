@@ -1,18 +1,11 @@
 """Sans-IO. Patches turn one version of a list of endpoints, revocations or intentions into another."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from weft.pb.mesh.v1.mesh_pb2 import Patch, Resource
 
-from ..protocol.features import PATCHES, RULE_PATCHES
-
-_LISTS = {PATCHES: ("endpoints/", "revocations"), RULE_PATCHES: ("intentions",)}
-
-
-def patched_names(features: Collection[str]) -> tuple[str, ...]:
-    """Returns the name prefixes of the resources for which a proxy with `features` accepts patches."""
-    return tuple(name for feature, names in _LISTS.items() if feature in features for name in names)
+PATCHED = ("endpoints/", "revocations", "intentions")  # the name prefixes of the resources with such a list
 
 
 def items_of(resource: Resource) -> Any:

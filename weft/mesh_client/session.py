@@ -27,7 +27,7 @@ from ..kernel.timestamps import rfc3339
 from ..protocol.features import HEARTBEATS, SERVERS
 from ..protocol.lineage import METADATA_KEY as LINEAGE_KEY
 from ..protocol.lineage import Lineage
-from . import DATA_PLANE_KEY, PROBLEMS_MAX
+from . import PROBLEMS_MAX
 from .errors import CallBroken, CredentialRejected, CredentialSuspended, RegistryUnreachable
 from .heartbeats import Watchdog, own_troubles
 from .patches import apply_patch
@@ -95,7 +95,6 @@ class Session:
         self.address = self._given[0]
         self._channel: grpc.aio.Channel | None = None
         self._outbox: asyncio.Queue[mesh_pb2.SubscribeRequest] | None = None  # None unless subscribed
-        self._subscription: Any = None
         self._failed_openings = 0  # subscriptions in a row to which no server responded
         self._failed_dials = 0  # channels in a row that never connected
 
@@ -175,7 +174,6 @@ class Session:
         tasks.spawn_loop(partial(self._close_on_silence, watchdog), "heartbeat watcher")
         try:
             async with self._stream(self._stub().Subscribe, _iterate_queue(outbox)) as stream:
-                self._subscription = stream
                 headers = await stream.initial_metadata()
                 watchdog.on_open()
                 self._lineage = self._lineage.after_meeting(Lineage.parse(str(headers.get(LINEAGE_KEY, ""))))
@@ -195,7 +193,6 @@ class Session:
             raise RegistryUnreachable(f"registry {address} is connected, but does not respond") from None
         finally:
             self._outbox = None
-            self._subscription = None
             await tasks.close()
         raise RegistryUnreachable(f"registry {address} ended the stream")
 
@@ -243,12 +240,9 @@ class Session:
         if self._outbox is not None:
             self._outbox.put_nowait(mesh_pb2.SubscribeRequest(called=called))
 
-    async def report(self, data_plane: mesh_pb2.DataPlane) -> None:
-        """Reports the state of an xDS client, unless the server is too old to accept it."""
-        stream = self._subscription
-        outbox = self._outbox
-        if stream and outbox and DATA_PLANE_KEY in await stream.initial_metadata():
-            outbox.put_nowait(mesh_pb2.SubscribeRequest(data_plane=data_plane))
+    def report(self, data_plane: mesh_pb2.DataPlane) -> None:
+        if self._outbox is not None:
+            self._outbox.put_nowait(mesh_pb2.SubscribeRequest(data_plane=data_plane))
 
     def _stub(self) -> "mesh_pb2_grpc.MeshAsyncStub":
         if self._channel is None:

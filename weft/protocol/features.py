@@ -1,28 +1,35 @@
 """Sans-IO. The values of `Hello.features`, by which a proxy tells the registry what it supports.
 
-The registry sends a proxy only what its features cover, because an older proxy would refuse or misread the
-rest. One more value is `transparent.TRANSPARENT`, which is also a value of `Proxy.Mode`.
+One more value is `transparent.TRANSPARENT`, which is also a value of `Proxy.Mode`.
 """
 
-# Configuration that the proxy can obey.
-PEERING = "peering"  # services and callers in other clusters
-GATEWAYS = "gateways"  # the gateways and their routes
-PORTS = "ports"  # calls to a named port
-FILTERS = "filters"  # external authorisers, the PROXY protocol, and the ingress's filters
-BUFFERING = "buffering"  # an ingress that buffers, limits bodies, and rewrites hosts, whole paths and queries
-REQUEST_LIMIT = "request-limit"  # MaxInboundRequests
-CLAIMS = "claims"  # tests of one word of a JWT's claim, and of booleans
-PLAINTEXT = "plaintext"  # the plaintext listeners of MutualTLSMode permissive
+from collections.abc import Collection
 
-# What the proxy does without being configured to.
+from .releases import is_too_old, release_of
+from .transparent import TRANSPARENT
+
+# What Weft's sidecar does, and Envoy and proxyless gRPC do not.
 SHEDDING = "shedding"  # as a caller, it does not take a shed call for a failure of the instance
-CLEAN_TUNNELS = "clean-tunnels"  # it removes reserved headers from the HTTP inside a TCP stream
 METHOD_REPORTS = "method-reports"  # it reports gRPC methods by caller, and the faults that it injects
 METRICS = "metrics"  # it answers the scrapes that an agent or a server relays
 
-# What the proxy understands on its configuration stream; mesh.proto has the details.
-PATCHES = "patches"  # a delta may change a part of a resource
-RULE_PATCHES = "rule-patches"  # a patch may also change single intentions
+# What the proxy asks for on its configuration stream; mesh.proto has the details.
 ON_DEMAND = "on-demand"  # it reports the upstreams that it calls; the others' endpoints are renewed rarely
 HEARTBEATS = "heartbeats"  # the server may send heartbeats between deltas
 SERVERS = "servers"  # the server may announce the servers' addresses between deltas
+
+# Every proxy has these. Servers of 0.5.0 withhold configuration from a proxy that does not name them, and its
+# command line looks for them in the API. They go when 0.5.0 is no longer the previous release.
+_READ_BY_0_5_0 = frozenset(
+    ("peering", "gateways", "ports", "filters", "buffering", "request-limit", "claims", "plaintext",
+     "clean-tunnels", "patches", "rule-patches")
+)  # fmt: skip
+
+SIDECAR_FEATURES = _READ_BY_0_5_0 | {TRANSPARENT, SHEDDING, METHOD_REPORTS, METRICS}
+XDS_FEATURES = _READ_BY_0_5_0 - {"gateways", "buffering"}
+"""The features of an agent that subscribes for an xDS client."""
+
+
+def is_proxy_too_old(version: str, features: Collection[str]) -> bool:
+    """Whether the servers refuse this proxy. Early builds of 0.5.0 would ignore MutualTLSMode."""
+    return is_too_old(version) or (release_of(version) == "0.5.0" and "plaintext" not in features)

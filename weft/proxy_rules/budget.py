@@ -33,8 +33,7 @@ class Cost(NamedTuple):
 
 
 PROXY_BUDGET = Cost(12 * _MIB, 32_768, 4096)
-"""The limit for one proxy's routes, targets and endpoints. A 0.1.0 sidecar accepts at most 16 MiB and 4,096
-targets."""
+"""The limit for one proxy's routes, targets and endpoints."""
 
 IMPORTS_BUDGET = Cost(*(limit // 2 for limit in PROXY_BUDGET))
 """The limit for all upstreams that lead to peers, so that peers cannot crowd out our own services."""

@@ -67,30 +67,8 @@ def rules_of(port: pb.Ingress.Port) -> Iterator[pb.Ingress.Rule]:
     return (rule for listener in port.listeners for rule in listener.rules)
 
 
-def requires_auth(port: pb.Ingress.Port) -> bool:
-    return bool(port.tls.client_roots_pem) or any(rule.HasField("ext_authz") for rule in rules_of(port))
-
-
-def has_rewrites(rule: pb.Ingress.Rule) -> bool:
-    """Whether the ingress rule rewrites the host or the whole path, or sets the query of a redirect.
-
-    An older gateway, without the feature BUFFERING, would send such a rule's requests to another URL.
-    """
-    return bool(rule.host_rewrite or rule.path_rewrite or rule.redirect.query)
-
-
-def needs_filters(port: pb.Ingress.Port) -> bool:
-    """Whether only a gateway with the feature FILTERS can serve the port."""
-    in_rules = any(
-        rule.HasField("answer") or rule.HasField("cors") or rule.grpc_web or has_rewrites(rule)
-        for rule in rules_of(port)
-    )
-    return in_rules or bool(port.proxy_protocol_from or port.server_name) or requires_auth(port)
-
-
 def needs_inbound_filters(proxy: pb.Proxy, intentions: pb.Intentions) -> bool:
-    """Whether only a sidecar with the feature FILTERS may serve the default port. With any other, a caller
-    could pass unchecked, or write the PROXY header or an authoriser's headers itself."""
+    """Whether the default port has an authoriser, drops an authoriser's headers, or sends a PROXY header."""
     return bool(proxy.proxy_protocol or authorizer_headers(intentions)) or intentions.HasField("ext_authz")
 
 

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from weft.answers.traffic import Graph, Proxies, ProxyConfiguration, ServiceTraffic, Unreachable
-from weft.protocol.features import PEERING
 
 from ..client import name_completion
 from ..client.api import ApiClient, ApiError, api_options
@@ -97,7 +96,7 @@ def command(
         method = "POST"
         path = f"/{grpc.lstrip('/')}"
         fields = [*GRPC_FIELDS, *fields]
-    explainer = Explainer(partial(_fetch_proxy_view, api), partial(_lacks_peering_support, api), time.time())
+    explainer = Explainer(partial(_fetch_proxy_view, api), time.time())
     request = Request(method, path, fields, host, port or 0)
     document = explainer.explain(source, destination, request, instance)
     add_caller_states(document, cache(partial(_caller_states, api, source)))
@@ -114,7 +113,7 @@ def command(
         )
 
 
-def _fetch_proxy_view(api: ApiClient, service: str, instance: str, without: str) -> "ProxyView":
+def _fetch_proxy_view(api: ApiClient, service: str, instance: str) -> "ProxyView":
     """Fetches the configuration that the registry would send to the sidecar of `service`. Raises Unexplained,
     or the sidecar's own error if a sidecar would refuse the configuration."""
     from google.protobuf.json_format import ParseDict, ParseError
@@ -122,7 +121,7 @@ def _fetch_proxy_view(api: ApiClient, service: str, instance: str, without: str)
     from sidecar.policy.explain_request import ProxyView, Unexplained
     from weft.pb.mesh.v1 import mesh_pb2
 
-    query = {name: value for name, value in (("instance", instance), ("without", without)) if value}
+    query = {"instance": instance} if instance else {}
     try:
         response: ProxyConfiguration = api.get(f"/v1/mesh/proxy/{service}", **query)
     except ApiError as refusal:
@@ -165,11 +164,3 @@ def _unreachable_instances(api: ApiClient, source: str, called: set[str]) -> lis
         return []
     rows = graph.get("Unreachable", ())
     return [row for row in rows if source in row["Sources"] and row["Destination"] in called]
-
-
-def _lacks_peering_support(api: ApiClient, view: "ProxyView") -> bool:
-    proxy = view.snapshot.source["proxy"].proxy
-    keys = proxy.instance_key, "/".join([*proxy.instance_key.split("/")[:2], proxy.service_id])
-    listed: Proxies = api.get("/v1/mesh/proxies", service=proxy.service)
-    connected = [row for row in listed["Proxies"] if row["Instance"] in keys and row["State"] != "absent"]
-    return bool(connected) and not any(PEERING in row.get("Features", ()) for row in connected)

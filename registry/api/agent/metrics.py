@@ -153,8 +153,10 @@ def _mesh_metrics(call: Call, state: State) -> Iterator[Family]:
     server = call.parts.server
     here = server.proxies.local
     yield _gauge("weft.mesh.proxies", "Proxies connected to this server.", len(here))
-    refused = sum(proxy.state == REFUSED for proxy in here)
-    yield _gauge("weft.mesh.proxies.refused", "Connected proxies that reject their configuration.", refused)
+    refused = sum(proxy.state == REFUSED for proxy in here) + len(server.proxies.too_old)
+    yield _gauge(
+        "weft.mesh.proxies.refused", "Proxies that reject their configuration, or are too old.", refused
+    )
     pusher = server.pusher
     yield _gauge("weft.mesh.proxies.max", "Limit on connected proxies.", call.parts.limits.settings.proxies)
     yield single_metric("weft.mesh.pushes_total", "counter", "Deltas sent to proxies.", pusher.pushes)

@@ -5,7 +5,7 @@ from contextlib import suppress
 from functools import partial
 
 from weft.answers import config as answers
-from weft.protocol.features import BUFFERING, CLAIMS, PLAINTEXT, REQUEST_LIMIT
+from weft.protocol.features import XDS_FEATURES
 from weft.protocol.warning_header import warning_header
 
 from ...acl.access import Access
@@ -19,10 +19,6 @@ from ...changes.access.finding import Finding, Level, States, format_findings
 from ...changes.ignored import ignored_settings
 from ...changes.plan import Plan
 from ...config_entries.entry import Entry
-from ...config_entries.ingress_routes import HttpRoute
-from ...config_entries.matching import Claim
-from ...config_entries.schema import walk_objects
-from ...config_entries.service_defaults import ServiceDefaults
 from ...config_entries.service_intentions import INTENTION_KINDS, ServiceIntentions
 from ...config_entries.shadows import find_shadowed_rules
 from ...discovery_chain.chain import EntryKey
@@ -31,13 +27,10 @@ from ...identity.login_warnings import login_warnings
 from ...intentions.entry import list_entries
 from ...measurements.flows import Steps
 from ...mesh.compile import ProxyCompiler, Settings
-from ...mesh.gateways.ingress_rules import compile_filters
 from ...mesh.gateways.ingress_status import conditions
-from ...mesh.gateways.old_ingress import effect_at_old_gateway
-from ...mesh.old_claims import TOO_OLD
 from ...mesh.permissive import describe_opening, is_permissive, permissive_services
 from ...observe.traffic import compute_in_slices
-from ...xds.planes import XDS_FEATURES, Plane
+from ...xds.planes import Plane
 from ..changes.methods import denial_warnings, rule_warnings
 from ..http import can_read
 from ..http.handling import Call
@@ -46,7 +39,6 @@ from .config_permission import may_access
 
 PROXIES_MAX = 200  # each takes a few milliseconds to compile
 _PLANES = {plane.value: plane for plane in Plane}
-_IGNORES_LIMIT = "a sidecar is too old, and ignores MaxInboundRequests; upgrade it"
 _HIDDEN = Finding(Level.WARNING, "this also changes", "guards that the token may not read")
 
 
@@ -87,57 +79,9 @@ async def write_warnings(
             if condition["Reason"] == "FailedToBind"
         )
         texts += (f"{entry.kind}/{entry.name}: {condition['Message']}" for condition in unbound)
-    texts += await _old_gateway_warnings(
-        call, [entry for entry in entries.values() if isinstance(entry, HttpRoute)]
-    )
-    texts += await _old_sidecar_warnings(
-        call, [entry for entry in written if isinstance(entry, ServiceDefaults)]
-    )
-    texts += await _old_claim_warnings(call, written)
     if call.query.flag("gaps"):
         texts += await compute_in_slices(xds_gap_warnings(call, states, await xds_proxies(call)))
     return warning_header(texts)
-
-
-async def _old_gateway_warnings(call: Call, routes: list[HttpRoute]) -> list[str]:
-    effects = [
-        (route, at, effect)
-        for route in routes
-        for at, rule in enumerate(route.rules)
-        if (effect := effect_at_old_gateway(compile_filters(rule.settings)))
-    ]
-    connected = (await call.parts.server.proxies.list_all())[0] if effects else ()
-    old = {connection.proxy.service for connection in connected if BUFFERING not in connection.proxy.features}
-    return [
-        f"{route.kind}/{route.name}: Rules[{at}]: a replica of {gateway} is too old, and {effect}; upgrade it"
-        for route, at, effect in effects
-        for gateway in sorted(old & {parent.name for parent in route.parents})
-    ]
-
-
-async def _old_sidecar_warnings(call: Call, entries: list[ServiceDefaults]) -> list[str]:
-    needs = [
-        (entry, feature, text)
-        for entry in entries
-        for is_set, feature, text in (
-            (entry.limits_requests, REQUEST_LIMIT, _IGNORES_LIMIT),
-            (
-                entry.is_permissive,
-                PLAINTEXT,
-                "a sidecar is too old to open the plaintext port, and stays strict; upgrade it",
-            ),
-        )
-        if is_set
-    ]
-    connected = (await call.parts.server.proxies.list_all())[0] if needs else ()
-    sidecars = [connection.proxy for connection in connected if not connection.proxy.data_plane]
-    old = {
-        feature: {sidecar.service for sidecar in sidecars if feature not in sidecar.features}
-        for feature in (REQUEST_LIMIT, PLAINTEXT)
-    }
-    return [
-        f"{entry.kind}/{entry.name}: {text}" for entry, feature, text in needs if entry.name in old[feature]
-    ]
 
 
 def _bypass_warnings(call: Call, state: State, keys: Collection[EntryKey]) -> list[str]:
@@ -149,22 +93,6 @@ def _bypass_warnings(call: Call, state: State, keys: Collection[EntryKey]) -> li
         for service in services
         if is_permissive(state, service) and can_read.mesh_service(call.caller.may, service)
     ]
-
-
-async def _old_claim_warnings(call: Call, entries: list[Entry]) -> list[str]:
-    testing = [entry for entry in entries if any(_is_newer_claim(part) for _, part in walk_objects(entry))]
-    connected = (await call.parts.server.proxies.list_all())[0] if testing else ()
-    old = {connection.proxy.service for connection in connected if CLAIMS not in connection.proxy.features}
-    texts = []
-    for entry in testing:
-        names = {parent.name for parent in entry.parents} if isinstance(entry, HttpRoute) else {entry.name}
-        if old and (WILDCARD in names or old & names):
-            texts.append(f"{entry.kind}/{entry.name}: a proxy is {TOO_OLD}")
-    return texts
-
-
-def _is_newer_claim(part: object) -> bool:
-    return isinstance(part, Claim) and (bool(part.word) or part.boolean is not None)
 
 
 async def plan_warnings(call: Call, plan: Plan, first: Sequence[str] = ()) -> dict[str, str]:

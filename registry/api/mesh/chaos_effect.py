@@ -38,7 +38,7 @@ async def render_effects(call: Call, rows: list[Experiment]) -> list[tuple[int |
             continue
         gap = ""
         if row.service in uncounted or find_egress_link(state, row.service):
-            gap = "Envoy, proxyless gRPC, egress gateways and older sidecars report none"
+            gap = "Envoy, proxyless gRPC and egress gateways report none"
         elif silent or not injections.is_complete(row, call.parts.writer.now_ms()):
             gap = "the leader lacks some reports"
         text = f"No injection is known ({gap})" if gap else "It has injected nothing"

@@ -45,9 +45,9 @@ def explain(reading: ReadRequest) -> ReadResult:
     keys: set[WatchKey] = set()
 
     @cache
-    def load_proxy(service: str, instance: str, without: str) -> ProxyView:
+    def load_proxy(service: str, instance: str) -> ProxyView:
         try:
-            compiled = readable_view(reading, service, instance, without)
+            compiled = readable_view(reading, service, instance)
         except (NotFound, PermissionDenied) as error:
             if service == first:
                 raise
@@ -58,8 +58,8 @@ def explain(reading: ReadRequest) -> ReadResult:
         keys.update(compiled.keys)
         return ProxyView(render_metadata(reading, service, compiled), compiled.resources.values())
 
-    load_proxy(first, "", "")  # load the first proxy here, so that an error stays a 403 or 404, not a 400
-    explainer = Explainer(load_proxy, is_old=lambda _: False, now_unix_s=reading.parts.writer.now_ms() / 1000)
+    load_proxy(first, "")  # load the first proxy here, so that an error stays a 403 or 404, not a 400
+    explainer = Explainer(load_proxy, now_unix_s=reading.parts.writer.now_ms() / 1000)
     try:
         document = explainer.explain(source, destination, Request(*request))
     except UsageError as error:

@@ -4,7 +4,6 @@ from weft.answers import traffic as answers
 from weft.kernel.pacing import collect_in_slices
 from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.mesh.v1.mesh_pb2 import DataPlane
-from weft.protocol.features import CLEAN_TUNNELS
 
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
@@ -76,13 +75,12 @@ async def list_all(call: Call) -> Reply:
 def _unread_ports(compiler: ProxyCompiler, state: State, row: answers.ProxyStatus) -> list[str]:
     """Returns the ports to which this proxy passes TCP streams without parsing them as HTTP.
 
-    A sidecar that is not connected is assumed to have the feature CLEAN_TUNNELS. A proxyless gRPC server has
-    no proxy, and so no such ports.
+    A proxyless gRPC server has no proxy, and so no such ports.
     """
     inbound = compiler.inbound(state, row["Instance"])
     if inbound is None or row["DataPlane"].startswith("grpc"):
         return []
-    return unread_ports(*inbound, cleans_tunnels=row["State"] == ABSENT or CLEAN_TUNNELS in row["Features"])
+    return unread_ports(*inbound)
 
 
 def _certificate_expiry(state: State, key: str) -> str:

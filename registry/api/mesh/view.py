@@ -6,7 +6,6 @@ from google.protobuf.json_format import MessageToDict
 
 from weft.answers import traffic as answers
 from weft.pb.mesh.v1.mesh_pb2 import GatewayAddress
-from weft.protocol.features import CLAIMS
 
 from ...acl.access import Access
 from ...acl.caller import Caller
@@ -14,7 +13,7 @@ from ...catalog.tables.peer_health import WATCH_PEER_HEALTH, import_age_ms
 from ...catalog.tables.services import watch_connect
 from ...errors import NotFound
 from ...intentions.match import allows_by_default
-from ...mesh.compile import ALL_FEATURES, ProxyCompiler, Settings
+from ...mesh.compile import ProxyCompiler, Settings
 from ...mesh.endpoints import EndpointHealth
 from ...mesh.peer_reachability import ExportStatus, PeerTargetStatus
 from ...mesh.view import View, build_view
@@ -28,13 +27,13 @@ def get_proxy_config(reading: ReadRequest) -> ReadResult:
     """Returns a proxy's compiled configuration with the origin of each part.
 
     The response omits parts that the token may not read. The token needs service:write, as for registering an
-    instance, or operator:read with service:read. `?without=peering` shows what an older sidecar gets.
+    instance, or operator:read with service:read.
     """
     service = reading.require_name("Missing service name")
     state = reading.state
     try:
         instance = reading.query.text("instance")
-        compiled = readable_view(reading, service, instance, reading.query.text("without"))
+        compiled = readable_view(reading, service, instance)
     except NotFound as error:
         nothing = state.read(None, watch_connect(service))
         return ReadResult(None, nothing.index, nothing.keys, missing=str(error))
@@ -50,7 +49,7 @@ def get_proxy_config(reading: ReadRequest) -> ReadResult:
     return read_result(read, answers.ProxyConfiguration(**metadata, Resources=resources))
 
 
-def readable_view(reading: ReadRequest, service: str, instance: str, without: str) -> View:
+def readable_view(reading: ReadRequest, service: str, instance: str) -> View:
     """The part of a proxy's configuration that the token may read. Raises PermissionDenied, NotFound."""
     _authorize(reading.caller, service)
     compiler = ProxyCompiler(Settings(reading.parts.default_allow))
@@ -58,9 +57,7 @@ def readable_view(reading: ReadRequest, service: str, instance: str, without: st
     def may_read(node: str) -> bool:
         return bool(reading.read_filter.filter([node], can_read.node_name))
 
-    # An old command line cannot test the newer claims, so it gets the rules that an old sidecar gets.
-    features = ALL_FEATURES - {without, CLAIMS if reading.is_old_cli else ""}
-    compiled = build_view(reading.state, compiler, service, instance, may_read, features)
+    compiled = build_view(reading.state, compiler, service, instance, may_read)
     # Check the proxy's own service too. It differs from `service` if the proxy is an egress gateway.
     _authorize(reading.caller, compiled.resources["proxy"].proxy.service)
     return filter_view(compiled, reading.read_filter)

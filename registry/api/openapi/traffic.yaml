@@ -33,7 +33,6 @@ parameters:
   unread: flag Also give each sidecar's `UnreadPorts`.
   width: int The pixels that the picture should fit.
   window: duration From 1s to 1h. The default is 30s, or 10s with `at`.
-  without: string Show what a sidecar without this feature gets, such as `peering`.
 
 operations:
   GET /v1/mesh/graph:
@@ -98,7 +97,7 @@ operations:
     about: The token must also be able to read the service's intentions.
     rights: &proxy '`service:write` on the service, or `operator:read` with `service:read`'
     sees: upstreams with `service:read`, and their instances also need `node:read`
-    takes: instance without
+    takes: instance
     200: ProxyConfiguration
     404: text
   POST /v1/mesh/explain:

@@ -8,7 +8,7 @@ import orjson
 from tests.registry.access.populated_registry import MANAGEMENT
 from tests.registry.access.requests import SERVICE_WRITE
 from tests.support.control_plane.enrolment import hello
-from tests.support.control_plane.mesh_streams import csr
+from tests.support.control_plane.mesh_streams import csr, proxy_hello
 from tests.support.control_plane.registry import Client
 from weft.identity.credential import Credential
 from weft.pb.agent.v1 import agent_pb2
@@ -38,7 +38,7 @@ REQUESTS: Mapping[str, tuple[str, Callable[[str], Any]]] = {
         "credential:read",
         lambda _: mesh_pb2.SignCertificateRequest(csr_der=csr()),
     ),
-    f"{MESH}/Subscribe": ("credential:read", lambda _: mesh_pb2.SubscribeRequest(hello=mesh_pb2.Hello())),
+    f"{MESH}/Subscribe": ("credential:read", lambda _: proxy_hello()),
     f"{MESH}/Observe": ("credential:read", measured),
     f"{REGISTRATION}/Register": (
         SERVICE_WRITE,

@@ -19,8 +19,8 @@ from tests.registry.access.grpc_requests import MESH, REGISTRATION, REQUESTS, TO
 from tests.registry.access.populated_registry import PopulatedRegistry, filled
 from tests.registry.access.requests import OPEN, Ask, get, requests
 from tests.support.control_plane.grpc_calls import Code, call
+from tests.support.control_plane.mesh_streams import proxy_hello
 from tests.support.control_plane.registry import mesh
-from weft.pb.mesh.v1 import mesh_pb2
 
 DIAGNOSTICS = (
     *("/v1/agent/checks", "/v1/agent/health/", "/v1/agent/host", "/v1/agent/members", "/v1/agent/metrics"),
@@ -171,7 +171,7 @@ async def test_partitioned_follower_ends_sidecar_streams_with_unavailable(tmp_pa
     async with behind(tmp_path, is_cut_off=False) as follower, follower.world.client.channel() as line:
         follower.new = follower.old
         stream = mesh(line).Subscribe(metadata=[follower.credential.metadata()], timeout=20)
-        await stream.write(mesh_pb2.SubscribeRequest(hello=mesh_pb2.Hello()))
+        await stream.write(proxy_hello())
         assert (await stream.read()).upserts
         follower.is_cut_off = True
         silent = follower.log.status()._replace(last_contact_s=60.0)

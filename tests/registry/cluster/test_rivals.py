@@ -11,11 +11,11 @@ from registry.agent_join.known_lineage import FILE, KnownLineage
 from registry.catalog.tables.last_restore import with_recovery
 from registry.cluster.rivals import REMEMBER_S, Rivals
 from tests.support.control_plane.catalog import MemoryCatalog
+from tests.support.control_plane.mesh_streams import proxy_hello
 from tests.support.control_plane.registry import running_registry, service
 from tests.support.waiting import until
 from weft.mesh_client.errors import RegistryUnreachable
 from weft.mesh_client.session import Session, build_ack
-from weft.pb.mesh.v1 import mesh_pb2
 from weft.protocol.lineage import Lineage
 
 OLD, NEW = Lineage("a.consul"), Lineage("a.consul", "branch", 5000)
@@ -70,7 +70,7 @@ async def test_old_server_sends_sidecar_away_instead_of_rejecting_its_credential
             await session.close()
             return build_ack(delta, ())
 
-        await session.subscribe(mesh_pb2.Hello(), take)
+        await session.subscribe(proxy_hello().hello, take)
 
     async with running_registry() as old, running_registry() as new:
         _, _, archive = await old.call("GET", "/v1/snapshot")

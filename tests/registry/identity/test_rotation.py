@@ -24,6 +24,7 @@ from registry.processes.settings import ServerSettings
 from registry.replica.writer import Writer
 from tests.registry.identity.fake_log import Server
 from tests.support.control_plane.catalog import CLUSTER, MemoryCatalog, read_revocations, set_roots, stamp
+from tests.support.control_plane.mesh_streams import proxy_hello
 from tests.support.control_plane.registry import Client, mesh, running_registry
 from tests.support.identity.pki import Domain, csr
 from tests.support.waiting import until
@@ -97,7 +98,7 @@ async def test_trust_bundle_identifies_active_signing_key() -> None:
         await rotated(client)
 
         async def hello():  # type: ignore[no-untyped-def]
-            yield mesh_pb2.SubscribeRequest(hello=mesh_pb2.Hello())
+            yield proxy_hello()
 
         stream = mesh(channel).Subscribe(hello(), metadata=(credential.metadata(),))
         delta = await stream.read()

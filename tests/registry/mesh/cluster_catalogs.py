@@ -11,7 +11,7 @@ from registry.catalog.tables.peer_health import PEER_HEALTH, PeerHealth, put_hea
 from registry.catalog.tables.peer_trust import PEER_TRUST, PeerTrust
 from registry.catalog.tables.peerings import PEERINGS, Peering
 from registry.catalog.tables.services import MESH_GATEWAY, TaggedAddress, Upstream
-from registry.mesh.compile import ALL_FEATURES, Features, ProxyCompiler, Settings
+from registry.mesh.compile import Features, ProxyCompiler, Settings
 from registry.mesh.exports import export_gateways, export_service, exported_names
 from registry.mesh.import_rules import validate_gateways, validate_import
 from registry.mesh.view import build_view
@@ -31,7 +31,7 @@ from tests.support.control_plane.catalog import (
 from tests.support.control_plane.delta_subscribers import Followers
 from tests.support.control_plane.proxy_world import KEY, add_instance, put, self_signed
 from weft.pb.peering.v1.exports_pb2 import ExportedTrust
-from weft.protocol.features import PATCHES, RULE_PATCHES
+from weft.protocol.features import SIDECAR_FEATURES
 
 ROOT = self_signed()
 SETTINGS = Settings(default_allow=True)
@@ -100,20 +100,20 @@ class ClusterCatalog:
             validate_import(said, other.peering)
             self.write(IMPORTED_SERVICES, ImportedService(other.name, name, said.SerializeToString()))
 
-    def sidecar(self, features: Features = ALL_FEATURES) -> Snapshot:
+    def sidecar(self, features: Features = SIDECAR_FEATURES) -> Snapshot:
         """Of web. Checks on the way that its deltas give what a whole compile does."""
         state = self.world.state
         if features not in self._followers:
             self._followers[features] = Followers(state, SETTINGS)
-            self._followers[features].add(KEY, features | {PATCHES, RULE_PATCHES})
+            self._followers[features].add(KEY, features)
         self._followers[features].check(state)
         (found,) = self._followers[features].held.values()
         snapshot = compile_snapshot(found, state.index)
         assert snapshot.problems == tuple(found["proxy"].proxy.left_out)
         return snapshot
 
-    def trouble(self, upstream: str = "orders@west", features: Features = ALL_FEATURES) -> str:
-        found = build_view(self.world.state, self._compiler, "web", features=features)
+    def trouble(self, upstream: str = "orders@west") -> str:
+        found = build_view(self.world.state, self._compiler, "web")
         return "".join(it.trouble for it in found.peer_targets[upstream])
 
 

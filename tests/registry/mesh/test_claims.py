@@ -1,8 +1,6 @@
-"""A JWT's claims, from a config entry to the proxies that test them and to those that are too old."""
+"""A JWT's claims, from a config entry to the proxies that test them."""
 
 import json
-import subprocess
-import sys
 
 import pytest
 
@@ -11,17 +9,15 @@ from registry.catalog.tables.intentions import INTENTIONS, set_intention
 from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.levels import FeatureLevel
-from registry.mesh.compile import ALL_FEATURES, ProxyCompiler
 from registry.mesh.matching import jwt_to_pb
 from sidecar.policy.explain import explain_inbound
-from tests.registry.mesh.cluster_catalogs import KEY, SETTINGS, ClusterCatalog
+from tests.registry.mesh.cluster_catalogs import ClusterCatalog
 from tests.sidecar.gateways.jwt_rules import CLAIM_TESTS, CLAIM_VALUES, PROVIDER, bearing, requires
 from tests.support.control_plane.catalog import stamp
 from tests.support.protocols.request_heads import NOW
-from tests.support.real_processes.released import FOURTH_RELEASE, released_source
 from weft.guards.kinds import Jwt
 from weft.identity.spiffe import SpiffeId
-from weft.protocol.features import CLAIMS
+from weft.proxy_rules.claims import Claim, Provider, claims_of
 
 ALL_PATHS = {"PathPrefix": "/"}
 PLACES = {
@@ -88,41 +84,12 @@ def test_word_and_boolean_claim_matches_need_their_feature_level(test):
     assert [it.version == FeatureLevel.CLAIMS for it in commands] == [test in NEWER] * 2
 
 
-@pytest.mark.parametrize("place", PLACES)
-def test_only_an_old_proxy_is_told_that_it_denies(place):
-    site, old = site_with({"Word": "read"}, place), ALL_FEATURES - {CLAIMS}
-    (problem,) = site.sidecar(old).problems
-    assert "too old to test a claim's Word or Boolean" in problem
-    assert not site.sidecar().problems and not site_with({"Value": "read"}, place).sidecar(old).problems
-
-
 def test_another_word_or_boolean_weakens_the_guard():
     guards = [Jwt(jwt_to_pb(intentions_entry(it).jwt).SerializeToString()) for it in NEWER]
     assert all(one.implies(other) == (one is other) for one in guards for other in guards)
 
 
-MATCHING_TOKENS = """
-import json, sys
-from sidecar.policy.inbound import parse_requirement
-from sidecar.policy.tokens import TokenResult
-from weft.pb.mesh.v1.mesh_pb2 import JwtRequirement
-requirements, payloads = json.load(sys.stdin)
-for encoded in requirements:
-    (provider,) = parse_requirement(JwtRequirement.FromString(bytes.fromhex(encoded)))
-    print(sum(all(map(TokenResult("idp", claims=it).has_claim, provider.claims)) for it in payloads))
-"""
-
-
-@pytest.mark.invariant("versions")
-@pytest.mark.system
-def test_released_sidecar_denies_on_a_claim_match_that_it_does_not_know(tmp_path):
-    def requirement(test, place):
-        resources = ProxyCompiler(SETTINGS).resources(site_with(test, place).world.state, KEY)
-        rule = resources["intentions"].intentions.rules[0]
-        return (rule if place == "entry" else rule.permissions[0]).jwt.SerializeToString().hex()
-
-    payloads = [{"scope": it, **more} for it in CLAIM_VALUES for more in ({}, {"exp": NOW})]
-    asked = json.dumps([[requirement(test, place) for test in NEWER for place in PLACES], payloads])
-    command, source = [sys.executable, "-c", MATCHING_TOKENS], released_source(tmp_path, FOURTH_RELEASE)
-    done = subprocess.run(command, input=asked, cwd=source, capture_output=True, text=True)
-    assert done.stdout.split() == ["0", "0", str(len(payloads))] * len(NEWER), done.stderr
+def test_claims_are_read_where_0_5_0_puts_them():
+    word = Claim(path=["scope"], word="read")
+    never = Claim(path=["exp"], value="never")
+    assert list(claims_of(Provider(claims=[never], all_claims=[word]))) == [word]

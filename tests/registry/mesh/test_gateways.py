@@ -149,10 +149,6 @@ def test_egress_gateway_endpoint_reflects_health_of_external_service(site):
     assert not pay(site.sidecar()).instances[0].healthy
 
 
-def test_old_sidecar_gets_no_egress_gateway_endpoints(site):
-    assert not pay(site.sidecar(frozenset())).instances
-
-
 def test_subset_has_its_own_sni_and_instances(site):
     gateway = Gateway(site, "out")
     site.world.register(service("pay-2", "pay", meta={"v": "2"}))

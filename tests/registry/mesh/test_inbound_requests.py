@@ -8,13 +8,12 @@ from registry.catalog.schema import COMMAND_VERSION
 from registry.changes.ignored import ignored_settings
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.levels import FeatureLevel
-from registry.mesh.compile import ALL_FEATURES
 from registry.xds.names import CLUSTER
-from registry.xds.planes import XDS_FEATURES, Plane
+from registry.xds.planes import Plane
 from tests.registry.mesh.cluster_catalogs import ClusterCatalog, Gateway
 from tests.support.control_plane.catalog import service, stamp
 from tests.support.control_plane.xds_resources import xds
-from weft.protocol.features import REQUEST_LIMIT, SHEDDING
+from weft.protocol.features import SHEDDING, SIDECAR_FEATURES, XDS_FEATURES
 from weft.proxy_rules.targets import EJECTION_OFF
 
 PORTS = NamedPort("http", 8080), NamedPort("admin", 8081), NamedPort("grpc", 8082)
@@ -55,13 +54,11 @@ def ignored(site, name="web", **fields):
 
 
 @pytest.mark.parametrize("said", LIMITS)
-def test_only_an_old_sidecar_is_told_that_it_has_no_limit(said):
-    site, old = site_with_ports(), ALL_FEATURES - {REQUEST_LIMIT}
-    assert not site.sidecar(old).problems and not site.sidecar().inbound.limits_requests
+def test_sidecar_limits_requests_once_its_entry_says_so(said):
+    site = site_with_ports()
+    assert not site.sidecar().inbound.limits_requests
     site.put("service-defaults", "web", **said)
     assert not site.sidecar().problems and site.sidecar().inbound.limits_requests
-    (problem,) = site.sidecar(old).problems
-    assert "too old for MaxInboundRequests" in problem
 
 
 @pytest.mark.parametrize("plane", Plane)
@@ -77,7 +74,7 @@ def test_envoy_and_grpc_report_the_setting_and_get_no_circuit_breaker(plane, sai
     assert not site.sidecar(XDS_FEATURES).problems, "an upgrade of the agent would not help"
 
 
-@pytest.mark.parametrize("features", [XDS_FEATURES, ALL_FEATURES - {SHEDDING}])
+@pytest.mark.parametrize("features", [XDS_FEATURES, SIDECAR_FEATURES - {SHEDDING}])
 def test_caller_that_would_eject_for_shed_calls_ejects_only_if_its_entry_says_so(features):
     site = ClusterCatalog("east")
 
@@ -87,7 +84,7 @@ def test_caller_that_would_eject_for_shed_calls_ejects_only_if_its_entry_says_so
 
     assert failures(features) == {5}
     site.put("service-defaults", MaxInboundRequests=4)
-    assert (failures(features), failures(ALL_FEATURES)) == ({EJECTION_OFF}, {5})
+    assert (failures(features), failures(SIDECAR_FEATURES)) == ({EJECTION_OFF}, {5})
     site.put(
         "service-defaults", "web", UpstreamConfig={"Defaults": {"PassiveHealthCheck": {"MaxFailures": 9}}}
     )

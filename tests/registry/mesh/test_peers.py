@@ -39,7 +39,6 @@ from weft.pb.peering.v1.exports_pb2 import ExportedTrust
 from weft.protocol.peers import instance_sni
 from weft.proxy_rules.budget import PROXY_BUDGET
 
-OLD: frozenset[str] = frozenset()
 TO_WEST = {"*": {"Targets": [{"Peer": "west"}]}}
 
 
@@ -69,20 +68,6 @@ def test_peer_access_requires_export_and_intention() -> None:
     assert allows(east, east, "orders")
     east.export("orders", to="west")
     assert not allows(east, west, "audit")
-
-
-@pytest.mark.invariant("versions")
-def test_old_sidecar_gets_no_peering_config() -> None:
-    east, west = joined()
-    east.put("service-resolver", Failover=TO_WEST)
-    east.put("service-splitter", Splits=[{"Weight": 30}, {"Weight": 70, "Peer": "west"}])
-    old = east.sidecar(OLD)
-    assert not any(west.domain in str(it) or "peer:" in str(it) for it in old.source.values())
-    assert shares(old.upstreams["orders"].routes[0]) == {HOME: 10_000}
-    assert old.targets[HOME].failover == ()
-    assert old.targets[old.upstreams["orders@west"].default_target].instances == ()
-    assert "too old" in east.trouble(features=OLD)
-    assert east.sidecar().targets[HOME].failover == (WEST,)
 
 
 def test_peer_revocations_and_leaf_age_limit_reach_sidecar(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,7 +12,7 @@ from registry.catalog.tables.port_marks import PORT_MARKS
 from registry.catalog.tables.services import Upstream, validate_service
 from registry.catalog.tables.virtual_addresses import enable_addresses, virtual_address
 from registry.local_services.service_definition import NodeRef, parse_service
-from registry.mesh.compile import ALL_FEATURES, ProxyCompiler, Settings
+from registry.mesh.compile import ProxyCompiler, Settings
 from registry.mesh.dead_ends import RouteCheck
 from tests.support.control_plane.catalog import proxy, service, stamp
 from tests.support.control_plane.proxy_world import KEY, put
@@ -22,7 +22,6 @@ from weft.kernel.errors import WeftError
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.proxy_rules.filters import authorizer_headers, authorizers_of
 
-OLD = ALL_FEATURES - {"ports"}
 TO_GRPC = Upstream("api", 9191, destination_port="grpc")
 
 
@@ -33,14 +32,14 @@ def add_api(world, number=1, **ports):
     )
 
 
-def resources(world, features=ALL_FEATURES):
-    return ProxyCompiler(Settings(True)).resources(world.state, KEY, features)
+def resources(world):
+    return ProxyCompiler(Settings(True)).resources(world.state, KEY)
 
 
-def dialled(world, features=ALL_FEATURES):
+def dialled(world):
     """Maps `:PORT` of api's virtual address, or "" for all other ports, to the name of a port."""
     address = virtual_address(world.state, "api")
-    upstreams = (it.upstream for it in resources(world, features).values() if it.upstream.name == "api")
+    upstreams = (it.upstream for it in resources(world).values() if it.upstream.name == "api")
     return {at.removeprefix(address): it.port for it in upstreams for at in it.original_destinations}
 
 
@@ -49,7 +48,6 @@ def test_transparent_proxy_selects_named_port_by_dialled_port(world):
     world.register(proxy("web-1", "web", mode="transparent"))
     world.do(enable_addresses(stamp()))
     assert dialled(world) == {":80": "", ":8080": "", ":9090": "grpc"}
-    assert dialled(world, OLD) == {":80": "", ":8080": ""}
     add_api(world, 2, http=9090, grpc=9091)
     assert dialled(world) == {":80": "", ":8080": "", ":9091": "grpc"}, "9090 has two names"
     put(world, "service-defaults", "api", Ports=[{"Name": "grpc", "VirtualPort": 50051}])
@@ -79,7 +77,6 @@ def test_per_port_ext_authz_fails_closed_on_data_planes_without_support(world):
     put(world, "service-defaults", "web", Ports=[{"Name": "admin", "ExtAuthz": check}])
     rules = resources(world)["intentions"].intentions
     assert (authorizers_of(rules), authorizer_headers(rules)) == ({"auth"}, {b"x-user"})
-    assert not resources(world, ALL_FEATURES - {"filters"})["intentions"].intentions.default_allow
     native = SpiffeId(world.state.cluster.trust_domain, "dc1", "a")
     assert not decide(world.state, native, "web", default_allow=True)[0]
 
@@ -111,15 +108,12 @@ def test_route_reachability_check_reports_named_port_that_no_instance_has(world)
     assert not list(RouteCheck(world.state, True).find_dead_ends("api"))
 
 
-def test_named_port_endpoints_are_filtered_by_port_and_empty_for_old_proxy(world):
+def test_named_port_endpoints_are_filtered_by_port(world):
     add_api(world, http=8080, grpc=9090)
     add_api(world, 2, http=8081)
     world.register(proxy("web-1", "web", upstreams=(TO_GRPC,)))
     name = "endpoints/api.default.default.dc1:grpc"
     assert [it.service_id for it in resources(world)[name].endpoints.endpoints] == ["api-1"]
-    old = resources(world, OLD)
-    assert not old[name].endpoints.endpoints
-    assert "too old for named ports" in old["proxy"].proxy.left_out[0]
 
 
 def test_upstream_with_named_port_requires_feature_level(world):

@@ -13,9 +13,9 @@ from registry.levels import FeatureLevel
 from registry.local_services.errors import InvalidDefinition
 from registry.local_services.service_definition import NodeRef, parse_service
 from registry.mesh import transparent
-from registry.mesh.compile import ALL_FEATURES
 from tests.registry.mesh.cluster_catalogs import ClusterCatalog, joined
 from tests.support.control_plane.catalog import MemoryCatalog, intention, node, proxy, stamp
+from weft.protocol.features import SIDECAR_FEATURES
 
 
 def web(*upstreams, **settings):
@@ -88,11 +88,11 @@ def test_explicit_upstreams_are_kept_when_inferred_upstream_limit_is_reached(sit
     assert site.sidecar().upstreams["db"].original_destinations == ("10.0.0.7:5432",)
 
 
-def test_an_old_sidecar_gets_only_upstreams_with_a_listener(site):
+def test_proxy_that_cannot_be_transparent_gets_only_upstreams_with_a_listener(site):
     site.world.register(web(Upstream("orders", 9191), Upstream("audit")))
     assert site.sidecar().transparent
-    old = site.sidecar(ALL_FEATURES - {"transparent"})
-    assert (list(old.upstreams), old.transparent) == (["orders"], None)
+    direct = site.sidecar(SIDECAR_FEATURES - {"transparent"})
+    assert (list(direct.upstreams), direct.transparent) == (["orders"], None)
 
 
 def test_egress_proxy_is_disabled_when_transparent_port_conflicts(site):

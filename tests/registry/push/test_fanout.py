@@ -11,7 +11,7 @@ from registry.catalog.tables.intentions import set_intention
 from registry.catalog.tables.services import Upstream
 from registry.catalog.tables.virtual_addresses import enable_reuse_delay
 from registry.mesh import outbound
-from registry.mesh.compile import ALL_FEATURES, Settings
+from registry.mesh.compile import Settings
 from registry.push.shedding import count_to_shed
 from tests.support.control_plane.catalog import (
     MemoryCatalog,
@@ -28,10 +28,9 @@ from tests.support.control_plane.catalog import (
 from tests.support.control_plane.delta_subscribers import Followers
 from tests.support.control_plane.proxy_world import add_instance, put
 from tests.support.plugins.tiers import first_seeds
-from weft.protocol.features import ON_DEMAND, PATCHES, RULE_PATCHES
+from weft.protocol.features import ON_DEMAND, SIDECAR_FEATURES
 from weft.proxy_rules.budget import Cost
 
-NEW = ALL_FEATURES | {PATCHES, RULE_PATCHES}
 NAMES = ("orders", "stock", "mail")
 UPSTREAMS = tuple(Upstream(it, port) for port, it in enumerate(NAMES, 9000))
 SUBSETS = {it: {"Filter": f"Service.Meta.version == {it}"} for it in ("v1", "v2")}
@@ -96,7 +95,7 @@ def test_incremental_deltas_match_full_recompilation(world, monkeypatch, seed):
         monkeypatch.setattr(outbound, "PROXY_BUDGET", Cost(1900, 100, 100))
     chance, followers = Random(seed), Followers(world.state, Settings(True))
     for key in ("dc1/n1/web-1", "dc1/n2/job-1-sidecar-proxy"):
-        for features in (NEW, ()):
+        for features in (SIDECAR_FEATURES, ()):
             followers.add(key, features)
     for _ in range(25):
         for _ in range(chance.randint(1, 4)):
@@ -126,7 +125,7 @@ def test_incremental_deltas_match_full_recompilation(world, monkeypatch, seed):
 def test_subset_is_pushed_again_when_a_field_of_its_filter_changes(world, expression, changed):
     put(world, "service-resolver", "orders", Subsets={"x": {"Filter": expression}}, DefaultSubset="x")
     followers = Followers(world.state, Settings(True))
-    web = followers.add("dc1/n1/web-1", NEW)
+    web = followers.add("dc1/n1/web-1", SIDECAR_FEATURES)
 
     def pushed():
         followers.check(world.state)
@@ -143,33 +142,32 @@ def test_health_change_and_stop_send_small_deltas_without_recompiling(world):
         if number % 2:
             stop(world, "orders", number)
     followers = Followers(world.state, Settings(True))
-    new, released = (followers.add("dc1/n1/web-1", it) for it in (NEW, ALL_FEATURES))
+    web = followers.add("dc1/n1/web-1", SIDECAR_FEATURES)
     followers.push()
     set_health(world, "orders", 1, "critical")
     stop(world, "orders", 2)
     followers.advance(world.state)
     sent = followers.push()
-    assert sent[new].ByteSize() < 350 < 5000 < sent[released].ByteSize()
-    assert followers.fanout.compilations == 2
+    assert sent[web].ByteSize() < 350
+    assert followers.fanout.compilations == 1
 
 
-def test_deny_sends_only_the_caller_that_changed_to_proxies_that_announce_it(world):
+def test_deny_sends_only_the_caller_that_changed(world):
     for number in range(100):
         world.do(set_intention(stamp(), intention(f"caller-{number}", "web", True)))
     followers = Followers(world.state, Settings(True))
-    new, released = (followers.add("dc1/n1/web-1", it) for it in (NEW, NEW - {RULE_PATCHES}))
+    web = followers.add("dc1/n1/web-1", SIDECAR_FEATURES)
     followers.push()
     world.do(set_intention(stamp(), intention("caller-7", "web", False)))
     followers.advance(world.state)
     sent = followers.push()
-    assert sent[new].ByteSize() < 250 < 5000 < sent[released].ByteSize()
-    assert not sent[released].patches
+    assert sent[web].ByteSize() < 250
     followers.check(world.state)
 
 
 def test_transparent_proxy_gets_updates_only_for_upstreams_it_called(world):
     followers = Followers(world.state, Settings(True))
-    job = followers.add("dc1/n2/job-1", NEW | {ON_DEMAND})
+    job = followers.add("dc1/n2/job-1", SIDECAR_FEATURES | {ON_DEMAND})
     followers.check(world.state)
     set_health(world, "orders", 1, "critical")
     followers.advance(world.state)
@@ -182,7 +180,7 @@ def test_transparent_proxy_gets_updates_only_for_upstreams_it_called(world):
 
 def test_unused_upstreams_endpoints_are_refreshed_once_most_are_unhealthy(world):
     followers = Followers(world.state, Settings(True))
-    followers.add("dc1/n2/job-1", NEW | {ON_DEMAND})
+    followers.add("dc1/n2/job-1", SIDECAR_FEATURES | {ON_DEMAND})
     followers.check(world.state)
     for number in range(5):
         assert not followers.fanout.queue
@@ -197,8 +195,8 @@ def test_security_updates_bypass_push_queue_and_high_fanout_updates_are_batched(
     add_instance(world, "batch", 1)
     world.do(set_intention(stamp(), intention("batch", "job")))
     followers = Followers(world.state, Settings(False))
-    crowd = [followers.add("dc1/n1/web-1", NEW) for _ in range(100)]
-    job = followers.add("dc1/n2/job-1", NEW)
+    crowd = [followers.add("dc1/n1/web-1", SIDECAR_FEATURES) for _ in range(100)]
+    job = followers.add("dc1/n2/job-1", SIDECAR_FEATURES)
     followers.push()
     set_health(world, "orders", 1, "critical")
     followers.advance(world.state, 10.0)

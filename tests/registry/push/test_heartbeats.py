@@ -9,7 +9,7 @@ from registry.push import heartbeats
 from registry.push.heartbeats import interval_s
 from tests.support.control_plane.catalog import add_server
 from tests.support.control_plane.enrolment import hello
-from tests.support.control_plane.mesh_streams import ORDERS, WEB, Sidecar
+from tests.support.control_plane.mesh_streams import ORDERS, WEB, Sidecar, proxy_hello
 from tests.support.control_plane.registry import running_registry
 from tests.support.waiting import until
 from weft.kernel.pacing import STEP_S, in_step
@@ -32,7 +32,7 @@ async def channel(client):
 
 async def subscribe(client, channel, *features):
     sidecar = Sidecar(channel, (await client.credential(WEB)).metadata())
-    await sidecar.call.write(pb.SubscribeRequest(hello=pb.Hello(features=features)))
+    await sidecar.call.write(proxy_hello(features=features))
     return sidecar
 
 
@@ -95,8 +95,7 @@ async def test_servers_are_announced_at_the_start_and_at_each_change(client, cha
     assert await next_servers() == pb.Delta(servers=[own, "127.0.0.1:1"])
 
 
-async def test_older_sidecar_gets_no_announcement(client, channel):
-    """It would take one for a delta."""
+async def test_sidecar_with_fixed_addresses_gets_no_announcement(client, channel):
     sidecar = await subscribe(client, channel)
     assert (await sidecar.delta()).upserts
     await client.registry._writer.propose(lambda stamp: add_server(stamp, "127.0.0.1", 1))

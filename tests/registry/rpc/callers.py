@@ -7,7 +7,7 @@ import orjson
 
 from tests.support.control_plane import grpc_calls
 from tests.support.control_plane.acl_registry import bootstrap, make
-from tests.support.control_plane.mesh_streams import csr
+from tests.support.control_plane.mesh_streams import csr, proxy_hello
 from tests.support.control_plane.registry import Client
 from weft.identity.credential import Credential
 from weft.pb.mesh.v1 import mesh_pb2
@@ -17,7 +17,7 @@ REGISTER = "/weft.registration.v1.Registration/Register"
 
 REQUESTS = {
     "/weft.mesh.v1.Mesh/SignCertificate": lambda: mesh_pb2.SignCertificateRequest(csr_der=csr()),
-    "/weft.mesh.v1.Mesh/Subscribe": lambda: mesh_pb2.SubscribeRequest(hello=mesh_pb2.Hello()),
+    "/weft.mesh.v1.Mesh/Subscribe": proxy_hello,
     REGISTER: lambda: registration_pb2.RegisterRequest(
         definition_json=orjson.dumps({"Name": "web", "Port": 80})
     ),

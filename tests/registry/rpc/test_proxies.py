@@ -7,12 +7,10 @@ import grpc
 import pytest
 
 from registry.processes.settings import AclSettings
-from sidecar.control_plane.subscription import FEATURES
 from tests.support.control_plane.acl_registry import bootstrap, make
-from tests.support.control_plane.mesh_streams import ORDERS, WEB, Sidecar, code_of
+from tests.support.control_plane.mesh_streams import ORDERS, WEB, Sidecar, code_of, proxy_hello
 from tests.support.control_plane.registry import Client, running_registry
 from tests.support.waiting import until
-from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.server.v1.server_pb2 import ProxiesRequest
 from weft.pb.server.v1.server_pb2_grpc import ServersStub
 
@@ -133,17 +131,12 @@ async def test_proxies_rpc_rejects_non_servers(client: Client, metadata: Any) ->
         assert list(answer.proxies) == []
 
 
-@pytest.mark.parametrize(
-    ("features", "protocol", "unread"),
-    [(FEATURES, "", []), (FEATURES, "tcp", ["orders"]), ((), "", ["orders"]), ((), "http", [])],
-)
-async def test_unread_ports_depend_on_protocol_and_on_what_the_proxy_cleans(
-    client: Client, features: tuple[str, ...], protocol: str, unread: list[str]
-) -> None:
+@pytest.mark.parametrize(("protocol", "unread"), [("", []), ("tcp", ["orders"]), ("http", [])])
+async def test_unread_ports_depend_on_protocol(client: Client, protocol: str, unread: list[str]) -> None:
     credential = await client.credential(ORDERS)
     await client.put("/v1/config", {"Kind": "service-defaults", "Name": "orders", "Protocol": protocol})
     async with client.channel() as channel:
         sidecar = Sidecar(channel, credential.metadata())
-        await sidecar.call.write(pb.SubscribeRequest(hello=pb.Hello(features=features)))
+        await sidecar.call.write(proxy_hello())
         await sidecar.delta()
         assert [it["UnreadPorts"] for it in await proxies(client, "?unread")] == [unread]

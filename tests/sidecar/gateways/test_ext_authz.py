@@ -7,7 +7,6 @@ import pytest
 from aiohttp import web
 from structlog.testing import capture_logs
 
-from registry.mesh.compile import ALL_FEATURES, ProxyCompiler, Settings
 from sidecar.proxy.open_streams import count_bytes
 from sidecar.telemetry.counters import AUTHORIZATIONS
 from tests.support.data_plane.http1 import calling
@@ -155,15 +154,6 @@ async def test_client_disconnect_during_check_leaks_nothing(edge):
     series = engine.telemetry.all_series.values()
     await until(lambda: (sum(it.requests for it in series), {it.active for it in series}) == (2, {0}))
     assert engine.outbox.buffered == 0
-
-
-async def test_proxy_without_ext_authz_support_fails_closed(edge):
-    key, state = edge.engines[edge.asker].snapshot.instance_key, edge.client.registry.log.view()
-    old = ProxyCompiler(Settings(True)).resources(state, key, ALL_FEATURES - {"filters"})
-    assert not (
-        old["ingress"].ingress.ports if edge.asker == "edge" else old["intentions"].intentions.default_allow
-    )
-    assert "too old" in old["proxy"].proxy.left_out[0]
 
 
 @pytest.mark.parametrize("edge", ["edge http"], indirect=True)

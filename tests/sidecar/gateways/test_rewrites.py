@@ -7,7 +7,6 @@ import pytest
 
 from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.kinds import entry_from_json
-from registry.mesh.compile import ALL_FEATURES, ProxyCompiler, Settings
 from tests.sidecar.gateways.jwt_rules import PROVIDER, asks
 from tests.support.data_plane.ingress import (
     answering,
@@ -18,7 +17,6 @@ from tests.support.data_plane.ingress import (
     rule,
     running_edge,
 )
-from weft.protocol.features import BUFFERING, FILTERS
 from weft.protocol.warning_header import WARNINGS
 
 
@@ -191,16 +189,3 @@ async def test_route_status_reports_unknown_port_name_until_instance_registers_i
     waiting = asyncio.create_task(edge.client.get(f"{path}?index={headers['X-Consul-Index']}"))
     await edge.client.register(definition("api", htpp=8080))
     assert (await waiting)["Status"]["Conditions"][0]["Status"] == "True"
-
-
-async def test_old_gateway_does_not_forward_rules_with_unsupported_rewrites(edge):
-    await edge.write(route(rule("/long", URLRewrite={"Hostname": "a.test"}), rule(Buffering=True)))
-
-    def compiled(*lacking):
-        state, key = edge.client.registry.log.view(), edge.engines["edge"].snapshot.instance_key
-        return ProxyCompiler(Settings(True)).resources(state, key, ALL_FEATURES - {*lacking})
-
-    old = compiled(BUFFERING)
-    assert [it.refuses for it in old["ingress"].ingress.ports[0].listeners[0].rules] == [True, False]
-    assert "ignores Buffering" in str(old["proxy"])
-    assert not compiled(BUFFERING, FILTERS)["ingress"].ingress.ports

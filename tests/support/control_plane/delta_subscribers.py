@@ -9,7 +9,6 @@ from registry.push.queue import new_ticket
 from registry.push.session import Session
 from weft.mesh_client.session import apply_delta
 from weft.pb.mesh.v1.mesh_pb2 import Ack, Delta
-from weft.protocol.features import PATCHES
 
 
 class Followers:
@@ -19,7 +18,7 @@ class Followers:
 
     def add(self, key, features):
         proxy = Subscriber(key, frozenset(features))
-        self._sessions[proxy], self.held[proxy] = Session({}, features), {}
+        self._sessions[proxy], self.held[proxy] = Session({}), {}
         self.fanout.queue.put(proxy, new_ticket(0, 1, is_urgent=False))
         return proxy
 
@@ -34,7 +33,6 @@ class Followers:
         for proxy, _ in itertools.islice(iter(self.fanout.queue.pop, None), most):
             if outgoing := self._sessions[proxy].next_delta(self.fanout.resources(proxy), 1):
                 delta = sent[proxy] = Delta.FromString(self._encode(outgoing))
-                assert PATCHES in proxy.features or not delta.patches
                 self.held[proxy] = apply_delta(self.held[proxy], delta)
                 self._sessions[proxy].on_ack(Ack(nonce=delta.nonce))
         return sent

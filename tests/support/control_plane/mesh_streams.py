@@ -13,6 +13,8 @@ from cryptography.x509.oid import NameOID
 
 from tests.support.control_plane.registry import mesh
 from tests.support.protocols.grpc_eof import EOF
+from weft import __version__
+from weft.mesh_client.session import apply_delta
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.mesh.v1.observe_pb2 import ObservationRequest
 
@@ -37,6 +39,10 @@ def csr(*names: str, common_name: str = "") -> bytes:
     return builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.DER)
 
 
+def proxy_hello(sidecar_version: str = __version__, **fields: Any) -> pb.SubscribeRequest:
+    return pb.SubscribeRequest(hello=pb.Hello(sidecar_version=sidecar_version, **fields))
+
+
 class Sidecar:
     """A subscription as a sidecar has it: applies deltas and acknowledges them."""
 
@@ -47,7 +53,7 @@ class Sidecar:
 
     async def hello(self, **versions: str) -> "Sidecar":
         with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):  # a refusal may come first
-            await self.call.write(pb.SubscribeRequest(hello=pb.Hello(versions=versions)))
+            await self.call.write(proxy_hello(versions=versions))
         return self
 
     async def delta(self, *, ack: bool = True) -> pb.Delta:
@@ -55,9 +61,7 @@ class Sidecar:
             delta = await self.call.read()
         assert isinstance(delta, pb.Delta), f"the stream ended: {await self.call.code()}"
         self.deltas += 1
-        self.resources.update({resource.name: resource for resource in delta.upserts})
-        for name in delta.removed:
-            self.resources.pop(name, None)
+        self.resources = apply_delta(self.resources, delta)
         if ack:
             await self.ack(delta.nonce)
         return delta

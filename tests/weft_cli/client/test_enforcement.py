@@ -14,7 +14,7 @@ from registry.observe import enforcement as waiting
 from registry.observe.proxies import ProxyStatus
 from registry.processes.settings import AclSettings
 from tests.support.control_plane.acl_registry import bootstrap, make
-from tests.support.control_plane.mesh_streams import ORDERS, WEB, Sidecar, csr
+from tests.support.control_plane.mesh_streams import ORDERS, WEB, Sidecar, csr, proxy_hello
 from tests.support.control_plane.peering import peered
 from tests.support.control_plane.registry import mesh, running_registry
 from tests.support.real_processes.dev_mesh import in_thread
@@ -70,7 +70,7 @@ async def subscribed(client, credential, *, acks=True, plane=None):
     tasks = Tasks()
     async with client.channel() as channel:
         sidecar = Sidecar(channel, credential.metadata())
-        await sidecar.call.write(pb.SubscribeRequest(hello=pb.Hello(data_plane=plane)))
+        await sidecar.call.write(proxy_hello(data_plane=plane))
         await sidecar.delta()
         if acks:
             tasks.spawn(follow(), "acks")

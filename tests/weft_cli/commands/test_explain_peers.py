@@ -33,14 +33,6 @@ async def test_explain_reports_each_missing_peering_step(pair: Pair, explain) ->
     assert "no established peering north" in await explain(west, "web@north", "orders", code=1)
 
 
-async def test_explain_reports_sidecar_too_old_for_peering(pair: Pair, explain) -> None:
-    east, _ = pair
-    key = (await east.get("/v1/mesh/proxies"))["Proxies"][0]["Instance"]
-    with east.registry.proxies.track_subscription(key, "web", "0.1.0"):
-        assert "too old to call peers" in await explain(east, "web", "orders@west")
-        assert "Weft upgrade to accept peer calls" in await explain(east, "orders@west", "web", code=1)
-
-
 @pytest.mark.system
 async def test_explain_shows_failover_shares_and_stale_imports(explain) -> None:
     async with running_registry() as east:

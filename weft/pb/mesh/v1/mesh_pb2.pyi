@@ -125,9 +125,7 @@ class SubscribeRequest(_message.Message):
         """about once a second while `Proxy.draining` is set"""
 
     @_builtins.property
-    def data_plane(self) -> Global___DataPlane:
-        """Sent only if the server's initial metadata has `weft-data-plane`."""
-
+    def data_plane(self) -> Global___DataPlane: ...
     @_builtins.property
     def called(self) -> Global___Called:
         """sent only if the last Delta has `called`"""
@@ -299,6 +297,7 @@ class Hello(_message.Message):
     DATA_PLANE_FIELD_NUMBER: _builtins.int
     CALLED_FIELD_NUMBER: _builtins.int
     sidecar_version: _builtins.str
+    """A server refuses a proxy that is older than the previous release, with FAILED_PRECONDITION."""
     @_builtins.property
     def versions(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Resource name -> version the sidecar already holds (a cached snapshot).
@@ -307,10 +306,7 @@ class Hello(_message.Message):
 
     @_builtins.property
     def features(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The features that the sidecar supports beyond 0.1.0: "peering", "gateways", "transparent", "ports",
-        "filters", "patches", "rule-patches", "on-demand".
-        A sidecar of 0.1.0 refuses a whole delta for one resource that it cannot obey.
-        """
+        """What the proxy supports; weft/protocol/features.py has the values."""
 
     @_builtins.property
     def data_plane(self) -> Global___DataPlane:
@@ -393,9 +389,7 @@ class Delta(_message.Message):
     @_builtins.property
     def removed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
-    def patches(self) -> _containers.RepeatedCompositeFieldContainer[Global___Patch]:
-        """only with the feature "patches" """
-
+    def patches(self) -> _containers.RepeatedCompositeFieldContainer[Global___Patch]: ...
     @_builtins.property
     def servers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Only with the feature "servers". If set, the message has no other field and gets no answer. It lists the
@@ -426,9 +420,7 @@ Global___Delta: _TypeAlias = Delta  # noqa: Y015
 
 @_typing.final
 class Patch(_message.Message):
-    """Turns the endpoints or revocations that a proxy has acknowledged into their next version. With the feature
-    "rule-patches", it does the same for `Intentions.rules`.
-    """
+    """Turns the endpoints, revocations or `Intentions.rules` that a proxy has acknowledged into their next version."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1196,7 +1188,7 @@ class JwtRequirement(_message.Message):
 
         @_builtins.property
         def all_claims(self) -> _containers.RepeatedCompositeFieldContainer[Global___JwtRequirement.Claim]:
-            """If set, these hold instead of `claims`, which is then only for proxies without the feature "claims"."""
+            """If set, these hold instead of `claims`. Only releases up to 0.5.0 write them."""
 
         def __init__(
             self,
@@ -1222,7 +1214,7 @@ class JwtRequirement(_message.Message):
         value: _builtins.str
         """the claim must equal this value, or be a list that contains it"""
         word: _builtins.str
-        """Each of these replaces `value`, and occurs only in `all_claims`.
+        """Each of these replaces `value`.
         one of the claim's space-separated words, or an item of a list
         """
         boolean: _builtins.bool
