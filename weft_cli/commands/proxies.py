@@ -3,6 +3,7 @@
 import click
 
 from weft.answers.traffic import Proxies, ProxyStatus
+from weft.protocol.features import is_proxy_too_old
 
 from ..client import name_completion
 from ..client.api import ApiClient, api_options
@@ -23,11 +24,12 @@ def command(api: ApiClient, form: str, service: str, state: str | None) -> None:
     """List sidecars and their connection to a server. With SERVICE, list only its sidecars.
 
     The state "refused" means that the sidecar cannot use a part of its configuration, which Reason names.
-    That part keeps its last good version, and all else applies. The state "absent" means that the sidecar is
-    registered but connected to no server; a gateway is listed so while its checks pass. The state "stale"
-    means that the sidecar may lack changes, because its server lags or because it has stopped answering;
-    `weft doctor` says which. Index is the catalog index of the newest configuration that the sidecar
-    accepted. A last line names the sidecars that run an older version.
+    That part keeps its last good version, and all else applies. A sidecar that is too old for the servers is
+    "refused" too, and gets no changes at all. The state "absent" means that the sidecar is registered but
+    connected to no server; a gateway is listed so while its checks pass. The state "stale" means that the
+    sidecar may lack changes, because its server lags or because it has stopped answering; `weft doctor` says
+    which. Index is the catalog index of the newest configuration that the sidecar accepted. A last line names
+    the sidecars that run an older version.
 
     For Envoy and proxyless gRPC, the command also lists the settings that the data plane does not support.
 
@@ -71,7 +73,7 @@ def _version(row: ProxyStatus) -> str:
 def _show_problems(row: ProxyStatus) -> None:
     from registry.xds.contract import REFUSAL_REMEDY
 
-    if _is_xds(row) and row["Refused"]:
+    if _is_xds(row) and row["Refused"] and not is_proxy_too_old(row["Version"], row.get("Features", ())):
         say(f"{row['Instance']} has refused a resource: {REFUSAL_REMEDY}")
     for gap in row.get("Gaps", ()):
         say(f"{row['Instance']}: {gap}")

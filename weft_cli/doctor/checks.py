@@ -15,6 +15,7 @@ from weft.kernel.codes import Code
 from weft.kernel.limits import CLOCK_SKEW_S
 from weft.kernel.timestamps import rfc3339
 from weft.protocol.check_outputs import code_of_check, is_expired
+from weft.protocol.features import is_proxy_too_old
 
 from ..client.rows import intention_source
 from ..supervisor import exposure
@@ -175,6 +176,8 @@ def _node_of(row: ProxyStatus) -> str:
 def _proxy_finding(row: ProxyStatus, remedies: Remedies) -> Finding:
     node = _node_of(row)
     service = row["Service"]
+    if row["State"] == "refused" and is_proxy_too_old(row["Version"], row.get("Features", ())):
+        return problem(f"the servers send no changes, because {row['Refused']}")
     if row["State"] == "refused":
         return problem(
             f"the sidecar of {row['Instance']} cannot use a part of its configuration: {row['Refused']}; fix "
