@@ -1,12 +1,7 @@
 """Converts ended requests to OpenTelemetry spans, by the HTTP and RPC semantic conventions (version 1.45).
 
 Importing the SDK costs a megabyte and a tenth of a second, so only a sidecar that exports spans does it.
-
-A running sidecar of an older version imports this file from disk when it exports its first span. Its other
-modules are the old ones. So this file stays here and imports nothing of `sidecar` at run time.
 """
-
-from __future__ import annotations
 
 import re
 from collections.abc import Iterable
@@ -14,12 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 from weft import __version__
 from weft.kernel.grpc_status import STATUSES
-from weft.kernel.outcomes import Outcome, class_of, outcome
+from weft.kernel.outcomes import Outcome
+
+from .telemetry.calls import EndedCall
+from .telemetry.stats import Direction
 
 if TYPE_CHECKING:
     from opentelemetry.sdk.trace import ReadableSpan
-
-    from .telemetry.calls import EndedCall
 
 NANO = 1_000_000_000
 _OTHER = "_OTHER"  # replaces an unknown method, so that clients cannot create unlimited span names
@@ -40,21 +36,20 @@ class SpanMaker:
         self._resource = Resource({"service.name": service, "service.instance.id": instance_key})
         self._scope = InstrumentationScope("weft.sidecar", __version__)
 
-    def spans(self, ended: Iterable[EndedCall]) -> list[ReadableSpan]:
+    def spans(self, ended: Iterable[EndedCall]) -> list["ReadableSpan"]:
         return [self._span(call) for call in ended]
 
-    def _span(self, ended: EndedCall) -> ReadableSpan:
+    def _span(self, ended: EndedCall) -> "ReadableSpan":
         from opentelemetry.sdk.trace import ReadableSpan
         from opentelemetry.trace import SpanKind, Status, StatusCode
 
         outbound = _is_outbound(ended)
         begin = int(ended.started_s * NANO)
         error = error_type(ended)
-        state = getattr(ended, "trace_state", "")  # an older sidecar's EndedCall lacks this field
         return ReadableSpan(
             name=_name(ended),
-            context=_context(ended.trace_id, ended.span_id, state),
-            parent=_context(ended.trace_id, ended.parent_id, state) if ended.parent_id else None,
+            context=_context(ended.trace_id, ended.span_id, ended.trace_state),
+            parent=_context(ended.trace_id, ended.parent_id, ended.trace_state) if ended.parent_id else None,
             resource=self._resource,
             attributes=attributes(ended, error),
             kind=SpanKind.CLIENT if outbound else SpanKind.SERVER,
@@ -66,7 +61,7 @@ class SpanMaker:
 
 
 def _is_outbound(ended: EndedCall) -> bool:
-    return ended.call.direction.value == "outbound"
+    return ended.call.direction is Direction.OUTBOUND
 
 
 def _context(trace_id: str, span_id: str, state: str) -> Any:
@@ -98,7 +93,7 @@ def _authority(ended: EndedCall) -> str:
 
 def error_type(ended: EndedCall) -> str:
     """Returns `error.type`, or "" for success. A client error counts only in the client's span."""
-    result = _outcome(ended)
+    result = ended.outcome
     if not (result.is_bad or (result is Outcome.CLIENT_ERROR and _is_outbound(ended))):
         return ""
     if result is Outcome.GIVEN_UP:
@@ -108,12 +103,6 @@ def error_type(ended: EndedCall) -> str:
     if ended.http_status >= 400:
         return str(ended.http_status)
     return ended.reason or ("cut_off" if ended.http_status else "no_response")
-
-
-def _outcome(ended: EndedCall) -> Outcome:
-    """Returns `ended.outcome`. Computes it for an older sidecar, whose EndedCall lacks that field."""
-    named: Outcome | None = getattr(ended, "outcome", None)
-    return named or outcome(class_of(ended.http_status), ended.grpc_status, ended.seconds)
 
 
 def attributes(ended: EndedCall, error: str) -> dict[str, str | int]:
@@ -136,7 +125,7 @@ def attributes(ended: EndedCall, error: str) -> dict[str, str | int]:
         "weft.route": call.route,
         "weft.target": call.target,
         "weft.instance": ended.instance,
-        "weft.outcome": _outcome(ended).value,
+        "weft.outcome": ended.outcome.value,
         "weft.reason": ended.reason,
         "http.request.resend_count": ended.attempts - 1,
         "user_agent.original": dict(ended.headers).get("user-agent", ""),

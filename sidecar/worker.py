@@ -2,8 +2,6 @@
 
 The supervisor sends the configuration and the certificate, binds the sockets, and collects the counters. A
 worker exits if its supervisor dies or freezes, because it would no longer receive revocations.
-
-A running supervisor of an older version starts `sidecar.worker.main` from disk, so this file stays here.
 """
 
 import asyncio

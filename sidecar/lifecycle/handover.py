@@ -4,8 +4,8 @@ The new process fetches the old one's listening sockets over a Unix socket in th
 until the new process serves. Then the old one drains. If the new process fails before that, nothing changes.
 
 The old process sends packets `{"names": [...], "more": true|false, "reloads": true, "lingers": true}` with
-one descriptor per name. The new process replies `serving`. If the old one lingers (stays alive for its open
-streams), a space and the seconds for that may follow. The reload command uses the same socket, but replies
+one descriptor per name. The new process replies `serving`, a space, and the seconds for which the old one
+lingers (stays alive for its open streams). The reload command uses the same socket, but replies
 `{"environment": {...}}`. The old process then starts a successor, and sends back `serving` or an error.
 """
 
@@ -24,6 +24,7 @@ import structlog
 from weft.kernel.aio import Tasks, next_tick
 from weft.kernel.blocking import on_disk_or
 from weft.kernel.errors import DataDirProblem, EnvironmentProblem
+from weft.protocol.releases import too_old
 
 from .sockets import Sockets
 
@@ -189,14 +190,13 @@ def _uid_of(peer: socket.socket) -> int:
 class Takeover:
     """The new process's side of a hot restart. Calling `notify_serving` makes the old process drain."""
 
-    def __init__(self, sockets: list[NamedSocket], predecessor: socket.socket, can_linger: bool) -> None:
+    def __init__(self, sockets: list[NamedSocket], predecessor: socket.socket) -> None:
         self.sockets = sockets
         self._predecessor = predecessor
-        self._can_linger = can_linger
 
     def notify_serving(self, linger_s: float = 0.0) -> None:
         with contextlib.suppress(OSError):  # the old process has exited already
-            self._predecessor.send(b"%s %f" % (SERVING, linger_s) if self._can_linger else SERVING)
+            self._predecessor.send(b"%s %f" % (SERVING, linger_s))
         self._predecessor.close()
 
     def close(self) -> None:
@@ -249,5 +249,9 @@ def _receive_sockets(predecessor: socket.socket) -> Takeover:
             sock.setblocking(False)
         inherited += zip(map(str, names), sockets, strict=True)
         if not content["more"]:
-            return Takeover(inherited, predecessor, bool(content.get("lingers")))
+            if content.get("lingers"):
+                return Takeover(inherited, predecessor)
+            for _, sock in inherited:
+                sock.close()
+            raise ValueError(too_old("it"))
     raise ValueError("too many handover packets")

@@ -1,14 +1,12 @@
 """The reload command for service managers. The running sidecar starts a successor with our environment."""
 
 import json
-import os
-import signal
 import socket
-import sys
 from collections.abc import Mapping
 from pathlib import Path
 
 from weft.kernel.errors import EnvironmentProblem
+from weft.protocol.releases import too_old
 
 from .handover import PACKET_BYTES_MAX, REPLY_TIMEOUT_S, SERVING, connect
 
@@ -35,17 +33,10 @@ def _request_reload(running: socket.socket, environment: Mapping[str, str]) -> b
     while (packet := json.loads(running.recv(PACKET_BYTES_MAX)))["more"]:
         pass
     if not packet.get("reloads"):
-        return _reload_by_signal(environment)
+        raise ValueError(too_old("it"))
     request = json.dumps({"environment": dict(environment)}).encode()
     if len(request) > PACKET_BYTES_MAX:
         raise ValueError(f"the environment is larger than {PACKET_BYTES_MAX} bytes")
     running.send(request)
     running.settimeout(None)
     return running.recv(PACKET_BYTES_MAX)
-
-
-def _reload_by_signal(environment: Mapping[str, str]) -> bytes:
-    """Falls back to SIGUSR2 for a sidecar that is too old to know the reload request."""
-    os.kill(int(environment["MAINPID"]), signal.SIGUSR2)
-    print("weft: an older sidecar is being replaced; the next reload reads the environment", file=sys.stderr)
-    return SERVING

@@ -19,8 +19,6 @@ from weft.kernel.errors import EnvironmentProblem, PortTaken
 from ..config.traffic import Address
 
 BACKLOG = 4096  # the listen backlog; large enough for many callers that reconnect at once
-LOOPBACK = "127.0.0.1"
-PROBE_S = 0.01  # the kernel refuses at once; only a full backlog makes the probe wait
 
 
 class Binder(Protocol):
@@ -141,7 +139,7 @@ def bind(address: Address, copies: int = 1) -> list[socket.socket]:
     try:
         if address.path:
             return [_bind_unix(address)]
-        first = _bind_first(address)
+        first = _bind_tcp(address)
         if copies == 1:
             return [first]
         bound_address = address_of(first, address)
@@ -153,28 +151,6 @@ def bind(address: Address, copies: int = 1) -> list[socket.socket]:
                 f"{address} is taken by another process; stop it, or register another port"
             ).at_port(address.port) from error
         raise EnvironmentProblem(f"failed to listen on {address}: {error.strerror or error}") from error
-
-
-def _bind_first(address: Address) -> socket.socket:
-    """Binds a TCP socket to `address`, and fails if another socket already listens there.
-
-    `weft run` of 0.4.0 reserves the ports that it has picked with a socket that does not listen. Only beside
-    such a socket does this function bind with SO_REUSEPORT.
-    """
-    try:
-        return _bind_tcp(address)
-    except OSError as error:
-        if error.errno != errno.EADDRINUSE or not _is_held_without_listener(address):
-            raise
-    return _bind_tcp(address, shared=True)
-
-
-def _is_held_without_listener(address: Address) -> bool:
-    if address.host != LOOPBACK:
-        return False
-    with socket.socket() as probe:
-        probe.settimeout(PROBE_S)
-        return probe.connect_ex((address.host, address.port)) == errno.ECONNREFUSED
 
 
 def _bind_tcp(address: Address, *, shared: bool = False) -> socket.socket:

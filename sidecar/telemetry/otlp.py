@@ -138,19 +138,12 @@ def exporter_for(endpoint: str) -> "SpanExporter":
     if parts.scheme.startswith("http"):
         from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter as Http
 
-        from weft.kernel.outgoing.blocking_sessions import TrustingAdapter, inner_session
+        from weft.kernel.outgoing.blocking_sessions import inner_session
 
         from .racing_adapter import RacingAdapter
 
-        class Adapter(RacingAdapter, TrustingAdapter):
-            """An adapter that races the collector's addresses, and verifies TLS with the machine's roots.
-
-            The two are combined here and not in `racing_adapter`, because a running sidecar of an older
-            version loads that module too.
-            """
-
         session = inner_session()
-        session.mount(f"{parts.scheme}://{parts.netloc}/", Adapter(endpoint, TIMEOUT_S))
+        session.mount(f"{parts.scheme}://{parts.netloc}/", RacingAdapter(endpoint, TIMEOUT_S))
         whole = parts if parts.path.strip("/") else parts._replace(path=TRACES_PATH)
         return Http(whole.geturl(), timeout=TIMEOUT_S, session=session)
     import grpc

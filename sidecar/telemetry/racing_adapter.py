@@ -11,14 +11,14 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import requests
-from requests.adapters import HTTPAdapter
 
 from weft.kernel.dialling import race_blocking
+from weft.kernel.outgoing.blocking_sessions import TrustingAdapter
 
 LOOK_UP_EVERY_S = 30.0  # how often DNS is checked while the chosen address works
 
 
-class RacingAdapter(HTTPAdapter):
+class RacingAdapter(TrustingAdapter):
     """Serves one origin. Dials an IP address, but uses the host name for Host, SNI and TLS checks."""
 
     def __init__(self, url: str, timeout_s: float) -> None:

@@ -133,7 +133,7 @@ def _build_config(credential: Path, takeover: bool, params: Mapping[str, Any]) -
 def _run(config: "SidecarConfig") -> None:
     linux.check_kernel()  # first, because the imports need Linux
     inherited = dict(os.environ)
-    restrict_own_environment()  # also here, because a unit or an older supervisor passes every variable
+    restrict_own_environment()  # also here, because a unit passes every variable
 
     from sidecar import app
     from weft.telemetry import logs

@@ -278,7 +278,7 @@ class Registration:
         return None
 
     def server_addresses(self) -> tuple[str, ...]:
-        """Returns the servers' current addresses. Older servers report none."""
+        """Returns the servers' current addresses."""
         api = self._anonymous_client()
         api.get("/v1/status/peers")
         return tuple(filter(None, api.response_headers.get(ADDRESSES_HEADER, "").split(",")))[:ADDRESSES_MAX]

@@ -152,7 +152,7 @@ def supervise(
     is_successor = bool(os.environ.pop(SUCCESSOR_VARIABLE, ""))
     inherited = without_working_directory(child_environment(os.environ))
     if linger_s := params.get("linger"):
-        inherited["WEFT_LINGER"] = f"{linger_s:f}s"  # an older sidecar would reject the flag
+        inherited["WEFT_LINGER"] = f"{linger_s:f}s"
     environment = {
         name: value
         for name, value in child_environment(os.environ).items()

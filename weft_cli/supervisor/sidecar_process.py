@@ -119,7 +119,7 @@ class SidecarProcess:
     def turn_callers_away(self) -> None:
         """Sends the sidecar SIGUSR1, which makes it ask callers to avoid this instance for a few seconds.
 
-        Does nothing if the sidecar has no handler: the signal would kill one that is starting, or is older.
+        Does nothing if the sidecar has no handler: the signal would kill one that is starting.
         """
         if self._process is not None and catches_signal(self._process.pid, signal.SIGUSR1):
             self.signal(signal.SIGUSR1)

@@ -288,8 +288,6 @@ class InstanceSupervisor:
             )
             if after.problem:
                 raise EnvironmentProblem(f"{after.problem}; see the line above").with_code(Code.CHILD_FAILED)
-            if code == 1 and self._sockets.borrower != self._sidecar.pid:
-                self._sockets.release()  # after a rollback, the sidecar binds them by itself
             self._sidecar.remove_markers()
             log.error("sidecar exited; restarting it")
             await asyncio.sleep(after.delay_s)

@@ -2,8 +2,6 @@
 
 A supervisor runs it beside the application and holds the other end of the pipe. So the application and its
 children end even if the supervisor is killed. PR_SET_PDEATHSIG would not reach those children.
-
-A supervisor of an older version may start this file after an upgrade, so its path and arguments must stay.
 """
 
 import contextlib

@@ -55,7 +55,7 @@ class UpdateOutcome(StrEnum):
 class Inheritance(msgspec.Struct, kw_only=True):
     """The state that the old supervisor hands to the new one in a hot restart, because no setting has it.
 
-    A field that is added later needs a default, since an older supervisor does not send it.
+    A field that is added later needs a default, since the previous release does not send it.
     """
 
     registry: str

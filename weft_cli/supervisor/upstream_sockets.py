@@ -1,8 +1,7 @@
 """Holds the listening sockets of the upstreams, so that the application's connections wait for a new sidecar.
 
 The sidecar binds them, and passes copies here (`weft.host.socket_channel`). Under Weft's unit, systemd gets
-copies of the TCP sockets in turn, so that they also outlive the supervisor. It gets them only while it would
-start this same program again: an older one cannot take them, and would find its ports taken for good.
+copies of the TCP sockets in turn, so that they also outlive the supervisor.
 """
 
 import asyncio
@@ -11,18 +10,16 @@ import os
 import pwd
 import secrets
 import socket
-import sys
 from collections.abc import Awaitable, Callable, Collection
 
 import structlog
 
 from weft.host import socket_channel, systemd
 from weft.host.socket_channel import UNIX
-from weft.kernel.aio import Tasks, next_tick
+from weft.kernel.aio import Tasks
 
 HOLD_S = 15.0  # how long connections wait for a sidecar; a restart takes 2 to 5 s
 START_S = 10.0  # what the first new sidecar gets at least, if a silent agent has delayed its start
-PROGRAM_S = 1.0  # how often to check which program is installed
 BACKLOG = 4096  # as the sidecar's
 _STORED = "upstream-"  # how our names in systemd's store begin
 
@@ -49,10 +46,7 @@ class UpstreamSockets:
         self._listener: socket.socket | None = None
         self._tasks = Tasks()  # its own, because it outlasts the supervisor's other work
         self.environment: dict[str, str] = {}  # tells the sidecar where to ask
-        self.borrower = 0  # the last sidecar that has asked
         self.has_store = False  # it runs under Weft's unit
-        self._is_storing = False
-        self._program = _installed_program()
         self._refuse_at = 0.0
         self._is_prolonged = False
 
@@ -79,7 +73,7 @@ class UpstreamSockets:
 
         It takes those of the last supervisor, unless their addresses are no longer `wanted`.
         """
-        self.has_store = self._is_storing = systemd.has_store()
+        self.has_store = systemd.has_store()
         for name, descriptor in systemd.passed_descriptors():
             if name.startswith(_STORED):
                 listener = socket_channel.adopt(descriptor)
@@ -90,8 +84,6 @@ class UpstreamSockets:
                 self._store(address)
             else:
                 self._replace(address, [])
-        if self.has_store:
-            self._tasks.spawn_loop(self._watch_program, "installed program")
 
     def on_sidecar_starts(self) -> None:
         if not self._is_prolonged:
@@ -108,23 +100,10 @@ class UpstreamSockets:
     async def close(self, *, removes_files: bool, leaves_stored: bool = False) -> None:
         await self._tasks.close()
         if leaves_stored:
-            self._follow_program()
             self.has_store = False
         self.release(removes_files=removes_files)
         if self._listener is not None:
             self._listener.close()
-
-    async def _watch_program(self) -> None:
-        """A check at the stop alone would miss a crash after a rollback."""
-        while True:
-            await next_tick(PROGRAM_S)
-            self._follow_program()
-
-    def _follow_program(self) -> None:
-        if self.has_store and self._is_storing != (_installed_program() == self._program):
-            self._is_storing = not self._is_storing
-            for address in self._held:
-                self._store(address)
 
     def _begin_hold(self) -> None:
         self._refuse_at = asyncio.get_running_loop().time() + HOLD_S
@@ -151,7 +130,6 @@ class UpstreamSockets:
         while True:
             channel, _ = await asyncio.get_running_loop().sock_accept(listener)
             if (pid := socket_channel.peer_pid(channel)) and pid == self._sidecar_pid():
-                self.borrower = pid
                 return channel
             channel.close()
             await asyncio.sleep(0)  # a waiting client is accepted without a pause
@@ -212,17 +190,8 @@ class UpstreamSockets:
     def _store(self, address: str) -> None:
         # Not Unix sockets, because systemd removes their directory at a restart.
         if self.has_store and not address.startswith(UNIX):
-            descriptors = [listener.fileno() for listener in self._held.get(address, ()) if self._is_storing]
+            descriptors = [listener.fileno() for listener in self._held.get(address, ())]
             systemd.store(_STORED + address.replace(":", "_"), descriptors)
-
-
-def _installed_program() -> tuple[int, ...]:
-    """Identifies the file that our command leads to now. An upgrade or a rollback changes that."""
-    try:
-        found = os.stat(sys.argv[0])  # noqa: PTH116
-    except OSError:
-        return ()
-    return found.st_ino, found.st_mtime_ns
 
 
 def _remove_file(address: str) -> None:

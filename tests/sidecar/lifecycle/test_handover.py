@@ -76,17 +76,14 @@ async def test_old_process_keeps_serving_if_new_process_exits_before_ready(tmp_p
     await old.close()
 
 
-@pytest.mark.parametrize(("can_linger", "linger_s"), [(True, 3600), (False, 0)])
-async def test_successor_tells_old_process_how_long_to_linger(
-    tmp_path: Path, can_linger: bool, linger_s: float
-) -> None:
+async def test_successor_tells_old_process_how_long_to_linger(tmp_path: Path) -> None:
     old = Old(tmp_path)
     predecessor = connect(tmp_path)
     assert predecessor is not None
     await asyncio.to_thread(predecessor.recv, 1024)
-    Takeover([], predecessor, can_linger).notify_serving(3600)  # an older version knows only `serving`
+    Takeover([], predecessor).notify_serving(3600)
     await until(lambda: old.taken, "the old one is told")
-    assert old.handover.linger_s == linger_s
+    assert old.handover.linger_s == 3600
     await old.close()
 
 

@@ -1,22 +1,23 @@
 """A reload: a successor with another environment, and whether it came to serve."""
 
 import asyncio
-import os
-import signal
+import re
 import socket
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from sidecar.lifecycle import successor
-from sidecar.lifecycle.handover import NAME
+from sidecar.lifecycle.handover import NAME, inherit_sockets
 from sidecar.lifecycle.reload import reload
 from sidecar.lifecycle.successor import merge_environment
 from tests.sidecar.lifecycle.predecessor import Old, asked
 from tests.support.waiting import until
 from weft.host.programs import wait_for_exit
 from weft.kernel.errors import EnvironmentProblem
+from weft.protocol.releases import too_old
 
 
 async def test_reload_returns_once_new_process_is_serving(tmp_path: Path) -> None:
@@ -64,20 +65,19 @@ async def test_oversized_environment_fails_reload(tmp_path: Path) -> None:
     await old.close()
 
 
-async def test_older_sidecar_is_reloaded_by_sigusr2(tmp_path: Path) -> None:
-    told = asyncio.Event()
-    loop = asyncio.get_running_loop()
-    loop.add_signal_handler(signal.SIGUSR2, told.set)
+@pytest.mark.invariant("versions")
+@pytest.mark.parametrize("replace", [partial(reload, environment={}), inherit_sockets])
+async def test_sidecar_that_is_too_old_is_told_nothing_and_so_serves_on(tmp_path: Path, replace) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as door:
         door.bind(str(tmp_path / NAME))
         door.listen()
-        reloading = asyncio.ensure_future(asyncio.to_thread(reload, tmp_path, {"MAINPID": str(os.getpid())}))
+        replacing = asyncio.ensure_future(asyncio.to_thread(replace, tmp_path))
         conn, _ = await asyncio.to_thread(door.accept)
         with conn:
             conn.send(b'{"names": [], "more": false}')
-            await reloading
-    await asyncio.wait_for(told.wait(), 10)
-    loop.remove_signal_handler(signal.SIGUSR2)
+            with pytest.raises(EnvironmentProblem, match=re.escape(too_old("it"))):
+                await replacing
+            assert conn.recv(100) == b""
 
 
 @pytest.mark.parametrize(

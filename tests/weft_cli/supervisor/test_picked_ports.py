@@ -1,14 +1,10 @@
 """`env:VARIABLE` in place of a port, and upstreams on other loopback addresses."""
 
 import socket
-from contextlib import closing
 
 import pytest
 
-from sidecar.config.traffic import Address
-from sidecar.lifecycle import sockets
 from tests.support.processes import free_port
-from weft.kernel.errors import PortTaken
 from weft_cli import program
 from weft_cli.client.api import ApiClient
 from weft_cli.commands import run
@@ -79,24 +75,6 @@ def test_port_in_use_or_given_by_number_is_not_picked(end_runs):
         assert assigned("--port env:PORT").params["port"] != usual
     end_runs()
     assert assigned("--port env:PORT").params["port"] == usual
-
-
-@pytest.mark.parametrize("workers", [1, 2])
-def test_only_one_sidecar_at_a_time_listens_on_a_port_that_an_older_supervisor_reserves(workers, request):
-    request.addfinalizer((holder := socket.socket()).close)
-    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-    holder.bind(("127.0.0.1", port := free_port()))
-    for _restart in range(2):
-        for host in "127.0.0.1", "0.0.0.0":
-            with pytest.raises(OSError, match="in use"):
-                socket.create_server((host, port))
-        with pytest.raises(ConnectionRefusedError):
-            socket.create_connection(("127.0.0.1", port))
-        with closing(sockets.Sockets(workers)) as sidecar:
-            sidecar.get_or_bind(Address("127.0.0.1", port))
-            socket.create_connection(("127.0.0.1", port)).close()
-            with pytest.raises(PortTaken):
-                sockets.bind(Address("127.0.0.1", port), workers)
 
 
 def test_port_of_process_manager_stays_but_inherited_upstream_address_is_replaced():

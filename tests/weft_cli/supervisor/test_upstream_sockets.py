@@ -5,7 +5,6 @@ import errno
 import os
 import socket
 import stat
-import sys
 from types import SimpleNamespace
 
 import pytest
@@ -191,27 +190,16 @@ def test_only_sockets_of_wefts_unit_are_open_to_their_group():
     assert modes == ["0660", None]
 
 
-@pytest.mark.parametrize("stops", [False, True], ids=["before a crash", "at a stop"])
-@pytest.mark.parametrize(("version", "expected"), [("same", 1), ("older", 0)])
-async def test_systemd_stores_the_sockets_only_for_this_program(
-    tmp_path, monkeypatch, stops, version, expected
-):
+async def test_sockets_of_the_last_supervisor_stay_in_systemds_store_at_a_stop(monkeypatch):
     stored = {}
-    for name in ("same", "older"):
-        (tmp_path / name).touch()
-    (link := tmp_path / "weft").symlink_to("same")
-    monkeypatch.setattr(sys, "argv", [str(link)])
     monkeypatch.setenv("FDSTORE", "9")
     monkeypatch.setattr(systemd, "store", lambda name, descriptors: stored.update({name: len(descriptors)}))
     passed = socket.create_server(address := ("127.0.0.1", free_port())).detach()
     monkeypatch.setattr(systemd, "passed_descriptors", lambda: [("upstream-", passed)])
     sockets = UpstreamSockets(os.getpid, asyncio.Event().wait)
     sockets.use_store({str(Address(*address))})
-    link.unlink()
-    link.symlink_to(version)
-    await (sockets.close(removes_files=True, leaves_stored=True) if stops else asyncio.sleep(3))
-    assert list(stored.values()) == [expected]
-    await sockets.close(removes_files=True)
+    await sockets.close(removes_files=True, leaves_stored=True)
+    assert list(stored.values()) == [1]
 
 
 async def test_first_sidecar_that_starts_late_still_gets_its_time(held, address):
