@@ -42,7 +42,7 @@ from .successes.tracker import SuccessTracker
 PUSH_S = 1.0  # a change reaches the proxies within this time
 SETTLE_S = 4.0  # an undo reaches the sidecars, and their reports the leader, within this time
 SUSPECTS_NAMED = 5  # without earlier figures, the leader cannot tell which failing operation is new
-_NO_PROFILE = Profile(counts_redirects=True, is_shifted=True, port_bits=1)  # used with older servers
+_NO_PROFILE = Profile(counts_redirects=True, is_shifted=True, port_bits=1)  # for a stored watch without any
 _CATALOG = "catalog"  # the reporter's name for what the catalog confirms
 
 OUTCOMES: dict[str, tuple[Outcome, Outcome]] = {  # without and with --strict

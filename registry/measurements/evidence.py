@@ -47,7 +47,6 @@ class Trust(Enum):
     BOTH_SIDES = auto()
     ONE_CALLER = auto()  # like BOTH_SIDES, but a sole caller's bad calls need no confirmation
     SEVERAL_CALLERS = auto()  # only callers' reports count, because the called side has no sidecars
-    ANY_CALLER = auto()  # any caller is believed, because an older server drops the called side's reports
 
 
 class _Key(NamedTuple):
@@ -134,7 +133,7 @@ class Calls:
         For the old version (`is_baseline`), `by_callers` and `by_called` ignore no instance. Otherwise the
         new version would look worse by comparison.
         """
-        if self._trust in (Trust.SEVERAL_CALLERS, Trust.ANY_CALLER):
+        if self._trust is Trust.SEVERAL_CALLERS:
             return self._count_from_callers(axis)
         good = 0
         agreed = 0
@@ -163,7 +162,7 @@ class Calls:
     def _count_from_callers(self, axis: Axis) -> Count:
         """Counts calls using only the callers' reports. With several callers, drops the largest good count
         and the largest bad count, so that one caller cannot decide alone."""
-        if self._has_one_caller or self._trust is Trust.ANY_CALLER:
+        if self._has_one_caller:
             good, bad = axis(self.by_callers)
         else:
             counts = (axis(row) for rows in self._callers.values() for row in rows)
@@ -183,7 +182,7 @@ class Calls:
     @property
     def undelivered(self) -> int:
         """Calls that callers sent to the version and that it did not get, as after a fail-over."""
-        if self._trust in (Trust.SEVERAL_CALLERS, Trust.ANY_CALLER):
+        if self._trust is Trust.SEVERAL_CALLERS:
             return 0
         unseen = 0
         largest = 0

@@ -26,7 +26,6 @@ Arrival = tuple[str, int, int]
 
 Callers = Counter[tuple[str, State]]
 """The number of sidecars by their service, and by the state in which they see one instance."""
-UNKNOWN_SOURCE = ""  # older servers forward ejections without the caller's service
 
 HOSTS_MAX = 200  # the most refused egress hosts kept per time span; those with the most calls win
 TOTAL_MAX = 2**53  # caps sums of absurd reports at the largest exact JSON integer
@@ -272,14 +271,6 @@ def sum_states(open_parts: Mapping[Part, Level]) -> dict[Pair, Callers]:
     for (kind, service, key, source), (count, _, _) in open_parts.items():
         if state := STATE_KINDS.get(kind):
             states[key, service][source, state] = count
-    for (kind, service, key, _), (count, _, _) in open_parts.items():
-        if kind == TROUBLE:
-            callers = states[key, service]
-            if (
-                others := count
-                - sum(n for (_, caller_state), n in callers.items() if caller_state is State.EJECTED)
-            ) > 0:
-                callers[UNKNOWN_SOURCE, State.EJECTED] = others
     return dict(states)
 
 

@@ -6,7 +6,6 @@ from functools import lru_cache
 
 from weft.protocol.peers import qualified
 
-from .reasons import REFUSALS, pack_reasons, unpack_reasons
 from .tally import Edge, Tally
 
 
@@ -41,8 +40,6 @@ def build_links(edges: Mapping[Edge, Tally]) -> tuple[Link, ...]:
         if link is None:
             _add_tally(by_pair, edge, tally)
             continue
-        if link.calls.coarse and tally.refused > link.calls.refused:
-            link.calls = _with_refusals(link.calls, tally)
         if tally.open and not (link.calls.open or link.calls.request_bytes or link.calls.response_bytes):
             link.calls = _with_streams(link.calls, tally)
         if tally.queued:  # only the called side knows its queue
@@ -67,20 +64,8 @@ def _add_tally(by_pair: dict[tuple[str, str], Link], edge: Edge, tally: Tally) -
         link.targets[edge.target] = Tally.merge((before, tally)) if before else tally
 
 
-def _with_refusals(calls: Tally, called: Tally) -> Tally:
-    """Copies refusals from the called side, because an older caller's sidecar reports no reasons."""
-    merged = Tally.merge((calls,))
-    merged.count_as_refused(min(called.refused, calls.ended - calls.failed - calls.unanswered))
-    reasons = unpack_reasons(calls.reasons)
-    for reason, count in unpack_reasons(called.reasons).items():
-        if reason in REFUSALS:
-            reasons[reason] = count * merged.refused // called.refused
-    merged.reasons = pack_reasons(reasons)
-    return merged
-
-
 def _with_streams(calls: Tally, called: Tally) -> Tally:
-    """Copies open calls from the called side, because an older caller's sidecar does not report them."""
+    """Copies open calls from the called side, because a caller behind Envoy does not report them."""
     merged = Tally.merge((calls,))
     merged.open = called.open
     merged.waiting = called.waiting

@@ -13,9 +13,9 @@ from typing import NamedTuple
 
 from weft.kernel.outcomes import UNANSWERED_SHARE_MAX
 from weft.protocol.findings import Kind
-from weft.telemetry.histogram import BOUNDS_S, FINE_BOUNDS_S
+from weft.telemetry.histogram import FINE_BOUNDS_S
 
-from .tally import COARSE, FINE, Tally
+from .tally import FINE, Tally
 
 UNANSWERED_MIN = 5  # quick cancellations count as given up only if there are at least this many
 _FINE_SUM = (1 << FINE.bits) - 1  # a histogram packed into one int, modulo this, is the sum of its buckets
@@ -30,7 +30,6 @@ class Row(NamedTuple):
     cancelled: int = 0  # cancelled before any response, but too early to count as given up
     client_errors: int = 0
     fine: int = 0
-    coarse: int = 0
     waiting: int = 0
     retries: int = 0
 
@@ -38,17 +37,14 @@ class Row(NamedTuple):
     def from_tally(cls, tally: Tally) -> "Row":
         calls = tally.ended - tally.refused
         counts = calls, tally.bad, tally.cancelled, tally.client_errors
-        return cls(*counts, tally.fine, tally.coarse, retries=tally.retries)
+        return cls(*counts, tally.fine, retries=tally.retries)
 
     @classmethod
     def of_histogram(cls, fine: int) -> "Row":
         return cls(fine % _FINE_SUM, fine=fine)
 
     def quantiles_s(self, *shares: float) -> list[float]:
-        tally = Tally()
-        tally.fine = self.fine
-        tally.coarse = self.coarse
-        return tally.quantiles_s(*shares)
+        return Tally(fine=self.fine).quantiles_s(*shares)
 
 
 NONE = Row()
@@ -79,18 +75,10 @@ def slower_than(limit_s: float) -> Axis:
     shift = (bisect_left(_FINE_MIDDLES_S, limit_s) + 1) * FINE.bits
 
     def axis(row: Row) -> tuple[int, int]:
-        slow = (row.fine >> shift) % _FINE_SUM + (row.coarse and _count_slow_coarse(row.coarse, limit_s))
+        slow = (row.fine >> shift) % _FINE_SUM
         return (row.calls - slow, slow) if slow < row.calls else (0, row.calls)
 
     return axis
-
-
-def _count_slow_coarse(coarse: int, limit_s: float) -> int:
-    """Estimates the calls above `limit_s` in an older sidecar's coarse histogram, interpolating linearly."""
-    at = min(bisect_left(BOUNDS_S, limit_s), len(BOUNDS_S) - 1)
-    low, high = (0.0, *BOUNDS_S)[at : at + 2]
-    within, *above = COARSE.unpack(coarse)[at:] or (0,)
-    return sum(above) + round(within * max(0.0, high - limit_s) / (high - low))
 
 
 def confirmed_bad(axis: Axis, sent: Row, received: Row) -> int:

@@ -17,7 +17,6 @@ RECENT_S = 30  # the length of the recent window
 class Meter:
     """Collects the reports about one target. Times are monotonic seconds.
 
-    `lacks_inbound` is set if an older server forwards measurements, since it omits the called side's reports.
     `has_losses` is set if reports were lost, which may have held the bad calls. Callers in other clusters
     report to their own servers, so their calls cannot be confirmed here. They count only in `peer_calls`,
     unless `counts_peers` is set.
@@ -28,7 +27,6 @@ class Meter:
     ) -> None:
         self.target = target
         self._counts_peers = counts_peers
-        self.lacks_inbound = False
         self.has_losses = False
         self.peer_calls = 0
         self.whole = Evidence()

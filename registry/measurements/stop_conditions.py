@@ -131,9 +131,7 @@ def callers_view(edges: Mapping[Edge, Tally], *, trusts_any_caller: bool) -> Tal
     bad = bad_calls(seen, trusts_any_caller=trusts_any_caller)
     view = Tally(sum(caller.calls for caller in seen.values()), sum(bad.values()))
     if trusts_any_caller:
-        sent = Tally.merge(sum_by_caller(edges, inbound=False).values())
-        view.fine = sent.fine
-        view.coarse = sent.coarse
+        view.fine = Tally.merge(sum_by_caller(edges, inbound=False).values()).fine
     return view
 
 

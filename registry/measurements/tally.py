@@ -8,23 +8,18 @@ from typing import Any, NamedTuple, Self
 from weft.kernel.outcomes import CLIENT_ERRORS, NO_GRPC_STATUS
 from weft.protocol.instance_states import REPORTED, State
 from weft.telemetry.histogram import (
-    BOUNDS_S,
     FINE_BOUNDS_S,
     FINE_BUCKETS,
     fine_quantiles_s,
-    quantile_s,
-    to_coarse_buckets,
 )
 
 from .packed import Packing
 
-BUCKETS = len(BOUNDS_S) + 1
-COARSE = Packing("Q", BUCKETS)
 FINE = Packing("I", FINE_BUCKETS)
 
 Row = tuple[Any, ...]
 """The counters of a Tally as an immutable tuple. A row of successful calls lacks the zeroes at its end."""
-_ZEROES = (0,) * 17
+_ZEROES = (0,) * 16
 
 PERMISSION_DENIED = 7
 RESOURCE_EXHAUSTED = 8
@@ -106,10 +101,10 @@ Key = Edge | Part
 
 
 class Tally:
-    """Mutable call counters. `coarse`, `fine` and `reasons` each pack many counters into one int.
+    """Mutable call counters. `fine` and `reasons` each pack many counters into one int.
 
-    `fine` is the latency histogram; older sidecars and servers report `coarse` instead. An ended call counts
-    in at most one of `failed`, `unanswered`, `refused` and `client_errors`. `unanswered` includes `given_up`.
+    `fine` is the latency histogram. An ended call counts in at most one of `failed`, `unanswered`, `refused`
+    and `client_errors`. `unanswered` includes `given_up`.
 
     `open` and `waiting` calls had not ended when the sidecar reported, so each report counts them again.
     `gauges.py` tracks their current number, and how many of the waiting calls are `stalled`. `queued` calls
@@ -119,7 +114,7 @@ class Tally:
     """
 
     __slots__ = (
-        "client_errors", "coarse", "ejections", "ended", "failed", "failed_mirrors", "fine", "given_up",
+        "client_errors", "ejections", "ended", "failed", "failed_mirrors", "fine", "given_up",
         "handed_back", "injected", "open", "queued", "reasons", "redirected", "refused",
         "refused_connections", "request_bytes", "response_bytes", "retries", "stalled", "statuses", "sum_s",
         "unanswered", "waiting",
@@ -129,22 +124,21 @@ class Tally:
         self,
         ended: int = 0,
         failed: int = 0,
-        buckets: Sequence[int] = (),
+        fine: int = 0,
         sum_s: float = 0.0,
         injected: int = 0,
         unanswered: int = 0,
     ) -> None:
         """Starts with the given counts, and 0 in all other counters.
 
-        `buckets` is a coarse latency histogram. `injected` counts the failed calls that an experiment caused.
+        `injected` counts the failed calls that an experiment caused.
         """
         self.ended = ended
         self.failed = failed
-        self.coarse = COARSE.pack(buckets) if buckets else 0
         self.sum_s = sum_s
         self.injected = injected
         self.unanswered = unanswered
-        self.fine = 0
+        self.fine = fine
         self.refused = 0
         self.reasons = 0
         self.given_up = 0
@@ -166,7 +160,6 @@ class Tally:
     def add(self, other: "Tally") -> None:
         self.ended += other.ended
         self.failed += other.failed
-        self.coarse += other.coarse
         self.fine += other.fine
         self.refused += other.refused
         self.reasons += other.reasons
@@ -201,7 +194,7 @@ class Tally:
         usual = self.ended, self.sum_s, self.fine
         rare = (self.failed, self.refused, self.injected, self.unanswered, self.given_up, self.client_errors,
                 self.waiting, self.request_bytes, self.response_bytes, self.retries, self.failed_mirrors,
-                self.ejections, self.redirected, self.refused_connections, self.handed_back, self.coarse,
+                self.ejections, self.redirected, self.refused_connections, self.handed_back,
                 self.reasons)  # fmt: skip
         return usual if rare == _ZEROES else usual + rare
 
@@ -213,7 +206,7 @@ class Tally:
         tally.ended, tally.sum_s, tally.fine = total[:3]
         (tally.failed, tally.refused, tally.injected, tally.unanswered, tally.given_up, tally.client_errors,
          tally.waiting, tally.request_bytes, tally.response_bytes, tally.retries, tally.failed_mirrors,
-         tally.ejections, tally.redirected, tally.refused_connections, tally.handed_back, tally.coarse,
+         tally.ejections, tally.redirected, tally.refused_connections, tally.handed_back,
          tally.reasons) = total[3:] or _ZEROES  # fmt: skip
         tally.open = 0
         tally.stalled = 0
@@ -252,23 +245,13 @@ class Tally:
         self.client_errors = max(0, self.client_errors + self.refused - calls)
         self.refused = calls
 
-    @property
-    def buckets(self) -> list[int]:
-        """The latency histogram of all calls, with the bounds BOUNDS_S."""
-        both = zip_longest(to_coarse_buckets(FINE.unpack(self.fine)), COARSE.unpack(self.coarse), fillvalue=0)
-        return [one + other for one, other in both]
-
     def count_slower_than(self, limit_s: float) -> int:
         """Counts the calls in the buckets that lie entirely above `limit_s`."""
-        fine = FINE.unpack(self.fine)[bisect_left(FINE_BOUNDS_S, limit_s) + 1 :]
-        return sum(fine) + sum(COARSE.unpack(self.coarse)[bisect_left(BOUNDS_S, limit_s) + 1 :])
+        return sum(FINE.unpack(self.fine)[bisect_left(FINE_BOUNDS_S, limit_s) + 1 :])
 
     def quantile_s(self, share: float) -> float:
         return self.quantiles_s(share)[0]
 
     def quantiles_s(self, *shares: float) -> list[float]:
         first, fine = FINE.trim(self.fine)
-        if fine and not self.coarse:
-            return fine_quantiles_s(first, FINE.unpack(fine), shares)
-        buckets = self.buckets
-        return [quantile_s(buckets, share) for share in shares]
+        return fine_quantiles_s(first, FINE.unpack(fine), shares) if fine else [0.0] * len(shares)

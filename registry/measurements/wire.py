@@ -7,7 +7,6 @@ from itertools import chain, islice, product
 from google.protobuf.message import DecodeError
 
 from weft.kernel.outcomes import (
-    GIVEN_UP_S,
     NO_GRPC_STATUS,
     REDIRECTS,
     SUCCESSES,
@@ -24,8 +23,6 @@ from .errors import InvalidMeasurement
 from .gauges import Sample
 from .reasons import DENIED, REFUSALS, pack_reasons, unpack_reasons
 from .tally import (
-    BUCKETS,
-    COARSE,
     FAULT,
     FINE,
     HOST,
@@ -43,7 +40,7 @@ from .tally import (
 CALLS_MAX = 4100  # the most call series in a sidecar's message: 4096, plus one or two for the overflow
 PARTS_MAX = 1024  # the most methods in a sidecar's message; likewise for instances and for hosts
 METHOD_CALLERS_MAX = 8200  # the most pairs of caller and method: 4,000, and an `other` for each caller
-REPORT_CALLS_MAX = 20_000  # the most call series in a server's report; older servers send this many
+REPORT_CALLS_MAX = 20_000  # the most call series in a server's report
 NAME_CHARS_MAX = 512  # a target id has up to four names of 128 characters
 REASONS_MAX = 64  # the most failure reasons per measurement; sidecars have about twenty
 EDGES_CACHED = 32_768  # the size of the caches that let each Edge be validated and stored only once
@@ -54,9 +51,6 @@ SECONDS_MAX = 10.0**12
 STATUS_CLASS_MAX = 6
 GRPC_STATUS_MIN = -1
 GRPC_STATUS_MAX = 16
-
-UNKNOWN_REPORTER = "?"
-"""The placeholder reporter for measurements from an older server, which does not name reporters."""
 
 NOT_ALLOWED = Edge(False, "", "")
 """The placeholder Edge for calls that intentions deny, but that the sidecar did not report as denied."""
@@ -121,8 +115,7 @@ def _parse_successes(columns: Successes, service: str) -> Iterator[tuple[Edge, M
     for names, count, sum_s, fine, first in zip(edges, counts, sums_s, fines, firsts, strict=True):
         if count > COUNT_MAX or not 0.0 <= sum_s <= SECONDS_MAX:  # also refuses NaN
             raise _invalid_error("call counts or the latency sum are out of range")
-        tally = Tally(count, 0, (), sum_s)
-        tally.fine = _parse_fine(fine, first)
+        tally = Tally(count, 0, _parse_fine(fine, first), sum_s)
         edge, call = _encoded_edge(service, names)
         yield edge, call, tally
 
@@ -140,8 +133,7 @@ def _encoded_edge(service: str, names: bytes) -> tuple[Edge, Measurement]:
 
 
 def _denied_tallies(call: Measurement, edge: Edge, tally: Tally, was_allowed: bool) -> Counted:
-    """Yields the tallies for an edge that intentions deny. Denied calls are recognised by their status,
-    because older sidecars report no reasons."""
+    """Yields the tallies for an edge that intentions deny. Denied calls are recognised by their status."""
     denied = sum(
         result.requests for result in call.ended if may_be_denied(result.status_class, result.grpc_status)
     )
@@ -185,8 +177,7 @@ def parse_sidecar_parts(message: Measurements, service: str) -> Parts:
 def parse_method_callers(method: Measurement, service: str, skipped: Container[str] = ()) -> Counted:
     """Yields a method's calls by caller, with the method as the route. Raises InvalidMeasurement.
 
-    An older sidecar does not report callers, so all of its calls have the caller "". No sidecar reports
-    latency by caller, so the first caller gets that of all.
+    No sidecar reports latency by caller, so the first caller gets that of all.
     """
     callers = method.callers.split("\n")
     encoded = method.by_caller
@@ -266,8 +257,9 @@ def parse_server_calls(message: ReportRequest) -> Counted:
     """Yields the calls that another server forwards. Raises InvalidMeasurement."""
     _require(len(message.calls) <= REPORT_CALLS_MAX, f"more than {REPORT_CALLS_MAX} calls in one report")
     for call in message.calls:
-        reporter = call.reporter if message.names_reporters else UNKNOWN_REPORTER
-        edge = _server_edge(call.inbound, call.source, call.destination, call.route, call.target, reporter)
+        edge = _server_edge(
+            call.inbound, call.source, call.destination, call.route, call.target, call.reporter
+        )
         yield edge, _server_tally(call)
 
 
@@ -328,7 +320,7 @@ def encode_report(
     methods: Iterable[tuple[Edge, Tally]] = (),
 ) -> ReportRequest:
     return ReportRequest(
-        names_reporters=True,
+        names_reporters=True,  # a leader of 0.5.0 reads it
         calls=[_encode_tally(*pair) for pair in tallies.items()],
         parts=[_encode_part(part, _encode_tally(NOT_ALLOWED, tally)) for part, tally in parts],
         open_calls=map(_encode_sample, samples),
@@ -351,7 +343,7 @@ def _encode_part(part: Part, calls: CallTally) -> PartTally:
 
 
 def _encode_tally(edge: Edge, tally: Tally) -> CallTally:
-    first, fine = FINE.trim(0 if tally.coarse else tally.fine)
+    first, fine = FINE.trim(tally.fine)
     return CallTally(
         inbound=edge.inbound,
         source=edge.source,
@@ -360,7 +352,6 @@ def _encode_tally(edge: Edge, tally: Tally) -> CallTally:
         target=edge.target,
         ended=tally.ended,
         failed=tally.failed,
-        latency=tally.buckets,
         latency_sum_s=tally.sum_s,
         injected=tally.injected,
         reporter=edge.reporter,
@@ -393,13 +384,8 @@ def _parse_common_fields(tally: Tally, call: Measurement | CallTally) -> Tally:
         raise _invalid_error("the latency sum is out of range")
     if fine := call.fine_latency:
         tally.fine = _parse_fine(fine, call.fine_first)
-    else:
-        _require(len(call.latency) <= BUCKETS, f"the histogram has over {BUCKETS} buckets")
-        _require(sum(call.latency) <= COUNT_MAX, "call counts are out of range")
-        tally.coarse = COARSE.pack(call.latency)
     if tally.unanswered:
-        given_up = call.given_up if call.HasField("given_up") else tally.count_slower_than(GIVEN_UP_S)
-        tally.given_up = min(tally.unanswered, given_up)
+        tally.given_up = min(tally.unanswered, call.given_up)
     tally.open = call.open
     tally.waiting = min(call.waiting, COUNT_MAX)
     if call.request_bytes or call.response_bytes or call.retries or call.failed_mirrors:

@@ -27,7 +27,6 @@ from ..measurements.tally import INSTANCE, METHOD, Edge, Part, Tally
 from ..measurements.window import SPAN_S, Batch, Window
 from ..measurements.wire import (
     NOT_ALLOWED,
-    UNKNOWN_REPORTER,
     Counted,
     encode_report,
     parse_server_calls,
@@ -311,7 +310,6 @@ class Aggregator:
             if not self._answers.add(now, instance, tally):
                 self._incomplete[edge.destination] = now
         for meter in self.meters:
-            meter.lacks_inbound |= edge.reporter == UNKNOWN_REPORTER
             if meter.target == edge.target:
                 meter.add(now, edge, tally)
 

@@ -246,8 +246,8 @@ class Canaries:
         now = self._monotonic()
         (new, old) = canary_versions(state, canary)
         is_up = has_instances(state, new) or _serves_unchecked(state, new, trial.new, now)
-        new_trust = _trust_level(state, new, trial.new, is_up=is_up)
-        old_trust = _trust_level(state, old, trial.old, is_up=True)
+        new_trust = _trust_level(state, new, is_up=is_up)
+        old_trust = _trust_level(state, old, is_up=True)
         return Observation(
             self._waited_s(canary, now - trial.since_s),
             modify_index(state, SPLITTER, canary.name),
@@ -347,10 +347,8 @@ def _key(canary: ServiceCanary) -> tuple[str, str]:
     return canary.name, canary.state.since
 
 
-def _trust_level(state: State, version: Version, meter: Meter, *, is_up: bool) -> Trust:
+def _trust_level(state: State, version: Version, *, is_up: bool) -> Trust:
     """Chooses whose reports about the version count. If it is down, a single caller's failures suffice."""
-    if meter.lacks_inbound:
-        return Trust.ANY_CALLER
     if not has_sidecars(state, version.service):
         return Trust.SEVERAL_CALLERS
     return Trust.BOTH_SIDES if is_up else Trust.ONE_CALLER

@@ -37,7 +37,7 @@ _SIDES = {
     Direction.INBOUND: Measurement.SIDE_INBOUND,
 }
 _SUCCESS_FIELDS = frozenset((
-    "side", "peer", "route", "target", "ended", "latency", "latency_sum_s", "fine_latency", "fine_first",
+    "side", "peer", "route", "target", "ended", "latency_sum_s", "fine_latency", "fine_first",
     "given_up",
 ))  # fmt: skip
 _CLASS_NUMBERS = {name: number for number, name in enumerate(CLASSES)}
@@ -211,12 +211,11 @@ def _encode_outcomes(delta: Series, open_calls: int, waiting: int) -> bytes:
 
 
 def _to_measurement(delta: Series, open_calls: int, waiting: int) -> Measurement:
-    fine = [] if any(delta.buckets) else _trim_zeros(list(delta.fine))
+    fine = _trim_zeros(list(delta.fine))
     first = next((at for at, count in enumerate(fine) if count), 0)
     return Measurement(
         side=_SIDES[delta.call.direction],
         ended=[_outcome_to_proto(outcome) for outcome in delta.outcomes()],
-        latency=_trim_zeros(delta.histogram()),
         latency_sum_s=max(0.0, delta.sum_s),
         injected=delta.injected,
         reasons=delta.reasons,

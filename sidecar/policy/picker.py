@@ -218,7 +218,7 @@ class Picker(Generic[H]):
         live = self.live
         at = int(self.random() * len(live)) if len(live) > ROOM_SCAN_MAX else 0
         near = (live[(at + offset) % len(live)] for offset in range(min(len(live), ROOM_SCAN_MAX)))
-        # An instance without a limit, such as an older one, never says that it is full.
+        # An instance without a limit never says that it is full.
         found = [host for host in near if has_room(host) and (host.has_queue or host.active <= full.active)]
         return least_request(found, self.random) if found else None
 

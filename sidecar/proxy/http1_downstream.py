@@ -192,7 +192,7 @@ class Http1Downstream(Downstream):
             self._end_request()
 
     def _can_upgrade(self, message: Message) -> bool:
-        """Whether the next hop can open this tunnel. Envoy and older sidecars upgrade only GET requests."""
+        """Whether the next hop can open this tunnel. Envoy upgrades only GET requests."""
         if message.method in (b"GET", b"CONNECT"):
             return True
         exchange = self.streams.get(self.sid)

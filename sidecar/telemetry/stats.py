@@ -16,7 +16,7 @@ from typing import NamedTuple
 from weft.kernel.outcomes import class_of
 from weft.protocol.instance_states import REPORTED, State
 from weft.telemetry.exposition import Exemplar
-from weft.telemetry.histogram import BOUNDS_S, FINE_BUCKETS, to_coarse_buckets
+from weft.telemetry.histogram import FINE_BUCKETS, to_coarse_buckets
 
 GRPC_STATUS_MAX = 16
 # Requests are counted by HTTP class and gRPC status in `Series.ended[OUTCOME[http_status] + grpc_status]`.
@@ -42,8 +42,8 @@ _METHOD = re.compile(rb"/[\w.]{1,128}/\w{1,64}")
 _ID = b"*"
 _WRITING_METHODS = ("POST", "PUT", "PATCH", "DELETE")
 _is_word = re.compile(rb"[A-Za-z._-]{0,24}|v\d\d?").fullmatch
-# The counters of a Series that were added after version 0.2.0, so an old supervisor lacks them.
-LATER_COUNTERS = ("given_up", "request_bytes", "response_bytes", "retries", "failed_mirrors", "handed_back")
+# The counters of a Series that are zero for most calls.
+RARE_COUNTERS = ("given_up", "request_bytes", "response_bytes", "retries", "failed_mirrors", "handed_back")
 
 
 class Direction(Enum):
@@ -89,7 +89,6 @@ class Series:
     """The counters of requests with the same labels. The data path increments them inline.
 
     `ended` is indexed by OUTCOME. `fine[bisect_left(FINE_BOUNDS_S, seconds)]` is the latency histogram.
-    `buckets` holds the latencies from workers of an older version, by BOUNDS_S.
     `reasons` counts the local replies of either sidecar, and `errors` only this sidecar's refusals.
     `injected` counts the calls that a fault made fail.
     `cancelled_http` counts the CANCELLED requests that were not gRPC, by status class.
@@ -100,7 +99,6 @@ class Series:
 
     __slots__ = (
         "active",
-        "buckets",
         "call",
         "cancelled_http",
         "ended",
@@ -127,7 +125,6 @@ class Series:
         self.requests = 0  # counted when a request starts
         self.active = 0
         self.ended: list[int] = [0] * (len(CLASSES) * _PER_CLASS)
-        self.buckets: list[int] = [0] * (len(BOUNDS_S) + 1)
         self.fine: list[int] = [0] * FINE_BUCKETS
         self.sum_s = 0.0
         self.reasons: dict[str, int] = {}
@@ -144,9 +141,9 @@ class Series:
 
     def totals(self) -> tuple[float, ...]:
         """A cheap fingerprint that changes whenever the series changes."""
-        later = (getattr(self, name) for name in LATER_COUNTERS)
+        rare = (getattr(self, name) for name in RARE_COUNTERS)
         refused = sum(self.errors.values())
-        return self.requests, self.active, self.queued, self.sum_s, self.injected, refused, *later
+        return self.requests, self.active, self.queued, self.sum_s, self.injected, refused, *rare
 
     def count_refusal(self, reason: str) -> None:
         self.errors[reason] = self.errors.get(reason, 0) + 1
@@ -161,12 +158,11 @@ class Series:
         delta.sum_s = self.sum_s - before.sum_s
         delta.injected = self.injected - before.injected
         delta.ended = list(map(sub, self.ended, before.ended))
-        delta.buckets = list(map(sub, self.buckets, before.buckets))
         delta.fine = list(map(sub, self.fine, before.fine))
         delta.errors = _count_deltas(self.errors, before.errors)
         delta.reasons = _count_deltas(self.reasons, before.reasons)
         delta.cancelled_http = _count_deltas(self.cancelled_http, before.cancelled_http)
-        for name in LATER_COUNTERS:
+        for name in RARE_COUNTERS:
             setattr(delta, name, getattr(self, name) - getattr(before, name))
         return delta
 
@@ -198,7 +194,7 @@ class Series:
 
     def histogram(self) -> list[int]:
         """Returns the latency histogram of all ended requests, with the bucket bounds BOUNDS_S."""
-        return [sum(pair) for pair in zip(self.buckets, to_coarse_buckets(self.fine), strict=True)]
+        return to_coarse_buckets(self.fine)
 
     def has_grpc(self) -> bool:
         """Whether a gRPC call was answered. Ignores CANCELLED, which ends calls of any protocol."""

@@ -4,19 +4,17 @@ Counters travel as deltas, so the counts of a dead worker survive. Gauges travel
 """
 
 from collections import Counter
-from itertools import zip_longest
 from typing import Any
 
 from weft.kernel.outcomes import CANCELLED, OK
 from weft.kernel.troubles import TROUBLES, Trouble
-from weft.protocol.instance_states import State
 from weft.telemetry.exposition import Exemplar
 from weft.telemetry.output import count_dropped_by_worker, lines_dropped
 
 from ..telemetry.counters import EVENTS
 from ..telemetry.stats import (
-    LATER_COUNTERS,
     OUTCOME,
+    RARE_COUNTERS,
     CallLabels,
     ConnectionSeries,
     Count,
@@ -54,12 +52,6 @@ class DeltaSource:
         ]
         return {
             "series": [_encode_counters(series) for series in moved],
-            # "details" and "later" hold more data for each item of "series". They are separate lists, because
-            # older supervisors cannot parse longer items.
-            "details": [
-                [_to_sparse(series.buckets), _to_sparse(series.fine), series.reasons] for series in moved
-            ],
-            "later": [_newer_counters(series) for series in moved],
             "open": [
                 [_labels(series.call), count, gauges.waiting[series]]
                 for series, count in gauges.open.items()
@@ -69,12 +61,6 @@ class DeltaSource:
             "recent": self._take_recent_counts(gauges),
             "connections": [self._connection_delta(series) for series in telemetry.all_connections.values()],
             "pools": [self._pool_delta(series) for series in telemetry.all_pools.values()],
-            # Separate from "pools", because older supervisors rely on that list's shape.
-            "unreachable": [
-                [*key, series.unreachable]
-                for key, series in telemetry.all_pools.items()
-                if series.unreachable
-            ],
             "exemplars": self._take_exemplars(),
             "app_busy": bool(telemetry.sees_app_busy),
             "troubles": [list(trouble) for trouble in TROUBLES.current()],
@@ -96,21 +82,25 @@ class DeltaSource:
         states = gauges.states_to_report()
         report = {
             "methods": [
-                _operation_row(series, {"is_confirmed": recent.methods.is_confirmed(series.call)}, *now)
+                [
+                    *_operation_row(series, *now),
+                    self._is_confirmed(series),
+                ]
                 for series, *now in recent.methods.collect(gauges)
             ],
-            "paths": [_operation_row(series, {}, *now) for series, *now in recent.paths.collect(gauges)],
+            "paths": [_operation_row(series, *now) for series, *now in recent.paths.collect(gauges)],
             "failed": list(recent.failed.items()),
             "ejections": list(recent.ejections.items()),
             "states": [[instance, state.value] for instance, state in states.items()],
-            "ejected": [
-                instance for instance in states if states[instance] is State.EJECTED
-            ],  # for older supervisors
             "unreachable": list(gauges.unreachable),
             "refused_hosts": dict(recent.refused_hosts),
         }
         recent.clear()
         return report
+
+    def _is_confirmed(self, method: Series) -> bool:
+        is_served = any(method.ended[at] for at in _SERVED)
+        return is_served or self._telemetry.recent.methods.is_confirmed(method.call)
 
     def _counter_delta(self, key: object, value: int) -> int:
         before = self._before.get(key, 0)
@@ -140,7 +130,7 @@ class DeltaSource:
             series.target,
             [one - other for one, other in zip(now, old, strict=True)],
             {limit: count - overflows.get(limit, 0) for limit, count in series.overflows.items()},
-            [series.instances, series.ejected, series.pending],
+            [series.instances, series.ejected, series.pending, series.unreachable],
         ]
 
 
@@ -149,36 +139,30 @@ def _labels(call: CallLabels) -> list[str]:
 
 
 def _encode_counters(delta: Series) -> list[Any]:
-    counts = _to_sparse(delta.ended), _to_sparse(delta.histogram()), delta.errors
-    return [_labels(delta.call), delta.requests, delta.active, delta.sum_s, delta.injected, *counts]
+    gauges = delta.active, delta.queued
+    return [_labels(delta.call), delta.requests, *gauges, delta.injected, delta.errors, _encode_ended(delta)]
 
 
-def _operation_row(series: Series, facts: dict[str, bool], *now: int) -> list[Any]:
+def _operation_row(series: Series, *now: int) -> list[Any]:
     """Encodes the calls of one caller to a method or a path. `now` are its open and its waiting calls."""
-    counts = _to_sparse(series.ended), _to_sparse(series.fine), series.sum_s, series.reasons
-    return [
-        series.call.route,
-        *counts,
-        _newer_counters(series) | facts | {"caller": series.call.source},
-        *now,
-    ]
+    return [series.call.source, series.call.route, _encode_ended(series), *now]
 
 
-def _add_operation(series: Series, ended: Any, fine: Any, sum_s: float, reasons: Any, later: Any) -> None:
+def _encode_ended(delta: Series) -> list[Any]:
+    rare = {name: count for name in RARE_COUNTERS if (count := getattr(delta, name))}
+    counts = _to_sparse(delta.ended), _to_sparse(delta.fine), delta.reasons, delta.cancelled_http
+    return [delta.sum_s, *counts, rare]
+
+
+def _add_ended(series: Series, encoded: list[Any]) -> None:
+    sum_s, ended, fine, reasons, cancelled_http, rare = encoded
+    series.sum_s += sum_s
     _add_sparse(series.ended, ended)
     _add_sparse(series.fine, fine)
     _add_counts(series.reasons, reasons)
-    _add_newer_counters(series, later)
-    series.sum_s += sum_s
-
-
-def _newer_counters(delta: Series) -> Report:
-    """Returns the non-zero counters that an old supervisor may not know, such as `retries`.
-
-    They are keyed by name, so that a supervisor of any version can read the report.
-    """
-    names = *LATER_COUNTERS, "cancelled_http", "queued"
-    return {name: count for name in names if (count := getattr(delta, name))}
+    _add_counts(series.cancelled_http, cancelled_http)
+    for name, count in rare.items():
+        setattr(series, name, getattr(series, name) + count)
 
 
 def _to_sparse(counts: list[int]) -> list[list[int]]:
@@ -203,18 +187,11 @@ class DeltaMerger:
         telemetry.gauge_sources.append(self._add_gauges)
 
     def add(self, report: Report) -> None:
-        for counters, details, later in zip_longest(
-            report["series"], report.get("details", ()), report.get("later", ())
-        ):
-            series = self._add_series(details, *counters)
-            _add_newer_counters(series, later or {})
-            if later and "queued" in later:
-                series.queued += later["queued"]
-                self._queued[series] += later["queued"]
-        self._open_calls = report.get("open", [])
-        self._tunnels = report.get("tunnels", {})
-        if "recent" in report:
-            self._add_recent(report["recent"])
+        for counters in report["series"]:
+            self._add_series(*counters)
+        self._open_calls = report["open"]
+        self._tunnels = report["tunnels"]
+        self._add_recent(report["recent"])
         for direction, peer, opened, closed, refused in report["connections"]:
             connections = self._telemetry.connections(Direction(direction), peer)
             connections.opened += opened
@@ -222,15 +199,12 @@ class DeltaMerger:
             self._open[connections] = self._open.get(connections, 0) + opened - closed
             _add_counts(connections.refused, refused)
         self._add_pools(report["pools"])
-        self._telemetry.set_app_busy(self, report.get("app_busy", False))
-        TROUBLES.set_for(self, map(Trouble._make, report.get("troubles", ())))
-        count_dropped_by_worker(report.get("log_lines_dropped", 0))
-        unreachable = {(name, target): count for name, target, count in report.get("unreachable", ())}
-        for pool in self._pools:
-            pool.unreachable = unreachable.get((pool.destination, pool.target), 0)
+        self._telemetry.set_app_busy(self, report["app_busy"])
+        TROUBLES.set_for(self, map(Trouble._make, report["troubles"]))
+        count_dropped_by_worker(report["log_lines_dropped"])
         for name, labels, count in report["counts"]:
             self._get_counter(name, labels).value += count
-        for (direction, *names), at, *exemplar in report.get("exemplars", ()):
+        for (direction, *names), at, *exemplar in report["exemplars"]:
             call = self._telemetry.series(Direction(direction), *names).call
             self._telemetry.exemplars.setdefault(call, {})[at] = Exemplar(*exemplar)
 
@@ -272,24 +246,22 @@ class DeltaMerger:
 
     def _add_recent(self, report: Report) -> None:
         recent = self._telemetry.recent
-        # An older worker sends only "ejected".
-        self._states = report.get("states") or [(instance, State.EJECTED) for instance in report["ejected"]]
+        self._states = report["states"]
         self._open_methods = []
-        self._unreachable = report.get("unreachable", [])
-        for name, ended, fine, sum_s, reasons, later, open_calls, waiting in report["methods"]:
-            caller = later.get("caller", "")  # an older worker names no caller
+        self._unreachable = report["unreachable"]
+        for caller, name, ended, open_calls, waiting, is_confirmed in report["methods"]:
             path = method_path(name)
-            if later.get("is_confirmed") or any(at in _SERVED for at, _ in ended):
+            if is_confirmed:
                 recent.methods.confirm_method(caller, path)
-            _add_operation(recent.methods.series_for(caller, path), ended, fine, sum_s, reasons, later)
+            _add_ended(recent.methods.series_for(caller, path), ended)
             if open_calls:
                 self._open_methods.append((caller, path, open_calls, waiting))
         self._open_paths = []
-        for name, ended, fine, sum_s, reasons, later, open_calls, waiting in report.get("paths", ()):
-            if series := recent.paths.named(later["caller"], name):
-                _add_operation(series, ended, fine, sum_s, reasons, later)
+        for caller, name, ended, open_calls, waiting in report["paths"]:
+            if series := recent.paths.named(caller, name):
+                _add_ended(series, ended)
             if open_calls:
-                self._open_paths.append((later["caller"], name, open_calls, waiting))
+                self._open_paths.append((caller, name, open_calls, waiting))
         for (target, key), attempts in report["failed"]:
             recent.count_failure((target, key), attempts)
         for (target, key), times in report["ejections"]:
@@ -299,30 +271,23 @@ class DeltaMerger:
 
     def _add_series(
         self,
-        details: list[Any] | None,
         call: list[str],
         requests: int,
         active: int,
-        sum_s: float,
+        queued: int,
         injected: int,
-        ended: list[list[int]],
-        buckets: list[list[int]],
         errors: dict[str, int],
-    ) -> Series:
+        ended: list[Any],
+    ) -> None:
         series = self._telemetry.series(*CallLabels(Direction(call[0]), *call[1:]))
         series.requests += requests
         series.active += active
-        series.sum_s += sum_s
+        series.queued += queued
         series.injected += injected
         self._active[series] = self._active.get(series, 0) + active
-        _add_sparse(series.ended, ended)
-        fine: list[list[int]]
-        coarse, fine, reasons = details or (buckets, [], errors)  # an older worker sends no details
-        _add_sparse(series.buckets, coarse)
-        _add_sparse(series.fine, fine)
-        _add_counts(series.reasons, reasons)
+        self._queued[series] += queued
         _add_counts(series.errors, errors)
-        return series
+        _add_ended(series, ended)
 
     def _add_pools(self, rows: list[list[Any]]) -> None:
         for destination, target, counters, overflows, gauges in rows:
@@ -331,11 +296,12 @@ class DeltaMerger:
                 setattr(series, name, getattr(series, name) + count)
             _add_counts(series.overflows, overflows)
             before = self._pools.get(series, [0, 0, 0])
-            # Workers eject instances independently, so these two gauges show the worker that reported last.
+            # Workers eject instances independently, so these three gauges show the worker that reported last.
             series.instances = gauges[0]
             series.ejected = gauges[1]
+            series.unreachable = gauges[3]
             series.pending += gauges[2] - before[2]
-            self._pools[series] = gauges
+            self._pools[series] = gauges[:3]
         reported = {(destination, target) for destination, target, *_ in rows}
         for pool in [pool for pool in self._pools if (pool.destination, pool.target) not in reported]:
             del self._pools[pool]
@@ -353,12 +319,6 @@ _SERVED = OUTCOME[200] + OK, OUTCOME[200] + CANCELLED
 def _add_sparse(counts: list[int], gained: list[list[int]]) -> None:
     for at, count in gained:
         counts[at] += count
-
-
-def _add_newer_counters(series: Series, later: Report) -> None:
-    for name in LATER_COUNTERS:
-        setattr(series, name, getattr(series, name) + later.get(name, 0))
-    _add_counts(series.cancelled_http, later.get("cancelled_http", {}))
 
 
 def _add_counts(counts: dict[str, int], gains: dict[str, int]) -> None:

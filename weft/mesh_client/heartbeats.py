@@ -29,10 +29,7 @@ class Watchdog:
         self.has_fired = False
 
     def on_open(self) -> None:
-        """Suspends the time-out when the stream's headers arrive, until the first heartbeat.
-
-        An older server sends no heartbeats.
-        """
+        """Suspends the time-out when the stream's headers arrive, until the first heartbeat."""
         self._allowed_s = None
 
     def on_message(self, heartbeat_ms: int) -> None:

@@ -1,7 +1,7 @@
 """Latency histograms. Sidecars fill them, and the registry adds them bucket by bucket.
 
 Bucket i counts the calls of up to BOUNDS_S[i] seconds. The last bucket counts all longer calls.
-Sidecars count by FINE_BOUNDS_S, which subdivide BOUNDS_S. Prometheus and older versions get the coarse form.
+Sidecars count by FINE_BOUNDS_S, which subdivide BOUNDS_S. Prometheus gets the coarse form.
 """
 
 import math
@@ -42,21 +42,3 @@ def fine_quantiles_s(first: int, fine: Sequence[int], shares: Sequence[float]) -
     error is at most 5 % between 0.1 ms and 100 s."""
     ranks = list(accumulate(fine))
     return [_MIDDLES_S[first + bisect_left(ranks, share * ranks[-1])] for share in shares]
-
-
-def quantile_s(buckets: Sequence[int], share: float) -> float:
-    """Returns the quantile `share` (0 to 1), or 0.0 for an empty histogram.
-
-    Like Prometheus, it interpolates linearly within a bucket, and never exceeds the last bound.
-    """
-    rank = share * sum(buckets)
-    if not rank:
-        return 0.0
-    below = 0
-    lows = (0.0, *BOUNDS_S)
-    highs = (*BOUNDS_S, BOUNDS_S[-1])
-    for upto, count, low, high in zip(accumulate(buckets), buckets, lows, highs, strict=False):
-        if upto >= rank:
-            return low + (high - low) * (rank - below) / count
-        below = upto
-    return BOUNDS_S[-1]

@@ -74,11 +74,11 @@ def explain(reading: ReadRequest) -> ReadResult:
 
 def _caller_states(
     reading: ReadRequest, states: dict[Pair, Callers], source: str, service: str
-) -> dict[Pair, dict[str, int] | None]:
+) -> dict[Pair, dict[str, int]]:
     """Counts for each instance of `service` the sidecars of `source` by the state that they report for it.
 
-    The keys are (node, instance id), and a value is None if the counts are unknown. No ACL filter is needed,
-    because the explanation lists only the instances that the token may read.
+    The keys are (node, instance id). No ACL filter is needed, because the explanation lists only the
+    instances that the token may read.
     """
     reported = {
         split_instance_key(key)[1:]: callers for (key, name), callers in states.items() if name == service

@@ -19,7 +19,6 @@ from .traffic_view import data_start_note, render_coverage
 EDGES_MAX = 100
 BLIND_NOTES = (
     "Only Weft's sidecars report, so calls between Envoys or proxyless applications are missing.",
-    "Sidecars and servers of an older version may report no open connections.",
     "Calls from a peer count as the called sidecar reports them. A peer's intentions decide calls to it.",
 )
 

@@ -14,7 +14,7 @@ from ...catalog.health import ServiceEntry
 from ...catalog.tables.checks import CRITICAL, PASSING
 from ...catalog.tables.services import split_instance_key
 from ...measurements.culprits import does_worse, failing_operations
-from ...measurements.flows import UNKNOWN_SOURCE, Callers, Flow, Pair, Steps, merge_figures
+from ...measurements.flows import Callers, Flow, Pair, Steps, merge_figures
 from ...measurements.verdict import Health, failure_level, was_denied
 from ..http import can_read
 from .traffic_view import TrafficView
@@ -95,16 +95,13 @@ def node_and_id(instance: Flow) -> Pair:
     return split_instance_key(instance.source)[1:]
 
 
-def count_by_state(callers: Callers | None, source: str = "") -> dict[str, int] | None:
+def count_by_state(callers: Callers | None, source: str = "") -> dict[str, int]:
     """Counts the calling sidecars by the state that they report for one instance, such as ejected.
 
-    With `source`, counts only that service's sidecars, and returns None if a report lacks the caller's
-    service.
+    With `source`, counts only that service's sidecars.
     """
     counts = Counter[str]()
     for (service, state), count in (callers or {}).items():
-        if source and service == UNKNOWN_SOURCE:
-            return None
         if source in ("", service):
             counts[state.value] += count
     return {code: counts[code] for code in REPORTED if counts[code]}

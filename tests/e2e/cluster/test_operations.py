@@ -387,7 +387,7 @@ def test_graph_on_every_server_includes_all_sidecar_reports(cluster: LoopbackSer
         side=Measurement.SIDE_OUTBOUND,
         peer="stock",
         ended=[Ended(status_class=2, grpc_status=0, requests=5)],
-        latency=[5],
+        fine_latency=(5).to_bytes(4, "little"),
     )
     over = threading.Event()
     streams: list[Any] = []  # one that nobody holds is cancelled

@@ -27,7 +27,7 @@ def definition(colour: str) -> bytes:
 def measured(colour: str) -> observe_pb2.Observation:
     ended = [observe_pb2.Ended(status_class=2, grpc_status=0, requests=1)]
     side = observe_pb2.Measurement.SIDE_OUTBOUND
-    calls = [observe_pb2.Measurement(side=side, peer=f"{colour}-svc", ended=ended, latency=[1])]
+    calls = [observe_pb2.Measurement(side=side, peer=f"{colour}-svc", ended=ended)]
     return observe_pb2.Observation(measurements=observe_pb2.Measurements(calls=calls))
 
 

@@ -39,6 +39,7 @@ from tests.support.control_plane.acl import acl_id
 from tests.support.control_plane.enrolment import join_text, joined
 from tests.support.control_plane.peering import hand_driven
 from tests.support.control_plane.registry import Client, running_registry
+from tests.support.control_plane.tallies import latencies
 from tests.support.identity.tokens import jwks, public_pem
 from weft.pb.peering.v1.roles_pb2 import SharedRole, SharedToken
 
@@ -123,7 +124,9 @@ class PopulatedRegistry:
         """Calls that sidecars of both sides tell of, a hundredth of them failed."""
         for inbound in (True, False):
             edge = Edge(inbound, source, destination, "" if inbound else "default", "")
-            self.client.registry.aggregator.add_calls(iter([(edge, Tally(calls, calls // 100, [calls]))]))
+            self.client.registry.aggregator.add_calls(
+                iter([(edge, Tally(calls, calls // 100, latencies({0.0004: calls})))])
+            )
 
     def put_back(self, state: State) -> None:
         """The rows of `state`, as if a command had written them just now."""

@@ -10,7 +10,8 @@ from registry.measurements import evidence as module
 from registry.measurements.evidence import Calls, Evidence, Trust
 from registry.measurements.harm import Row, failures, slower_than
 from registry.measurements.meter import RECENT_S, Meter
-from registry.measurements.tally import BUCKETS, FINE, Edge, Tally
+from registry.measurements.tally import FINE, Edge, Tally
+from tests.support.control_plane.tallies import latencies
 from weft.telemetry.histogram import FINE_BOUNDS_S
 
 V2 = "v2.orders.default.default.dc1"
@@ -29,8 +30,7 @@ def seen(instance: str = "v2", caller: str = "web") -> Edge:
 def calls(good: int, failed: int = 0, unanswered: int = 0, slow: int = 0) -> Tally:
     """`slow` of all take the longest."""
     ended = good + failed + unanswered
-    buckets = [ended - slow, *[0] * (BUCKETS - 2), slow]
-    return Tally(ended, failed, buckets, unanswered=unanswered)
+    return Tally(ended, failed, latencies({0.0004: ended - slow, 1000: slow}), unanswered=unanswered)
 
 
 def weighed(*heard: tuple[Edge, Tally], trust: Trust = Trust.BOTH_SIDES) -> Calls:
@@ -126,11 +126,6 @@ def test_single_lying_caller_cannot_make_bad_canary_pass(real: Tally, liar: Edge
     good, *bad = weighed((seen(caller=liar.source), real), (liar, lies)).count(failures)
     assert good <= real.ended - real.failed - real.unanswered
     assert max(bad) >= real.failed
-
-
-def test_trusting_any_caller_counts_unconfirmed_reports() -> None:
-    found = weighed((told(""), calls(10, 1, 2, slow=3)), (told("?"), calls(10)), trust=Trust.ANY_CALLER)
-    assert both(found)[0] == (21, 1, 3)
 
 
 def test_trusting_several_callers_needs_no_destination_reports() -> None:

@@ -12,11 +12,11 @@ from registry.measurements.flows import Figures, Flow, LeftOut, Reports, Traffic
 from registry.measurements.harm import Row
 from registry.measurements.reasons import REASONS
 from registry.measurements.stop_conditions import app_error_rate
-from registry.measurements.tally import Edge, Tally
-from registry.measurements.wire import NOT_ALLOWED, encode_report, parse_server_calls, parse_sidecar_calls
+from registry.measurements.tally import FINE, Edge, Tally
+from registry.measurements.wire import NOT_ALLOWED, parse_sidecar_calls
 from sidecar.policy.local_replies import LOCAL_REPLIES
 from tests.support.control_plane.tallies import WEB, message, tally
-from weft.telemetry.histogram import BOUNDS_S, FINE_BOUNDS_S, FINE_BUCKETS
+from weft.telemetry.histogram import BOUNDS_S, FINE_BOUNDS_S, FINE_BUCKETS, to_coarse_buckets
 
 
 def finished(steps):
@@ -33,7 +33,7 @@ def test_latency_quantile_error_is_within_five_percent():
             assert tally({200: 1}, [seconds]).quantile_s(0.99) == pytest.approx(seconds, rel=0.05)
 
 
-def test_fine_histogram_gives_accurate_quantiles_and_legacy_buckets():
+def test_fine_histogram_gives_accurate_quantiles_and_coarse_buckets():
     rng = random.Random(1)
     times_s = [rng.lognormvariate(-6, 1.2) for _ in range(100_000 - len(BOUNDS_S))] + list(BOUNDS_S)
     whole = Tally.from_rows([tally({200: 10_000}, times_s[at::10]).row for at in range(10)])
@@ -41,12 +41,14 @@ def test_fine_histogram_gives_accurate_quantiles_and_legacy_buckets():
     for share in (0.5, 0.9, 0.99):
         assert whole.quantile_s(share) == pytest.approx(times_s[math.ceil(share * 100_000) - 1], rel=0.05)
     places = [bisect_left(BOUNDS_S, it) for it in times_s]
-    assert whole.buckets == [places.count(at) for at in range(len(BOUNDS_S) + 1)]
+    assert to_coarse_buckets(FINE.unpack(whole.fine)) == [places.count(at) for at in range(len(BOUNDS_S) + 1)]
 
 
-def test_coarse_histogram_of_old_sidecar_merges_with_fine_one():
-    both = Tally.merge((tally({200: 50}), Tally(50, 0, [0] * 10 + [50])))
-    assert 0.5 < dict(parse_server_calls(encode_report({WEB: both})))[WEB].quantile_s(0.99) <= 1
+def test_quantiles_of_no_calls_one_slow_call_and_calls_beyond_the_last_bound():
+    assert Tally().quantile_s(0.99) == 0.0
+    assert tally({200: 100}, [0.002] * 99 + [5.0]).quantile_s(0.99) <= 0.0025
+    assert tally({200: 100}, [0.002] * 98 + [5.0] * 2).quantile_s(0.99) > 2.5
+    assert tally({200: 1}, [6000.0]).quantile_s(0.5) == pytest.approx(FINE_BOUNDS_S[-1], rel=0.1)
 
 
 def test_only_sidecar_denials_count_as_refused():

@@ -8,7 +8,7 @@ from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.stop_conditions import parse
 from registry.measurements.stop_conditions import Finding, evaluate_condition
 from registry.measurements.tally import Tally
-from weft.telemetry.histogram import BOUNDS_S
+from tests.support.control_plane.tallies import latencies
 
 
 @pytest.mark.parametrize(
@@ -93,7 +93,5 @@ def test_idle_or_healthy_instance_does_not_trigger_stop() -> None:
 
 
 def test_latency_condition_compares_p99_with_limit() -> None:
-    buckets = [0] * (len(BOUNDS_S) + 1)
-    buckets[next(at for at, bound in enumerate(BOUNDS_S) if bound >= 0.2)] = 100
-    assert judged("p99>100ms", Tally(100, 0, buckets)).is_met
-    assert not judged("p99>1s", Tally(100, 0, buckets)).is_met
+    assert judged("p99>100ms", Tally(100, 0, latencies({0.2: 100}))).is_met
+    assert not judged("p99>1s", Tally(100, 0, latencies({0.2: 100}))).is_met

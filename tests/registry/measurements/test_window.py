@@ -6,12 +6,13 @@ from hypothesis import strategies as st
 from registry.measurements import window as module
 from registry.measurements.tally import Edge, Tally
 from registry.measurements.window import SPAN_S, Window
+from tests.support.control_plane.tallies import latencies
 
 WEB, SHOP = Edge(False, "web", "orders"), Edge(False, "shop", "orders")
 
 
 def calls(count: int, failed: int = 0) -> Tally:
-    return Tally(count, failed, (count,), count * 0.001)
+    return Tally(count, failed, latencies({0.0004: count}), count * 0.001)
 
 
 def total(window: Window, now_s: float, span_s: float = SPAN_S) -> Tally:
@@ -25,7 +26,7 @@ def test_calls_are_summed_per_service_pair() -> None:
     window.add(11.0, SHOP, calls(5))
     found = window.edges(11.0)
     assert {edge: (tally.ended, tally.failed) for edge, tally in found.items()} == {WEB: (5, 1), SHOP: (5, 0)}
-    assert found[WEB].buckets[0] == 5
+    assert found[WEB].fine == latencies({0.0004: 5})
     assert window.edges(11.0, wanted=lambda edge: edge.source == "web").keys() == {WEB}
 
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from bench import reporting_mesh
 from registry.measurements.errors import InvalidMeasurement
-from registry.measurements.tally import BUCKETS, Edge, Tally
+from registry.measurements.tally import FINE, Edge, Tally
 from registry.measurements.wire import (
     CALLS_MAX,
     REPORT_CALLS_MAX,
@@ -51,7 +51,7 @@ def measurement(**changed: object) -> Measurements:
         "route": "default",
         "target": V2,
         "ended": [Ended(status_class=2, grpc_status=-1, requests=3), Ended(status_class=5, requests=1)],
-        "latency": [0, 4],
+        "fine_latency": FINE.to_bytes(4),
         "latency_sum_s": 0.004,
     }
     fields["ended"][1].grpc_status = -1  # type: ignore[index]
@@ -61,12 +61,7 @@ def measurement(**changed: object) -> Measurements:
 def test_sidecar_reports_are_attributed_to_its_own_service() -> None:
     ((edge, tally),) = parse_sidecar_calls(measurement(), "web")
     assert edge == Edge(False, "web", "orders", "default", V2)
-    assert (tally.ended, tally.failed, tally.buckets[:3], tally.failed / tally.ended) == (
-        4,
-        1,
-        [0, 4, 0],
-        0.25,
-    )
+    assert (tally.ended, tally.failed, tally.fine) == (4, 1, 4)
     ((edge, _),) = parse_sidecar_calls(measurement(side=INBOUND, peer="shop"), "web")
     assert edge == Edge(True, "shop", "web"), "routes and targets are the caller's"
 
@@ -82,8 +77,6 @@ def test_sidecar_reports_are_attributed_to_its_own_service() -> None:
         {"ended": [Ended(status_class=2, grpc_status=17, requests=1)]},
         {"ended": [Ended(status_class=2, grpc_status=-2, requests=1)]},
         {"ended": [Ended(status_class=2, requests=2**63)]},
-        {"latency": [1] * (BUCKETS + 1)},
-        {"latency": [2**63]},
         {"latency_sum_s": -1.0},
         {"latency_sum_s": math.nan},
         {"latency_sum_s": math.inf},
@@ -157,10 +150,10 @@ def test_oversized_or_inconsistent_report_is_rejected() -> None:
 names = st.text("abc.-", max_size=8)
 edges = st.builds(Edge, st.booleans(), names, names, names, names, names)
 tallies = st.builds(
-    lambda good, failed, buckets, sum_s: Tally(good + failed, failed, buckets, sum_s),
+    lambda good, failed, buckets, sum_s: Tally(good + failed, failed, FINE.pack(buckets), sum_s),
     st.integers(0, 10**9),
     st.integers(0, 10**9),
-    st.lists(st.integers(0, 10**6), max_size=BUCKETS),
+    st.lists(st.integers(0, 10**6), max_size=20),
     st.floats(0, 10**6),
 )
 
@@ -172,9 +165,9 @@ def test_report_round_trips(told: dict[Edge, Tally]) -> None:
     assert found.keys() == told.keys()
     for edge, tally in told.items():
         read = found[edge]
-        assert (read.ended, read.failed, read.buckets, read.sum_s) == (
+        assert (read.ended, read.failed, read.fine, read.sum_s) == (
             tally.ended,
             tally.failed,
-            tally.buckets,
+            tally.fine,
             tally.sum_s,
         )

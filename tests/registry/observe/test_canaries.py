@@ -15,14 +15,14 @@ from registry.config_entries.levels import required_level
 from registry.measurements.gauges import Sample
 from registry.measurements.reporter import Report
 from registry.measurements.tally import Edge, Tally
-from registry.measurements.wire import encode_report, parse_server_calls, parse_sidecar_calls
+from registry.measurements.wire import parse_sidecar_calls
 from registry.observe import canaries as operator
 from tests.registry.api.mesh.reporting import ReportingSidecars, follower_of, to, told, trouble
 from tests.support.control_plane.canaries import CANARY, SPLITTER, V2, V2_ITSELF, bad, prepared, write
 from tests.support.control_plane.canary_steps import canary, step_of
 from tests.support.control_plane.registry import Client, running_registry
+from tests.support.control_plane.tallies import latencies
 from tests.support.faults.clocks import DAY_S, moved_system_clock
-from weft.pb.server.v1.server_pb2 import ReportRequest
 
 
 class Recorder(NullAudit):
@@ -122,25 +122,6 @@ async def test_manual_splitter_edit_is_still_detected_at_final_canary_step(
         assert canary(client).state.phase == "ended"
 
 
-def earlier(edge: Edge, tally: Tally) -> ReportRequest:
-    """As a server of an earlier version passes it on."""
-    message = encode_report({edge._replace(reporter=""): tally})
-    message.names_reporters = False
-    return ReportRequest.FromString(message.SerializeToString())
-
-
-async def test_caller_reports_need_no_confirmation_during_upgrade() -> None:
-    """Servers of an earlier version do not say what the called side saw: they neither stop nor promote."""
-    async with running_registry() as client:
-        found, aggregator = await step_of(client), client.registry.aggregator
-        aggregator.add_calls(iter([(V2, Tally(50))]))
-        seen = client.registry.canaries.observe(client.registry.log.view(), found)
-        assert (seen.step.new.confirmed, seen.step.new.by_callers.calls) == (0, 50)
-        aggregator.add_forwarded_calls(parse_server_calls(earlier(V2, Tally(100, 1))))
-        seen = client.registry.canaries.observe(client.registry.log.view(), found)
-        assert seen.step.new.failures == (149, 1, 1, 1)
-
-
 async def test_follower_forwards_open_stream_counts() -> None:
     async with running_registry() as client:
         found, (follower, _) = await step_of(client), follower_of(ReportingSidecars(client))
@@ -203,13 +184,13 @@ async def test_new_leader_compares_canary_with_stored_baseline_of_old_version(mo
         await prepared(client)
         await write(client, CANARY, Interval="1h", Steps=[100])
         await canaries.tick()
-        calls_of(client, "v1", Tally(200, 0, [200]))
+        calls_of(client, "v1", Tally(200, 0, latencies({0.0004: 200})))
         await canaries.tick()
         assert canary(client).state.step == 1
         for is_leader in (False, True):
             become(is_leader)
             await canaries.tick()
-        not_found = Tally(50, 0, [50])
+        not_found = Tally(50, 0, latencies({0.0004: 50}))
         not_found.client_errors = 50
         calls_of(client, "v2", not_found)
         await canaries.tick()
@@ -228,11 +209,11 @@ async def test_canary_avoids_new_feature_level_while_older_servers_exist(monkeyp
         await prepared(client)
         await write(client, CANARY, Interval="1h", Steps=[100], MaxErrorPercent=1)
         await client.registry.canaries.tick()
-        calls_of(client, "v1", Tally(200, 100, [200]))
+        calls_of(client, "v1", Tally(200, 100, latencies({0.0004: 200})))
         for _ in range(2):
             await client.registry.canaries.tick()
         assert (canary(client).state.step, required_level(canary(client))) == (1, 14)
-        calls_of(client, "v2", Tally(200, 100, [200]))
+        calls_of(client, "v2", Tally(200, 100, latencies({0.0004: 200})))
         assert "but the limit is 1 %" in decided(client).reason
     assert required_level(replace(canary(client), max_error_percent=1.0)) == 27
 

@@ -20,7 +20,7 @@ def observation(requests: int = 1, peer: str = "orders") -> Observation:
         side=Measurement.SIDE_OUTBOUND,
         peer=peer,
         ended=[Ended(status_class=2, grpc_status=0, requests=requests)],
-        latency=[requests],
+        fine_latency=requests.to_bytes(4, "little"),
     )
     return Observation(measurements=Measurements(calls=[call]))
 

@@ -27,7 +27,7 @@ def calls(**counts: int) -> Measurement:
     """Numbers by how the calls ended."""
     told = [Ended(status_class=STATUSES[it][0], grpc_status=STATUSES[it][1], requests=count)
             for it, count in counts.items()]  # fmt: skip
-    return Measurement(ended=told, latency=[sum(counts.values())])
+    return Measurement(ended=told, fine_latency=sum(counts.values()).to_bytes(4, "little"))
 
 
 def made(**counts: int) -> Measurement:

@@ -24,7 +24,7 @@ from weft.kernel.clock import SystemClock
 from weft.mesh_client.errors import CredentialRejected
 from weft.mesh_client.session import Session
 from weft.pb.mesh.v1.observe_pb2 import ObservationRequest, Pace
-from weft.telemetry.histogram import BOUNDS_S
+from weft.telemetry.histogram import FINE_BOUNDS_S
 
 
 class Running:
@@ -40,7 +40,7 @@ class Running:
     def call(self) -> None:
         series = self.telemetry.series(Direction.OUTBOUND, "web", "orders")
         series.ended[OUTCOME[200] - 1] += 1
-        series.buckets[bisect_left(BOUNDS_S, 0.001)] += 1
+        series.fine[bisect_left(FINE_BOUNDS_S, 0.001)] += 1
 
     def told(self) -> int:
         """How many calls the registry has heard of."""

@@ -5,7 +5,7 @@ from bisect import bisect_left
 from sidecar.control_plane.measurements import LoadMeter
 from sidecar.telemetry.stats import OUTCOME, Direction, Series, Telemetry
 from weft.pb.mesh.v1.observe_pb2 import Measurement, Measurements
-from weft.telemetry.histogram import BOUNDS_S
+from weft.telemetry.histogram import FINE_BOUNDS_S
 
 V2 = "v2.orders.default.default.dc1"
 
@@ -13,7 +13,7 @@ V2 = "v2.orders.default.default.dc1"
 def call(series: Series, grpc_status: int = -1, http_status: int = 200, seconds: float = 0.002) -> None:
     series.requests += 1
     series.ended[OUTCOME[http_status] + grpc_status] += 1
-    series.buckets[bisect_left(BOUNDS_S, seconds)] += 1
+    series.fine[bisect_left(FINE_BOUNDS_S, seconds)] += 1
     series.sum_s += seconds
 
 
@@ -69,7 +69,7 @@ def test_only_deltas_are_reported() -> None:
         V2,
     )
     assert [(it.status_class, it.grpc_status, it.requests) for it in told.ended] == [(5, -1, 1)]
-    assert list(told.latency) == [0] * bisect_left(BOUNDS_S, 0.3) + [1]
+    assert (told.fine_first, told.fine_latency) == (bisect_left(FINE_BOUNDS_S, 0.3), b"\1\0\0\0")
     assert abs(told.latency_sum_s - 0.3) < 1e-9
 
 

@@ -4,7 +4,7 @@ from bisect import bisect_left
 
 from sidecar.telemetry.counters import EVENTS
 from sidecar.telemetry.stats import OUTCOME, Direction, Telemetry
-from weft.telemetry.histogram import BOUNDS_S
+from weft.telemetry.histogram import FINE_BOUNDS_S
 
 
 def used() -> Telemetry:
@@ -13,7 +13,7 @@ def used() -> Telemetry:
     series = telemetry.series(Direction.OUTBOUND, "web", "orders", "default", "orders.default.default.dc1")
     series.requests += 1
     series.ended[OUTCOME[200]] += 1
-    series.buckets[bisect_left(BOUNDS_S, 0.002)] += 1
+    series.fine[bisect_left(FINE_BOUNDS_S, 0.002)] += 1
     series.sum_s += 0.002
     series.count_refusal("denied")
     mesh = telemetry.connections(Direction.INBOUND, "mesh")

@@ -39,7 +39,7 @@ def read(message, callers=None):
     return {(edge.source, edge.route): (it.ended, it.failed, it.refused) for edge, it in pairs}
 
 
-def test_report_has_each_callers_outcomes_and_one_sum_for_older_servers():
+def test_report_has_each_callers_outcomes_and_their_sum():
     message = report(("web", "a.B/C"), ("job", "a.B/C", UNIMPLEMENTED), ("job", "a.B/C", DENIED))
     assert read(message) == {("web", "a.B/C"): (1, 0, 0), ("job", "a.B/C"): (2, 1, 1)}
     ((part, total),) = parse_sidecar_parts(message, "shop")
@@ -76,7 +76,7 @@ def test_server_skips_a_pair_for_a_while_after_its_first_admitted_call():
     assert len(read(both, callers)) == 2
 
 
-def test_older_sidecars_methods_have_no_caller():
+def test_method_without_callers_counts_for_no_caller():
     message = report(("web", "a.B/C"), ("job", "a.B/C"))
     for field in "callers", "by_caller":
         message.methods[0].ClearField(field)

@@ -15,7 +15,7 @@ from sidecar.telemetry.stats import (
     Series,
     Telemetry,
 )
-from weft.telemetry.histogram import BOUNDS_S
+from weft.telemetry.histogram import BOUNDS_S, FINE_BOUNDS_S
 
 CALL = {"direction": "inbound", "source": "web", "destination": "orders", "route": "", "target": ""}
 REFUSALS = CounterSpec("weft_refusals", "Refusals.", ("reason",))
@@ -25,7 +25,7 @@ def call(series: Series, status: int, seconds: float, http_status: int = 200) ->
     """One request from begin to end, as the switch counts it."""
     series.requests += 1
     series.ended[OUTCOME[http_status] + status] += 1
-    series.buckets[bisect_left(BOUNDS_S, seconds)] += 1
+    series.fine[bisect_left(FINE_BOUNDS_S, seconds)] += 1
     series.sum_s += seconds
 
 

@@ -5,7 +5,7 @@ from inspect import isdatadescriptor
 
 from sidecar.telemetry.counters import TCP_BYTES
 from sidecar.telemetry.prometheus import Exposition
-from sidecar.telemetry.stats import LATER_COUNTERS, Direction, Series, Telemetry
+from sidecar.telemetry.stats import RARE_COUNTERS, Direction, Series, Telemetry
 from sidecar.workers.stats_deltas import DeltaMerger, DeltaSource
 
 
@@ -15,7 +15,7 @@ def worked(telemetry: Telemetry, requests: int, active: int = 0) -> None:
     series.requests += requests
     series.active += active
     series.ended[40] += requests - active
-    series.buckets[3] += requests - active
+    series.fine[3] += requests - active
     series.sum_s += 0.25 * requests
     if requests:
         series.count_refusal("denied")
@@ -67,13 +67,12 @@ def test_every_series_field_is_merged_exactly_once() -> None:
         series.active += 1
         series.queued += 3
         series.ended[40] += 7 * round_
-        series.buckets[3] += 6 * round_
         series.fine[40] += 7 * round_
         series.reasons["denied"] = 8 * round_
         series.sum_s += 0.25 * round_
         series.injected += 5 * round_
         series.cancelled_http["none"] = 2 * round_
-        for at, name in enumerate(LATER_COUNTERS, 1):
+        for at, name in enumerate(RARE_COUNTERS, 1):
             setattr(series, name, at * round_)
         series.count_refusal("denied")
         gained.add(told(gains))
@@ -166,26 +165,3 @@ def test_most_important_state_of_an_instance_wins_among_workers() -> None:
     for code in ("busy", "ejected", "not_responding"):
         DeltaMerger(supervisor).add(report_of_state(code))
     assert supervisor.collect_gauges().states == {("orders", "a"): "ejected"}
-
-
-def test_ejections_pass_between_workers_and_supervisors_of_other_versions() -> None:
-    supervisor, older, newer = Telemetry(), report_of_state("ejected"), report_of_state("busy")
-    assert (older["recent"]["ejected"], newer["recent"]["ejected"]) == ([["orders", "a"]], [])
-    del older["recent"]["states"]
-    newer["recent"]["states"] = [[["orders", "b"], "of_tomorrow"]]
-    for report in (older, newer):
-        DeltaMerger(supervisor).add(report)
-    assert supervisor.collect_gauges().states == {("orders", "a"): "ejected"}
-
-
-def test_histogram_from_older_worker_is_merged_despite_missing_details_field() -> None:
-    """An older worker sends none, and an older supervisor reads none."""
-    worker, supervisor = Telemetry(), Telemetry()
-    series = worker.series(Direction.INBOUND, "web", "orders")
-    series.fine[40] = 3
-    series.count_refusal("denied")
-    DeltaMerger(supervisor).add(
-        {key: it for key, it in told(DeltaSource(worker)).items() if key != "details"}
-    )
-    found = supervisor.series(*series.call)
-    assert (found.buckets, found.reasons) == (series.histogram(), {"denied": 1})

@@ -4,6 +4,7 @@ from typing import Any
 
 from registry.measurements.tally import Edge, Tally
 from tests.support.control_plane.registry import Client
+from tests.support.control_plane.tallies import latencies
 from tests.support.waiting import until
 
 V2 = Edge(False, "web", "orders", "default", "v2.orders.default.default.dc1", "dc1/n1/web")
@@ -58,4 +59,4 @@ async def ended(client: Client, phase: str) -> Any:
 
 
 def bad() -> Tally:
-    return Tally(3, 3, [3], 0.001)
+    return Tally(3, 3, latencies({0.0004: 3}), 0.001)

@@ -2,7 +2,7 @@
 
 from bisect import bisect_left
 
-from registry.measurements.tally import Edge
+from registry.measurements.tally import FINE, Edge
 from registry.measurements.wire import encode_report, parse_server_calls, parse_sidecar_calls
 from sidecar.control_plane.measurements import LoadMeter
 from sidecar.telemetry.stats import OUTCOME, Direction, Telemetry
@@ -30,3 +30,8 @@ def tally(statuses, times_s=None, **reasons):
             encode_report(dict(parse_sidecar_calls(message(statuses, times_s, **reasons), "web")))
         )
     )[WEB]
+
+
+def latencies(calls_by_seconds):
+    """Returns the packed histogram of a Tally."""
+    return sum(calls << bisect_left(FINE_BOUNDS_S, at) * FINE.bits for at, calls in calls_by_seconds.items())

@@ -15,7 +15,7 @@ from registry.observe.aggregator import Aggregator
 from tests.support.control_plane.tallies import tally
 from weft.kernel.outcomes import CANCELLED, GIVEN_UP_S, NO_GRPC_STATUS
 from weft.pb.mesh.v1.observe_pb2 import Ended, InstanceTrouble, Measurement, Measurements
-from weft.telemetry.histogram import BOUNDS_S, FINE_BOUNDS_S
+from weft.telemetry.histogram import FINE_BOUNDS_S
 
 _NUMBERS = count(1)
 
@@ -74,10 +74,9 @@ def follower_of(mesh):
     async def report(request, _metadata):
         if link.is_cut:
             raise NotReady("cut")
-        link.rewrite(request)
         mesh.aggregator.on_follower_report(request)
 
-    link = SimpleNamespace(is_elsewhere=True, is_cut=False, report=report, rewrite=lambda _: None)
+    link = SimpleNamespace(is_elsewhere=True, is_cut=False, report=report)
     return Aggregator(lambda: mesh.now, link, mesh.aggregator._proof, True), link
 
 
@@ -106,7 +105,6 @@ def measured(ok=0, failed=0, denied=0, cancelled=0, seconds=0.01, **fields):
     calls = ok + failed + denied + cancelled
     usual = {
         "ended": [Ended(status_class=a, grpc_status=b, requests=n) for a, b, n in kinds if n],
-        "latency": [0] * bisect_left(BOUNDS_S, seconds) + [calls],
         "latency_sum_s": calls * seconds,
         "fine_latency": struct.pack("<I", calls),
         "fine_first": bisect_left(FINE_BOUNDS_S, seconds),

@@ -28,6 +28,7 @@ from tests.support.control_plane.canaries import (
     write,
 )
 from tests.support.control_plane.registry import Client, running_registry
+from tests.support.control_plane.tallies import latencies
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 
@@ -59,11 +60,11 @@ async def traffic(client: Client, make_tally: Callable[[], Tally]) -> AsyncItera
 
 
 def good() -> Tally:
-    return Tally(3, 0, [3], 0.001)
+    return Tally(3, 0, latencies({0.0004: 3}), 0.001)
 
 
 def slow() -> Tally:
-    return Tally(3, 0, [0] * 10 + [3], 2.0)
+    return Tally(3, 0, latencies({0.7: 3}), 2.0)
 
 
 async def test_healthy_canary_is_promoted(client: Client) -> None:

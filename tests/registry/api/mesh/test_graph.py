@@ -9,14 +9,15 @@ from registry.measurements.tally import Edge, Tally
 from registry.processes.settings import AclSettings
 from tests.support.control_plane.acl_registry import bootstrap, make
 from tests.support.control_plane.registry import Client, running_registry
+from tests.support.control_plane.tallies import latencies
 
 V2 = "v2.orders.default.default.dc1"
 
 
 def measured(client: Client) -> None:
     counted = {
-        Edge(False, "web", "orders", "default", V2): Tally(200, 4, [0, 0, 198, 0, 0, 0, 2], 0.5),
-        Edge(False, "orders", "stock"): Tally(10, 0, [10], 0.001),
+        Edge(False, "web", "orders", "default", V2): Tally(200, 4, latencies({0.002: 198, 0.04: 2}), 0.5),
+        Edge(False, "orders", "stock"): Tally(10, 0, latencies({0.0004: 10}), 0.001),
     }
     client.registry.aggregator.add_calls(iter(counted.items()))
 

@@ -207,35 +207,10 @@ async def test_intention_preview_counts_connections_it_would_close(mesh, web):
     assert (await mesh.get(PREVIEW.replace("deny", "allow")))["WouldCut"] == 0
 
 
-async def test_abandoned_and_open_calls_are_inferred_for_older_sidecar(mesh, web):
-    calls = to("hung", ok=50, cancelled=50, seconds=2), to("hedged", ok=50, cancelled=50), to("db", ok=1)
-    for call in calls:
-        call.ClearField("given_up")
+async def test_open_calls_come_from_the_called_side_if_no_caller_reports_them(mesh, web):
     db = await mesh.sidecar("db")
-    await mesh.runs(1, (web, told(*calls)), (db, told(by("web", ok=1, open=2, response_bytes=9))))
-    assert await states(mesh) == {"hung": "failing", "hedged": "ok", "db": "ok"}
+    await mesh.runs(1, (web, told(to("db", ok=1))), (db, told(by("web", ok=1, open=2, response_bytes=9))))
     assert pick((await edges(mesh))["db"], "Requests", "Open", "ResponseBytes") == (1, 2, 9)
-
-
-async def test_denial_counts_come_from_destination_when_caller_sidecar_is_old(mesh):
-    call = to("orders", ok=5, denied=5, reasons={}, fine_latency=b"")
-    web, orders = await mesh.sidecar("web"), await mesh.sidecar("orders")
-    await mesh.runs(1, (web, told(call)), (orders, told(by("web", ok=5, denied=5))))
-    assert pick(await mesh.edge(), "Requests", "Refused") == (10, 5)
-
-
-async def test_abandoned_calls_are_counted_when_an_old_follower_relays_the_report(mesh):
-    def as_released(request):
-        for message, last in ((request, 6), *((it, 16) for it in request.calls)):
-            for field, _ in message.ListFields():
-                if field.number > last:
-                    message.ClearField(field.name)
-
-    follower, link = follower_of(mesh)
-    link.rewrite = as_released
-    web = await mesh.sidecar("web", server=follower)
-    await mesh.runs(1, (web, told(to("orders", ok=5, cancelled=5, seconds=2, open=1))))
-    assert pick(await mesh.edge(), "State", "GivenUp", "Open") == ("failing", 5, 0)
 
 
 async def test_gauge_count_is_limited_per_sidecar_and_in_total(mesh, monkeypatch):

@@ -218,19 +218,11 @@ async def caller_states(mesh, source=""):
     return (await mesh.get(f"service/orders?source={source}"))["Instances"][0]["CallerStates"]
 
 
-async def test_ejection_through_an_older_follower_counts_without_its_caller(mesh):
-    def forget_states(request):
-        for sample in request.open_calls:
-            del sample.parts[1:]
-
-    follower, link = follower_of(mesh)
+async def test_ejection_through_a_follower_counts_for_its_caller(mesh):
+    follower, _ = follower_of(mesh)
     web, _ = await mesh.sidecar("web", server=follower), await mesh.sidecar("orders")
-    report = told(instances=[trouble("orders", "orders", is_ejected=True)])
-    await mesh.runs(1, (web, report))
+    await mesh.runs(1, (web, told(instances=[trouble("orders", "orders", is_ejected=True)])))
     assert [await caller_states(mesh, it) for it in ("", "web")] == [{"ejected": 1}] * 2
-    link.rewrite = forget_states
-    await mesh.runs(1, (web, report))
-    assert [await caller_states(mesh, it) for it in ("", "web")] == [{"ejected": 1}, None]
 
 
 async def test_instance_failure_reports_from_unauthorized_caller_are_ignored(mesh):

@@ -100,7 +100,7 @@ class Pace(_message.Message):
     class _PathsEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[Pace._Paths.ValueType], _builtins.type):
         DESCRIPTOR: _descriptor.EnumDescriptor
         PATHS_UNSPECIFIED: Pace._Paths.ValueType  # 0
-        """never; an older server would take them for gRPC methods"""
+        """never"""
         PATHS_AFTER_TROUBLE: Pace._Paths.ValueType  # 1
         """for a while after an HTTP call has had an error, or has waited"""
         PATHS_ALWAYS: Pace._Paths.ValueType  # 2
@@ -110,7 +110,7 @@ class Pace(_message.Message):
         """When to report HTTP calls by path. Reporting them always would double the reports of a healthy service."""
 
     PATHS_UNSPECIFIED: Pace.Paths.ValueType  # 0
-    """never; an older server would take them for gRPC methods"""
+    """never"""
     PATHS_AFTER_TROUBLE: Pace.Paths.ValueType  # 1
     """for a while after an HTTP call has had an error, or has waited"""
     PATHS_ALWAYS: Pace.Paths.ValueType  # 2
@@ -319,7 +319,7 @@ class Measurements(_message.Message):
     FAULTS_FIELD_NUMBER: _builtins.int
     SUCCESSES_FIELD_NUMBER: _builtins.int
     grpc_only_callers: _builtins.str
-    """The callers whose admitted calls are all in `methods`, one per line. Older sidecars name none."""
+    """The callers whose admitted calls are all in `methods`, one per line."""
     @_builtins.property
     def calls(self) -> _containers.RepeatedCompositeFieldContainer[Global___Measurement]: ...
     @_builtins.property
@@ -426,7 +426,7 @@ class InstanceTrouble(_message.Message):
     """failed attempts, even if a retry succeeded"""
     ejections: _builtins.int
     is_ejected: _builtins.bool
-    """`state` is `ejected`; older sidecars and servers know only this"""
+    """`state` is `ejected`"""
     is_unreachable: _builtins.bool
     """the last attempt to connect failed; every message repeats it"""
     state: _builtins.str
@@ -500,7 +500,6 @@ class Measurement(_message.Message):
     ROUTE_FIELD_NUMBER: _builtins.int
     TARGET_FIELD_NUMBER: _builtins.int
     ENDED_FIELD_NUMBER: _builtins.int
-    LATENCY_FIELD_NUMBER: _builtins.int
     LATENCY_SUM_S_FIELD_NUMBER: _builtins.int
     INJECTED_FIELD_NUMBER: _builtins.int
     REASONS_FIELD_NUMBER: _builtins.int
@@ -525,17 +524,17 @@ class Measurement(_message.Message):
     route: _builtins.str
     """OUTBOUND only: the route that matched"""
     target: _builtins.str
-    """The target id (OUTBOUND), or the service that was called (INBOUND), which older sidecars omit."""
+    """The target id (OUTBOUND), or the service that was called (INBOUND)."""
     latency_sum_s: _builtins.float
     injected: _builtins.int
     """INBOUND only: ended calls that an injected fault made fail"""
     fine_latency: _builtins.bytes
-    """The calls of `latency` by the fine bounds, from bucket `fine_first` on:
-    32 bits each, little-endian. Older sidecars leave it empty.
+    """The ended calls by the fine bounds of latency (weft/telemetry/histogram.py), from bucket `fine_first` on:
+    32 bits each, little-endian.
     """
     fine_first: _builtins.int
     given_up: _builtins.int
-    """Ended calls that count as GIVEN_UP (weft/kernel/outcomes.py). Older sidecars omit this field."""
+    """Ended calls that count as GIVEN_UP (weft/kernel/outcomes.py)."""
     open: _builtins.int
     """Calls, streams and TCP connections that are open now, and have been for a second or more."""
     waiting: _builtins.int
@@ -560,13 +559,9 @@ class Measurement(_message.Message):
     handed_back: _builtins.int
     """Attempts that a full instance gave back. They are in no other counter."""
     callers: _builtins.str
-    """Only in `Measurements.methods`: the calling services, one per line. Older sidecars omit them."""
+    """Only in `Measurements.methods`: the calling services, one per line."""
     @_builtins.property
     def ended(self) -> _containers.RepeatedCompositeFieldContainer[Global___Ended]: ...
-    @_builtins.property
-    def latency(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """The latency buckets of ended calls (weft/telemetry/histogram.py), without trailing zeros."""
-
     @_builtins.property
     def reasons(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """Ended calls that a sidecar answered itself, by the reason that a tap shows."""
@@ -585,7 +580,6 @@ class Measurement(_message.Message):
         route: _builtins.str = ...,
         target: _builtins.str = ...,
         ended: _abc.Iterable[Global___Ended] | None = ...,
-        latency: _abc.Iterable[_builtins.int] | None = ...,
         latency_sum_s: _builtins.float = ...,
         injected: _builtins.int = ...,
         reasons: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
@@ -607,7 +601,7 @@ class Measurement(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "given_up", b"given_up"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "by_caller", b"by_caller", "callers", b"callers", "ended", b"ended", "failed_mirrors", b"failed_mirrors", "fine_first", b"fine_first", "fine_latency", b"fine_latency", "given_up", b"given_up", "handed_back", b"handed_back", "injected", b"injected", "latency", b"latency", "latency_sum_s", b"latency_sum_s", "method", b"method", "open", b"open", "peer", b"peer", "queued", b"queued", "reasons", b"reasons", "refused_connections", b"refused_connections", "request_bytes", b"request_bytes", "response_bytes", b"response_bytes", "retries", b"retries", "route", b"route", "side", b"side", "target", b"target", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "by_caller", b"by_caller", "callers", b"callers", "ended", b"ended", "failed_mirrors", b"failed_mirrors", "fine_first", b"fine_first", "fine_latency", b"fine_latency", "given_up", b"given_up", "handed_back", b"handed_back", "injected", b"injected", "latency_sum_s", b"latency_sum_s", "method", b"method", "open", b"open", "peer", b"peer", "queued", b"queued", "reasons", b"reasons", "refused_connections", b"refused_connections", "request_bytes", b"request_bytes", "response_bytes", b"response_bytes", "retries", b"retries", "route", b"route", "side", b"side", "target", b"target", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__given_up: _TypeAlias = _typing.Literal["given_up"]  # noqa: Y015
     _WhichOneofArgType__given_up: _TypeAlias = _typing.Literal["_given_up", b"_given_up"]  # noqa: Y015

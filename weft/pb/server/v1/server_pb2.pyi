@@ -96,7 +96,7 @@ class ReportRequest(_message.Message):
     OPEN_CALLS_FIELD_NUMBER: _builtins.int
     METHODS_FIELD_NUMBER: _builtins.int
     names_reporters: _builtins.bool
-    """Whether the sender fills in `reporter` and the target of inbound calls. Older servers do not."""
+    """Always set. Without it, a leader of 0.5.0 ignores `reporter`."""
     left_out: _builtins.int
     """Calls that the sender could not pass on, since its last report that arrived."""
     not_allowed: _builtins.int
@@ -112,9 +112,7 @@ class ReportRequest(_message.Message):
         """Services that an experiment watches, and that have a sidecar at the sender."""
 
     @_builtins.property
-    def parts(self) -> _containers.RepeatedCompositeFieldContainer[Global___PartTally]:
-        """Older servers neither send nor read these two."""
-
+    def parts(self) -> _containers.RepeatedCompositeFieldContainer[Global___PartTally]: ...
     @_builtins.property
     def open_calls(self) -> _containers.RepeatedCompositeFieldContainer[Global___OpenCalls]: ...
     @_builtins.property
@@ -264,7 +262,7 @@ class ProxiesResponse(_message.Message):
     PROXIES_FIELD_NUMBER: _builtins.int
     HAS_CONFIRMATIONS_FIELD_NUMBER: _builtins.int
     has_confirmations: _builtins.bool
-    """the server knows `confirming`"""
+    """always set; a server of 0.5.0 reads it"""
     @_builtins.property
     def proxies(self) -> _containers.RepeatedCompositeFieldContainer[Global___ProxyStatus]: ...
     def __init__(
@@ -316,7 +314,7 @@ class ProxyStatus(_message.Message):
     confirmed_index: _builtins.int
     """the proxy enforces the catalog as of this index, or a later one"""
     has_left: _builtins.bool
-    """its stream has ended"""
+    """its stream has ended; with `refused`, because the proxy is too old"""
     @_builtins.property
     def features(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the features in the proxy's Hello that the server knows"""
@@ -381,7 +379,6 @@ class CallTally(_message.Message):
     TARGET_FIELD_NUMBER: _builtins.int
     ENDED_FIELD_NUMBER: _builtins.int
     FAILED_FIELD_NUMBER: _builtins.int
-    LATENCY_FIELD_NUMBER: _builtins.int
     LATENCY_SUM_S_FIELD_NUMBER: _builtins.int
     INJECTED_FIELD_NUMBER: _builtins.int
     REPORTER_FIELD_NUMBER: _builtins.int
@@ -423,7 +420,7 @@ class CallTally(_message.Message):
     fine_latency: _builtins.bytes
     fine_first: _builtins.int
     given_up: _builtins.int
-    """a part of `unanswered`; older servers omit it"""
+    """a part of `unanswered`"""
     client_errors: _builtins.int
     """the application's answer blames the request"""
     waiting: _builtins.int
@@ -442,10 +439,6 @@ class CallTally(_message.Message):
     statuses: _builtins.int
     """`Tally.statuses` in registry/measurements/tally.py"""
     @_builtins.property
-    def latency(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """as in weft.mesh.v1.Measurement"""
-
-    @_builtins.property
     def reasons(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """These three as in weft.mesh.v1.Measurement."""
 
@@ -459,7 +452,6 @@ class CallTally(_message.Message):
         target: _builtins.str = ...,
         ended: _builtins.int = ...,
         failed: _builtins.int = ...,
-        latency: _abc.Iterable[_builtins.int] | None = ...,
         latency_sum_s: _builtins.float = ...,
         injected: _builtins.int = ...,
         reporter: _builtins.str = ...,
@@ -484,7 +476,7 @@ class CallTally(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "given_up", b"given_up"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "client_errors", b"client_errors", "destination", b"destination", "ejections", b"ejections", "ended", b"ended", "failed", b"failed", "failed_mirrors", b"failed_mirrors", "fine_first", b"fine_first", "fine_latency", b"fine_latency", "given_up", b"given_up", "handed_back", b"handed_back", "inbound", b"inbound", "injected", b"injected", "latency", b"latency", "latency_sum_s", b"latency_sum_s", "open", b"open", "reasons", b"reasons", "redirected", b"redirected", "refused", b"refused", "refused_connections", b"refused_connections", "reporter", b"reporter", "request_bytes", b"request_bytes", "response_bytes", b"response_bytes", "retries", b"retries", "route", b"route", "source", b"source", "statuses", b"statuses", "target", b"target", "unanswered", b"unanswered", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "client_errors", b"client_errors", "destination", b"destination", "ejections", b"ejections", "ended", b"ended", "failed", b"failed", "failed_mirrors", b"failed_mirrors", "fine_first", b"fine_first", "fine_latency", b"fine_latency", "given_up", b"given_up", "handed_back", b"handed_back", "inbound", b"inbound", "injected", b"injected", "latency_sum_s", b"latency_sum_s", "open", b"open", "reasons", b"reasons", "redirected", b"redirected", "refused", b"refused", "refused_connections", b"refused_connections", "reporter", b"reporter", "request_bytes", b"request_bytes", "response_bytes", b"response_bytes", "retries", b"retries", "route", b"route", "source", b"source", "statuses", b"statuses", "target", b"target", "unanswered", b"unanswered", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__given_up: _TypeAlias = _typing.Literal["given_up"]  # noqa: Y015
     _WhichOneofArgType__given_up: _TypeAlias = _typing.Literal["_given_up", b"_given_up"]  # noqa: Y015
