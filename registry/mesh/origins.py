@@ -134,14 +134,14 @@ def denial_origins(intentions: pb.Intentions, service: str) -> Origins:
 
 def inbound_origins(state: State, service: str) -> Origins:
     """Returns where each of a service's intentions, rate limits and faults is defined.
-    The keys are `intention/<name>`, `limit/<name>` and `fault/<name>`."""
+    The keys are `intention/<name>`, `limit/<name>` and `fault/<name>`. An intention is also there by its id."""
     origins: Origins = {}
     rows = match_destination(state, service).rows
     stored = {row.id for row in rows}
     for _, row in expand_groups(state, rows):
         origin = f"intention {row.source} => {row.destination}, precedence {precedence(row)}"
-        key = f"intention/{display_name(row)}"
-        origins[key] = [origin if row.id in stored else f"{origin}: {row.description}"]
+        origins[f"intention/{row.id}"] = [origin if row.id in stored else f"{origin}: {row.description}"]
+        origins[f"intention/{display_name(row)}"] = origins[f"intention/{row.id}"]
     own = get_config(state, ServiceDefaults.KIND, service)
     level = own.rate_limits.instance_level if isinstance(own, ServiceDefaults) and own.rate_limits else None
     if level:
