@@ -108,9 +108,9 @@ def test_sidecar_page_shows_certificate_and_nack_reason(server, tab):
         mesh = mesh_pb2_grpc.MeshStub(channel)
         mesh.SignCertificate(mesh_pb2.SignCertificateRequest(csr_der=csr()), metadata=metadata)
         deltas = mesh.Subscribe(iter(requests.get, None), metadata=metadata)
-        requests.put(mesh_pb2.SubscribeRequest(hello={"sidecar_version": "0.0.7"}))
+        requests.put(mesh_pb2.SubscribeRequest(hello={"sidecar_version": "7.8.9"}))
         requests.put(mesh_pb2.SubscribeRequest(ack={"nonce": next(deltas).nonce, "error": HOSTILE}))
-        inspect(tab, HOSTILE, "0.0.7", "in 3 days")
+        inspect(tab, HOSTILE, "7.8.9", "in 3 days")
         requests.put(None)
 
 
