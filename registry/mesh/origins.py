@@ -134,7 +134,7 @@ def denial_origins(intentions: pb.Intentions, service: str) -> Origins:
 
 def inbound_origins(state: State, service: str) -> Origins:
     """Returns where each of a service's intentions, rate limits and faults is defined.
-    The keys are `intention/<name>`, `limit/<name>` and `fault/<name>`. An intention is also there by its id."""
+    The keys are `intention/<name>`, `limit/<name>` and `fault/<name>`. So is `intention/<id>`."""
     origins: Origins = {}
     rows = match_destination(state, service).rows
     stored = {row.id for row in rows}
