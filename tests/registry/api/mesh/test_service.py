@@ -221,8 +221,7 @@ async def caller_states(mesh, source=""):
 async def test_ejection_through_a_follower_counts_for_its_caller(mesh):
     follower, _ = follower_of(mesh)
     web, _ = await mesh.sidecar("web", server=follower), await mesh.sidecar("orders")
-    report = told(instances=[trouble("orders", "orders", is_ejected=True)])
-    await mesh.runs(1, (web, report))
+    await mesh.runs(1, (web, told(instances=[trouble("orders", "orders", is_ejected=True)])))
     assert [await caller_states(mesh, it) for it in ("", "web")] == [{"ejected": 1}] * 2
 
 
