@@ -11,10 +11,10 @@ from tests.e2e.package_load import APPLICATION, no_failed_call
 from tests.e2e.ssh_hosts import ssh_hosts
 from tests.proving.scene import KEYS
 from tests.support.machines.debian import archive, next_version, package, released_package
-from tests.support.real_processes.released import FOURTH_RELEASE
-from tests.support.real_processes.released import RELEASES as RELEASED_COMMITS
+from tests.support.real_processes.released import PREVIOUS_RELEASE
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
+from weft.protocol import releases
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("ansible-playbook")]
 RELEASES = {"s1": 13, "s2": 12, "s3": 13, "vm1": 12, "vm2": 13}
@@ -79,12 +79,10 @@ def test_ansible_role_idempotently_builds_updates_and_repairs_cluster(playbook):
         site["vm2"].run("curl --fail 127.0.0.1:9002 && weft doctor")
 
 
-# The role restarts the services of 0.3.0, and gives those of later releases a hot restart.
-@pytest.mark.parametrize("commit", [FOURTH_RELEASE, RELEASED_COMMITS[-1]], ids=lambda it: it[:7])
-def test_ansible_role_upgrades_from_release_under_load(playbook, commit):
+def test_ansible_role_upgrades_from_release_under_load(playbook):
     with ssh_hosts(dict.fromkeys(RELEASES, 12)) as site:
         for host in site.values():
-            shutil.copy(released_package(commit), host.path("/root/old.deb"))
+            shutil.copy(released_package(PREVIOUS_RELEASE), host.path("/root/old.deb"))
             host.run("dpkg --install old.deb")
         caller = site["s1"]
         caller.run("weft join --init 10.0.0.1")
@@ -133,8 +131,8 @@ def test_ansible_role_moves_between_versions_with_and_without_apt(playbook):
             play(site, playbook, today)
             assert versions() == before
         edit(playbook, " --unit orders.service", "")
-        play(site, playbook, f"--limit vm1 -e weft_package={released_package(FOURTH_RELEASE)}")
-        assert versions()[0].startswith("0.3.0")
+        play(site, playbook, f"--limit vm1 -e weft_package={released_package(PREVIOUS_RELEASE)}")
+        assert versions()[0].startswith(releases.PREVIOUS_RELEASE)
         eventually(lambda: site["vm2"].run("curl --fail 127.0.0.1:9002"), "a call", despite=AssertionError)
 
 

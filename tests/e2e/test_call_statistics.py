@@ -20,10 +20,10 @@ from tests.support.plugins.external_programs import require
 from tests.support.processes import free_port
 from tests.support.protocols.grpc_matrix import connect
 from tests.support.real_processes.dev_mesh import DevMesh, in_thread
-from tests.support.real_processes.released import SECOND_RELEASE, released_weft
+from tests.support.real_processes.released import released_weft
 from tests.support.waiting import until
 
-SLOW_S = 1.24  # the released bounds show it as 1.75 s
+SLOW_S = 1.24
 HEADS = {b"/fail": b"500 x", b"/forbidden": b"403 x", b"/relayed": b"403 x\r\nx-weft-reason: denied"}
 NO_ADMIN = [
     {"Action": "deny", "HTTP": {"PathPrefix": "/admin"}},
@@ -226,7 +226,6 @@ async def fail_and_give_up(mesh, app_port, **caller_runs):
     for writer in hung:
         writer.write(b"GET /hang HTTP/1.1\r\nhost: till\r\n\r\n")
     await asyncio.sleep(2)
-    # Not earlier: a released sidecar takes the time of its last traffic for that of a close.
     await in_thread(load, mesh, caller.to("till"), 12, ["/", "/", "/fail"])
     for writer in hung:
         writer.close()
@@ -234,12 +233,12 @@ async def fail_and_give_up(mesh, app_port, **caller_runs):
 
 
 async def test_graph_counts_failed_and_abandoned_calls_of_old_sidecar(mesh, app_port, tmp_path):
-    found = await fail_and_give_up(mesh, app_port, weft=released_weft(tmp_path, SECOND_RELEASE))
+    found = await fail_and_give_up(mesh, app_port, weft=released_weft(tmp_path))
     assert (found["State"], found["Errors"], found["GivenUp"]) == ("failing", 4, 5)
 
 
 async def test_old_server_accepts_reports_of_current_sidecar(app_port, tmp_path):
-    old = await in_thread(partial(DevMesh, tmp_path, weft=released_weft(tmp_path, SECOND_RELEASE)))
+    old = await in_thread(partial(DevMesh, tmp_path, weft=released_weft(tmp_path)))
     try:
         assert (await fail_and_give_up(old, app_port))["Errors"] == 4
     finally:

@@ -19,7 +19,7 @@ import pytest
 
 from tests.support.identity.external_ca import ExternalAuthority, named, pem
 from tests.support.machines.hosts import lan
-from tests.support.real_processes.released import FIFTH_RELEASE, FIRST_RELEASE, released_weft
+from tests.support.real_processes.released import released_weft
 from tests.support.waiting import eventually
 
 WITHIN_S, START_S = 15.0, 120.0
@@ -64,8 +64,9 @@ def wait(condition, what):
 
 
 class Mesh:
-    def __init__(self, network, folder, case, seed):
-        self.case, self._folder, self._seed = case, folder, seed
+    def __init__(self, network, folder, case):
+        self.case = case
+        self._folder = folder
         self.home = network.host("east")
         self.there = network.host("west") if case.is_across else self.home
         self.pc, self.vm = network.host("pc"), network.host("vm")
@@ -122,10 +123,7 @@ class Mesh:
             api(self.vm, "PUT", "agent/service/register", orders)
             self.vm.start(f"weft connect envoy -sidecar-for orders -envoy-binary {envoy} -- --concurrency 1")
             return
-        weft = ("weft",)
-        if self.case.plane == "released":  # the first release knows neither peers nor permissions
-            is_plain = not self.case.is_across and self.case.way != "permissions" and self._seed % 2
-            weft = released_weft(self._folder, FIRST_RELEASE if is_plain else FIFTH_RELEASE)
+        weft = released_weft(self._folder) if self.case.plane == "released" else ("weft",)
         self.vm.write(
             "/root/key", json.dumps(api(self.vm, "PUT", "agent/service/register?credential", orders))
         )
@@ -273,10 +271,9 @@ SEEDS = [
 def test_call_is_refused_or_the_command_names_the_place(tmp_path, seed):
     case = draw(seed)
     if case.plane == "released":
-        for commit in (FIRST_RELEASE, FIFTH_RELEASE):
-            released_weft(tmp_path, commit)  # before the machines see the disk
+        released_weft(tmp_path)  # before the machines see the disk
     with lan(tmp_path / "hosts") as network:
-        mesh = Mesh(network, tmp_path, case, seed)
+        mesh = Mesh(network, tmp_path, case)
         mesh.start()
         mesh.enter_state()
         assert mesh.call() == 200, "the state alone must not end the calls"
@@ -300,7 +297,7 @@ def test_call_is_refused_or_the_command_names_the_place(tmp_path, seed):
 @pytest.mark.long
 def test_narrowed_caller_keeps_an_instance_that_confirms_without_its_agent(tmp_path):
     with lan(tmp_path / "hosts") as network:
-        mesh = Mesh(network, tmp_path, Case("permissions", "healthy", "weft", False, False, False), 0)
+        mesh = Mesh(network, tmp_path, Case("permissions", "healthy", "weft", False, False, False))
         mesh.start()
         mesh.vm.run("ip rule add dport 8301 blackhole && ip rule add dport 8501 blackhole")
         wait(mesh.is_lost, "the agent is lost")

@@ -128,9 +128,9 @@ def test_an_upgrade_and_a_rollback_under_load_fail_no_call():
         caller = start_shop(mesh)
         with no_failed_call(caller):
             assert mesh.front.path(PACKAGE).exists()
-            for section in (("upgrading.md", "Prepare"), ("../../CHANGELOG.md", "Early 0.3.0")):
-                for host in mesh.hosts:
-                    host.run(block(*section), timeout_s=INSTALL_S)
+            previous = mesh.back.run("weft --version")
+            for host in mesh.hosts:
+                host.run(block("upgrading.md", "Prepare"), timeout_s=INSTALL_S)
             assert len(behind(mesh)) == 8
             leader = mesh.leader()
             for server in sorted(mesh.servers, key=lambda it: it is leader):
@@ -140,13 +140,14 @@ def test_an_upgrade_and_a_rollback_under_load_fail_no_call():
             caller.run("systemctl reload weft-sidecar@web")
             mesh.until(lambda: not behind(mesh), "all run the new version")
 
-            mesh.back.run(block("upgrading.md", "Roll back").replace("VERSION", "old"))
+            roll_back = block("upgrading.md", "Roll back").replace("VERSION", previous.split()[1])
+            mesh.back.run(roll_back)
             restart(mesh, mesh.back)
-            assert mesh.back.run("weft --version") == "weft 0.2.0\n"
+            assert mesh.back.run("weft --version") == previous
             mesh.until(
                 lambda: ["vm1" in it for it in behind(mesh)] == [True] * 2, "vm1 and its sidecar are behind"
             )
-            caller.run(block("upgrading.md", "Roll back").replace("VERSION", "old"))
+            caller.run(roll_back)
             caller.run("systemctl reload weft-sidecar@web")
             caller.run("WEFT_NO_RELOAD=1 dpkg-reconfigure weft")  # `behind` needs today's command line there
             mesh.until(lambda: f"{DATACENTER}/s1/web" in behind(mesh), "a reload follows the link")

@@ -10,7 +10,7 @@ from tests.e2e.small_shop import CALLS_PER_S, LAYOUTS, Loss, shops
 from tests.proving.booted_mesh import each
 from tests.support.machines import nspawn_container
 from tests.support.machines.debian import base_tree, with_packages, with_release, with_weft
-from tests.support.real_processes.released import FIFTH_RELEASE
+from tests.support.real_processes.released import PREVIOUS_RELEASE
 
 pytestmark = pytest.mark.peer("systemd-nspawn")
 EVENTS = (
@@ -57,7 +57,7 @@ def compare(twins, event, table):
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_upgrade_is_never_worse_with_unit(layout, table):
     nspawn_container.require()
-    tree = with_release(with_packages(base_tree(), ["curl"]), FIFTH_RELEASE)
+    tree = with_release(with_packages(base_tree(), ["curl"]), PREVIOUS_RELEASE)
     with shops(tree, layout, False, True) as twins:
         compare(twins, small_shop.upgrade, table)
 

@@ -10,7 +10,6 @@ from concurrent.futures import ThreadPoolExecutor
 from operator import call
 from pathlib import Path
 
-from release import wheels
 from tests.proving.scene import CODE, PACKAGE, Scene, load_all
 from tests.support.machines.cache import CACHE, cached
 from tests.support.machines.debian import (
@@ -18,26 +17,20 @@ from tests.support.machines.debian import (
     base_tree,
     link_tree,
     package,
-    run_in,
-    with_libraries,
     with_packages,
+    with_release,
     with_weft,
 )
 from tests.support.machines.hosts import fit_clock
 from tests.support.plugins import external_programs
 from tests.support.plugins.own_network import outside
-from tests.support.real_processes.released import VERSION_0_2, released_source
+from tests.support.real_processes.released import PREVIOUS_RELEASE
 from tests.support.sources import PROJECT
 
 PROGRAMS = ("debootstrap", "systemd-nspawn", "go", "gcc")
 PACKAGES = ("etcd-server",)
 IDLE_UNITS = ("systemd-logind.service", "getty.target")  # they only cost time and inotify instances
 HERE = Path(__file__).parent
-_INSTALL_RELEASED = """
-/opt/weft/bin/pip install --quiet --no-index --no-deps wheels/* && rm -r wheels
-cp /opt/weft/lib/*/site-packages/weft/units/*.service /etc/systemd/system
-ln -s /opt/weft/bin/weft /usr/local/bin/
-"""
 
 
 def lack() -> str:
@@ -69,16 +62,8 @@ def on_debian_13(tree: Path) -> Path:
 
 
 def make_released(tree: Path) -> None:
-    """With version 0.2.0 installed as its manual says, and today's package at hand."""
-    libraries = with_libraries(_debian(), "/opt/weft")
-
-    def build(made: Path) -> None:
-        link_tree(libraries, made)
-        with tempfile.TemporaryDirectory() as source:
-            wheels.build(made / "wheels", source=released_source(Path(source), VERSION_0_2, ()))
-        run_in(made, _INSTALL_RELEASED)
-
-    _equip(cached("released", (libraries.name, VERSION_0_2, _INSTALL_RELEASED), build), tree)
+    """With the package of the previous release installed, and today's at hand."""
+    _equip(with_release(_debian(), PREVIOUS_RELEASE), tree)
     shutil.copy(package(), tree / PACKAGE.lstrip("/"))
 
 

@@ -7,7 +7,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 from tests.support.real_processes.agents import Agent, connected, make_agent, when_known
-from tests.support.real_processes.released import SECOND_RELEASE, released_weft
+from tests.support.real_processes.released import released_weft
 from tests.support.real_processes.servers import TOKEN, LoopbackServers, running_servers
 from tests.support.waiting import eventually
 
@@ -55,8 +55,8 @@ def test_lock_held_via_agent_survives_server_hang_stop_or_crash(tmp_path: Path) 
                 cluster.when_ready()
 
 
-def test_agents_and_servers_interoperate_with_release_lacking_websocket_link(tmp_path: Path) -> None:
-    released = released_weft(tmp_path, SECOND_RELEASE)
+def test_link_works_between_this_and_the_previous_release(tmp_path: Path) -> None:
+    released = released_weft(tmp_path)
     with running_servers(tmp_path, 1, released) as cluster:
         (server,) = cluster.servers
         old, new = make_agent(cluster, "old"), make_agent(cluster, "new")

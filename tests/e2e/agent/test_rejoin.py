@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.forking import WEFT
 from tests.support.real_processes.agents import Agent, joining_agent, make_agent
-from tests.support.real_processes.released import SECOND_RELEASE, released_weft
+from tests.support.real_processes.released import released_weft
 from tests.support.real_processes.servers import LoopbackServers, Server, running_servers
 from tests.support.waiting import eventually
 from weft_cli.program import run
@@ -250,7 +250,7 @@ def test_agent_without_lease_switches_cluster_only_after_replace_cluster_restore
 
 
 def test_agents_and_servers_of_previous_and_current_release_interoperate(tmp_path: Path) -> None:
-    released = released_weft(tmp_path, SECOND_RELEASE)
+    released = released_weft(tmp_path)
     with running_servers(tmp_path, 1, released) as cluster:
         (server,) = cluster.servers
         old, new = (joining_agent(cluster, it) for it in ("old", "new"))
@@ -263,11 +263,10 @@ def test_agents_and_servers_of_previous_and_current_release_interoperate(tmp_pat
             server.stop()
             server.weft = WEFT
             server.start()
-            clone = copy_of(old, tmp_path / "m2", "127.0.0.2")
-            with ended(clone):
-                eventually(lambda: "lease is not held" in old.said(), "the old agent notices")
-                clone.start()
-                until(clone, "clone")
+            cluster.when_ready()
+            for agent in (old, new):
+                agent.ok("PUT", "/v1/agent/service/register", {"Name": f"on-{agent.name}"})
+                eventually(lambda agent=agent: server.knows(f"on-{agent.name}"), "the agent syncs")
             old.stop()
             old.weft = WEFT
             old.start()

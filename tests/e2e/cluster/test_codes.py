@@ -1,19 +1,16 @@
-"""Today's command line decides by codes, at a follower and beside released servers and sidecars."""
+"""Today's command line decides by codes, at a follower and beside the previous release."""
 
 import json
 from contextlib import contextmanager
 
-import pytest
-
 from tests.e2e.peering.small_cluster import WITHIN_S, SmallCluster
 from tests.support.processes import free_port
 from tests.support.real_processes.agents import make_agent
-from tests.support.real_processes.released import EACH_RELEASE, FIFTH_RELEASE, FOURTH_RELEASE, released_weft
-from tests.support.real_processes.servers import TOKEN, running_servers
+from tests.support.real_processes.released import released_weft
+from tests.support.real_processes.servers import running_servers
 from tests.support.waiting import eventually
 from weft.kernel import codes
 from weft.kernel.codes import Code, Coded
-from weft_cli.client.api import ApiClient, ApiError
 from weft_cli.program import run
 
 
@@ -22,25 +19,6 @@ def test_follower_passes_on_the_leaders_code(tmp_path):
         cluster.leader()
         status, headers, _ = cluster.followers()[0].call("GET", "/v1/peering/west")
         assert (status, codes.from_headers(headers)) == (404, Coded(Code.NOT_FOUND))
-
-
-def test_errors_of_a_released_server_get_their_codes(tmp_path):
-    def code_of(line, token=TOKEN, body=None):
-        api = ApiClient(server.told["http"], token)
-        with pytest.raises(ApiError) as refused:
-            api.call(*line.split(), body=body)
-        assert codes.HEADER not in api.response_headers
-        return refused.value.coded
-
-    with running_servers(tmp_path, 1, released_weft(tmp_path, FOURTH_RELEASE)) as cluster:
-        server = cluster.leader()
-        assert code_of("GET /v1/no-such-path") == Coded(Code.UNKNOWN_ENDPOINT)
-        assert code_of("GET /v1/config/no-such-kind") == Coded(Code.UNKNOWN_KIND)
-        assert code_of("GET /v1/config/rate-limit") == Coded(Code.UNKNOWN_KIND)
-        assert code_of("GET /v1/peering/west") == Coded(Code.NOT_FOUND)
-        assert code_of("POST /v1/peering/token", body={"PeerName": "West!"}) == Coded(Code.INVALID_PEER_NAME)
-        assert code_of("POST /v1/acl/logout", "no-such-token") == Coded(Code.TOKEN_UNKNOWN)
-        assert code_of("PUT /v1/kv/a", "") == Coded(Code.PERMISSION_DENIED, {"name": "a"})
 
 
 @contextmanager
@@ -76,26 +54,14 @@ def test_checks_code_reaches_the_server_and_survives_a_rollback_of_its_agent(tmp
             eventually(
                 lambda: any("it broke" in file.read_text() for file in files("services/*.json")), "saved"
             )
-        with agent_with_a_check(cluster, released_weft(tmp_path, FIFTH_RELEASE)) as agent:
-            assert report(agent, server, "TTL expired while the agent was away") == "agent_away"
+        with agent_with_a_check(cluster, released_weft(tmp_path)) as agent:
+            assert report(agent, server, "it broke again while the agent was away") == "other"
 
 
-@pytest.mark.parametrize("commit", EACH_RELEASE)
-def test_released_server_takes_a_check_that_has_a_code(tmp_path, commit):
-    with (
-        running_servers(tmp_path, 1, released_weft(tmp_path, commit)) as cluster,
-        agent_with_a_check(cluster) as agent,
-    ):
-        assert report(agent, cluster.leader(), "TTL expired while the agent was away") in (None, "agent_away")
-
-
-@pytest.mark.parametrize("commit", EACH_RELEASE)
-def test_drain_reads_the_progress_of_a_released_server_and_sidecar(tmp_path, capsys, commit):
-    site, weft, ready = (
-        SmallCluster(tmp_path, "east", "west"),
-        released_weft(tmp_path, commit),
-        tmp_path / "ready",
-    )
+def test_drain_reads_the_progress_of_a_server_and_sidecar_of_the_previous_release(tmp_path, capsys):
+    site = SmallCluster(tmp_path, "east", "west")
+    weft = released_weft(tmp_path)
+    ready = tmp_path / "ready"
     with site.processes:
         dev = f"dev --http-port={site.http} --grpc-port={site.grpc} --dns-port=-1 --ready-file={ready}"
         site.processes.start("dev", [*weft, *dev.split()])

@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.forking import WEFT
 from tests.support.processes import Processes, free_port
-from tests.support.real_processes.released import FIFTH_RELEASE, released_weft
+from tests.support.real_processes.released import released_weft
 from tests.support.real_processes.servers import running_servers
 from tests.support.waiting import eventually
 from weft.identity.credential import Credential
@@ -15,7 +15,7 @@ from weft_cli.program import run
 
 
 @pytest.mark.long
-def test_deny_is_confirmed_at_each_server_and_never_by_an_older_leader(tmp_path, capsys):
+def test_deny_is_confirmed_at_each_server_while_versions_are_mixed(tmp_path, capsys):
     def deny(source, *flags):
         api = ("--http-addr", new.told["http"], "--token-file", str(tmp_path / "token"))
         capsys.readouterr()
@@ -33,7 +33,7 @@ def test_deny_is_confirmed_at_each_server_and_never_by_an_older_leader(tmp_path,
         return len({it["Server"] for it in rows if it["State"] == "synced" and it["CertificateExpires"]}) == 3
 
     processes = Processes(tmp_path)
-    with running_servers(tmp_path, 3, released_weft(tmp_path, FIFTH_RELEASE)) as cluster:
+    with running_servers(tmp_path, 3, released_weft(tmp_path)) as cluster:
         old, (new, follower) = cluster.leader(), cluster.followers()
         for server in (new, follower):
             server.stop()
@@ -47,7 +47,7 @@ def test_deny_is_confirmed_at_each_server_and_never_by_an_older_leader(tmp_path,
             cluster.when_ready()
 
         lead(old)
-        assert "a server or the agent is too old" in deny("a")[1]
+        assert deny("a", "--require-enforced") == (0, "")
         lead(new)
         try:
             sidecars = [start_sidecar(it) for it in (new, follower, old)]

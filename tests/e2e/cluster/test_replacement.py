@@ -16,7 +16,7 @@ import pytest
 from tests.support.forking import WEFT
 from tests.support.other_programs.etcd import running_etcd
 from tests.support.processes import Child, free_port
-from tests.support.real_processes.released import FIFTH_RELEASE, released_weft
+from tests.support.real_processes.released import PREVIOUS_RELEASE, released_weft
 from tests.support.real_processes.servers import TOKEN, LoopbackServers, Server, prepare, running_servers
 from tests.support.waiting import eventually
 
@@ -107,7 +107,7 @@ def restore_disk(server: Server, saved: Path) -> None:
 
 
 @pytest.mark.parametrize("end", [Server.stop, Server.kill])
-@pytest.mark.parametrize("release", ["", FIFTH_RELEASE], ids=["today", "released"])
+@pytest.mark.parametrize("release", ["", PREVIOUS_RELEASE], ids=["today", "released"])
 @pytest.mark.parametrize("at_once", [False, True], ids=["one by one", "all join first"])
 def test_all_servers_are_replaced_quickly(tmp_path, release, end, at_once):
     with running_servers(tmp_path, 3, released_weft(tmp_path, release) if release else WEFT) as cluster:

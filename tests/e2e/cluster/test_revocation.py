@@ -8,6 +8,7 @@ from contextlib import closing
 import pytest
 
 from tests.e2e.cluster.upgrading import Sidecar, upgrade
+from tests.support.forking import WEFT
 from tests.support.processes import Processes, free_port
 from tests.support.real_processes.agents import joining_agent, when_known
 from tests.support.real_processes.dev_mesh import HOST
@@ -158,7 +159,7 @@ def test_service_id_can_change_owner_during_server_outage(two_teams, named, gone
     assert server.knows("web") == ("Check" in named)
 
 
-def test_old_sidecar_receives_deny_despite_invalid_stored_route(tmp_path):
+def test_sidecar_receives_deny_despite_invalid_route_that_an_old_release_stored(tmp_path):
     old = released_weft(tmp_path, SECOND_RELEASE)
     with running_servers(tmp_path, 1, old) as cluster, Processes(tmp_path) as processes:
         server = cluster.servers[0]
@@ -172,7 +173,6 @@ def test_old_sidecar_receives_deny_despite_invalid_stored_route(tmp_path):
                 "--name=a",
             )
             it.register(server)
-            it.start(old)
 
         def intend(action):
             server.ok("PUT", "/v1/connect/intentions/exact?source=web&destination=orders", {"Action": action})
@@ -183,7 +183,6 @@ def test_old_sidecar_receives_deny_despite_invalid_stored_route(tmp_path):
                 return line.getresponse().status == 403
 
         intend("allow")
-        eventually(lambda: not is_denied(), "the allow")
         server.ok("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "stock", "Protocol": "grpc"})
         bad = {
             "Match": {"HTTP": {"PathPrefix": "/a"}},
@@ -192,6 +191,9 @@ def test_old_sidecar_receives_deny_despite_invalid_stored_route(tmp_path):
         server.ok("PUT", "/v1/config", {"Kind": "service-router", "Name": "stock", "Routes": [bad]})
         upgrade(server)
         cluster.when_ready()
+        for it in (orders, web):
+            it.start(WEFT)
+        eventually(lambda: not is_denied(), "the allow")
         intend("deny")
         eventually(is_denied, "the deny")
         intend("allow")

@@ -5,11 +5,10 @@ from contextlib import closing
 
 import pytest
 
-from tests.e2e.cluster.upgrading import upgrade
 from tests.support.other_programs.etcd import running_etcd
 from tests.support.real_processes.agents import running_agents
 from tests.support.real_processes.dev import running_dev
-from tests.support.real_processes.released import FOURTH_RELEASE, RELEASES, released_weft
+from tests.support.real_processes.released import released_weft
 from tests.support.real_processes.servers import TOKEN, prepare, running_servers
 from tests.support.waiting import eventually
 from weft_cli.program import run
@@ -63,22 +62,9 @@ def test_status_with_the_log_in_etcd(tmp_path, status):
         eventually(lambda: status(address)["code"] == 1, "the stopped server is a problem")
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=lambda release: release[:7])
-def test_status_of_a_released_server(tmp_path, status, release):
-    with running_servers(tmp_path, 1, released_weft(tmp_path, release)) as cluster:
+def test_status_of_a_server_of_the_previous_release(tmp_path, status):
+    with running_servers(tmp_path, 1, released_weft(tmp_path)) as cluster:
         shown = status(cluster.servers[0].told["http"])
     assert (shown["Datacenter"], shown["FailureTolerance"]) == ("dc1", 0)
     assert [(row["Name"], row["Leader"], row["Healthy"]) for row in shown["Servers"]] == [("s1", True, True)]
     assert shown["code"] == 0, shown["Findings"]
-
-
-def test_write_that_is_too_new_names_the_older_servers_behind_an_older_leader(tmp_path):
-    entry = {"Kind": "service-defaults", "Name": "web", "MaxInboundRequests": 8}
-    with running_servers(tmp_path, 3, released_weft(tmp_path, FOURTH_RELEASE)) as cluster:
-        newer = cluster.followers()[0]
-        upgrade(newer)
-        cluster.when_ready()
-        code, _, text = newer.call("PUT", "/v1/config", entry)
-        assert code == 400, text
-        for server in cluster.servers:
-            assert server is newer or f"{server.name} supports only level".encode() in text

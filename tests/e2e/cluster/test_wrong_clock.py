@@ -71,6 +71,7 @@ def test_cluster_recovers_from_wrong_clocks(tmp_path: Path, engine: str) -> None
         assert not signs(leader, "web")
         for server in cluster.servers:
             server.stop()
+        for server in cluster.servers:
             start(server, PROJECT)
         eventually(lambda: signs(cluster.leader(), "web"), "the CA signs")
 

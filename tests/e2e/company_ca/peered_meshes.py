@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from tests.e2e.data_planes.apps import GrpcApp
 from tests.e2e.data_planes.data_plane_mesh import LANGUAGES, PROXIES, START_S, Column, DataPlaneMesh, Link
 from tests.support.processes import free_port
-from tests.support.real_processes.released import FIRST_RELEASE, FOURTH_RELEASE, released_weft
+from tests.support.real_processes.released import released_weft
 from tests.support.waiting import eventually
 
 ANSWERS = ("a", "ok")  # of an application, and of a proxyless server
@@ -32,9 +32,7 @@ class PeeredDataPlaneMesh(DataPlaneMesh):
 
     def _start_all(self, _http_port):
         self.links, self.probes = {}, {}
-        # Of the releases that know no external root. Their sidecars must need no upgrade.
-        for plane, commit in {"oldest": FIRST_RELEASE, "newest": FOURTH_RELEASE}.items():
-            self.versions[plane] = released_weft(self._folder, commit)
+        self.versions["previous"] = released_weft(self._folder)
         app = GrpcApp("a")
         self._stack.callback(app.stop)
         self.entry("proxy-defaults", "global", Config={"protocol": "grpc"}, MeshGateway={"Mode": "local"})
@@ -47,7 +45,7 @@ class PeeredDataPlaneMesh(DataPlaneMesh):
 
     def _start_caller(self, plane, app_port):
         callees = [it for it in self.planes if plane in PROXIES or it in ("weft", plane)]
-        callees += self.abroad if plane in (*PROXIES, "newest") else ()
+        callees += self.abroad if plane in (*PROXIES, "previous") else ()
         links = [("orders", it) for it in callees] + [("steady", it) for it in self.steady]
         self.ports[plane] = self._link(plane, links)
         self.start(plane, "web", plane, 0 if plane in LANGUAGES else app_port, self.ports[plane])
@@ -77,9 +75,9 @@ class PeeredDataPlaneMesh(DataPlaneMesh):
 class East(PeeredDataPlaneMesh):
     """The cluster that moves to the company's root."""
 
-    planes = ("weft", "oldest", "newest", "envoy", *LANGUAGES)
-    steady = ("weft", "oldest")
-    abroad = ("weft@west", "newest@west", "envoy@west")
+    planes = ("weft", "previous", "envoy", *LANGUAGES)
+    steady = ("weft", "previous")
+    abroad = ("weft@west", "previous@west", "envoy@west")
 
     def _start_all(self, http_port):
         super()._start_all(http_port)
@@ -96,7 +94,7 @@ class East(PeeredDataPlaneMesh):
 class West(PeeredDataPlaneMesh):
     """The peer, which keeps its own root."""
 
-    planes = ("weft", "newest", "envoy")
+    planes = ("weft", "previous", "envoy")
     abroad = ("weft@east", "envoy@east")  # a proxyless server refuses callers from peers
     probed = "west-{}@east"
 

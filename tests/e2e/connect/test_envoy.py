@@ -118,7 +118,7 @@ def test_envoy_refuses_a_revoked_leaf_on_an_open_connection(machine, pair):
     web.until(200)
 
 
-def test_agent_serves_xds_when_server_runs_earlier_release(tmp_path):
+def test_agent_serves_xds_when_server_runs_previous_release(tmp_path):
     with (
         running_servers(tmp_path, 1, released_weft(tmp_path)) as cluster,
         running_agents(cluster, 1) as (agent,),

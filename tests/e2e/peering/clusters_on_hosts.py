@@ -149,7 +149,7 @@ class ClusterOnHosts:
         self.units[name].start()
 
     def start_servers(self) -> None:
-        """With the operator's own keys, because the released version has no --init."""
+        """With the operator's own keys, which a clone shares."""
         if not self.keys:
             self.servers[0].run(KEYS)
             self.keys = {file: self.servers[0].run(f"cat {file}") for file in SHARED}
@@ -204,9 +204,7 @@ class ClusterOnHosts:
             self._start(host, f"{name}-app", f"{port} {self.name}", ("python", named_app.__file__))
             check = {"TCP": f"127.0.0.1:{port}", "Interval": "1s"}
             service = {"Name": "orders", "ID": name, "Port": port, "Check": check}
-            self._start_sidecar(
-                host, name, service | {"Connect": {"SidecarService": self._sidecar(host, port)}}
-            )
+            self._start_sidecar(host, name, service | {"Connect": {"SidecarService": {"Port": port + 12000}}})
         self._start_sidecar(self.vms[0], "web", self.web(upstreams))
 
     def web(self, upstreams: Iterable[str]) -> dict[str, object]:
@@ -217,15 +215,8 @@ class ClusterOnHosts:
             "abroad-first": {"DestinationName": "abroad-first"},
         }
         proxy = {"Upstreams": [known[name] | {"LocalBindPort": UPSTREAMS[name]} for name in upstreams]}
-        connect = {"SidecarService": self._sidecar(self.vms[0], 9000) | {"Proxy": proxy}}
+        connect = {"SidecarService": {"Port": 21000, "Proxy": proxy}}
         return {"Name": "web", "Port": 9000, "Connect": connect}
-
-    def _sidecar(self, host: Host, app_port: int) -> dict[str, object]:
-        port = app_port + 12000
-        if self.weft == WEFT:
-            return {"Port": port}
-        # The released version's default check dials loopback, where the sidecar does not listen.
-        return {"Port": port, "Check": {"TCP": f"{host.address}:{port}", "Interval": "1s"}}
 
     def _start_sidecar(self, host: Host, name: str, service: dict[str, object]) -> None:
         credential = self.put("/v1/agent/service/register?credential", service, host)

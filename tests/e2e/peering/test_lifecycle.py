@@ -1,4 +1,4 @@
-"""A cluster of the released version is upgraded, peered, restarted, restored, cloned and rebuilt.
+"""A cluster of the previous release is upgraded, peered, restarted, restored, cloned and rebuilt.
 
 The steps build on each other. `pytest -s` shows the refusals and the measured times.
 """
@@ -29,12 +29,12 @@ def start(site: ClusterOnHosts) -> None:
     site.start_services(1, ["local", "across"] if site.weft == WEFT else ["local"])
 
 
-def restart(site: ClusterOnHosts, name: str, more: str = "") -> None:
+def restart(site: ClusterOnHosts, name: str) -> None:
     """As this version."""
     unit = site.units[name]
     assert unit.end("TERM") == 0
     unit.program = WEFT
-    unit.start(more)
+    unit.start()
     site.when_servers_serve()
 
 
@@ -45,23 +45,14 @@ def followers_first(site: ClusterOnHosts) -> list[Host]:
 
 def upgrade_and_peer(east: ClusterOnHosts, west: ClusterOnHosts) -> None:
     accept = invite(west, east)
-    *followers, last = followers_first(east)
-    patient = "--agent-lost-after 30s"  # as CHANGELOG.md advises for old agents
-    for host in followers:
-        restart(east, host.name, patient)
-    for host, command in ((followers[0], accept), (followers[0], "weft peering invite west"), (last, accept)):
-        said = east.type(f"! {command} 2>&1", at=host)
-        print(f"{host.name}$ {command}\n{said}", end="")
-        assert len(said.splitlines()) == 1
-        assert "upgrade" in said.lower()
-    assert west.peering()["State"] == "PENDING"
-    restart(east, last.name, patient)
+    for host in followers_first(east):
+        restart(east, host.name)
     each(lambda host: restart(east, f"{host.name}-agent"), (*east.vms, *east.gateways))
     east.weft = WEFT
     wait(lambda: east.api("GET", "/v1/agent/self", at=east.gateways[0]), "the gateway's agent is back")
-    east.export()  # the servers take it once all have told their new level
+    east.export()
     west.export()
-    east.type(accept)  # the refusals have not used the token
+    east.type(accept)
     each(ClusterOnHosts.start_gateways, (east, west))
     each(ClusterOnHosts.when_healthy, (east, west))
     when_agreed(east, west)
@@ -69,10 +60,6 @@ def upgrade_and_peer(east: ClusterOnHosts, west: ClusterOnHosts) -> None:
 
 def replace_sidecars(east: ClusterOnHosts) -> None:
     east.put("/v1/agent/service/register", east.web(["local", "across"]), east.vms[0])
-    wait(
-        lambda: "too old" in east.type("weft explain web orders@west", check=False),
-        "explain says why",
-    )
     for name in ("orders-1", "web"):
         unit = east.units[name]
         old, unit.program = unit.process, WEFT

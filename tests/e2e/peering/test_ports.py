@@ -1,17 +1,12 @@
-"""Named ports across a peering and its mesh gateways, with sidecars and a cluster of the released version."""
-
-import json
-from urllib.request import Request, urlopen
+"""Named ports across a peering and its mesh gateways, with sidecars and a cluster of the previous release."""
 
 from tests.e2e.holding_app import get
 from tests.e2e.peering import named_app
 from tests.e2e.peering.small_cluster import WITHIN_S, SmallCluster
-from tests.support.data_plane.ingress import gateway, listener, route, rule
 from tests.support.forking import WEFT
 from tests.support.processes import free_port
-from tests.support.real_processes.released import SECOND_RELEASE, THIRD_RELEASE, released_weft
+from tests.support.real_processes.released import released_weft
 from tests.support.waiting import eventually
-from weft.protocol.warning_header import WARNINGS
 
 
 def sidecar(cluster, weft, line):
@@ -23,9 +18,9 @@ def answers(port, expected):
     eventually(lambda: get(port) == expected, f"the answer is {expected}", WITHIN_S)
 
 
-def test_named_ports_work_across_peering_and_old_versions_never_misroute(tmp_path):
+def test_named_ports_work_across_peering_with_the_previous_release(tmp_path):
     east, west = SmallCluster(tmp_path, "east", "west"), SmallCluster(tmp_path, "west", "east")
-    old, apps = released_weft(tmp_path, SECOND_RELEASE), {"http": free_port(), "admin": free_port()}
+    old, apps = released_weft(tmp_path), {"http": free_port(), "admin": free_port()}
     near, far, to_admin = (free_port() for _ in range(3))
     with east.processes, west.processes:
         east.start(old)
@@ -47,7 +42,7 @@ def test_named_ports_work_across_peering_and_old_versions_never_misroute(tmp_pat
         routes = [{"Destination": {"Port": "admin"}}]
         west.api.ok("PUT", "/v1/config", {"Kind": "service-router", "Name": "api", "Routes": routes})
         for port in (near, far):
-            answers(port, (503, b""))
+            answers(port, (200, b"admin"))
 
         east.start(WEFT)
         sidecar(east, WEFT, f"web --upstream=api@west={far} --upstream=api@west:admin={to_admin}")
@@ -56,38 +51,3 @@ def test_named_ports_work_across_peering_and_old_versions_never_misroute(tmp_pat
         west.api.ok("DELETE", "/v1/config/service-router/api")
         answers(far, (200, b"http"))
         assert get(to_admin) == (200, b"admin")
-
-
-def test_old_ingress_stops_serving_when_ext_authz_is_configured(tmp_path):
-    east, port = SmallCluster(tmp_path, "east", "west"), free_port()
-    with east.processes:
-        east.start(WEFT)
-        line = f"gateway ingress --api --service=edge --http-addr={east.api.http} --drain-timeout=0"
-        east.processes.start("edge", [*released_weft(tmp_path, SECOND_RELEASE), *line.split()])
-        for entry in (gateway(listener(port)), route(rule("/", "shop"))):
-            east.api.ok("PUT", "/v1/config", entry)
-        answers(port, (200, b"east"))
-        east.api.ok("PUT", "/v1/config", gateway(listener(port), ExtAuthz={"Service": "shop"}))
-        eventually(lambda: get(port) != (200, b"east"), "the gateway refuses", WITHIN_S)
-
-
-def test_write_warns_that_old_ingress_lacks_rewrite_and_buffering(tmp_path):
-    east, port = SmallCluster(tmp_path, "east", "west"), free_port()
-
-    def warnings_of(entry):
-        request = Request(f"http://{east.api.http}/v1/config", json.dumps(entry).encode(), method="PUT")
-        with urlopen(request) as answer:
-            return answer.headers.get(WARNINGS, "")
-
-    with east.processes:
-        east.start(WEFT)
-        line = f"gateway ingress --api --service=edge --http-addr={east.api.http} --drain-timeout=0"
-        east.processes.start("edge", [*released_weft(tmp_path, THIRD_RELEASE), *line.split()])
-        for entry in (gateway(listener(port)), route(rule("/", "shop"))):
-            east.api.ok("PUT", "/v1/config", entry)
-        answers(port, (200, b"east"))
-        rewriting = route(rule("/", "shop", URLRewrite={"ReplaceFullPath": "/a"}))
-        assert "a replica of edge is too old, and refuses" in warnings_of(rewriting)
-        answers(port, (401, b""))
-        assert "too old, and ignores Buffering" in warnings_of(route(rule("/", "shop", Buffering=True)))
-        answers(port, (200, b"east"))

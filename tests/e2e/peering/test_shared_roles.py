@@ -13,7 +13,7 @@ from tests.support.forking import WEFT
 from tests.support.identity.tokens import public_pem, token
 from tests.support.other_programs.etcd import running_etcd
 from tests.support.processes import Processes, free_port
-from tests.support.real_processes.released import FOURTH_RELEASE, THIRD_RELEASE, released_weft
+from tests.support.real_processes.released import released_weft
 from tests.support.real_processes.servers import TOKEN
 from tests.support.waiting import eventually
 from weft.kernel.files import write_private
@@ -141,27 +141,9 @@ def test_login_config_apply_and_token_revocation_work_across_peered_clusters(clu
         print(f"refused everywhere after {time.monotonic() - began:.2f} s")
 
 
-def test_peer_on_earlier_release_gets_no_shared_acl_role_and_stays_peered(clusters, tmp_path):
-    weft = clusters.weft
-    clusters.start("west", program=released_weft(tmp_path, THIRD_RELEASE))
-    clusters.peer("west")
-    weft("acl peer accept west --ceiling team --cluster east-admin")
-    assert "upgrade its servers" in weft("acl peer export west developers --cluster east-admin").err
-    weft("login --cluster east --method corp --bearer-token-file ada.jwt")
-    assert "ACL not found" in weft("catalog services --cluster west", code=1).err
-    assert "upgrade" in weft("acl peer accept east --ceiling team --cluster west-admin", code=1).err
-    eventually(lambda: "ACTIVE" in weft("peering list --cluster west-admin").out, "it stays peered")
-    said = weft(
-        "acl token delete --subject ada --revoke-credentials --cluster east-admin,west-admin", code=1
-    ).out
-    assert "east-admin: deleted token" in said
-    assert "[failed] west-admin: could not list what they hold: this server does not record" in said
-    assert "too old to say" in weft("peering delete east --cluster west-admin").err
-
-
-def test_revocation_through_an_agent_ends_what_a_peer_on_the_last_release_knows(clusters, tmp_path):
+def test_revocation_through_an_agent_ends_what_a_peer_on_the_previous_release_knows(clusters, tmp_path):
     weft, port = clusters.weft, free_port()
-    clusters.start("west", program=released_weft(tmp_path, FOURTH_RELEASE))
+    clusters.start("west", program=released_weft(tmp_path))
     own = f"--data-dir={tmp_path}/agent --node-name=a1 --http-port={port} --dns-port=-1 --advertise=127.0.0.1"
     joins = f"--server=127.0.0.1:{clusters.ports['east']} --join-token-file={tmp_path}/east/keys/agents.join"
     clusters.spawn("agent", f"agent {own} {joins}")
@@ -184,22 +166,4 @@ def test_revocation_through_an_agent_ends_what_a_peer_on_the_last_release_knows(
     assert [it.rpartition("/")[2] for it in at_peer["Credentials"]] == ["shop"]
     left = {(it["Kind"], it["Cluster"]) for it in json.loads(said)["Survivors"] if it["Kind"] != "cut-off"}
     # The command cannot know that the address of east is in the cluster of the agent.
-    assert left == {("login", "vm"), ("unrecorded", "west-admin"), ("unasked", "east-admin")}
-
-
-def test_agent_on_earlier_release_enforces_acl_limit_on_token_from_peer(clusters, tmp_path):
-    weft, server, port = clusters.weft, clusters.start("west"), free_port()
-    clusters.peer("west")
-    weft("acl policy create narrow --cluster west-admin --rules", 'service "shop" { policy = "write" }')
-    weft("acl peer accept east --ceiling narrow --cluster west-admin")
-    weft("acl peer export west developers --cluster east-admin")
-    own = f"--data-dir={tmp_path}/agent --node-name=old-agent --http-port={port} --dns-port=-1"
-    own += " --advertise=127.0.0.1"
-    joins = f"--server=127.0.0.1:{server} --join-token-file={tmp_path}/west/keys/agents.join"
-    clusters.spawn("agent", f"agent {own} {joins}", released_weft(tmp_path, THIRD_RELEASE))
-    weft(f"cluster write agent --http-addr 127.0.0.1:{port} --login-at east")
-    weft("login --cluster agent --method corp --bearer-token-file ada.jwt")
-    eventually(lambda: not run(["acl", "token", "read", "--cluster=agent"]), "the agent serves", 60)
-    weft("services register --name shop --port 1 --cluster agent")
-    assert "lacks permission" in weft("services register --name other --port 1 --cluster agent", code=1).err
-    eventually(lambda: "shop" in weft("catalog services --cluster west").out, "the agent has synced")
+    assert left == {("login", "vm"), ("unasked", "east-admin")}

@@ -1,4 +1,4 @@
-"""Two clusters of the second release are peered, and one of them upgrades."""
+"""Two clusters of the previous release are peered. One upgrades, and moves the stream to its gateways."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from tests.e2e.holding_app import get
 from tests.e2e.peering.small_cluster import WITHIN_S, SmallCluster
 from tests.support.forking import WEFT
 from tests.support.processes import free_port
-from tests.support.real_processes.released import SECOND_RELEASE, released_weft
+from tests.support.real_processes.released import released_weft
 from tests.support.waiting import eventually
 
 
@@ -19,12 +19,13 @@ def stay_peered(clusters, news):
         eventually(lambda it=it: get(it.upstream) == (200, it.peer.encode()), "a call crosses", WITHIN_S)
 
 
-@pytest.mark.parametrize("upgraded", ["inviter", pytest.param("dialler", marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("upgraded", ["inviter", "dialler"])
 def test_peering_survives_upgrade_and_stream_moves_to_new_gateways(tmp_path, upgraded):
     east, west = both = SmallCluster(tmp_path, "east", "west"), SmallCluster(tmp_path, "west", "east")
     with east.processes, west.processes:
         for it in both:
-            it.start(released_weft(tmp_path, SECOND_RELEASE))
+            it.start(released_weft(tmp_path))
             it.api.ok("PUT", "/v1/config", {"Kind": "proxy-defaults", "MeshGateway": {"Mode": "local"}})
             it.api.intention(f"shop@{it.peer}", "shop", "allow")
         token = west.api.ok("POST", "/v1/peering/token", {"PeerName": "east"})["PeeringToken"]

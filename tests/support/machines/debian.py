@@ -166,18 +166,5 @@ def _install(base: Path, file: Path, tree: Path) -> None:
     shutil.rmtree(tree / "var/log/journal", ignore_errors=True)  # as a boot would, which so changes nothing
 
 
-def with_libraries(base: Path, venv: str) -> Path:
-    """A tree that has Weft's libraries in a virtual environment."""
-
-    def build(tree: Path) -> None:
-        link_tree(base, tree)
-        wheels.pip("download", "--dest", tree / "wheels", "--requirement", wheels.LOCK)
-        run_in(
-            tree, f"python3 -m venv {venv} && {venv}/bin/pip install -q --no-index wheels/* && rm -r wheels"
-        )
-
-    return cached("libraries", (base.name, venv, wheels.LOCK.read_text()), build)
-
-
 def run_in(tree: Path, script: str) -> None:
     subprocess.run(["chroot", tree, "sh", "-ec", script], check=True, env={"PATH": "/usr/sbin:/usr/bin"})

@@ -33,13 +33,12 @@ RELEASES = (FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE, FIFTH_
 EACH_RELEASE = [
     pytest.param(it, id=it[:7], marks=[pytest.mark.long] if it in RELEASES[1:-1] else []) for it in RELEASES
 ]
-VERSION_0_2 = "abaa7955e2c42859da8e9d0c28d93356083b4ad0"  # CHANGELOG.md has steps for it
 ROOTS = ("weft*", "registry", "sidecar", "ca")
 _LINES = (PROJECT / "tests/weft_cli/options/released_commands.txt").read_text().splitlines()
 RELEASED_COMMANDS = dict(line.split(":") for line in _LINES if not line.startswith("#"))
 
 
-def released_source(folder: Path, commit: str = FIRST_RELEASE, paths: Sequence[str] = ROOTS) -> Path:
+def released_source(folder: Path, commit: str = PREVIOUS_RELEASE, paths: Sequence[str] = ROOTS) -> Path:
     """Its `paths`, or all files, below `folder`."""
     done = subprocess.run(["git", "-C", PROJECT, "archive", commit, *paths], capture_output=True)
     if done.returncode:
@@ -53,7 +52,7 @@ def released_source(folder: Path, commit: str = FIRST_RELEASE, paths: Sequence[s
     return source
 
 
-def released_weft(folder: Path, commit: str = FIRST_RELEASE) -> tuple[str, ...]:
+def released_weft(folder: Path, commit: str = PREVIOUS_RELEASE) -> tuple[str, ...]:
     """What runs its `weft` command."""
     source = released_source(folder, commit)
     begin = f"import sys; sys.path[0] = {str(source)!r}; from weft.cli import main; sys.exit(main())"
