@@ -8,8 +8,7 @@ from tests.support.forking import WEFT
 from tests.support.other_programs.etcd import running_etcd
 from tests.support.real_processes.released import EACH_RELEASE, released_weft
 from tests.support.real_processes.sample_cluster_data import (
-    corrected,
-    kept,
+    lost,
     may_read,
     start_alone,
     store,
@@ -18,11 +17,6 @@ from tests.support.real_processes.sample_cluster_data import (
 from tests.support.real_processes.servers import prepare
 
 pytestmark = [pytest.mark.parametrize("release", EACH_RELEASE)]
-
-
-def lost(before, server, release):
-    now = stored(server)
-    return [path for path, said in corrected(before, release).items() if not kept(said, now[path])]
 
 
 def test_snapshot_from_earlier_release_restores_into_new_cluster(tmp_path, release):

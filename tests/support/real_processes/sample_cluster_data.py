@@ -167,6 +167,12 @@ def kept(before: Any, now: Any) -> bool:
     return bool(before == now)
 
 
+def lost(before: dict[str, Any], server: Process, release: str) -> list[str]:
+    """The paths at which the server no longer tells what a server of `release` told."""
+    now = stored(server)
+    return [path for path, said in corrected(before, release).items() if not kept(said, now[path])]
+
+
 def may_read(server: Process, token: str) -> bool:
     status, _, body = server.call("GET", "/v1/kv/kept?raw", token=token)
     return (status, body) == (200, bytes(range(256)))

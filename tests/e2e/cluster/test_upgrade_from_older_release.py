@@ -1,0 +1,106 @@
+"""The servers of any release can be stopped, and start as today's. Only the previous one runs beside them."""
+
+import asyncio
+
+import pytest
+
+from registry.agent_join.files import MembershipFiles
+from registry.agent_join.joining import Joiner
+from registry.catalog.tables.cluster_version import COMMAND_VERSION
+from registry.identity.join_text import JoinText
+from tests.e2e.cluster.upgrading import (
+    assert_replicas_are_equal,
+    start_all,
+    three_servers,
+    versions_of_servers,
+)
+from tests.support.forking import WEFT
+from tests.support.real_processes.released import EACH_RELEASE, FIFTH_RELEASE, released_weft
+from tests.support.real_processes.sample_cluster_data import lost, may_read, store, stored
+from tests.support.real_processes.servers import EXIT_TIMEOUT_S
+from tests.support.waiting import eventually
+
+pytestmark = [pytest.mark.invariant("versions")]
+each_engine = pytest.mark.parametrize(
+    "engine", ["raft", pytest.param("etcd", marks=pytest.mark.peer("etcd"))]
+)
+REMEDY = "upgrade it to 0.5.0 first"
+
+
+def upgrade_all_at_once(cluster):
+    for server in cluster.servers:
+        server.stop()
+    start_all(cluster, WEFT)
+    eventually(lambda: versions_of_servers(cluster.leader()) == [COMMAND_VERSION] * 3, "all are new")
+
+
+def has_key(server, key):
+    return server.call("GET", f"/v1/kv/{key}?stale")[0] == 200
+
+
+@each_engine
+@pytest.mark.parametrize("release", EACH_RELEASE)
+def test_stopped_servers_of_a_release_start_as_todays_with_all_data(tmp_path, release, engine):
+    with three_servers(tmp_path, engine, released_weft(tmp_path, release)) as cluster:
+        first = cluster.servers[0]
+        secrets = store(first)
+        first.ok("PUT", "/v1/connect/ca/configuration?rotate", {})
+        before = stored(first)
+        upgrade_all_at_once(cluster)
+        for server in cluster.servers:
+            assert lost(before, server, release) == []
+            assert may_read(server, secrets["token"])
+        first.ok("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "new", "MaxInboundRequests": 8})
+        text = JoinText.parse(secrets["join"])
+        joiner = Joiner(
+            (first.told["https"],), text, "newcomer", "dc1", MembershipFiles(tmp_path), lambda: 0.5
+        )
+        assert asyncio.run(joiner.join())
+        assert_replicas_are_equal(cluster)
+
+
+@each_engine
+def test_server_exits_beside_servers_that_are_too_old_and_can_go_back(tmp_path, engine):
+    old = released_weft(tmp_path, FIFTH_RELEASE)
+    with three_servers(tmp_path, engine, old) as cluster:
+        cluster.leader().ok("PUT", "/v1/kv/before", b"1")
+        hasty = cluster.followers()[0]
+        hasty.stop()
+        hasty.weft = WEFT
+        hasty.launch()
+        assert hasty.process.wait(EXIT_TIMEOUT_S) != 0
+        hasty.process = None
+        assert hasty.said().rstrip().endswith(REMEDY), hasty.said()
+        assert hasty.said().count(REMEDY) == 1, hasty.said()
+
+        cluster.leader().ok("PUT", "/v1/kv/meanwhile", b"1")
+        hasty.weft = old
+        hasty.start()
+        cluster.when_ready()
+        eventually(lambda: has_key(hasty, "before") and has_key(hasty, "meanwhile"), "it has caught up")
+        assert len(set(versions_of_servers(hasty))) == 1
+
+
+@pytest.mark.parametrize("arrival", ["joins", "returns"])
+def test_server_that_is_too_old_is_refused_by_todays_servers(tmp_path, arrival):
+    old = released_weft(tmp_path, FIFTH_RELEASE)
+    with three_servers(tmp_path, "raft", old if arrival == "returns" else WEFT) as cluster:
+        if arrival == "returns":
+            for server in cluster.servers:
+                server.stop()
+            *upgraded, straggler = cluster.servers
+            for server in upgraded:
+                server.weft = WEFT
+                server.start()
+        else:
+            upgraded = list(cluster.servers)
+            straggler = cluster.add(*(f"--retry-join={server.address}" for server in upgraded))
+        cluster.leader().ok("PUT", "/v1/kv/before", b"1")
+        straggler.weft = old
+        straggler.launch()
+        eventually(lambda: any(REMEDY in server.said() for server in upgraded), "a server names the remedy")
+        upgraded[0].ok("PUT", "/v1/kv/after", b"1")
+        assert [server.process.exit_code for server in upgraded] == [None] * len(upgraded)
+        assert len(upgraded[0].ok("GET", "/v1/status/peers")) == 3
+        straggler.kill()
+        assert not any(b"before" in file.read_bytes() for file in (straggler.data / "log").iterdir())
