@@ -9,7 +9,6 @@ from weft.kernel.escape import printable
 
 from ..client.api import ApiClient, api_options
 from ..client.impact import write_after_warning, yes_option
-from ..options.aliases import command_alias
 from ..options.basic import input_label, read_file_or_stdin
 from ..views.output import show, show_result, takes_format
 
@@ -53,7 +52,6 @@ def get_config(api: ApiClient, form: str) -> None:
     _show_config(api, form)
 
 
-@command_alias(command, "config")
 @command.command("set-config")
 @click.option("--leaf-ttl", metavar="DURATION", help="How long a service's certificate is valid.")
 @click.option("--root-ttl", metavar="DURATION", help="How long the next root is valid.")
@@ -132,19 +130,15 @@ def install_chain(api: ApiClient, form: str, files: tuple[str, ...]) -> None:
 
 
 def _read_as_pem(name: str) -> str:
-    """Returns the certificates in a file or standard input as PEM. Raises ChainRefused.
+    """Returns the certificates in a file or standard input as PEM. Raises UsageError.
 
     The file is parsed here, so that a private key in it is never sent.
     """
     from cryptography.hazmat.primitives.serialization import Encoding
 
     from ca.certificate_files import FILE_BYTES_MAX, read_certificates
-    from ca.errors import ChainRefused
 
-    try:
-        certificates = read_certificates(read_file_or_stdin(name, "", FILE_BYTES_MAX))
-    except ChainRefused as error:
-        raise ChainRefused(f"{input_label(name)}: {error}") from error
+    certificates = read_certificates(read_file_or_stdin(name, "", FILE_BYTES_MAX), input_label(name))
     return "".join(certificate.public_bytes(Encoding.PEM).decode() for certificate in certificates)
 
 

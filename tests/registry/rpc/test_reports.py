@@ -27,7 +27,7 @@ def calls(**counts: int) -> Measurement:
     """Numbers by how the calls ended."""
     told = [Ended(status_class=STATUSES[it][0], grpc_status=STATUSES[it][1], requests=count)
             for it, count in counts.items()]  # fmt: skip
-    return Measurement(ended=told, latency=[sum(counts.values())])
+    return Measurement(ended=told, fine_latency=sum(counts.values()).to_bytes(4, "little"))
 
 
 def made(**counts: int) -> Measurement:
@@ -112,7 +112,7 @@ async def test_fake_success_reports_from_one_caller_do_not_promote_failing_canar
     await sidecars.tell("orders", answered(good=5, failed=5), version="v2")
     await sidecars.canary(Patience="2s")
     status = await ended(sidecars.client, "rolled-back")
-    assert "in doubt, as one side alone says so: " in status["History"][-1]["Reason"]
+    assert "in doubt, as only callers or only instances report it: " in status["History"][-1]["Reason"]
 
 
 @pytest.mark.system

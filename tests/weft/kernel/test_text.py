@@ -1,5 +1,6 @@
 """Files, secrets and PEM give the same result in every usual spelling, or one line with the mend."""
 
+import codecs
 import re
 import ssl
 
@@ -14,7 +15,7 @@ from weft.kernel import pem
 from weft.kernel.clock import SystemClock
 from weft.kernel.errors import ConfigError, UsageError
 from weft.kernel.files import read_text, read_token
-from weft.kernel.text import decode
+from weft.kernel.text import body_as_utf8, decode
 from weft_cli.client import api
 from weft_cli.commands import server
 from weft_cli.program import run
@@ -31,12 +32,22 @@ def test_decode_normalizes_bom_and_line_endings(spell):
     ("data", "says"),
     [
         (b"a\r\nf\xfcr", "line 2: the byte 0xfc is not UTF-8"),
-        ("ab".encode("utf-16-le"), "line 1: has NUL bytes"),
+        (codecs.BOM_UTF8 + b"a\n\n\xfc", "line 3: the byte 0xfc is not UTF-8"),
+        ("a\nb".encode("utf-16")[:-1], "line 2: the byte 0x62 is not UTF-16"),
+        ("für".encode("utf-16-le"), "has NUL bytes .*UTF-16 without a BOM"),
+        ("ab".encode("utf-16-be"), "has NUL bytes .*UTF-16 without a BOM"),
+        (codecs.BOM_UTF32_LE + "ab".encode("utf-32-le"), "has NUL bytes .UTF-32"),
+        (codecs.BOM_UTF32_BE + "ab".encode("utf-32-be"), "has NUL bytes .UTF-32"),
     ],
 )
-def test_non_utf8_error_names_line(data, says):
+def test_other_encodings_are_refused_with_their_cause(data, says):
     with pytest.raises(ConfigError, match=f"^a.hcl: {says}.*save the file as UTF-8$"):
         decode(data, "a.hcl")
+
+
+def test_request_body_in_another_encoding_is_refused_with_its_cause():
+    with pytest.raises(ConfigError, match="the body: line 1: a byte is not UTF-8"):
+        body_as_utf8('{"Name": "für"}'.encode("cp1252"))
 
 
 def test_a_file_over_its_limit_is_refused(tmp_path):

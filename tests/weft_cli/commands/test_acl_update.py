@@ -102,7 +102,7 @@ def test_oidc_method_is_created_and_updated_without_showing_its_secret(acl, tmp_
 
 def test_an_update_prints_no_secret(acl, made):
     token = json.loads(acl(f"token read {made('token')} --format json"))
-    for form in ("table", "json"):
+    for form in ("text", "json"):
         assert token["SecretID"] not in acl(f"token update {token['AccessorID']} --role '' --format {form}")
 
 
@@ -146,7 +146,7 @@ def test_templated_policy_binding_rule_can_change_bind_type(acl, guarded):
 
 def test_check_upgrade_fails_without_read_permission(guarded, capsys):
     assert run(["config", "check-upgrade", "--http-addr", guarded.http]) == 1
-    assert "cannot check every entry, because no token" in capsys.readouterr().err
+    assert "cannot check everything, because no token" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("kind", ["role", "policy"])

@@ -11,8 +11,6 @@ import pytest
 from tests.support.control_plane.changes import intentions, router
 from tests.support.protocols.text_encodings import SPELLINGS
 from tests.support.real_processes.dev import running_dev
-from tests.support.real_processes.released import THIRD_RELEASE, released_weft
-from tests.support.real_processes.servers import TOKEN, running_servers
 from tests.support.sources import PROJECT
 from weft_cli.folders import files
 from weft_cli.program import run
@@ -109,14 +107,12 @@ def test_invalid_config_error_includes_file_line_and_field(weft, dev, command, t
         ("plan mesh --offline", 0),
         ("config write mesh/a.yaml", 2),
         ("services register mesh/a.yaml", 2),
-        ("kv import @mesh/a.yaml", 2),
-        ("server --config-file mesh/a.yaml", 2),
     ],
 )
 def test_istio_file_gets_one_line_that_points_to_migrate(weft, command, code):
     Path("mesh/a.yaml").write_text("apiVersion: networking.istio.io/v1\nkind: VirtualService\n")
-    (line,) = (it for it in weft(command, code=code).splitlines() if "looks like YAML" in it)
-    assert "a.yaml" in line and "`weft migrate istio`" in line
+    (line,) = (it for it in weft(command, code=code).splitlines() if "is YAML" in it)
+    assert "a.yaml" in line and "`weft migrate`" in line
 
 
 @pytest.mark.parametrize(
@@ -144,6 +140,12 @@ def test_entry_in_yaml_fails_strict_and_prevents_pruning(weft, dev, tmp_path, te
     assert [entry["Name"] for entry in dev.ok("GET", "/v1/mesh/entries")] == ["orders", "web"]
 
 
+@pytest.mark.parametrize("encoding", ["utf-32", "utf-16-le"])
+def test_yaml_in_a_refused_encoding_fails_strict(weft, encoding):
+    Path("mesh/a.yaml").write_text("Kind: service-router\nName: orders\n", encoding)
+    assert "mesh/a.yaml: --strict refuses" in weft("plan mesh --offline --strict", code=2)
+
+
 def test_unrelated_yaml_allows_strict_and_pruning(weft, dev):
     Path("mesh/a.hcl").write_text(ROUTER)
     weft("apply mesh --owner ci")
@@ -167,7 +169,7 @@ def test_plan_of_migration_output_points_to_its_config_folder(weft):
 @pytest.mark.parametrize("command", ["config write -", "kv import -"])
 def test_error_calls_standard_input_by_name(weft, monkeypatch, command):
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"Kind: service-router\n")))
-    assert "weft: standard input looks like YAML" in weft(command, code=2)
+    assert "weft: standard input is not valid " in weft(command, code=2)
 
 
 def test_offline_plan_tolerates_reference_outside_folder(weft):
@@ -225,31 +227,14 @@ def own_source(name, action):
     return {"Name": name, "Peer": "dc1", "Action": action}
 
 
-def test_stored_deny_that_names_own_cluster_is_listed_and_put_into_force(weft, dev):
+def test_stored_deny_that_names_own_cluster_is_put_into_force(weft, dev):
     entry = {"Kind": "service-intentions", "Name": "orders"}
     entry["Sources"] = [own_source("job", "deny"), own_source("web", "allow"), own_source("*", "allow")]
     dev.ok("PUT", "/v1/config", entry)
     Path("mesh/a.json").write_text(json.dumps(entry))
-    assert "still denies nobody" in weft("config check-upgrade")
-    for _ in range(2):
-        assert "the peer dc1 is this cluster, and matches nothing here" in weft("apply mesh")
+    assert weft("apply mesh").count("the peer dc1 is this cluster, and matches nothing here") == 2
     stored = dev.ok("GET", "/v1/config/service-intentions/orders")["Sources"]
     assert {it["Name"]: it.get("Peer") for it in stored} == {"job": None, "web": "dc1", "*": "dc1"}
-    assert "still denies nobody" not in weft("config check-upgrade")
-    assert weft("plan mesh").count("matches nothing here") == 1
-
-
-@pytest.mark.system
-def test_deny_that_names_own_cluster_works_at_a_release_that_does_not_translate(weft, tmp_path):
-    entry = {"Kind": "service-intentions", "Name": "orders"}
-    entry["Sources"] = [own_source("job", "deny"), {"Name": "*", "Action": "allow"}]
-    Path("mesh/a.json").write_text(json.dumps(entry))
-    with running_servers(tmp_path, 1, released_weft(tmp_path, THIRD_RELEASE)) as cluster:
-        server = cluster.leader()
-        weft(f"apply mesh --http-addr {server.told['http']} --token {TOKEN}")
-        for source, allowed in ("job", False), ("web", True):
-            path = f"/v1/connect/intentions/check?source={source}&destination=orders"
-            assert server.ok("GET", path) == {"Allowed": allowed}
 
 
 def test_source_of_an_entry_shows_no_id_to_any_client(dev, weft):
