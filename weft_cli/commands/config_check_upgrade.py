@@ -1,30 +1,26 @@
 """`weft config check-upgrade`: names what this release will treat differently in a running mesh.
 
-To find something more, add a function to `CHECKS`.
+To find something more, add a function of `upgrade_checks` to `CHECKS`.
 """
 
 from collections.abc import Callable, Iterator
-from typing import NamedTuple
 
 import click
 
-from weft.answers import Json
-from weft.answers.peering import Peering
-from weft.answers.traffic import Proxies
-from weft.protocol.releases import PREVIOUS_RELEASE, THIS_RELEASE, is_too_old, too_old
+from weft.protocol.releases import THIS_RELEASE
 
 from ..client.api import ApiClient, ApiError, api_options
-from ..client.suggestions import SIDECAR
+from ..upgrade_checks import versions
+from ..upgrade_checks.finding import Finding
 from ..views.output import say, show_json, takes_format
 
+Check = Callable[[ApiClient], Iterator[Finding]]
 
-class Finding(NamedTuple):
-    """One line of the report. One that `blocks` the upgrade makes the command fail; any other is a note."""
-
-    kind: str
-    name: str
-    text: str
-    blocks: bool = True
+CHECKS: dict[str, Check] = {
+    "agents": versions.check_agents,
+    "proxies": versions.check_proxies,
+    "peers": versions.check_peers,
+}
 
 
 @click.command("check-upgrade")
@@ -38,7 +34,7 @@ def check_upgrade(api: ApiClient, form: str) -> None:
     or if it could not check everything. A line that begins with "note:" names what you must check yourself,
     and does not change the exit code.
     """
-    findings = list(_run(api, "servers", _check_servers))
+    findings = list(_run(api, "servers", versions.check_servers))
     if not any(finding.kind == "server" for finding in findings):  # older servers may lack the other routes
         findings += (finding for subject, check in CHECKS.items() for finding in _run(api, subject, check))
     if why := api.acl_filter_hint(is_empty=True):
@@ -54,103 +50,8 @@ def check_upgrade(api: ApiClient, form: str) -> None:
         raise click.exceptions.Exit(1)
 
 
-Check = Callable[[ApiClient], Iterator[Finding]]
-
-
 def _run(api: ApiClient, subject: str, check: Check) -> Iterator[Finding]:
     try:
         yield from check(api)
     except ApiError as error:
         yield Finding("unchecked", subject, f"cannot check the {subject}: {error}")
-
-
-def _check_version(kind: str, name: str, version: str) -> Iterator[Finding]:
-    if is_too_old(version):
-        yield Finding(kind, name, too_old(f"{kind} {name}", version))
-
-
-def _members(api: ApiClient, role: str) -> list[Json]:
-    return [member for member in api.get("/v1/agent/members") if member["Tags"]["role"] == role]
-
-
-def _check_servers(api: ApiClient) -> Iterator[Finding]:
-    for server in _members(api, "consul"):
-        if server["Name"] == "(unknown)":  # its `build` is that of the server that answers
-            text = f"the server at {server['Addr']} has not registered its version; start or remove it"
-            yield Finding("unchecked", server["Addr"], text)
-        else:
-            yield from _check_version("server", server["Name"], server["Tags"].get("build", ""))
-
-
-def _check_agents(api: ApiClient) -> Iterator[Finding]:
-    # An agent without a join token is no member, but its node has its version too.
-    metas = {node["Node"]: node["Meta"] or {} for node in api.get("/v1/catalog/nodes")}
-    members = {member["Name"] for member in _members(api, "node")}
-    for name, meta in metas.items():
-        if name in members or "weft-version" in meta:
-            yield from _check_version("agent", name, meta.get("weft-version", ""))
-    for name in sorted(members - metas.keys()):
-        yield _stopped("agent", name)
-
-
-def _check_proxies(api: ApiClient) -> Iterator[Finding]:
-    response: Proxies = api.get("/v1/mesh/proxies")
-    for server in response["Silent"]:
-        yield Finding("unchecked", server, f"cannot check the proxies at server {server}: it does not answer")
-    has_absent = any(proxy["State"] == "absent" for proxy in response["Proxies"])
-    running = _running_instances(api) if has_absent else set()
-    for proxy in response["Proxies"]:
-        name = proxy["Instance"]
-        if proxy["State"] != "absent":
-            if proxy["DataPlane"] == "weft":  # Envoy and gRPC get their rules from an agent or a server
-                yield from _check_version("proxy", name, proxy["Version"])
-        elif name.partition("/")[2] in running:
-            text = f"cannot check proxy {name}: it is connected to no server, though its instance is healthy"
-            yield Finding("unchecked", name, f"{text}; see: weft doctor")
-        else:
-            yield _stopped("proxy", name)
-
-
-def _running_instances(api: ApiClient) -> set[str]:
-    """Returns `node/id` of each instance that has checks, with none of its or its proxy's critical."""
-    checked = set[str]()
-    failing = set[str]()
-    failed_nodes = set[str]()
-    for check in api.get("/v1/health/state/any"):
-        instance = f"{check['Node']}/{check['ServiceID'].removesuffix(SIDECAR)}"
-        checked.add(instance)
-        if check["Status"] == "critical" and check["ServiceID"]:
-            failing.add(instance)
-        elif check["Status"] == "critical":
-            failed_nodes.add(check["Node"])
-    return {instance for instance in checked - failing if instance.partition("/")[0] not in failed_nodes}
-
-
-def _stopped(kind: str, name: str) -> Finding:
-    text = f"{kind} {name} is not connected, so its version is unknown"
-    return Finding(kind, name, f"{text}; start it only with {PREVIOUS_RELEASE} or later", blocks=False)
-
-
-def _check_peers(api: ApiClient) -> Iterator[Finding]:
-    try:
-        peerings: list[Peering] = api.get("/v1/peerings")
-    except ApiError as error:
-        if error.status == 400:  # the servers run with --no-peering
-            return
-        raise
-    for peering in peerings:
-        name = peering["Name"]
-        link = peering["Link"]
-        if peering["State"] in ("PENDING", "TERMINATED"):
-            continue
-        if "Version" in link:
-            yield from _check_version("peer", name, link["Version"])
-        elif peering["State"] == "ACTIVE":
-            text = f"peer {name} does not tell its version; check that its servers run {PREVIOUS_RELEASE}"
-            yield Finding("peer", name, f"{text} or later, with `weft members` in that cluster", blocks=False)
-        else:
-            why = link["LastError"] or "it has not connected yet"
-            yield Finding("unchecked", name, f"cannot check peer {name}: {why}")
-
-
-CHECKS: dict[str, Check] = {"agents": _check_agents, "proxies": _check_proxies, "peers": _check_peers}

@@ -15,8 +15,8 @@ from weft.kernel.codes import Code
 from weft.kernel.limits import CLOCK_SKEW_S
 from weft.kernel.timestamps import rfc3339
 from weft.protocol.check_outputs import code_of_check, is_expired
-from weft.protocol.releases import is_too_old, too_old
 from weft.protocol.features import is_proxy_too_old
+from weft.protocol.releases import is_too_old, too_old
 
 from ..client.rows import intention_source
 from ..supervisor import exposure

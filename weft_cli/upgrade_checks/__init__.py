@@ -1,0 +1,1 @@
+"""What `weft config check-upgrade` looks for. Each check asks servers of the previous release."""
