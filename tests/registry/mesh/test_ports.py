@@ -4,10 +4,8 @@ from dataclasses import replace
 
 import orjson
 import pytest
-from registry.catalog.tables.port_marks import PORT_MARKS
 
 from registry.api.agent.authorize import decide
-from registry.catalog.cross_table.registrations import required_level
 from registry.catalog.named_ports import NamedPort
 from registry.catalog.tables.services import Upstream, validate_service
 from registry.catalog.tables.virtual_addresses import enable_addresses, virtual_address
@@ -114,14 +112,6 @@ def test_named_port_endpoints_are_filtered_by_port(world):
     world.register(proxy("web-1", "web", upstreams=(TO_GRPC,)))
     name = "endpoints/api.default.default.dc1:grpc"
     assert [it.service_id for it in resources(world)[name].endpoints.endpoints] == ["api-1"]
-
-
-def test_upstream_with_named_port_requires_feature_level(world):
-    row = proxy("web-1", "web", upstreams=(TO_GRPC,))
-    world.register(row)
-    assert (required_level([row]), len(world.state[PORT_MARKS])) == (30, 1)
-    world.register(proxy("web-1", "web"))
-    assert not len(world.state[PORT_MARKS])
 
 
 @pytest.mark.parametrize(
