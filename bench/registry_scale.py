@@ -24,10 +24,10 @@ from typing import Any
 from registry.api.http.handling import ReadResult, read_result
 from registry.catalog.command import REQUEST_ID_BYTES, Stamp
 from registry.catalog.cross_table.registrations import register
-from registry.catalog.feature_level import COMMAND_VERSION_META, ID_META, SERVER_SERVICE
 from registry.catalog.health import read_service_nodes
 from registry.catalog.render import render_health_entry
 from registry.catalog.restore import RESTORE_ID_BYTES, digest_of, restore_part
+from registry.catalog.servers import COMMAND_VERSION_META, ID_META, SERVER_SERVICE
 from registry.catalog.snapshot import batch_by_time, decode_steps, encode
 from registry.catalog.state import Cluster, State
 from registry.catalog.tables.checks import PASSING, Check, CheckDefinition

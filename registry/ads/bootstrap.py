@@ -153,8 +153,7 @@ def _cluster(name: str, address: Address, *, is_http2: bool = False) -> Json:
 def _header_filter() -> Json:
     """Returns the HTTP filter that drops the headers which only the proxy may set, for exposed paths.
 
-    The agent supplies the header names over ECDS. An older agent supplies none, and the filter then does
-    nothing.
+    The agent supplies the header names over ECDS.
     """
     idle = _typed_config("filters.http.header_mutation.v3.HeaderMutation")
     source = {

@@ -19,7 +19,7 @@ from weft.kernel.backoff import exponential_delay, with_jitter
 from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
 
-from ..catalog.feature_level import SERVER_SERVICE
+from ..catalog.servers import SERVER_SERVICE
 from ..catalog.tables.checks import NODE_ALIVE_ID, PASSING
 from ..catalog.tables.nodes import Node, watch_node
 from .errors import NodeNameTaken, ServerRefused

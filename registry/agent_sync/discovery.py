@@ -11,7 +11,7 @@ from weft.kernel.aio import next_tick
 from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
 
-from ..catalog.feature_level import SERVER_SERVICE
+from ..catalog.servers import SERVER_SERVICE
 from ..cluster.servers import HTTPS_META
 from .server_client import ServerClient
 

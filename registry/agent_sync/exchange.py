@@ -7,9 +7,8 @@ import orjson
 from msgspec import Struct
 from multidict import CIMultiDict, MultiMapping
 
-from weft.kernel.codes import Coded
+from weft.kernel.codes import Coded, from_headers
 
-from ..api.http.respond import code_of
 from ..errors import OutcomeUnknown
 
 REQUEST_TIMEOUT_S = 10.0  # the timeout of a non-blocking request; after it, the server counts as gone
@@ -60,7 +59,7 @@ class OpenResponse(Struct, frozen=True):
 
     @property
     def coded(self) -> Coded:
-        return code_of(self.status, self.headers, self.head)
+        return from_headers(self.headers)
 
     def close(self) -> None:
         if self.rest:

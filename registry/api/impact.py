@@ -1,7 +1,6 @@
 """`/v1/impact/*`: previews which calls and tokens a write would break, and which credentials would remain.
 
-The write itself returns the same warnings. The previews are separate reads, because an older server would
-ignore a `?dry-run` and do the write.
+The write itself returns the same warnings.
 """
 
 from collections.abc import Callable, Iterator, Sequence

@@ -10,8 +10,8 @@ import structlog
 from ca.sealing import Keyring
 from weft.kernel.errors import WeftError
 
-from ..catalog.feature_level import SERVER_SERVICE
 from ..catalog.restore import RESTORE_ID_BYTES, digest_of, restore_part
+from ..catalog.servers import SERVER_SERVICE
 from ..catalog.tables.services import watch_service
 from ..cluster.servers import registered_servers
 from ..identity.cluster_secrets import ClusterSecrets

@@ -11,8 +11,8 @@ from ca.sealing import Keyring
 from ..acl.templates import GLOBAL_MANAGEMENT_ID
 from ..catalog import snapshot
 from ..catalog.columns import decode_batch
-from ..catalog.feature_level import SERVER_SERVICE
 from ..catalog.schema import TABLES
+from ..catalog.servers import SERVER_SERVICE
 from ..catalog.state import State
 from ..catalog.table import Table
 from ..catalog.tables.acl_policies import POLICIES

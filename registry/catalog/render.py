@@ -17,8 +17,8 @@ from weft.protocol.check_outputs import CODED_TYPES, code_of_output
 
 from ..filter.expression import compile_filter
 from ..filter.rows import HEALTH_ENTRY
-from .feature_level import SERVER_SERVICE
 from .health import ServiceEntry
+from .servers import SERVER_SERVICE
 from .state import State
 from .tables.checks import Check, CheckDefinition
 from .tables.nodes import Node

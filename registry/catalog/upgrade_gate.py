@@ -25,7 +25,7 @@ from ..errors import ServerTooOld
 from ..filter.expression import comparisons
 from ..filter.fields import Field, ListOf, MapOf, Struct
 from ..filter.rows import HEALTH_ENTRY
-from .feature_level import ID_META, server_rows
+from .servers import ID_META, server_rows
 from .state import State
 from .tables.cluster_version import COMMAND_VERSION, PREVIOUS_VERSION, version_of
 

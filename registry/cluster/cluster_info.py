@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from weft.pb.agent.v1 import agent_pb2 as pb
 
-from ..catalog.feature_level import SERVER_SERVICE
+from ..catalog.servers import SERVER_SERVICE
 from ..catalog.state import State
 from ..catalog.tables.last_restore import LAST_RESTORE, lineage_of
 from ..catalog.tables.roots import active_root, read_roots

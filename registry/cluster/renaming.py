@@ -9,9 +9,9 @@ from functools import partial
 
 from ..catalog.command import Builder
 from ..catalog.cross_table.registrations import deregister_node, register
-from ..catalog.feature_level import ID_META, SERVER_SERVICE, server_rows
 from ..catalog.limits import CHECKS_PER_COMMAND_MAX
 from ..catalog.rows import NO_INDEXES
+from ..catalog.servers import ID_META, SERVER_SERVICE, server_rows
 from ..catalog.state import State
 from ..catalog.tables.checks import CHECKS, CHECKS_BY_SERVICE, NODE_ALIVE_ID, Check
 from ..catalog.tables.nodes import Node

@@ -12,8 +12,8 @@ from weft.kernel.errors import ConfigError, EnvironmentProblem, Unavailable, Wef
 
 from .. import CONSUL_VERSION
 from ..catalog.cross_table.registrations import register
-from ..catalog.feature_level import COMMAND_VERSION_META, ID_META, SERVER_SERVICE, versions_by_server
 from ..catalog.rows import NO_INDEXES
+from ..catalog.servers import COMMAND_VERSION_META, ID_META, SERVER_SERVICE, versions_by_server
 from ..catalog.state import State
 from ..catalog.tables.checks import NODE_ALIVE_ID, NODE_ALIVE_NAME, NODE_ALIVE_OUTPUT, PASSING, Check
 from ..catalog.tables.cluster_secrets import WATCH_SECRETS

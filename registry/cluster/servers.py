@@ -11,8 +11,8 @@ from typing import Protocol
 from weft import __version__
 from weft.kernel.addresses import join_host_port
 
-from ..catalog.feature_level import GRPC_META as GRPC_META
-from ..catalog.feature_level import ID_META, server_rows
+from ..catalog.servers import GRPC_META as GRPC_META
+from ..catalog.servers import ID_META, server_rows
 from ..catalog.state import State
 from ..catalog.tables.checks import CHECKS, CRITICAL, NODE_ALIVE_ID
 from ..catalog.tables.nodes import NODES, Node

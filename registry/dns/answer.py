@@ -21,8 +21,8 @@ from ..acl.access import Access
 from ..acl.caller import Caller
 from ..acl.imports import may_read_imported
 from ..catalog import distance, query_rows
-from ..catalog.feature_level import SERVER_SERVICE
 from ..catalog.imported import PeerCatalogs, fail_over
+from ..catalog.servers import SERVER_SERVICE
 from ..catalog.state import State
 from ..catalog.tables.checks import PASSING
 from ..catalog.tables.imported_services import IMPORTED_SERVICES

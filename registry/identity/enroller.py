@@ -18,7 +18,7 @@ from weft.identity.spiffe import AgentId
 from weft.pb.agent.v1.agent_pb2 import RejoinRequest
 from weft.pb.catalog.v1.enrolment_pb2 import AgentLeaf, Returning
 
-from ..catalog.feature_level import is_server_node
+from ..catalog.servers import is_server_node
 from ..catalog.state import State
 from ..catalog.tables.acl_roles import Grants, NodeIdentity
 from ..catalog.tables.acl_tokens import Token, get_token

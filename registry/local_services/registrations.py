@@ -17,8 +17,8 @@ from ..acl.access import Access
 from ..acl.caller import UNRESTRICTED, Caller
 from ..catalog.batches import split_into_batches
 from ..catalog.cross_table.registrations import deregister_check, deregister_services, register
-from ..catalog.feature_level import SERVER_SERVICE
 from ..catalog.rows import same_content
+from ..catalog.servers import SERVER_SERVICE
 from ..catalog.state import State
 from ..catalog.tables.checks import (
     CHECKS,

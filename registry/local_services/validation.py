@@ -6,8 +6,8 @@ only servers may write those. Only new registrations are checked, so stored ones
 
 from collections.abc import Iterable
 
-from ..catalog.feature_level import SERVER_SERVICE, is_server_node
 from ..catalog.rows import same_content
+from ..catalog.servers import SERVER_SERVICE, is_server_node
 from ..catalog.state import State
 from ..catalog.tables.checks import (
     NODE_ALIVE_ID,

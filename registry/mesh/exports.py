@@ -15,10 +15,10 @@ from weft.pb.peering.v1.exports_pb2 import ExportedGateways, ExportedService, In
 from weft.protocol.ports import split_port
 from weft.proxy_rules.values import Unusable
 
-from ..catalog.feature_level import SERVER_SERVICE
 from ..catalog.health import ServiceEntry, read_connect_nodes, read_service_nodes
 from ..catalog.proxy_config import NO_CONFIG
 from ..catalog.rules import NAME
+from ..catalog.servers import SERVER_SERVICE
 from ..catalog.state import Cluster, Read, State, WatchKey
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config, watch_config_entry
 from ..catalog.tables.nodes import node_to_pb

@@ -22,8 +22,8 @@ from weft.proxy_rules.targets import (
 from weft.proxy_rules.values import Unusable, check_count
 
 from ..catalog import rules
-from ..catalog.feature_level import SERVER_SERVICE
 from ..catalog.rules import refuse_unless
+from ..catalog.servers import SERVER_SERVICE
 from ..catalog.tables.checks import check_from_pb, validate_check
 from ..catalog.tables.nodes import node_from_pb, validate_node
 from ..catalog.tables.peerings import Peering

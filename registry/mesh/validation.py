@@ -19,9 +19,9 @@ from weft.proxy_rules.budget import UPSTREAM_BUDGET, Cost, check_cost, check_rin
 from weft.proxy_rules.headers import gateway_only_headers
 from weft.proxy_rules.report import validation_error
 
-from ..catalog.feature_level import SERVER_SERVICE
 from ..catalog.listen_address import listener_address
 from ..catalog.proxy_config import NO_CONFIG, read_upstream
+from ..catalog.servers import SERVER_SERVICE
 from ..catalog.state import Cluster, State
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config, routing_entries
 from ..catalog.tables.services import Service, bind_address

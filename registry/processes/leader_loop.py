@@ -16,7 +16,7 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ..catalog.command import Stamp
 from ..catalog.cross_table.registrations import deregister_node, deregister_services
-from ..catalog.feature_level import ID_META, is_on_own_node, server_rows
+from ..catalog.servers import ID_META, is_on_own_node, server_rows
 from ..catalog.tables.checks import CRITICAL, NODE_ALIVE_ID, NODE_ALIVE_OUTPUT, PASSING, update_check
 from ..catalog.tables.sessions import end_session
 from ..catalog.tables.virtual_addresses import ADDRESS_HEAD, enable_addresses, enable_reuse_delay

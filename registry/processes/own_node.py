@@ -7,7 +7,7 @@ from weft.kernel.errors import ConfigError
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ..catalog import rules
-from ..catalog.feature_level import ID_META, SERVER_SERVICE
+from ..catalog.servers import ID_META, SERVER_SERVICE
 from ..catalog.state import Cluster, State
 from ..catalog.tables.cluster import init_cluster
 from ..catalog.tables.nodes import NODES, Node

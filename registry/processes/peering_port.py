@@ -7,7 +7,7 @@ import structlog
 from weft.kernel.errors import PortTaken
 
 from ..audit.log import Audit
-from ..catalog.feature_level import PEERING_META
+from ..catalog.servers import PEERING_META
 from ..host import LOOPBACK
 from ..limits.guard import Limits
 from ..mesh.gateway_addresses import WATCH_MESH_ENTRY, peers_through_gateways

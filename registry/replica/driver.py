@@ -14,7 +14,7 @@ import structlog
 
 from weft.pb.catalog.v1.command_pb2 import Command
 
-from ..catalog.feature_level import versions_by_server
+from ..catalog.servers import versions_by_server
 from ..catalog.tables.cluster_version import COMMAND_VERSION
 from ..catalog.upgrade_gate import fit_to_servers, is_upgraded
 from ..errors import DiskFull, NotReady, OutcomeUnknown

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import structlog
 
-from ..catalog.feature_level import ID_META, server_rows
+from ..catalog.servers import ID_META, server_rows
 from ..catalog.state import State
 from ..catalog.tables.autopilot import AUTOPILOT
 from ..catalog.tables.services import SERVICES

@@ -19,7 +19,7 @@ from weft.protocol.features import HEARTBEATS, ON_DEMAND, SERVERS, SIDECAR_FEATU
 from weft.protocol.lineage import METADATA_KEY as LINEAGE_KEY
 from weft.protocol.releases import too_old
 
-from ..catalog.feature_level import SERVER_SERVICE
+from ..catalog.servers import SERVER_SERVICE
 from ..catalog.state import State
 from ..catalog.tables.credentials import CredentialRecord, watch_credential
 from ..catalog.tables.last_restore import lineage_of

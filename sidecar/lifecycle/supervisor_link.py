@@ -17,7 +17,7 @@ log = structlog.get_logger(__name__)
 
 
 class SupervisorLink:
-    """Does nothing without a supervisor, or under one that is too old to hold sockets."""
+    """Does nothing without a supervisor."""
 
     def __init__(self, sockets: Sockets, supervisor_pid: int) -> None:
         self._sockets = sockets

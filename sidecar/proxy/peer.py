@@ -49,7 +49,7 @@ def verify_handshake(transport: asyncio.BaseTransport, tls: TlsContexts, now: fl
     if ssl_object is None:
         raise UntrustedPeer("the connection is not TLS")
     if ssl_object.selected_alpn_protocol() != port_to_alpn(port):
-        no_port = f"the instance has no port {port}, or its sidecar is too old"
+        no_port = f"the instance has no port {port}"
         raise UntrustedPeer(no_port if port else "the peer does not speak HTTP/2 (ALPN h2)")
     chain = peer_chain(ssl_object)
     # Free the transport's decoded copy of the certificate. It is unused, and takes 1 kB per connection.

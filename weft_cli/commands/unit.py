@@ -92,7 +92,7 @@ def reload(state_dir: Path) -> None:
     """
     reply = ask(state_dir, Request(Step.RELOAD, dict(os.environ)))
     if reply is None or reply.outcome is UpdateOutcome.NEEDS_RESTART:
-        raise UsageError("an older version or a mesh gateway has no hot restart; restart the unit instead")
+        raise UsageError("no sidecar that has a hot restart answers; restart the unit instead")
     if problem := _repeat(state_dir, Step.GREET, START_S, START_S):
         raise EnvironmentProblem(f"{problem} after its hot restart; restart the unit")
 

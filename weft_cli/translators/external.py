@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from registry.catalog.feature_level import SERVER_SERVICE
+from registry.catalog.servers import SERVER_SERVICE
 from registry.catalog.tables.checks import NODE_ALIVE_ID
 from weft.answers import Json
 

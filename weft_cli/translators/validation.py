@@ -6,7 +6,7 @@ from typing import Any
 
 import orjson
 
-from registry.catalog.feature_level import SERVER_SERVICE
+from registry.catalog.servers import SERVER_SERVICE
 from registry.catalog.state import Cluster
 from registry.config_entries.api_rules import parse_client_entry
 from registry.config_entries.checks import NAME

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from weft.answers import Json
 
 from ...acl.access import Access
-from ...catalog.feature_level import is_server_node
+from ...catalog.servers import is_server_node
 from ...catalog.state import State
 from ...catalog.tables.coordinates import (
     COORDINATES,

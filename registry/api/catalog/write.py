@@ -15,8 +15,8 @@ from ...catalog.cross_table.registrations import (
     deregister_services,
     with_suspension,
 )
-from ...catalog.feature_level import is_server_node
 from ...catalog.limits import CHECKS_PER_COMMAND_MAX
+from ...catalog.servers import is_server_node
 from ...catalog.state import State
 from ...catalog.tables.checks import Check
 from ...catalog.tables.members import MEMBERS
@@ -165,8 +165,8 @@ async def deregister(call: Call) -> Reply:
 def _bypasses_agent(call: Call, node: str) -> bool:
     """Whether a deregistration bypasses the node's agent, whose anti-entropy sync will undo it.
 
-    Credentials are then only suspended. False with `?revoke`, for the agent's own deregistrations, which are
-    final, and while a server is too old to suspend credentials.
+    Credentials are then only suspended. False with `?revoke`, and for the agent's own deregistrations, which
+    are final.
     """
     state = call.parts.log.view()
     member = state[MEMBERS].get((node,))

@@ -2,7 +2,7 @@
 
 from weft.answers import peering as answers
 
-from ...catalog.feature_level import SERVER_SERVICE
+from ...catalog.servers import SERVER_SERVICE
 from ...catalog.tables.imported_services import IMPORTED_SERVICES, watch_imports
 from ...catalog.tables.peerings import PEERINGS, WATCH_PEERINGS
 from ...mesh.exports import ANY, consumers, export_watch_keys, exported_names

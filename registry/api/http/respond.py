@@ -170,11 +170,6 @@ def _error_headers(error: Exception) -> dict[str, str]:
     return {"Retry-After": "1"} if isinstance(error, RateExceeded | TooManyWatches | TooManySignIns) else {}
 
 
-def code_of(status: int, headers: Mapping[str, str], _body: bytes) -> codes.Coded:
-    """Returns the error code of another server's response, or UNCODED for a status below 400."""
-    return codes.from_headers(headers) if status >= 400 else codes.UNCODED
-
-
 def response_headers(reply: Reply, default_policy: str) -> dict[str, str]:
     headers = {**reply.headers, "Content-Type": reply.content_type, "Vary": "Accept-Encoding"}
     if reply.status >= 400:

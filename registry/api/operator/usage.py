@@ -4,7 +4,7 @@ from collections import Counter
 
 from weft.answers import operator as answers
 
-from ...catalog.feature_level import SERVER_SERVICE
+from ...catalog.servers import SERVER_SERVICE
 from ...catalog.state import State
 from ...catalog.tables.nodes import NODES
 from ...catalog.tables.services import SERVICES, read_service_names

@@ -9,7 +9,6 @@ from . import catalog, intentions, metrics, sessions
 ROUTES: tuple[Route, ...] = (
     cached(read("/v1/internal/ui/catalog-overview", catalog.overview, OPERATOR_READ)),
     cached(read("/v1/internal/ui/config-names", config.list_names, PER_ROW)),
-    # This is not `/v1/config?dry-run`, because an older server would ignore the flag and write the entry.
     write("POST", "/v1/internal/ui/config-validate", config.validate, IN_HANDLER),
     cached(read("/v1/internal/ui/intention-summaries", intentions.summaries, PER_ROW)),
     diagnostic(get_route("/v1/internal/ui/metrics-proxy/:path", metrics.proxy, IN_HANDLER)),

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from ..draft import Draft
-from ..feature_level import is_server_node
+from ..servers import is_server_node
 from ..state import State
 from ..tables.acl_tokens import TOKENS, get_token
 from ..tables.authority import keep_pending_key

@@ -99,7 +99,7 @@ class Check:
     from_elsewhere: bool = False
     # The accessor id of the registering token, or "". An alias check may read only what this token may.
     registered_by: str = ""
-    code: str = ""  # from `code_to_store`; older versions leave it empty
+    code: str = ""  # from `code_to_store`; rows from before 0.5.0 have none
     indexes: Indexes = NO_INDEXES
 
     @property

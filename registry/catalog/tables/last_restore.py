@@ -7,7 +7,7 @@ from weft.protocol.lineage import Lineage
 
 from ..columns import Layout
 from ..draft import Draft
-from ..feature_level import GRPC_META, ID_META, server_rows
+from ..servers import GRPC_META, ID_META, server_rows
 from ..state import State
 from ..table import Single
 from .authority import read_authority

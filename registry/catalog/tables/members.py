@@ -14,9 +14,9 @@ from ..case_insensitive import other_spellings
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
 from ..draft import Draft
-from ..feature_level import ID_META, SERVER_SERVICE, is_server_node
 from ..rows import NO_INDEXES, Indexes
 from ..rules import refuse_unless
+from ..servers import ID_META, SERVER_SERVICE, is_server_node
 from ..state import State, WatchKey
 from ..table import Table
 from .acl_tokens import TOKENS, Token, put_token, token_from_pb, token_to_pb

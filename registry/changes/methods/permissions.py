@@ -56,7 +56,7 @@ def _blind_spot(state: State, destination: str, services: set[str], unreported: 
         if split_qualified(service)[1]:
             return f"routes also send these calls to {service}, whose methods only its own cluster sees"
         if service in unreported:
-            return f"{service} has an Envoy, proxyless gRPC or an older sidecar, which reports no methods"
+            return f"{service} has an Envoy or proxyless gRPC, which reports no methods"
         if any(row.connect_native for row in state[SERVICES_BY_CONNECT].prefix((service,))):
             return f"{service} has a native instance, which cannot check permissions"
     if not (is_in_mesh(state, destination) or state[SEEN_METHODS].has_prefix((destination,))):

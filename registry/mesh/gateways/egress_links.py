@@ -8,9 +8,9 @@ from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.protocol.peers import instance_sni
 from weft.protocol.ports import without_port
 
-from ...catalog.feature_level import SERVER_SERVICE
 from ...catalog.health import ServiceEntry, read_service_nodes
 from ...catalog.rules import NAME
+from ...catalog.servers import SERVER_SERVICE
 from ...catalog.state import Read, State, WatchKey
 from ...catalog.tables.config_entries import CONFIG_ENTRIES, get_config, watch_config_kind
 from ...catalog.tables.services import (

@@ -4,8 +4,8 @@ from weft.kernel.addresses import host_of, port_of
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.protocol.peers import server_name, tunnel_name
 
-from ...catalog.feature_level import PEERING_META, SERVER_SERVICE, server_rows
 from ...catalog.health import read_service
+from ...catalog.servers import PEERING_META, SERVER_SERVICE, server_rows
 from ...catalog.state import Read, State
 from ...catalog.tables.checks import CRITICAL
 from ...catalog.tables.peer_links import DELETED_LINKS, PEER_LINKS, WATCH_PEER_LINKS

@@ -21,8 +21,8 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from weft.pb.etcd.v1.log_pb2 import Format, Server
 
 from ...catalog.apply import check_supported, raise_if_refused
-from ...catalog.feature_level import versions_by_server
 from ...catalog.limits import COMMAND_BYTES_MAX
+from ...catalog.servers import versions_by_server
 from ...catalog.state import State, WatchKey
 from ...catalog.tables.cluster_version import COMMAND_VERSION, PREVIOUS_VERSION
 from ...catalog.upgrade_gate import fit_to_servers, is_upgraded

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from registry.catalog.cross_table.registrations import register
-from registry.catalog.feature_level import (
+from registry.catalog.servers import (
     COMMAND_VERSION_META,
     ID_META,
     server_rows,

@@ -8,7 +8,7 @@ from dataclasses import replace
 import orjson
 import pytest
 
-from registry.catalog.feature_level import server_rows
+from registry.catalog.servers import server_rows
 from registry.catalog.tables.credentials import CREDENTIALS
 from registry.mesh.compile import Settings
 from sidecar.policy.compile import compile_snapshot

@@ -8,8 +8,8 @@ from registry.acl.secrets import SealedSecret
 from registry.catalog.apply import raise_if_refused
 from registry.catalog.cross_table import liveness
 from registry.catalog.expiry import expire, is_expiry_due
-from registry.catalog.feature_level import ID_META, SERVER_SERVICE
 from registry.catalog.old_logs import Since
+from registry.catalog.servers import ID_META, SERVER_SERVICE
 from registry.catalog.snapshot import decode, encode
 from registry.catalog.tables.acl_roles import Grants, NodeIdentity
 from registry.catalog.tables.acl_tokens import Token, get_token

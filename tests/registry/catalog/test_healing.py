@@ -14,9 +14,9 @@ from registry.catalog.cross_table.registrations import (
     with_suspension,
 )
 from registry.catalog.expiry import expire
-from registry.catalog.feature_level import GRPC_META
 from registry.catalog.old_logs import Since
 from registry.catalog.restore import digest_of, restore_part
+from registry.catalog.servers import GRPC_META
 from registry.catalog.snapshot import encode
 from registry.catalog.state import Cluster
 from registry.catalog.tables.acl_roles import Grants, ServiceIdentity

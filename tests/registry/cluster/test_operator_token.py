@@ -12,7 +12,7 @@ from registry.acl.access import Access
 from registry.acl.templates import GLOBAL_MANAGEMENT_ID
 from registry.catalog.cross_table.acl import set_acl
 from registry.catalog.cross_table.registrations import register
-from registry.catalog.feature_level import ID_META
+from registry.catalog.servers import ID_META
 from registry.catalog.tables.acl_roles import Grants
 from registry.catalog.tables.acl_tokens import ACL_HEAD, Token
 from registry.cluster.operator_token import OperatorToken

@@ -8,7 +8,7 @@ from structlog.testing import capture_logs
 
 from registry.catalog.command import Stamp
 from registry.catalog.cross_table.registrations import register
-from registry.catalog.feature_level import SERVER_SERVICE
+from registry.catalog.servers import SERVER_SERVICE
 from registry.catalog.tables.checks import CHECKS, NODE_ALIVE_ID, CheckDefinition
 from registry.catalog.tables.nodes import NODES, Node
 from registry.catalog.tables.services import SERVICES, SERVICES_BY_NAME

@@ -10,7 +10,7 @@ import grpc
 import pytest
 
 from registry.catalog.cross_table import peerings
-from registry.catalog.feature_level import PEERING_META, server_rows
+from registry.catalog.servers import PEERING_META, server_rows
 from registry.catalog.tables.peer_health import put_health
 from registry.catalog.tables.peer_links import PEER_LINKS
 from registry.mesh.compile import ProxyCompiler, Settings

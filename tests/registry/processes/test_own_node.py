@@ -9,7 +9,7 @@ import pytest
 
 from registry.acl.caller import UNRESTRICTED
 from registry.catalog.cross_table.registrations import register
-from registry.catalog.feature_level import ID_META, SERVER_SERVICE
+from registry.catalog.servers import ID_META, SERVER_SERVICE
 from registry.catalog.tables.nodes import NODES
 from registry.catalog.tables.services import SERVICES_BY_NAME
 from registry.identity.server_files import ServerFiles

@@ -9,7 +9,7 @@ from typing import Any
 from registry.catalog.apply import Applied, apply, raise_if_refused
 from registry.catalog.command import Stamp, new_command
 from registry.catalog.cross_table.registrations import register
-from registry.catalog.feature_level import COMMAND_VERSION_META, GRPC_META, ID_META
+from registry.catalog.servers import COMMAND_VERSION_META, GRPC_META, ID_META
 from registry.catalog.state import Cluster, Read, State, WatchKey
 from registry.catalog.tables.checks import CHECKS, Check
 from registry.catalog.tables.cluster import init_cluster

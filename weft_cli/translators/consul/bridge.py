@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from registry.catalog.feature_level import SERVER_SERVICE
+from registry.catalog.servers import SERVER_SERVICE
 from registry.catalog.tables.services import CONNECT_PROXY, TERMINATING_GATEWAY, UPSTREAMS_MAX
 from registry.config_entries.checks import NAME
 from registry.discovery_chain.validate import KINDS as CHAIN_KINDS

@@ -12,7 +12,7 @@ import orjson
 from registry.acl.limits import TOKEN_TTL_MS_MAX, TOKEN_TTL_MS_MIN
 from registry.acl.rules import parse_rules
 from registry.acl.secrets import HIDDEN
-from registry.catalog.feature_level import SERVER_SERVICE
+from registry.catalog.servers import SERVER_SERVICE
 from registry.catalog.tables.acl_auth_methods import OIDC, AuthMethod, validate_auth_method
 from registry.catalog.tables.kv import KV_VALUE_BYTES_MAX, validate_key
 from registry.config_entries.kinds import KINDS

@@ -19,7 +19,7 @@ from registry.api.http.permission import ACL_READ, ACL_WRITE, KEYRING_WRITE, OPE
 from registry.api.routes import ROUTES
 from registry.catalog.cross_table.acl import set_acl
 from registry.catalog.cross_table.registrations import register
-from registry.catalog.feature_level import ID_META
+from registry.catalog.servers import ID_META
 from registry.catalog.tables.acl_roles import Grants
 from registry.catalog.tables.acl_tokens import TOKENS, Token
 from registry.catalog.tables.nodes import Node
