@@ -11,7 +11,6 @@ from registry.catalog import snapshot
 from registry.catalog.tables.peerings import established_peers
 from registry.errors import NotReady
 from registry.identity.management import ManagementToken
-from registry.peering import joining
 from registry.peering.token import Remote, parse_token
 from registry.processes.settings import AclSettings
 from tests.support.control_plane.peering import (
