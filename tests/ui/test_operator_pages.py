@@ -214,7 +214,7 @@ def test_a_config_entry_is_planned_saved_and_deleted(server, tab):
     expect(editor).to_have_value(re.compile('Protocol += "grpc"'))
     editor.fill(editor.input_value().replace("grpc", "smoke"))
     click(tab, "Show plan")
-    inspect(tab, "Line 3: Protocol: 'smoke' is none of")
+    inspect(tab, "Line 3: Protocol: 'smoke' must be one of")
     editor.fill(json.dumps(entry))
     click(tab, "Show plan")
     inspect(tab, "Meta.note")

@@ -117,7 +117,7 @@ def test_a_snapshot_of_another_datacenter_is_refused() -> None:
         MemoryCatalog.set_up(),
         restore_part(stamp(), ID, 0, records, digest_of(records)),
         InvalidCommand,
-        "is of east",
+        "is from east",
     )
 
 

@@ -210,7 +210,7 @@ BAD: list[tuple[str, dict[str, Any], str]] = [
     ("service-resolver", {"LoadBalancer": {"HashPolicies": [{"SourceIP": True}]}}, "needs Policy ring_hash"),
     ("service-intentions", {}, "Sources: is missing"),
     ("service-intentions", {"Sources": [{"Name": "a"}]}, "Sources[0].Action: give either"),
-    ("mesh", {"TLS": {"Incoming": {"TLSMaxVersion": "TLSv1_2"}}}, "TLSMaxVersion: 'TLSv1_2' is none of"),
+    ("mesh", {"TLS": {"Incoming": {"TLSMaxVersion": "TLSv1_2"}}}, "TLSMaxVersion: 'TLSv1_2' must be one of"),
     ("mesh", {"ValidateClusters": True}, "is not supported"),
     ("jwt-provider", {}, "JSONWebKeySet: is missing"),
     ("jwt-provider", {"JSONWebKeySet": {"Local": {"JWKS": "AAAA"}}}, "JWKS: must be base64"),

@@ -104,7 +104,7 @@ async def test_bad_input_does_not_use_up_the_token(east, west, monkeypatch):
         ("not from a Weft cluster", edited(token, remote=Remote("dc1"))),
         ("another trust domain", edited(token, remote=Remote("dc1", "other.consul"))),
         ("replaced or withdrawn", edited(token, establishment_secret="wrong")),
-        ("is no certificate", edited(token, roots_pem=("x",))),
+        ("is not a valid certificate", edited(token, roots_pem=("x",))),
         ("certificate is another cluster's", edited(token, roots_pem=(east.registry.registry_ca_pem,))),
         ("write HOST:PORT", edited(token, server_addresses=("127.0.0.1",))),
     ):

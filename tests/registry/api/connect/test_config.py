@@ -84,7 +84,7 @@ async def test_cas_compares_the_modify_index(client: Client) -> None:
         ({"Name": "x"}, 400, "Request decoding failed: Payload does not contain a kind/Kind key"),
         ({"Kind": "service-defaults", "Name": "x", "Nope": 1}, 400, 'invalid config key "Nope"'),
         ({"Kind": "service-defaults", "Name": "x", "Protocol": 1}, 400, "Protocol: must be a string"),
-        ({"Kind": "service-defaults", "Name": "x", "Protocol": "udp"}, 400, "Protocol: 'udp' is none of"),
+        ({"Kind": "service-defaults", "Name": "x", "Protocol": "udp"}, 400, "Protocol: 'udp' must be one of"),
         ({"Kind": "service-defaults", "Name": ""}, 400, "Name: is missing"),
         (
             SPLITTER | {"Splits": [{"Weight": 50}]},

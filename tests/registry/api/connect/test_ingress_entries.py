@@ -51,7 +51,7 @@ def by_pattern(pattern, **filters):
         (gateway(listener(80), listener(80, "shop", Name="b", Hostname="b")), "same TLS settings"),
         (gateway(listener(80, Protocol="tcp", Override=JWT)), "not support host names or JWTs"),
         (gateway(listener(80, TLS={"MinVersion": "TLSv1_3"})), "TLS is off"),
-        (gateway(listener(80, "shop", TLS={"MinVersion": "TLSv1_0"})), "is none of"),
+        (gateway(listener(80, "shop", TLS={"MinVersion": "TLSv1_0"})), "must be one of"),
         (gateway(listener(80), TrustedProxies=["lb"]), "must be an IP or CIDR"),
         (route(Hostnames=["a.*.test"]), "must be a host like"),
         (route(rule("api")), "must begin with /"),
