@@ -1,45 +1,108 @@
-"""The files that releases wrote open whole. They come from throwaway clusters, after one key rotation."""
+"""The files that releases wrote open whole. `tests/samples/record.py` takes them from throwaway clusters."""
 
+import base64
 import gzip
+import io
 import json
-import lzma
 from dataclasses import asdict
 
-import msgspec
 import pytest
 
+from ca.sealing import Keyring, OperatorKey
 from registry.agent_join.errors import OldServer
 from registry.agent_join.files import MembershipFiles
 from registry.agent_join.known_lineage import KnownLineage
 from registry.agent_join.machine_identity import MachineIdentity
-from registry.backup.verification import load
+from registry.agent_sync.store import Store
+from registry.agent_sync.tokens import TokenStore
+from registry.backup.verification import load, verify_ca_key
 from registry.catalog.tables.acl_auth_methods import AUTH_METHODS
 from registry.catalog.tables.authority import AUTHORITY
 from registry.catalog.tables.makers import MAKERS
 from registry.catalog.tables.restore_parts import RESTORE_PARTS
+from registry.catalog.tables.services import SERVICES
 from registry.identity.cluster_secrets import ClusterSecrets
+from registry.local_services import definitions
 from sidecar.config.state_dir import StateDir
-from tests.support.sources import PROJECT
+from tests.samples.logs import read_sample
+from tests.support.real_processes.released import RELEASES
+from tests.support.real_processes.servers import TOKEN
 from weft.identity import credential
 from weft.kernel.files import write_private
 from weft.protocol.lineage import Lineage
 from weft_cli.client import login_store
+from weft_cli.discovery.state import restore
 from weft_cli.program import run
 from weft_cli.supervisor import picked_ports
-from weft_cli.units import application, systemd
+from weft_cli.units import application, records, systemd
 
-since_0_3_0 = pytest.mark.parametrize("folder", ["c371018b", "bb4b59b5"], indirect=True)
-since_0_4_0 = pytest.mark.parametrize("folder", ["bb4b59b5"], indirect=True)
+since_0_3_0 = pytest.mark.parametrize("folder", ["c371018b", "bb4b59b5", "87946284"], indirect=True)
+since_0_4_0 = pytest.mark.parametrize("folder", ["bb4b59b5", "87946284"], indirect=True)
+since_0_5_0 = pytest.mark.parametrize("folder", ["87946284"], indirect=True)
+COMMITS = [release[:8] for release in RELEASES]
 
 
-@pytest.fixture(params=["db217b37", "c371018b", "bb4b59b5"])
-def folder(tmp_path, request, monkeypatch):
-    packed = (PROJECT / f"tests/samples/files-{request.param}.msgpack.xz").read_bytes()
-    for name, content in msgspec.msgpack.decode(lzma.decompress(packed)).items():
-        (tmp_path / name).parent.mkdir(exist_ok=True)
-        write_private(tmp_path / name, content)
+def unpack(name, tmp_path, monkeypatch):
+    for path, content in read_sample(name).items():
+        (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
+        write_private(tmp_path / path, content)
     monkeypatch.setenv("WEFT_LOGIN_FILE", str(tmp_path / "login.json"))
     return tmp_path
+
+
+@pytest.fixture(params=COMMITS[2:])
+def folder(tmp_path, request, monkeypatch):
+    """The files of a cluster after one key rotation. The first two releases have no `weft backup`."""
+    return unpack(f"files-{request.param}", tmp_path, monkeypatch)
+
+
+@pytest.fixture(params=COMMITS)
+def machine(tmp_path, request, monkeypatch):
+    """The files of the agent vm1, which has `orders` from a definition file, and of the sidecar of `web`."""
+    return unpack(f"machine-{request.param}", tmp_path, monkeypatch)
+
+
+@pytest.mark.parametrize("commit", COMMITS)
+def test_snapshot_loads_and_its_ca_key_opens(commit):
+    sample = read_sample(f"cluster-{commit}")
+    saved = load(io.BytesIO(sample["snapshot"]))
+    assert saved.unverified == ()
+    assert saved.state[SERVICES].get(("printer", "shop-1")).tags == ("a", "b")
+    verify_ca_key(saved, Keyring([OperatorKey(base64.b64decode(sample["operator_key"]))]))
+
+
+def test_agent_registrations_load_with_their_checks(machine):
+    registrations = Store(machine / "agent").load()
+    services = {it.service.id: it.service for it in registrations if it.service}
+    assert services.keys() == {"orders", "orders-sidecar-proxy", "web", "web-sidecar-proxy"}
+    assert [it.name for it in services["web-sidecar-proxy"].proxy.upstreams] == ["orders"]
+    assert {"disk", "service:orders"} <= {check.id for it in registrations for check in it.checks}
+
+
+def test_agent_tokens_and_membership_load(machine):
+    assert TokenStore(machine / "agent", {}, tuple).token_for_service("web") == TOKEN
+    loaded = json.loads(json.dumps(asdict(MembershipFiles(machine / "agent").load("vm1"))))
+    assert json.loads((machine / "agent/membership.json").read_text()).items() <= loaded.items()
+
+
+def test_agent_knows_what_its_definition_files_registered(machine):
+    written = json.loads((machine / "agent/defined.json").read_text())
+    loaded = definitions._load_ids(machine / "agent/defined.json")
+    assert loaded.services == set(written["services"]) >= {"orders"}
+    assert loaded.all_checks == {*written["checks"], *written.get("sidecar_checks", ())}
+
+
+def test_sidecar_state_loads_with_its_certificate(machine):
+    own = credential.load(machine / "credential")
+    state = StateDir(machine / "sidecar", own.instance_key)
+    resources, _ = state.load_config()
+    assert resources["proxy"].proxy.instance_key == "dc1/vm1/web"
+    assert state.load_svid(now=0) is not None
+
+
+def test_saved_login_is_found(machine):
+    ((registry, token),) = json.loads((machine / "login.json").read_text()).items()
+    assert login_store.token_for(registry) == token
 
 
 def test_backup_from_previous_release_passes_verification(folder):
@@ -101,19 +164,13 @@ def test_named_clusters_are_listed_with_every_setting(folder, capsys):
     ]
 
 
-@since_0_3_0
-def test_saved_login_is_found_by_its_registry(folder):
-    (token,) = json.loads((folder / "login.json").read_text()).values()
-    assert login_store.token_for("https://home.test:8501") == token
-
-
-@since_0_4_0
-def test_wrapped_backup_loads_with_its_newer_records(folder):
+@pytest.mark.parametrize(("folder", "level"), [("bb4b59b5", 45), ("87946284", 49)], indirect=["folder"])
+def test_wrapped_backup_loads_with_its_newer_records(folder, level):
     assert b"wrapped record, version 1: " in gzip.decompress((folder / "backup.snap").read_bytes())
     with (folder / "backup.snap").open("rb") as file:
         saved = load(file)
     state = saved.state
-    assert (saved.meta.level, saved.unverified, len(state[RESTORE_PARTS])) == (45, (), 0)
+    assert (saved.meta.level, saved.unverified, len(state[RESTORE_PARTS])) == (level, (), 0)
     assert state.cluster.datacenter == "dc1" and state[MAKERS] and state[AUTHORITY].pending_key
     assert {it.type for it in state[AUTH_METHODS].values()} == {"jwt", "oidc"}
 
@@ -144,7 +201,9 @@ def test_agent_audit_log_passes_verification(folder):
 
 @since_0_4_0
 def test_picked_ports_v1_load(folder):
-    assert picked_ports._load(folder) == {"CART_PORT": 63220, "ORDERS_ADDR": 61495}
+    written = json.loads((folder / "ports.json").read_text())["ports"]
+    assert written.keys() == {"CART_PORT", "ORDERS_ADDR"}
+    assert picked_ports._load(folder) == written
 
 
 @since_0_4_0
@@ -155,3 +214,23 @@ def test_drop_ins_of_an_application_are_found_and_removed(folder, monkeypatch):
     assert len(list(folder.glob("*.d/*.conf"))) == 2
     assert application.detach("web")
     assert not list(folder.glob("*.d"))
+
+
+@since_0_5_0
+def test_discovery_state_v1_loads_with_its_ports_and_registration(folder):
+    saved = (folder / "discovery.json").read_bytes()
+    written = json.loads(saved)
+    state = restore(saved, written["scope"], written["uptime_s"] + 1)
+    assert (state.ports.keys(), state.registered.id) == ({"web"}, "cart-7")
+    assert written.items() <= json.loads(state.to_json()).items()
+
+
+@since_0_5_0
+def test_enabled_instances_are_found_by_their_settings_files(folder, monkeypatch):
+    monkeypatch.setattr(systemd, "SETTINGS", folder)
+    monkeypatch.setattr(systemd, "UNITS", folder)
+    assert [(it.key, it.id, it.port, it.unit) for it in records.enabled()] == [
+        ("till", "till-8081", 8081, ""),
+        ("till@blue", "blue", 8082, ""),
+        ("web", "web-8080", 8080, "shop.service"),
+    ]

@@ -1,6 +1,8 @@
 """Records samples with the code of a release.
 
 python -m tests.samples.record cluster COMMIT   # its data directory, its log in etcd and its snapshot
+python -m tests.samples.record machine COMMIT   # the state of its agent, its sidecar and its login
+python -m tests.samples.record files COMMIT     # its backup, and the files that only newer releases have
 python -m tests.samples.record states           # what the previous release makes of each sample log
 """
 
@@ -18,6 +20,7 @@ from typing import Any
 import msgspec
 
 from tests.samples.logs import ETCD_PREFIX, SAMPLES, SUFFIX
+from tests.samples.state_files import cluster_files, files_below, machine_files
 from tests.support.other_programs.etcd import running_etcd
 from tests.support.real_processes.agents import joining_agent, when_known
 from tests.support.real_processes.released import PREVIOUS_RELEASE, released_source, released_weft
@@ -57,14 +60,21 @@ def record_cluster(folder: Path, commit: str) -> None:
         archive = use(cluster, on_raft, weft)
         use(cluster, cluster.add("--consensus", etcd.url(ETCD_PREFIX)), weft)
         pairs = json.loads(etcd.ctl("get", "--prefix", ETCD_PREFIX, "--write-out=json"))["kvs"]
-    files = [path for path in sorted(on_raft.data.rglob("*")) if path.is_file()]
     sample = {
-        "raft": {str(path.relative_to(on_raft.data)): path.read_bytes() for path in files},
+        "raft": files_below(on_raft.data),
         "etcd": {base64.b64decode(it["key"]): base64.b64decode(it.get("value", "")) for it in pairs},
         "snapshot": archive,
         "operator_key": (folder / "ca.key").read_bytes(),
     }
     write_sample(f"cluster-{commit[:8]}", sample)
+
+
+def record_machine(folder: Path, commit: str) -> None:
+    write_sample(f"machine-{commit[:8]}", machine_files(folder, commit))
+
+
+def record_files(folder: Path, commit: str) -> None:
+    write_sample(f"files-{commit[:8]}", cluster_files(folder, commit))
 
 
 def record_states(folder: Path) -> None:
@@ -75,5 +85,10 @@ def record_states(folder: Path) -> None:
 
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as scratch:
-        recorder = {"cluster": record_cluster, "states": record_states}[sys.argv[1]]
-        recorder(Path(scratch), *sys.argv[2:])
+        recorders = {
+            "cluster": record_cluster,
+            "machine": record_machine,
+            "files": record_files,
+            "states": record_states,
+        }
+        recorders[sys.argv[1]](Path(scratch), *sys.argv[2:])

@@ -85,16 +85,21 @@ READ = (
 )
 
 
-def start_alone(server: Process, weft: tuple[str, ...]) -> Process:
-    """Starts the only server of a cluster as the program `weft`, and waits until it can `store`."""
+def when_set_up(server: Process) -> None:
+    """The first release serves before it has written the row of the management token."""
 
-    def is_ready() -> bool:
+    def is_set_up() -> bool:
         roots, tokens = (server.call("GET", f"/v1/{it}")[2] for it in ("connect/ca/roots", "acl/tokens"))
         return b"BEGIN CERTIFICATE" in roots and b"Initial Management Token" in tokens
 
+    eventually(is_set_up, "the server has a root and a token")
+
+
+def start_alone(server: Process, weft: tuple[str, ...]) -> Process:
+    """Starts the only server of a cluster as the program `weft`, and waits until it can `store`."""
     server.weft = weft
     server.start()
-    eventually(is_ready, "the server has a root and a token")
+    when_set_up(server)
     return server
 
 
