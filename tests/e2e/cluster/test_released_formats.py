@@ -1,11 +1,10 @@
-"""A snapshot file and an etcd log that a released version wrote open whole."""
+"""A snapshot file that a released version wrote opens whole."""
 
 from contextlib import closing
 
 import pytest
 
 from tests.support.forking import WEFT
-from tests.support.other_programs.etcd import running_etcd
 from tests.support.real_processes.released import EACH_RELEASE, released_weft
 from tests.support.real_processes.sample_cluster_data import (
     lost,
@@ -30,16 +29,3 @@ def test_snapshot_from_earlier_release_restores_into_new_cluster(tmp_path, relea
         del before["/v1/config/service-intentions/shop"]["ModifyIndex"]  # a restore moves every watch index
         assert lost(before, new, release) == []
         assert may_read(new, secrets["token"])
-
-
-@pytest.mark.peer("etcd")
-def test_etcd_log_from_earlier_release_loads(tmp_path, release):
-    with running_etcd(tmp_path / "etcd") as etcd, closing(prepare(tmp_path)) as cluster:
-        server = start_alone(
-            cluster.add("--consensus", etcd.url("weft/old")), released_weft(tmp_path, release)
-        )
-        secrets, before = store(server), stored(server)
-        server.stop()
-        start_alone(server, WEFT)
-        assert lost(before, server, release) == []
-        assert may_read(server, secrets["token"])

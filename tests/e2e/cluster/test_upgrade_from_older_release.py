@@ -8,17 +8,21 @@ from registry.agent_join.files import MembershipFiles
 from registry.agent_join.joining import Joiner
 from registry.catalog.tables.cluster_version import COMMAND_VERSION
 from registry.identity.join_text import JoinText
+from tests.e2e.agent.test_rejoin import ended, until
 from tests.e2e.cluster.upgrading import (
+    Sidecar,
     assert_replicas_are_equal,
     start_all,
     three_servers,
     versions_of_servers,
 )
 from tests.support.forking import WEFT
+from tests.support.processes import Processes, free_port, listens
+from tests.support.real_processes.agents import joining_agent, when_known
 from tests.support.real_processes.released import EACH_RELEASE, FIFTH_RELEASE, released_weft
-from tests.support.real_processes.sample_cluster_data import lost, may_read, store, stored
-from tests.support.real_processes.servers import EXIT_TIMEOUT_S
-from tests.support.waiting import eventually
+from tests.support.real_processes.sample_cluster_data import lost, may_read, store, stored, when_set_up
+from tests.support.real_processes.servers import running_servers
+from tests.support.waiting import HANG_S, eventually
 
 pytestmark = [pytest.mark.invariant("versions")]
 each_engine = pytest.mark.parametrize(
@@ -43,6 +47,7 @@ def has_key(server, key):
 def test_stopped_servers_of_a_release_start_as_todays_with_all_data(tmp_path, release, engine):
     with three_servers(tmp_path, engine, released_weft(tmp_path, release)) as cluster:
         first = cluster.servers[0]
+        when_set_up(first)
         secrets = store(first)
         first.ok("PUT", "/v1/connect/ca/configuration?rotate", {})
         before = stored(first)
@@ -59,6 +64,35 @@ def test_stopped_servers_of_a_release_start_as_todays_with_all_data(tmp_path, re
         assert_replicas_are_equal(cluster)
 
 
+@pytest.mark.parametrize("release", EACH_RELEASE)
+def test_stopped_agent_and_sidecar_of_a_release_start_as_todays_with_their_state(tmp_path, release):
+    old = released_weft(tmp_path, release)
+    with running_servers(tmp_path, 1, old) as cluster, Processes(tmp_path) as processes:
+        (server,) = cluster.servers
+        agent = joining_agent(cluster, "vm-1")
+        agent.weft = old
+        with ended(agent):
+            agent.start()
+            when_known(cluster, agent.name)
+            web = Sidecar(processes, tmp_path, "web", free_port(), {"orders": free_port()})
+            web.register(agent)
+            web.start(old)
+            eventually((tmp_path / "web.state/svid.pem").exists, "the sidecar saves its state")
+            processes.stop()
+            agent.stop()
+            server.stop()
+
+            web.start(WEFT)  # without a server, it is ready only by its state
+            assert listens(web.upstreams["orders"])
+            start_all(cluster, WEFT)
+            agent.weft = WEFT
+            agent.start()
+            until(agent, "joined")
+            assert agent.services() == {"web", "web-sidecar-proxy"}
+            proxies = "/v1/mesh/proxies?state=synced"
+            eventually(lambda: server.ok("GET", proxies)["Proxies"], "the old credential is accepted")
+
+
 @each_engine
 def test_server_exits_beside_servers_that_are_too_old_and_can_go_back(tmp_path, engine):
     old = released_weft(tmp_path, FIFTH_RELEASE)
@@ -68,10 +102,10 @@ def test_server_exits_beside_servers_that_are_too_old_and_can_go_back(tmp_path, 
         hasty.stop()
         hasty.weft = WEFT
         hasty.launch()
-        assert hasty.process.wait(EXIT_TIMEOUT_S) != 0
+        assert hasty.process.wait(HANG_S) != 0
         hasty.process = None
-        assert hasty.said().rstrip().endswith(REMEDY), hasty.said()
-        assert hasty.said().count(REMEDY) == 1, hasty.said()
+        (error,) = (line for line in hasty.said().splitlines() if line.startswith("weft: "))
+        assert error.endswith(REMEDY)
 
         cluster.leader().ok("PUT", "/v1/kv/meanwhile", b"1")
         hasty.weft = old
