@@ -10,17 +10,6 @@ import pytest
 from tests.support.plugins.external_programs import missing
 from tests.support.sources import PROJECT
 
-READ_SNAPSHOTS = """
-import sys, msgspec
-from registry.catalog import snapshot
-for records in msgspec.msgpack.decode(sys.stdin.buffer.read()):
-    try:
-        snapshot.decode(records)
-        print("read")
-    except Exception as error:
-        print(error)
-"""
-
 # The first two call themselves 0.1.0.
 FIRST_RELEASE = "52a86642133b3f88929e6740f65b429f7f1a3aa6"
 SECOND_RELEASE = "9ff5510fd12b367b823861df45ffb78a7f374b06"
