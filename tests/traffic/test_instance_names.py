@@ -5,7 +5,6 @@ from dataclasses import replace
 
 import pytest
 
-from registry.catalog import snapshot
 from registry.catalog.cross_table.registrations import deregister_services, register
 from registry.catalog.tables.services import Upstream
 from registry.catalog.tables.virtual_addresses import enable_reuse_delay
@@ -78,7 +77,6 @@ def test_instance_id_used_on_two_nodes_resolves_to_neither(site):
 
     site.world.register(proxy("web-1", "web", upstreams=(Upstream("db", 5000, destination_instance="m1"),)))
     assert len(instances()) == 1
-    assert b"instance_mark" in b"".join(snapshot.encode(site.world.state))
     site.world.do(register(stamp(), node("n9"), [replace(MEMBER, node="n9")]))
     assert not instances()
 

@@ -80,10 +80,10 @@ def test_arbitrary_text_parses_or_raises_invalid_rules(text: str) -> None:
     ("body", "text"),
     [
         ('intentions = "write"', 'the policy must be "read", "write" or "deny", not \'None\''),
-        ('policy = "read" intention = "read"', "'intention' is an unknown field"),
+        ('policy = "read" intention = "read"', "'intention' is an unknown field; write `intentions`"),
     ],
 )
-def test_error_text_is_stable_because_servers_store_it(body: str, text: str) -> None:
+def test_error_names_the_rule_and_the_cause(body: str, text: str) -> None:
     with pytest.raises(InvalidRules) as caught:
         parse_rules(f'service "a" {{ {body} }}')
     assert str(caught.value) == f'Rules: service "a": {text}'

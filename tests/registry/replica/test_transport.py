@@ -138,7 +138,7 @@ async def test_hello_with_wrong_cluster_or_server_id_is_rejected() -> None:
             assert re.search(why, await _told(server.address, cluster.issue(), _opening(wrong)))
 
 
-async def test_peer_with_other_protocol_or_old_feature_level_is_rejected() -> None:
+async def test_peer_with_other_protocol_or_old_version_is_rejected() -> None:
     async with running_cluster(1) as cluster:
         [server] = cluster.servers
         other = pb.Opening(protocol=77, identify=pb.IdentifyRequest())

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from weft.protocol.features import SIDECAR_FEATURES
 from weft.protocol.releases import too_old
 from weft_cli.client.api import ApiClient, ApiError
 from weft_cli.program import run
@@ -26,6 +27,7 @@ def node(name, version):
 
 def proxies(*rows, silent=()):
     base = {"Instance": "dc1/vm1/web-1", "State": "synced", "DataPlane": "weft", "Version": PREVIOUS}
+    base["Features"] = sorted(SIDECAR_FEATURES)
     return {"Proxies": [base | row for row in rows], "Silent": silent}
 
 

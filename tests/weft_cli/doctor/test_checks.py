@@ -7,6 +7,7 @@ import pytest
 
 from tests.weft_cli.doctor.findings import HERE, NOW, told
 from weft.protocol.check_outputs import ttl_expired
+from weft.protocol.releases import THIS_RELEASE
 from weft.protocol.supervised import APPLICATION_CHECK
 from weft_cli.doctor import checks as mesh
 from weft_cli.doctor.finding import SHOWN_MAX, Finding, Step, format_names, limit_findings
@@ -90,7 +91,8 @@ def test_backup_older_than_last_key_rotation_gets_note() -> None:
 
 
 def proxy(state: str, number: int = 1) -> dict[str, str]:
-    return {"Instance": f"dc1/vm1/web-{number}", "Service": "web", "State": state, "Refused": "port 70000"}
+    row = {"Instance": f"dc1/vm1/web-{number}", "Service": "web", "State": state, "Refused": "port 70000"}
+    return row | {"Version": THIS_RELEASE}
 
 
 def test_disconnected_and_nacking_sidecars_are_reported() -> None:

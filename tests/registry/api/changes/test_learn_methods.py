@@ -108,7 +108,7 @@ async def test_permissions_do_not_close_another_port(shop, protocol, result):
 async def test_instances_that_report_no_methods_prevent_permissions(shop):
     await called(shop, GET)
     with with_old_sidecar(shop, "orders"):
-        assert "older sidecar" in await grant(shop)
+        assert "reports no methods" in await grant(shop)
     native = {"Name": "orders", "ID": "orders-3", "Port": 80, "Connect": {"Native": True}}
     await shop.told("PUT", "/v1/agent/service/register", native)
     assert "native instance" in await grant(shop)
