@@ -157,7 +157,7 @@ class _Network(client.ClientNetwork):
 
 @contextmanager
 def _open_network(entry: AcmeCertificate, account_key: str, stop: threading.Event) -> Iterator[_Network]:
-    roots = pem.certificates(entry.roots.encode(), "CACertificates") if entry.roots else b""
+    roots = pem.stored_certificates(entry.roots.encode(), "CACertificates") if entry.roots else b""
     with memory_file(roots) as path:
         network = _Network(account_key, entry.roots and path, stop)
         with network.session:

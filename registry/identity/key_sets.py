@@ -88,7 +88,11 @@ async def fetch_keys(source: RemoteKeys) -> tuple[PublicKey, ...]:
 
     Raises FetchFailed, InvalidKeyResponse, ValueError.
     """
-    roots = pem.certificates(source.ca_pem.encode(), "the CA certificate").decode() if source.ca_pem else ""
+    roots = (
+        pem.stored_certificates(source.ca_pem.encode(), "the CA certificate").decode()
+        if source.ca_pem
+        else ""
+    )
 
     async def get(url: str) -> bytes:
         return await outside.get(str(URL(url)), roots_pem=roots)  # URL escapes what is not ASCII

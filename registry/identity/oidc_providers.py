@@ -167,4 +167,6 @@ async def _post(
 
 
 def _roots(provider: RemoteKeys) -> str:
-    return provider.ca_pem and pem.certificates(provider.ca_pem.encode(), "OIDCDiscoveryCACert").decode()
+    return (
+        provider.ca_pem and pem.stored_certificates(provider.ca_pem.encode(), "OIDCDiscoveryCACert").decode()
+    )

@@ -79,7 +79,7 @@ def _check_roots(roots: str) -> None:
         "PRIVATE KEY" not in roots, "CACertificates contains a private key, visible to readers; remove it"
     )
     try:
-        x509.load_pem_x509_certificates(pem.certificates(roots.encode(), "CACertificates"))
+        x509.load_pem_x509_certificates(pem.stored_certificates(roots.encode(), "CACertificates"))
     except (ConfigError, ValueError, x509.InvalidVersion):
         raise values.Unusable(
             "CACertificates cannot be read; it must contain inline PEM certificates"

@@ -73,7 +73,9 @@ class ClientPolicy(NamedTuple):
         Raises ConfigError or SSLError.
         """
         if self.roots_pem:
-            context.load_verify_locations(cadata=pem.certificates(self.roots_pem, "CACertificates").decode())
+            context.load_verify_locations(
+                cadata=pem.stored_certificates(self.roots_pem, "CACertificates").decode()
+            )
             context.verify_mode = ssl.CERT_OPTIONAL if self.is_optional else ssl.CERT_REQUIRED
             context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an issuing CA needs no root above it
 
@@ -93,7 +95,7 @@ class ClientPolicy(NamedTuple):
 @lru_cache(1)
 def _parse_roots(roots_pem: bytes) -> list[x509.Certificate]:
     with suppress(ConfigError, *UNREADABLE):
-        return x509.load_pem_x509_certificates(pem.certificates(roots_pem, "CACertificates"))
+        return x509.load_pem_x509_certificates(pem.stored_certificates(roots_pem, "CACertificates"))
     return []
 
 

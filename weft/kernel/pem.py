@@ -18,12 +18,25 @@ _CUT_BOUNDARY = re.compile(r"^-----B[A-Z0-9 #]*-*\s*\Z", re.MULTILINE)
 _SPACE = re.compile(r"\s|\\[rn]")  # a PEM text inside JSON has escaped line ends
 _PKCS7_KINDS = ("PKCS7", "PKCS #7 SIGNED DATA", "CMS")
 _SIGNED_DATA = bytes.fromhex("06092a864886f70d010702")  # the OID that follows the length of PKCS#7
+_FRAGMENT = "fragment"
 _LINE_CHARS = 64
 
 
 def certificates(data: bytes, label: str) -> bytes:
     """Returns all certificates of a file in PEM, DER or PKCS#7, in order."""
     return b"".join(_encode_block(kind, der) for kind, der in certificate_blocks(data, label))
+
+
+def stored_certificates(text: bytes, label: str) -> bytes:
+    """Returns the certificates of a text that the catalog keeps as it was written, such as CACertificates.
+
+    Each server and proxy reads that text by itself, whatever its release. So it must be PEM, and a fragment
+    of a block is only text around the others.
+    """
+    blocks = [(kind, body) for kind, body in _blocks(text, label) if kind.endswith("CERTIFICATE")]
+    if not blocks:
+        raise ConfigError(f"{label}: is not a certificate; give PEM with BEGIN CERTIFICATE")
+    return b"".join(_encode_block(kind, _decode_body(kind, body, label)) for kind, body in blocks)
 
 
 def certificate_blocks(data: bytes, label: str) -> list[tuple[str, bytes]]:
@@ -49,6 +62,14 @@ def private_key(data: bytes, label: str) -> bytes:
 
 def parse_blocks(data: bytes, label: str) -> Iterator[tuple[str, str]]:
     """Yields the kind and content of each block that is no comment. Refuses a block that is cut off."""
+    for kind, body in _blocks(data, label):
+        if kind == _FRAGMENT:
+            raise ConfigError(f"{label}: {body}; copy the whole file")
+        yield kind, body
+
+
+def _blocks(data: bytes, label: str) -> Iterator[tuple[str, str]]:
+    """Yields each block, and _FRAGMENT with what is wrong for a line that is left of one."""
     text = decode(data, label, errors="replace")
     boundaries = _BOUNDARY.finditer(text)
     is_in_comment = False  # a `#` before BEGIN is enough
@@ -56,15 +77,15 @@ def parse_blocks(data: bytes, label: str) -> Iterator[tuple[str, str]]:
         kind = begin["kind"]
         if begin["comment"] or (is_in_comment and begin["edge"] == "END"):
             is_in_comment = begin["edge"] == "BEGIN"
-            continue
-        if begin["edge"] == "END":
-            raise ConfigError(f"{label}: END {kind} has no BEGIN; copy the whole file")
-        end = next(boundaries, None)
-        if end is None or end.group("edge", "kind") != ("END", kind):
+        elif begin["edge"] == "END":
+            if not text[text.rfind("\n", 0, begin.start()) + 1 : begin.start()].strip():  # else it is prose
+                yield _FRAGMENT, f"END {kind} has no BEGIN"
+        elif (end := next(boundaries, None)) and end.group("edge", "kind") == ("END", kind):
+            yield kind, text[begin.end() : end.start()]
+        else:
             raise ConfigError(f"{label}: BEGIN {kind} has no END; copy the whole file")
-        yield kind, text[begin.end() : end.start()]
     if _CUT_BOUNDARY.search(text):
-        raise ConfigError(f"{label}: the last BEGIN has no END; copy the whole file")
+        yield _FRAGMENT, "the last BEGIN has no END"
 
 
 def _decode_body(kind: str, body: str, label: str) -> bytes:
