@@ -6,7 +6,7 @@ Times are seconds on a monotonic clock.
 from dataclasses import dataclass
 
 from weft.kernel.codes import Code
-from weft.protocol.check_outputs import code_to_store
+from weft.protocol.check_outputs import code_of_output, code_to_store
 
 from ..catalog.tables.checks import CRITICAL, PASSING, WARNING, Check, CheckDefinition
 
@@ -66,7 +66,9 @@ class Tracker:
             self.critical_since = now
         backoff_s = OUTPUT_BACKOFF * (self.written_at - self.status_written_at)
         delay_s = OUTPUT_SYNC_S if self.status == PASSING else min(OUTPUT_SYNC_S, backoff_s)
-        is_output_due = self.output != self.written_output and now - self.written_at >= delay_s
+        is_output_due = self.output != self.written_output and (
+            now - self.written_at >= delay_s or _is_exposed(self.output) != _is_exposed(self.written_output)
+        )
         return (self.status, self.code) != (self.written_status, self.written_code) or is_output_due
 
     def observe_absence(self, output: str) -> bool:
@@ -107,3 +109,8 @@ class Tracker:
     def should_deregister(self, now: float) -> bool:
         after_s = self.definition.deregister_critical_after_ms / 1000
         return bool(after_s) and self.critical_since is not None and now - self.critical_since >= after_s
+
+
+def _is_exposed(output: str) -> bool:
+    """Whether a supervisor reports an open port. Doctor's verdict follows that, so it must not lag."""
+    return code_of_output(output).code is Code.EXPOSED

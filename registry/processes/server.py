@@ -469,6 +469,7 @@ class Registry:
         self.session_timers = SessionTimers(self.log, lambda: monotonic() - self.lag.total_lag_s())
         self.leaves = ServiceLeaves(self.log, self._writer, self.issuer, self._clock)
         role = ServerDependencies(
+            is_dev=self.settings.cluster is None,
             tls=self.identity,
             admission=admission,
             leaves=self.leaves,

@@ -1,43 +1,62 @@
-"""An application that listens beyond loopback is named by `weft run`, doctor and the UI, and still serves."""
+"""A port beyond loopback fails the start of `weft run`. Found in another way, it is a problem for doctor."""
 
+import socket
 from contextlib import ExitStack
 
 from tests.e2e.supervised import server, started
 from tests.support.forking import WEFT
 from tests.support.processes import free_port, sidecar_port_flag
 from tests.support.real_processes.dev import running_dev
+from tests.support.real_processes.servers import TOKEN, running_servers
+from tests.support.waiting import eventually
 from weft_cli import program
-from weft_cli.doctor import instances
-from weft_cli.doctor.local_proxies import probe_local_proxies
+from weft_cli.client.api import ApiClient
 
 
-def test_only_an_open_port_that_is_not_declared_public_is_named(capsys):
-    ports = {name: free_port() for name in ("open", "public", "closed")}
-    with running_dev() as dev, ExitStack() as stack:
+def run(registry, name, port, host, *flags):
+    ours = (*registry, "--service", name, "--drain-timeout=0", sidecar_port_flag(), f"--port={port}")
+    return started([*WEFT, "run", *ours, *flags, "--", *server(host, port)])
 
-        def run(name, host, *flags):
-            ours = ("--http-addr", dev.http, "--service", name, "--drain-timeout=0", sidecar_port_flag())
-            command = [*WEFT, "run", *ours, f"--port={ports[name]}", *flags, "--", *server(host, ports[name])]
-            return stack.enter_context(started(command))[1]
 
-        outputs = [
-            run("open", "0.0.0.0"),
-            run("public", "0.0.0.0", f"--public-port={ports['public']}"),
-            run("closed", "127.0.0.1"),
+def test_open_port_fails_a_start_and_stops_nothing_later(tmp_path, capsys):
+    refused, public, later = (free_port() for _ in range(3))
+    with running_servers(tmp_path, 1) as cluster, ExitStack() as stack:
+        address = cluster.leader().told["http"]
+        registry = ("--http-addr", address, "--token", TOKEN)
+        process, output = stack.enter_context(run(registry, "open", refused, "0.0.0.0"))
+        serving = [
+            stack.enter_context(run(registry, "public", public, "0.0.0.0", f"--public-port={public}")),
+            stack.enter_context(run(registry, "later", later, "127.0.0.1")),
         ]
-        for it in outputs:
-            it.expect("in service")
-        said = f"listens on 0.0.0.0:{ports['open']}, where other machines can bypass its intentions"
-        assert [it.text.count("bypass") for it in outputs] == [1, 0, 0]
-        assert said in outputs[0].text
-        assert dev.passing("open")
+        said = output.whole()
+        assert process.wait(60) == 1
+        assert f"bind it to 127.0.0.1, or pass --public-port {refused} " in said.splitlines()[-1]
+        assert "stopped by SIGTERM" in said and "in service" not in said
+        assert not any(
+            name.startswith("open") for name in ApiClient(address, TOKEN).get("/v1/agent/services")
+        )
+        for _, output in serving:
+            output.expect("in service")
 
+        def named(*words):
+            code = program.run(words)
+            return code, [it.split()[:2] for it in capsys.readouterr().out.splitlines() if "listens on" in it]
+
+        assert named("doctor", "--http-addr", address) == (7, [])
+        problem = (1, [["problem", f"later-{later}"]])
+        with socket.create_server(("::", later), family=socket.AF_INET6):
+            eventually(lambda: named("doctor", *registry) == problem, "doctor names the port")
+            assert named("status", *registry) == named("doctor", "--http-addr", address) == problem
+        eventually(lambda: named("doctor", *registry) == (0, []), "doctor is content")
+        assert all(process.exit_code is None for process, _ in serving)
+
+
+def test_weft_dev_is_exempt(capsys):
+    port = free_port()
+    with running_dev() as dev, run(("--http-addr", dev.http), "open", port, "0.0.0.0") as (_, output):
+        output.expect("in service")
+        assert f"listens on 0.0.0.0:{port}, where other machines can bypass its intentions" in output.text
+        assert dev.passing("open")
         program.run(["doctor", "--http-addr", dev.http])
         (line,) = [it for it in capsys.readouterr().out.splitlines() if "bypass" in it]
-        assert line.startswith(f"note     open-{ports['open']} on ")
-        assert said in line
-
-        # What doctor learns without a token.
-        proxies = probe_local_proxies([f"http://{dev.http}"], finds_unsupervised=False)
-        (finding,) = instances.check_exposed("vm1", proxies)
-        assert finding.text.startswith(f"open-{ports['open']} on vm1 {said}")
+        assert line.startswith(f"note     open-{port} on ")

@@ -15,7 +15,7 @@ _LISTENING = 1 << 10
 _V6_ONLY = 11
 _REQUEST = struct.Struct("=IHH8xBBxxI2s46x")
 _HEADER = struct.Struct("=IH10x")  # length, type
-_SOCKET = struct.Struct("=4x2s2x16s32xII4xI")  # port, address, connections that wait, backlog, inode
+_SOCKET = struct.Struct("=4x2s2x16s32xIIII")  # port, address, connections that wait, backlog, uid, inode
 _ATTRIBUTE = struct.Struct("=HH")  # length, type
 _ANSWER_BYTES = 32_768  # the most that the kernel sends at once
 
@@ -26,6 +26,7 @@ class Listener(NamedTuple):
     is_full: bool  # the backlog is full, so a connection would hang
     inode: int
     waiting: int = 0  # connections that the program has not accepted yet
+    uid: int = 0  # of the user who has created the socket
 
     def accepts_host(self, host: str) -> bool:
         """Whether the listener accepts connections to `host`, an address of this machine."""
@@ -58,11 +59,12 @@ def has_listener(host: str, port: int) -> bool:
 
 def _listeners(family: int, port: int) -> Iterator[Listener]:
     for reply in _query_sock_diag(family, port):
-        bound_port, address, waiting, backlog, inode = _SOCKET.unpack_from(reply)
+        bound_port, address, waiting, backlog, uid, inode = _SOCKET.unpack_from(reply)
         if int.from_bytes(bound_port) == port:
             host = socket.inet_ntop(family, address[:4] if family == socket.AF_INET else address)
             is_dual_stack = dict(_parse_attributes(reply[_SOCKET.size :])).get(_V6_ONLY) == b"\0"
-            yield Listener(host.removeprefix("::ffff:"), is_dual_stack, waiting > backlog, inode, waiting)
+            is_full = waiting > backlog
+            yield Listener(host.removeprefix("::ffff:"), is_dual_stack, is_full, inode, waiting, uid)
 
 
 def _query_sock_diag(family: int, port: int) -> Iterator[bytes]:

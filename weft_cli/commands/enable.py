@@ -10,10 +10,12 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
+from weft.host.listening import listeners
 from weft.host.own_address import address_family
 from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
 
 from ..client.api import ApiClient, ApiError, is_local, lazy_api_options, reject_cluster_flag
+from ..client.dev_mesh import is_dev_mesh
 from ..client.permissions import may_write
 from ..options.basic import GroupedCommand, parse_unit_name, require_single_word
 from ..options.checks import check_options, meta_option, ports_option, public_port_option
@@ -34,6 +36,7 @@ if TYPE_CHECKING:
 
 
 DYNAMIC_IDS = range(61184, 65520)  # of DynamicUser=, in systemd.exec(5)
+SIDECAR_RUNTIME = Path("/run/weft-service")  # each sidecar's user owns a folder there
 EPILOG = """
 \b
 orders listens on port 9001 and calls billing at 127.0.0.1:9002:
@@ -86,6 +89,9 @@ def command(
     A run with new values for two of --port, --id and --unit adds a further instance of NAME. Its files and
     its unit are called NAME@ID.
 
+    The command refuses if a --port listens beyond loopback now, unless --public-port names it or the registry
+    is `weft dev`. The unit itself starts in any case.
+
     --unit adds a drop-in to the program's unit. The command never starts or restarts that unit.
 
     Without a token, a service keeps the one that it has. A token that can create tokens is never stored. The
@@ -124,6 +130,7 @@ def command(
         application.check(unit)
     _require_registry(api)
     require_member(api)
+    _require_loopback(api, key, set(instance.ports) - build_checks(params).public_ports)
     systemd.install(systemd.SIDECAR)
     is_flag = any(map(click.get_current_context().meta.get, ("token", "token_file")))
     stored = systemd.read(systemd.sidecar_files(model.key if model else key)[1]).strip()
@@ -236,6 +243,25 @@ def _require_registry(api: ApiClient) -> None:
         ) from None
 
 
+def _require_loopback(api: ApiClient, key: str, ports: set[int]) -> None:
+    """Raises EnvironmentProblem if the application listens beyond loopback on one of `ports`."""
+    from ..redirect.machine import owner_of
+    from ..supervisor import exposure
+    from ..supervisor.application_check import exposed_addresses
+    from ..supervisor.plaintext_ports import ALL_ADDRESSES
+
+    # The running sidecar may have the same port at the machine's address, as in permissive mode.
+    sidecar_uid = owner_of(SIDECAR_RUNTIME / key)
+    of_sidecar = frozenset(
+        listener.inode
+        for port in ports
+        for listener in listeners(port)
+        if listener.uid == sidecar_uid and listener.host not in ALL_ADDRESSES
+    )
+    if (exposed := exposed_addresses(ports, of_sidecar)) and not is_dev_mesh(api):
+        raise EnvironmentProblem(f"nothing has changed, because {exposure.refusal(exposed)}")
+
+
 def _require_service_write(api: ApiClient, service: str) -> None:
     """Raises EnvironmentProblem unless the token may register `service`. Passes if the registry is
     unreachable. A bad token then fails later, in the systemd unit."""
@@ -281,7 +307,7 @@ def _require_free_ports(upstreams: "tuple[Upstream, ...]", key: str, old: str) -
             socket.create_server((host, port), family=address_family(host)).close()
         except OSError:
             # The file may be behind the sidecar, as after an interrupted command.
-            if (uid := listener_uid(port)) and uid == owner_of(Path("/run/weft-service", key)):
+            if (uid := listener_uid(port)) and uid == owner_of(SIDECAR_RUNTIME / key):
                 continue
             raise EnvironmentProblem(
                 f"port {port} is in use: choose another upstream port; nothing has changed"

@@ -98,7 +98,8 @@ def command(api: "ApiClient", service: str | None, application: tuple[str, ...],
 
     The command registers the instance with the local registry, or with the one at --http-addr. It then starts
     the sidecar, waits for the upstreams, and starts the application. The instance receives calls while the
-    application listens and passes its checks.
+    application listens and passes its checks. The start fails if a --port listens beyond loopback, unless
+    --public-port names it or the registry is `weft dev`.
 
     On SIGTERM or Ctrl-C, the command drains the instance, stops the application and deregisters the instance.
     If the application exits, the command stops the sidecar and exits with the application's exit code.

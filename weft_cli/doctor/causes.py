@@ -15,6 +15,7 @@ from weft.kernel.clock import utc_now
 from weft.kernel.errors import Unavailable, WeftError
 
 from ..client.api import ApiClient, ApiError
+from ..client.dev_mesh import is_dev_mesh
 from ..client.permissions import ACLS_OFF, is_management_token
 from . import checks, cluster, instances, queries, troubles, units
 from .cluster import Reachability, Server
@@ -205,7 +206,7 @@ class _Diagnosis:
         self._add_limited(
             instances.check_statuses(self._node, self._proxies, self._explained, self._remedies)
         )
-        exposed = instances.check_exposed(self._node, self._proxies)
+        exposed = instances.check_exposed(self._node, self._proxies, is_dev=self._client.is_dev)
         self._add_limited(finding for finding in exposed if finding not in self.findings)
         if not has_problem(self.findings):
             failing = with_recent_failures(self._proxies)
@@ -235,6 +236,7 @@ class _Diagnosis:
             if self._leader is not None:
                 condition = questions.get("/v1/agent/condition", "the servers' disks and logs")
                 self._condition = condition or cluster.no_condition()
+                questions.is_dev = is_dev_mesh(self._api)
                 questions.agent = questions.get("/v1/agent/self", "the agent") or {}
             if self._leader and self._shares_token:
                 self._is_operator = self._has_management_token()

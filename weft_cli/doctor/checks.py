@@ -370,15 +370,17 @@ def check_unread_ports(rows: Iterable[ProxyStatus]) -> Iterator[Finding]:
         )
 
 
-def check_exposed(checks: Iterable["HealthCheck"]) -> Iterator[Finding]:
-    """Yields a note for each application that listens beyond loopback, where callers can bypass its sidecar.
-
-    `checks` are passing health checks. It is only a note, because a firewall may guard the port.
-    """
+def check_exposed(checks: Iterable["HealthCheck"], *, is_dev: bool = False) -> Iterator[Finding]:
+    """Reports each application that listens beyond loopback, where callers can bypass its sidecar."""
     for check in checks:
         code, facts = code_of_check(check)
         if check["Name"] == SUPERVISED and code is Code.EXPOSED:
-            yield note(f"{check['ServiceID']} on {check['Node']} {exposure.describe(facts['addresses'])}")
+            yield exposure_finding(check["ServiceID"], check["Node"], facts["addresses"], is_dev=is_dev)
+
+
+def exposure_finding(instance_id: str, node: str, addresses: Sequence[str], *, is_dev: bool) -> Finding:
+    text = f"{instance_id} on {node} {exposure.describe(addresses)}"
+    return note(text) if is_dev else problem(text)
 
 
 def check_ignored_settings(rows: Iterable[IgnoredSetting]) -> Iterator[Finding]:

@@ -2,7 +2,8 @@
 
 from collections.abc import Collection, Iterable, Iterator
 
-from ..supervisor import core, exposure
+from ..supervisor import core
+from .checks import exposure_finding
 from .finding import Finding, format_names, note, problem
 from .local_proxies import LocalProxy
 from .remedies import Remedies, show_journal
@@ -47,14 +48,14 @@ def check_statuses(
             yield problem(text, *steps, explains=_subjects(node, proxy))
 
 
-def check_exposed(node: str, proxies: Iterable[LocalProxy]) -> Iterator[Finding]:
-    """Yields a note for each local application that listens beyond loopback, bypassing its sidecar.
+def check_exposed(node: str, proxies: Iterable[LocalProxy], *, is_dev: bool = False) -> Iterator[Finding]:
+    """Reports each local application that listens beyond loopback, bypassing its sidecar.
 
     Like `check_statuses`, call it only if ACLs or an outage hide these instances in the registry.
     """
     for proxy in proxies:
         if proxy.status is not None and proxy.status.exposed:
-            yield note(f"{proxy.id} on {node} {exposure.describe(proxy.status.exposed)}")
+            yield exposure_finding(proxy.id, node, proxy.status.exposed, is_dev=is_dev)
 
 
 def check_failing_calls(

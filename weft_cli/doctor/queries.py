@@ -43,6 +43,7 @@ class QueryClient:
         self.has_server_error = False
         self.acl_filter_hint = ""
         self.is_blind = False  # it has seen no node
+        self.is_dev = False  # the registry is `weft dev`
         self.agent: dict[str, Any] = {}  # the response of /v1/agent/self
 
     def get(self, path: str, about: str, /, **query: str) -> Any:
@@ -169,8 +170,9 @@ def _check_services(
     others = [row for row in checks or () if row["CheckID"] != mesh.AGENT_CHECK]
     if others or checks == []:
         yield from mesh.check_health(others, explained, remedies)
-    exposed = client.get("/v1/health/state/passing", "checks", filter=EXPOSED_FILTER)
-    yield from limit_findings(mesh.check_exposed(exposed or ()), remedies.run_weft("catalog services"))
+    passing = client.get("/v1/health/state/passing", "checks", filter=EXPOSED_FILTER)
+    exposed = mesh.check_exposed(passing or (), is_dev=client.is_dev)
+    yield from limit_findings(exposed, remedies.run_weft("catalog services"))
     if proxies is None:
         return
     graph: Graph | None = client.get("/v1/mesh/graph", "calls", edges="false") if rows else None

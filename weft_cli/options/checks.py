@@ -87,8 +87,8 @@ public_port_option = click.option(
     "--public-port",
     multiple=True,
     metavar="PORT",
-    help="This port is meant to be reached without the mesh, so do not warn if it listens beyond loopback. "
-    "Write it as in --port, or give its name. May be repeated.",
+    help="Let the application listen beyond loopback on this port, where no intention guards it. Write it as "
+    "in --port, or give its name. May be repeated.",
 )
 
 

@@ -38,7 +38,7 @@ class Checks:
     grpc_service: str | None = None
     grpc_port: int = 0
     other_ports: tuple[int, ...] = ()  # must listen too
-    public_ports: frozenset[int] = frozenset()  # may listen beyond loopback without a warning
+    public_ports: frozenset[int] = frozenset()  # may listen beyond loopback
 
 
 def foreign_listeners(port: int) -> frozenset[int]:

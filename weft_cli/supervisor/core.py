@@ -36,7 +36,7 @@ class HealthResult(NamedTuple):
     host: str = ""
     is_misconfigured: bool = False  # the cause is a wrong setting, so waiting will not help
     failure: ProbeResult = ProbeResult.FAILED  # how, if it is not healthy
-    exposed: tuple[str, ...] = ()  # where a healthy application listens beyond loopback
+    exposed: tuple[str, ...] = ()  # where a healthy or misconfigured application listens beyond loopback
 
 
 class Phase(IntEnum):
@@ -79,6 +79,7 @@ class Core:
         self.verdict = HealthResult(is_healthy=False)
         self._noted: HealthResult | None = None  # the last verdict that no start or drain has explained
         self._exposed: tuple[str, ...] = ()
+        self.has_passed = False  # a check, ever
         self._starts_until = math.inf
         # the registry
         self._reported: HealthResult | None = None
@@ -163,9 +164,14 @@ class Core:
 
     # --- checks and reports ---
 
+    def is_open_at_start(self, result: HealthResult) -> bool:
+        """Whether the check finds an open port before any has passed. Later, that stops nothing."""
+        return bool(result.exposed) and not self.has_passed
+
     def on_check(self, result: HealthResult, now: float, *, is_due_to_load: bool = False) -> Warnings:
         """A failure that is due to load leaves the last verdict standing."""
         self.verdict = verdict = self._noted if is_due_to_load and self._noted else result
+        self.has_passed |= verdict.is_healthy
         is_exposed = bool(verdict.exposed) and verdict.exposed != self._exposed
         self._exposed = verdict.exposed or self._exposed
         if self.is_drained or self._starts_until == math.inf:  # after a drain, the application starts anew

@@ -87,14 +87,16 @@ class Health:
         find = cache(listeners)
         ready_file = self._sidecar.ready_file
         plaintext = await plaintext_ports.sidecar_listeners(ready_file, instance.ports, find)
-        foreign = self._foreign_listeners.union(plaintext, *of_sidecar)
+        if plaintext is None and not self._core.has_passed:  # the start depends on whose listener it is
+            return HealthResult(is_healthy=False, note="its sidecar does not answer")
+        foreign = self._foreign_listeners.union(plaintext or (), *of_sidecar)
         verdict = await check(instance.port, checks, foreign, find)
         if amend is not None:
             verdict = await amend(verdict)
         if verdict.is_healthy and not self._was_healthy:
             await plaintext_ports.wait_until_open(ready_file)
         self._was_healthy = verdict.is_healthy
-        if not verdict.is_healthy:
+        if not (verdict.is_healthy or verdict.is_misconfigured):
             return verdict
         # The sidecar may listen at the machine's address, with the number of an application's port.
         private = set(instance.ports) - checks.public_ports - {instance.sidecar_port}

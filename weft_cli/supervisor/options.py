@@ -160,8 +160,9 @@ def supervise(
     }
     for_application = _without_secrets(environment, params["pass_token"]) if user else environment
     program = None
+    variables = params.get("variables", {})
     if application:
-        if variables := params.get("variables"):
+        if variables:
             log = structlog.get_logger(__name__)
             log.info("ports assigned", variables=variables)
             for_application = {**for_application, **variables}
@@ -180,6 +181,7 @@ def supervise(
         is_successor=is_successor,
         fork=fork,
         discovery_address=discovery,
+        port_spellings={int(text): f"env:{name}" for name, text in variables.items() if text.isdecimal()},
     )
     try:
         code = asyncio.run(InstanceSupervisor(Registration(api, instance), plan, holder).run())

@@ -15,20 +15,26 @@ from .upstream_readiness import get_admin_json
 
 OPEN_WAIT_S = 2.0  # a port that the sidecar cannot open must not keep the instance from its mesh callers
 POLL_S = 0.01
-_ALL_ADDRESSES = ("0.0.0.0", "::")
+ALL_ADDRESSES = ("0.0.0.0", "::")
 
 
-async def sidecar_listeners(ready_file: Path, ports: Iterable[int], find: Find) -> frozenset[int]:
-    """Returns the inodes of the sidecar's plaintext listeners. It asks only if a listener could be one."""
+async def sidecar_listeners(ready_file: Path, ports: Iterable[int], find: Find) -> frozenset[int] | None:
+    """Returns the inodes of the sidecar's plaintext listeners, or None if it does not answer.
+
+    It asks only if a listener could be one.
+    """
     candidates = [
         (listener, port)
         for port in ports
         for listener in find(port)
-        if listener.host not in _ALL_ADDRESSES and not is_loopback(listener.host)
+        if listener.host not in ALL_ADDRESSES and not is_loopback(listener.host)
     ]
     if not candidates:
         return frozenset()
-    held = {(row["host"], row["port"]) for row in await _plaintext_ports(ready_file) if row["open"]}
+    page = await asyncio.to_thread(get_admin_json, ready_file, "/ready")
+    if not page:
+        return None
+    held = {(row["host"], row["port"]) for row in page.get(PLAINTEXT_PORTS, ()) if row["open"]}
     return frozenset(listener.inode for listener, port in candidates if (listener.host, port) in held)
 
 

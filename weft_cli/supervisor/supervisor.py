@@ -18,7 +18,7 @@ import os
 import signal
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -33,6 +33,7 @@ from weft.kernel.errors import EnvironmentProblem, WeftError
 from weft.kernel.saver import save_ready_file
 from weft.kernel.troubles import TROUBLES
 
+from ..client.dev_mesh import is_dev_mesh
 from . import exposure, hot_restart, status, updates
 from .application import FORWARDED, Application, Program
 from .application_check import Checks
@@ -82,6 +83,7 @@ class SupervisorSettings:
     is_successor: bool = False  # a hot restart: it replaces the supervisor that runs in `state_dir`
     fork: Fork | None = None  # becomes the first sidecar
     discovery_address: str = ""  # of --mesh-discovery
+    port_spellings: Mapping[int, str] = field(default_factory=dict)  # `env:VAR`, for each picked port
 
 
 class InstanceSupervisor:
@@ -360,12 +362,16 @@ class InstanceSupervisor:
         If the checks cannot run, it raises and is restarted. The last report then stands until its TTL ends.
         """
         core = self._core
+        spellings = self._options.port_spellings
         while True:
             result = await self._health.check(self._discovery.hold_back if self._discovery else None)
+            if await self._must_refuse(result):
+                self._fail(EnvironmentProblem(exposure.refusal(result.exposed, spellings)))
+                return
             is_due_to_load = not result.is_healthy and await self._health.is_due_to_load(result.failure)
             warnings = core.on_check(result, time.monotonic(), is_due_to_load=is_due_to_load)
             if warnings.is_exposed:
-                problem = f"the application {exposure.describe(core.verdict.exposed)}"
+                problem = f"the application {exposure.describe(core.verdict.exposed, spellings)}"
                 log.warning("application is reachable past the mesh", error=problem)
             if warnings.is_not_ready:
                 log.warning("the application is not ready", error=core.verdict.note)
@@ -374,6 +380,12 @@ class InstanceSupervisor:
                 await self._health.report(core.verdict)
                 self._publish()
             await next_tick(core.check_interval_s)
+
+    async def _must_refuse(self, result: HealthResult) -> bool:
+        """Whether an open port fails the start. Only a supervisor that runs the application can close it."""
+        if self._application is None or not self._core.is_open_at_start(result):
+            return False
+        return not await asyncio.to_thread(is_dev_mesh, self._registration.api)
 
     async def _warn_callers_loop(self) -> None:
         """Makes the sidecar turn callers away while the registry cannot announce a drain or a failed check.

@@ -102,6 +102,7 @@ class ServerDependencies:
     key_sets: "KeySets"  # the signing keys of auth methods
     provider_checks: "ProviderChecks"
     oidc: "OidcProviders"
+    is_dev: bool  # the process is `weft dev`
     members: Members | None  # None with etcd, which manages its own members
     authenticator: Authenticator | None  # None without ACLs
     to_leader: LeaderClient | None  # None in `weft dev`

@@ -83,6 +83,7 @@ headers:
   X-Weft-Facts: A JSON object with the names and numbers of the error.
   X-Weft-Peers: The peers that may hold the old rights, separated by commas.
   X-Weft-Peer-Age: With `peer`, the milliseconds since the peer confirmed these rows.
+  X-Weft-Dev: Is `true` if the server is `weft dev`.
   X-Weft-Registry-Addresses: The servers' gRPC addresses, separated by commas.
   X-Weft-Unlinked-Credentials: The number of credentials without a recorded token.
   X-Weft-Warnings: A JSON list of warnings.

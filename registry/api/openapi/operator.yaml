@@ -21,7 +21,7 @@ operations:
   GET /v1/status/leader: {summary: Read the leader's address, 200: string Empty while there is no leader.}
   GET /v1/status/peers:
     summary: List the servers' Raft addresses
-    headers: X-Weft-Registry-Addresses
+    headers: X-Weft-Registry-Addresses X-Weft-Dev
     200: string[]
   GET /v1/agent/condition: {summary: Read a server's condition, about: It needs no leader. An agent forwards it., 200: Condition}
   GET /v1/operator/raft/configuration: {summary: List the Raft members, 200: RaftConfiguration}

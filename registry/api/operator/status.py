@@ -1,6 +1,7 @@
 """`/v1/status/*` and the page at `/`."""
 
 from weft.identity.credential import ADDRESSES_HEADER
+from weft.protocol.dev_mesh import DEV_HEADER
 
 from ..http.handling import Call
 from ..http.respond import Reply
@@ -14,7 +15,8 @@ async def leader(call: Call) -> Reply:
 async def peers(call: Call) -> Reply:
     """Returns the servers' Raft addresses. A header lists the gRPC addresses that sidecars connect to."""
     for_sidecars = ",".join(call.parts.server.cluster_info.to_pb().grpc_addresses)
-    return call.json(list(call.parts.log.status().peers), {ADDRESSES_HEADER: for_sidecars})
+    of_dev = {DEV_HEADER: "true"} if call.parts.server.is_dev else {}
+    return call.json(list(call.parts.log.status().peers), {ADDRESSES_HEADER: for_sidecars, **of_dev})
 
 
 async def index_page(_call: Call) -> Reply:

@@ -2,6 +2,7 @@ from typing import Any
 
 from registry.catalog.tables.checks import CRITICAL, PASSING, WARNING, Check, CheckDefinition
 from registry.local_services.status import OUTPUT_SYNC_S, CheckResult, Tracker
+from weft.protocol.check_outputs import with_exposure
 
 
 def tracker(status: str = CRITICAL, **definition: Any) -> Tracker:
@@ -46,6 +47,13 @@ def test_status_change_is_written_immediately_but_output_is_deferred() -> None:
     assert not subject.observe(CheckResult(PASSING, "2"), 2.0)
     assert not subject.observe(CheckResult(PASSING, "1"), 1.0 + OUTPUT_SYNC_S)
     assert subject.observe(CheckResult(PASSING, "2"), 1.0 + OUTPUT_SYNC_S)
+
+
+def test_port_that_opens_or_closes_is_written_immediately() -> None:
+    subject = tracker(PASSING)
+    for output in with_exposure("up", ["0.0.0.0:80"]), "up":
+        assert subject.observe(CheckResult(PASSING, output), 1.0)
+        subject.mark_written(PASSING, output, 1.0)
 
 
 def test_service_is_removed_after_critical_timeout() -> None:

@@ -100,6 +100,15 @@ def test_planned_stop_is_not_warned_of_until_the_new_start_is_late(ready):
     assert ready.on_check(DOWN, 61 + SILENT_S).is_not_ready
 
 
+def test_open_port_fails_the_start_only_until_a_check_has_passed():
+    core, exposed = Core(), WELL._replace(exposed=("0.0.0.0:80",))
+    core.on_check(DOWN, 0)
+    assert core.is_open_at_start(exposed) and not core.is_open_at_start(WELL)
+    for result in WELL, DOWN:
+        core.on_check(result, 1)
+        assert not core.is_open_at_start(exposed)
+
+
 def test_exposed_port_is_warned_of_once_although_the_application_restarts(ready):
     exposed = WELL._replace(exposed=("0.0.0.0:80",))
     assert [ready.on_check(it, 1).is_exposed for it in (exposed, DOWN, exposed)] == [True, False, False]
