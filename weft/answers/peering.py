@@ -58,6 +58,7 @@ class Link(Stream, Sharing):
     ExportedNotAllowed: Annotated[list[str], "Exported services that no intention lets the peer call."]
     AllowedNotExported: Annotated[list[str], "The reverse."]
     Warnings: list[str]
+    Faults: NotRequired[Annotated[list[str], "The warnings that mean failed calls or missed revocations."]]
 
 
 class Peering(TypedDict):

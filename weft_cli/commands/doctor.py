@@ -13,7 +13,7 @@ from weft.kernel.codes import Code
 from weft.kernel.errors import ConfigError, EnvironmentProblem
 
 from ..client.api import ROOT_VARIABLES, TOKEN_FILE_VARIABLES, ApiClient, api_options, is_address_given
-from ..doctor.finding import Finding, Step, note, problem
+from ..doctor.finding import Finding, Step, note, problem, require_complete
 from ..views.output import show_result, takes_format
 
 if TYPE_CHECKING:
@@ -51,8 +51,8 @@ def command(context: click.Context, api: ApiClient, form: str, credential_path: 
     itself changes nothing.
 
     The command exits 1 if it finds a problem. A registry that does not answer is one, unless nothing listens
-    at the default address and this machine has none of Weft's units or instances. Without a token, it judges
-    only this machine, and exits 1 if that runs nothing of Weft's.
+    at the default address and this machine has none of Weft's units or instances. It exits 7 if it finds
+    none, but could not check everything, as without a token.
     """
     from ..doctor.machine import read_machine
 
@@ -66,6 +66,7 @@ def command(context: click.Context, api: ApiClient, form: str, credential_path: 
         raise EnvironmentProblem(
             f"doctor found {problems} problem{'s' * (problems > 1)}; fix what is marked above"
         )
+    require_complete(findings)
 
 
 def diagnose(context: click.Context, api: ApiClient, machine: "Machine") -> list[Finding]:

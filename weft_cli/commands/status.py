@@ -7,7 +7,7 @@ import click
 from weft.kernel.errors import EnvironmentProblem
 
 from ..client.api import ApiClient, api_options
-from ..doctor.finding import Finding, has_problem, is_consequence
+from ..doctor.finding import Finding, has_problem, is_consequence, require_complete
 from ..doctor.overview import Overview, read_overview
 from ..doctor.status_screen import format_findings, format_overview
 from ..views.output import say, show_result, takes_format
@@ -27,7 +27,8 @@ def command(context: click.Context, api: ApiClient, form: str) -> None:
 
     A token with builtin/global-read-only sees everything. The servers' votes and health need operator:read.
 
-    The command exits 1 if it finds a problem, or if no registry answers.
+    The command exits 1 if it finds a problem, or if no registry answers. It exits 7 if it finds none, but
+    could not check everything.
     """
     from ..doctor.machine import read_machine
 
@@ -39,6 +40,7 @@ def command(context: click.Context, api: ApiClient, form: str) -> None:
     show_result(form, _to_json(overview, findings), *format_findings(findings, len(lines)))
     if has_problem(findings):
         raise EnvironmentProblem(f"there is a problem; `weft doctor{api.cluster_flag}` gives the remedy")
+    require_complete(findings)
 
 
 def _select_findings(of_doctor: Sequence[Finding], of_overview: Sequence[Finding]) -> list[Finding]:

@@ -36,7 +36,7 @@ def check_acme_orders(entries: Sequence[AcmeEntry], now: datetime, remedies: Rem
         elif status.get("ForcedRenewal"):
             yield problem(f"{name} has a leaked key, and its renewal is under way", step)
         elif has_expired:
-            yield note(f"{name} expired at {ends}, and its renewal is due", step)
+            yield problem(f"{name} expired at {ends}, and its renewal is due", step)
         elif ends:
             yield Finding("ok", f"{name} is valid until {ends}")
         elif status["Ordering"]:

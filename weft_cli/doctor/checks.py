@@ -340,7 +340,8 @@ def check_backup(last: LastBackup, now: datetime, remedies: Remedies, secrets_in
         return note("the cluster has no backup yet", step)
     age = now - datetime.fromisoformat(last["Time"])
     if age.total_seconds() < -CLOCK_SKEW_S:
-        return note("the age of the last backup is unknown, because its timestamp is in the future", step)
+        text = "the age of the last backup is unknown, because its timestamp is in the future"
+        return Finding("note", text, (step,), is_unchecked=True)
     text = f"the last good backup is {format_span(max(age.total_seconds(), 0))} old"
     if age > BACKUP_AGE:
         return problem(text, step)

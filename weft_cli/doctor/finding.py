@@ -4,7 +4,15 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import NamedTuple
 
+from weft.kernel.errors import WeftError
+
 SHOWN_MAX = 10  # the most findings of one kind to print; a mesh may have thousands
+
+
+class Incomplete(WeftError):
+    """Expected. No problem was found, but not everything could be checked."""
+
+    exit_code = 7
 
 
 class Step(NamedTuple):
@@ -18,7 +26,7 @@ class Step(NamedTuple):
 
 
 class Finding(NamedTuple):
-    """The result of one check. `level` is "ok", "note" or "problem"; only a problem fails the command.
+    """The result of one check. `level` is "ok", "note" or "problem".
     `explains` lists the finding's subjects, as "node" or "node/service". Doctor omits later findings about
     the same subjects, because they are consequences."""
 
@@ -26,7 +34,7 @@ class Finding(NamedTuple):
     text: str
     remedy: tuple[Step, ...] = ()
     explains: tuple[str, ...] = ()
-    is_unchecked: bool = False  # it says that evidence is missing, so `weft status` shows even a note
+    is_unchecked: bool = False  # it says that evidence is missing, so even a note fails the command
 
 
 def problem(text: str, *remedy: Step, explains: Iterable[str] = ()) -> Finding:
@@ -49,6 +57,12 @@ def is_consequence(finding: Finding, explained: Collection[str]) -> bool:
 
 def has_problem(findings: Iterable[Finding]) -> bool:
     return any(finding.level == "problem" for finding in findings)
+
+
+def require_complete(findings: Iterable[Finding]) -> None:
+    """Raises Incomplete if a finding says that evidence is missing."""
+    if any(finding.is_unchecked for finding in findings):
+        raise Incomplete("found no problem, but could not check everything; the notes say why")
 
 
 def limit_findings(findings: Iterable[Finding], rest: Step) -> Iterator[Finding]:

@@ -56,7 +56,11 @@ def check_peering(row: Peering, remedies: Remedies) -> Iterator[Finding]:
         if shared["Imported"] and not shared["Problems"]:
             lag_s = link["AgeSeconds"] or 0
             yield Finding("ok", f"tokens from {name} work here, with a lag of {lag_s:.1f} s")
-    warnings = (Finding("note", f"peering with {name}: {warning}") for warning in link["Warnings"])
+    faults = link.get("Faults", ())
+    warnings = (
+        Finding("problem" if warning in faults else "note", f"peering with {name}: {warning}")
+        for warning in link["Warnings"]
+    )
     yield from limit_findings(warnings, status)
 
 

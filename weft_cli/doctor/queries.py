@@ -68,11 +68,13 @@ class QueryClient:
 
     @contextmanager
     def optional(self, about: str) -> Iterator[None]:
-        """Skips a check in silence if the token may not run it, or the registry does not offer it."""
+        """Skips a check that the registry refuses, and in silence one that it does not offer."""
         try:
             yield
         except ApiError as refusal:
-            if _is_server_error(refusal):
+            if refusal.status == FORBIDDEN:
+                self.forbidden[about] = refusal.text
+            elif _is_server_error(refusal):
                 self._record_failure(about, refusal)
 
     def _record_failure(self, about: str, refusal: ApiError) -> None:
@@ -238,8 +240,7 @@ def report_skipped_checks(
 ) -> Iterator[Finding]:
     """Yields findings on the checks that could not run, because a query failed or ACLs hid its result.
 
-    They count as problems only if doctor would otherwise pass despite a server error, or without any
-    evidence.
+    They count as problems only if doctor would otherwise pass despite a server error.
     """
     level = "note" if has_problem or not client.has_server_error else "problem"
     yield from (unchecked(f"could not check {failure}", level) for failure in client.failed)
@@ -247,8 +248,7 @@ def report_skipped_checks(
     if client.is_blind and not client.failed:
         only = "only this machine was checked, so calls may fail elsewhere" * has_local_evidence
         text = f"{only or 'the mesh was not checked'}: nodes, instances and calls are hidden"
-        level = "note" if has_problem or has_local_evidence else "problem"
-        yield unchecked("; ".join(filter(None, (text, client.acl_filter_hint or why))), level)
+        yield unchecked("; ".join(filter(None, (text, client.acl_filter_hint or why))))
     elif client.forbidden:
         yield unchecked(f"not checked: {', '.join(client.forbidden)}; {why}")
     elif client.acl_filter_hint:

@@ -14,7 +14,7 @@ from ..redirect import machine, nft
 from ..redirect.nft import LoadedRules
 from ..units import redirects, systemd
 from .deadline import unless_hung
-from .finding import Finding, Step, problem
+from .finding import Finding, Step, problem, unchecked
 
 NETFILTER = Path("/proc/sys/net/netfilter")
 CONNTRACK_FULL = 0.8  # report a problem above this share of the conntrack table; a full one drops connections
@@ -56,7 +56,7 @@ def check_redirects(here: str) -> Iterator[Finding]:
         entries = list(redirect_states())
     except EnvironmentProblem as error:
         if redirects.configured_ports():
-            yield Finding("note", f"redirects were not checked: {error}")
+            yield unchecked(f"redirects were not checked: {error}")
         return
     for rules, state in entries:
         if state is State.ON:

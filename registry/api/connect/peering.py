@@ -190,6 +190,8 @@ def _render_peering(reading: ReadRequest, link: PeerLink, keys: list[WatchKey]) 
             "AllowedNotExported": keep(unexported, _may_read_intentions),
             "Warnings": _link_warnings(state, link, contact.open_session)
             + keep(_service_warnings(state, name, contact.open_session), _may_read_all),
+            "Faults": _link_faults(state, link, contact.open_session)
+            + keep(_refused_services(contact.open_session), _may_read_all),
         },
         "CreateIndex": link.indexes.create,
         "ModifyIndex": link.indexes.modify,
@@ -238,7 +240,11 @@ def _render_shared_roles(reading: ReadRequest, row: Peering) -> answers.Sharing:
 
 
 def _link_warnings(state: State, link: PeerLink, session: Session | None) -> list[str]:
-    lines = [clock_problem(session.clock_difference_ms) if session else "", *gateway_warnings(state)]
+    return [*_link_faults(state, link, session), *gateway_warnings(state)]
+
+
+def _link_faults(state: State, link: PeerLink, session: Session | None) -> list[str]:
+    lines = [clock_problem(session.clock_difference_ms) if session else ""]
     if session and session.outbox:
         sides = {
             "we refuse part of the peer's": session.inbox.refused,
@@ -253,13 +259,17 @@ def _link_warnings(state: State, link: PeerLink, session: Session | None) -> lis
 
 
 def _service_warnings(state: State, peer: str, session: Session | None) -> list[str]:
+    return [*_refused_services(session), *export_problems(state, peer)][: limits.REFUSALS_KEPT_MAX]
+
+
+def _refused_services(session: Session | None) -> list[str]:
     lines = []
     if session and session.outbox:
         imports = (row for row in session.inbox.refused.items() if not describe_subject(row[0]))
         exports = (row for row in session.outbox.refused.items() if not describe_subject(row[0]))
         lines += [f"import {name} is refused: {why}" for name, why in imports]
         lines += [f"the peer refuses export {name}: {why}" for name, why in exports]
-    return [*lines, *export_problems(state, peer)][: limits.REFUSALS_KEPT_MAX]
+    return lines[: limits.REFUSALS_KEPT_MAX]
 
 
 def _may_read_all(may: Authorizer, _line: str) -> bool:

@@ -21,8 +21,8 @@ def no_registry(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(api, "ADDRESS_DEFAULT", f"127.0.0.1:{free_port()}")
 
 
-def test_healthy_machine_passes(capsys: pytest.CaptureFixture[str]) -> None:
-    assert program.run(["doctor"]) == 0
+def test_machine_without_a_mesh_has_no_problem(capsys: pytest.CaptureFixture[str]) -> None:
+    assert program.run(["doctor"]) == 7
     assert "problem" not in capsys.readouterr().out
 
 
@@ -37,7 +37,7 @@ def test_registry_that_listens_but_never_answers_is_a_problem(
 
 
 def test_json_format_lists_findings(capsys: pytest.CaptureFixture[str]) -> None:
-    assert program.run(["doctor", "--format", "json"]) == 0
+    assert program.run(["doctor", "--format", "json"]) == 7
     found = json.loads(capsys.readouterr().out)
     assert {it["Level"] for it in found} == {"ok", "note"}
     assert all(it["Text"] for it in found)
@@ -64,7 +64,7 @@ def test_doctor_reports_world_readable_credential_file(
     path = tmp_path / "credential.json"
     secret, servers = new_secret(bytes(range(32))), ("127.0.0.1:8502", "[::1]:8502")
     Credential("dc1/node-1/orders-1", secret, Domain().root_pem.decode(), servers, "dc1.weft").write(path)
-    assert program.run(["doctor", "--credential", str(path)]) == 0
+    assert program.run(["doctor", "--credential", str(path)]) == 7
     path.chmod(0o644)
     assert program.run(["doctor", "--credential", str(path)]) == 1
     assert f"chmod 600 {path}" in capsys.readouterr().out

@@ -121,12 +121,12 @@ def test_five_servers_and_many_problems_fit_one_screen(registry, show, of_doctor
 def test_token_without_operator_read_is_told_what_it_cannot_see(registry, show):
     for path in STATE, "/v1/agent/condition":
         registry.answers(b"Permission denied", path, status=403)
-    text = show()
+    text = show(code=7)
     assert "May fail  unknown" in text
     assert "operator:read" in text
     assert "Nothing needs" not in text
     assert "healthy" not in text
-    document = json.loads(show("--format", "json"))
+    document = json.loads(show("--format", "json", code=7))
     assert document["FailureTolerance"] is None
     assert {(row["Voter"], row["Healthy"]) for row in document["Servers"]} == {(None, None)}
 
@@ -136,7 +136,7 @@ def test_checks_that_doctor_skipped_are_shown(show, of_doctor):
     client.forbidden["sidecars"] = "Permission denied"
     api = ApiClient("127.0.0.1:8500", "t")
     of_doctor += report_skipped_checks(api, client, has_problem=False, has_local_evidence=True)
-    assert show().endswith("\n\nnote      not checked: sidecars; Permission denied\n")
+    assert show(code=7).endswith("\n\nnote      not checked: sidecars; Permission denied\n")
 
 
 def test_without_a_leader_no_server_counts_as_well(registry, show, of_doctor):

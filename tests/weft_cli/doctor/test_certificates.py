@@ -25,3 +25,4 @@ def test_only_valid_certificate_is_reported_as_serving(status, days, words):
     ends = (NOW + timedelta(days=days)).isoformat()
     (found,) = certificates.check_acme_orders([entry("a", NotAfter=ends, **status)], NOW, HERE)
     assert f"{words} {ends}" in found.text
+    assert (found.level == "problem") == (days < 0 or bool(status))

@@ -9,7 +9,8 @@ from tests.support.control_plane.peering import export, imported, invite, join
 from tests.support.control_plane.registry import running_registry
 from tests.support.processes import free_port
 from tests.support.waiting import until
-from weft_cli.doctor.peers import handshake_failure
+from weft_cli.doctor.peers import check_peering, handshake_failure
+from weft_cli.doctor.remedies import Remedies
 from weft_cli.program import run
 
 UPSTREAM = {"DestinationName": "orders", "DestinationPeer": "west", "LocalBindPort": 9192}
@@ -69,3 +70,9 @@ async def test_gateways_are_excluded_from_no_allowed_callers_note(capsys):
         with client.registry.proxies.track_subscription(f"dc1/{client.registry.node}/edge", "edge", "1"):
             await asyncio.to_thread(run, ["doctor", "--http-addr", client.registry.http])
     assert "nobody may call web;" in capsys.readouterr().out
+
+
+def test_warning_that_the_server_calls_a_fault_is_a_problem():
+    link = {"ExportedNotAllowed": [], "AllowedNotExported": [], "Warnings": ["a", "b"], "Faults": ["a"]}
+    found = check_peering({"Name": "west", "State": "ACTIVE", "Link": link}, Remedies("vm1"))
+    assert [it.level for it in found] == ["ok", "problem", "note"]

@@ -10,6 +10,7 @@ from tests.support.processes import free_port
 from tests.support.real_processes.dev import running_dev
 from tests.weft_cli.fake_api import FakeRegistry
 from tests.weft_cli.figures import QUIET, WELL
+from weft.protocol.dev_mesh import DEV_HEADER
 from weft_cli.client import api
 from weft_cli.client.api import NO_TOKEN, ROWS_HIDDEN
 from weft_cli.program import run
@@ -48,6 +49,7 @@ SOUND: dict[str, Any] = {
     "/v1/config/service-canary": [],
     "/v1/mesh/changes": [],
     "/v1/peerings": [],
+    "/v1/status/peers": [],
     "/v1/acl/holdings": {"Tokens": []},
     "/v1/connect/intentions/check": {"Allowed": True},
 }
@@ -116,33 +118,36 @@ def test_unread_ports_are_noted(sound: FakeRegistry, capsys: pytest.CaptureFixtu
     assert any("unread to api:admin, db, so a caller can forge" in it for it in levels(capsys)["note"])
 
 
-def test_exposed_application_is_noted(sound: FakeRegistry, capsys: pytest.CaptureFixture[str]) -> None:
+def test_open_port_is_a_problem(sound: FakeRegistry, capsys: pytest.CaptureFixture[str]) -> None:
     output = "port 80 takes connections; reachable past the mesh at 0.0.0.0:80, [::]:80"
     row = {"Node": "vm2", "ServiceID": "api-80", "Name": "Application", "Output": output}
     coded = {"Code": "exposed", "Facts": {"addresses": ["0.0.0.0:80", "[::]:80"]}}
     sound.answers([row | coded, row | {"ServiceID": "other", "Name": "a script"}], "/v1/health/state/passing")
-    assert run(["doctor", "--token", "t"]) == 0
-    (found,) = [it for it in levels(capsys)["note"] if "bypass" in it]
+    assert run(["doctor", "--token", "t"]) == 1
+    (found,) = levels(capsys)["problem"]
     assert found.startswith("api-80 on vm2 listens on 0.0.0.0:80, [::]:80, where")
+    sound.answers([], "/v1/status/peers", headers={DEV_HEADER: "true"})
+    assert run(["doctor", "--token", "t"]) == 0
+    assert found in levels(capsys)["note"]
 
 
 def test_checks_limited_by_acls_are_noted(sound: FakeRegistry, capsys: pytest.CaptureFixture[str]) -> None:
     sound.answers([{"Address": "10.0.0.1"}], "/v1/catalog/nodes", hides=True)
-    assert run(["doctor", "--token", "t"]) == 0
+    assert run(["doctor", "--token", "t"]) == 7
     assert ROWS_HIDDEN in levels(capsys)["note"]
     for path in ("/v1/agent/self", "/v1/connect/intentions"):
         sound.answers(b"Permission denied", path, status=403)
-    assert run(["doctor", "--token", "t"]) == 0
+    assert run(["doctor", "--token", "t"]) == 7
     assert "not checked: the agent, intentions; Permission denied" in levels(capsys)["note"]
 
 
-def test_doctor_without_token_passes_only_on_evidence_from_its_machine(sound, capsys):
+def test_doctor_without_token_never_passes(sound, capsys):
     sound.answers([], "/v1/catalog/nodes")
-    assert run(["doctor"]) == 1
-    assert levels(capsys)["problem"][0].endswith(NO_TOKEN)
+    assert run(["doctor"]) == 7
+    assert levels(capsys)["note"][-1].endswith(NO_TOKEN)
     agent = {"Node": "vm1", "State": "joined", "Address": "127.0.0.1", "CertificateEnds": ""}
     sound.answers(agent, "/v1/agent/membership")
-    assert run(["doctor"]) == 0
+    assert run(["doctor"]) == 7
     assert levels(capsys)["note"][-1].startswith("only this machine was checked")
 
 
@@ -168,12 +173,12 @@ def test_expiring_https_certificate_is_reported(
     assert "weft tls cert create" in problem
 
 
-def test_unreachable_registry_fails_only_if_explicitly_configured(
+def test_unreachable_registry_is_a_problem_only_if_explicitly_configured(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     nobody = f"127.0.0.1:{free_port()}"
     monkeypatch.setattr(api, "ADDRESS_DEFAULT", nobody)
-    assert run(["doctor"]) == 0
+    assert run(["doctor"]) == 7
     assert "--http-addr" in levels(capsys)["note"][-1]
     assert run(["doctor", "--http-addr", nobody]) == 1
     monkeypatch.setenv("CONSUL_HTTP_ADDR", nobody)
@@ -252,6 +257,6 @@ def test_failing_calls_are_reported_where_they_begin(sound, capsys, state, reaso
         "Until": "2026-01-01T10:00:20Z",
     }
     sound.answers(SOUND["/v1/mesh/graph"] | graph, "/v1/mesh/graph")
-    assert run(["doctor"]) == (level == "problem")
+    assert run(["doctor", "--token=t"]) == (level == "problem")
     (said,) = (it for it in levels(capsys)[level] if "why" in it)
     assert said.startswith("failures begin at orders, in path /pay, since 10:00:00Z (20s): why; its other")

@@ -46,7 +46,7 @@ def trouble(part, fault, node="s1", process="server", instance="", subject=""):
 def problems(capsys, *flags):
     code = run(["doctor", *flags])
     found = levels(capsys)["problem"]
-    assert code == bool(found)
+    assert code in ((1,) if found else (0, 7))
     return found
 
 
@@ -121,7 +121,7 @@ def test_calls_that_find_no_instance_give_one_finding(registry, capsys, checks, 
 
 def test_list_that_acls_have_shortened_is_no_good_news(registry, capsys):
     registry.answers([], "/v1/health/state/critical", hides=True)
-    assert run(["doctor", "--token=t"]) == 0
+    assert run(["doctor", "--token=t"]) == 7
     good = " ".join(levels(capsys)["ok"])
     assert not [it for it in ("critical", "sidecars are", "each route", "recent call", "ACLs") if it in good]
 
@@ -148,6 +148,13 @@ def test_failed_query_is_a_problem(registry, capsys, path, code):
 def test_query_that_an_older_server_does_not_know_is_no_problem(registry, capsys, path, code):
     registry.answers(b"unknown", path, status=code)
     assert problems(capsys, "--token=t") == []
+
+
+@pytest.mark.parametrize("path", QUERIES)
+def test_query_that_the_token_may_not_send_is_no_success(registry, capsys, path):
+    registry.answers(b"Permission denied", path, status=403)
+    assert run(["doctor", "--token=t"]) == 7
+    assert f"not checked: {QUERIES[path]}; Permission denied" in levels(capsys)["note"]
 
 
 async def doctor_beside(registry, capsys, current):
