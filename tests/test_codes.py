@@ -34,6 +34,7 @@ from weft.mesh_client import session
 from weft.mesh_client.errors import CredentialSuspended
 from weft.mesh_client.server_list import ServerList
 from weft.protocol import check_outputs
+from weft.protocol.warning_header import WARNINGS
 from weft.telemetry import journal
 from weft_cli.client.api import ApiClient, ApiError
 from weft_cli.commands import acl_revoke, drain, rotate
@@ -83,6 +84,11 @@ def command_says(status: int, line: str, words: str) -> Decision:
 
 def command_succeeds(status: int, line: str) -> Decision:
     return lambda message: not command_says(status, line, "weft: ")(message)
+
+
+def registration_fails(message: Message) -> bool:
+    message.registry.answers(b"", headers=message.coded.headers() | {WARNINGS: json.dumps([message.text])})
+    return run(["services", "register", "--name=web", "--http-addr", message.registry.address]) == 1
 
 
 def asks_for_a_peer_name(message: Message) -> bool:
@@ -214,6 +220,7 @@ CASES = [
     case(Code.NO_LEADER, "No cluster leader", command_says(500, "snapshot save a.snap", "add --stale")),
     case(Code.NOT_FOUND, "Cannot find token to delete", revocation_goes_on),
     case(Code.NOT_FOUND, 'Peering not found for "a"', command_says(404, "peering status a", "no peering a")),
+    case(Code.NOT_SAVED, "the change is in force but not saved yet", registration_fails),
     case(Code.PERMISSION_DENIED, DENIAL, plan_says(403, "mesh/web.json"), name="web"),
     case(Code.TOKEN_REVOKED, "this management token was revoked, and stays so; make", rotation_starts_anew),
     case(Code.TOKEN_UNKNOWN, "ACL not found", command_succeeds(403, "logout")),

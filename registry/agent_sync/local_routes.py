@@ -8,7 +8,9 @@ from typing import cast
 
 from msgspec import structs
 
-from weft.kernel.saver import Saver
+from weft.kernel.codes import Code, Coded
+from weft.kernel.errors import EnvironmentProblem
+from weft.protocol.supervised import DRAIN_REASON
 from weft.protocol.warning_header import WARNINGS, warning_header
 
 from ..api.agent.membership import JOIN_PATH, require_member
@@ -22,6 +24,7 @@ from .errors import ServerRefused
 from .events import PATH as EVENTS_PATH
 from .events import LocalEvents
 from .own_node import OwnNode
+from .reserve import Reserve
 from .server_client import ServerClient
 
 UNSAVED = "the change is in force but not saved yet, so the agent's restart may undo it"
@@ -30,11 +33,11 @@ UNCONFIRMED = "the servers have not confirmed the change, so callers may not kno
 
 
 def local_routes(
-    servers: ServerClient, node: OwnNode, saver: Saver, is_cut_off: Callable[[], bool]
+    servers: ServerClient, node: OwnNode, reserve: Reserve, is_cut_off: Callable[[], bool]
 ) -> tuple[Route, ...]:
     join = [replace(route, handler=partial(_join, servers)) for route in ROUTES if route.path == JOIN_PATH]
     own = [
-        _with_warnings(route, node, saver, is_cut_off)
+        _with_warnings(route, node, reserve, is_cut_off)
         if route.method == "PUT" and not route.is_repeated
         else route
         for route in LOCAL_ROUTES
@@ -42,30 +45,36 @@ def local_routes(
     return *own, *join, get_route(EVENTS_PATH, LocalEvents(servers).list_all, PER_ROW)
 
 
-def _with_warnings(route: Route, node: OwnNode, saver: Saver, is_cut_off: Callable[[], bool]) -> Route:
+def _with_warnings(route: Route, node: OwnNode, reserve: Reserve, is_cut_off: Callable[[], bool]) -> Route:
     """Wraps a write route so that it responds only after it has tried to flush the write to disk.
 
     The response carries a warning if the write is not on disk, or if the servers are unreachable. An error
     instead would keep each instance that restarts on this machine out of service.
 
-    Maintenance also waits for the servers, because whoever begins it is about to stop the instance.
+    Maintenance also waits for the servers, because whoever begins it is about to stop the instance. Unless it
+    is a drain, it must outlast a reboot, so it fails if it is not on disk.
     """
     handler = cast(CallHandler, route.handler)
+    is_maintenance = "/maintenance" in route.path
 
     @wraps(handler)
     async def handle(call: Call) -> Reply:
         reply = await handler(call)
         texts = list[str]()
-        if problem := await saver.flush():
+        of_code = dict[str, str]()
+        if problem := await reserve.flush():
+            if is_maintenance and call.query.boolean("enable") and call.query.text("reason") != DRAIN_REASON:
+                raise EnvironmentProblem(f"{UNSAVED}: {problem}").with_code(Code.NOT_SAVED)
             texts.append(f"{UNSAVED}: {problem}")
+            of_code = Coded(Code.NOT_SAVED).headers()
         if is_cut_off():
             texts.append(UNSYNCED)
-        elif "/maintenance" in route.path and not await node.wait_for_sync():
+        elif is_maintenance and not await node.wait_for_sync():
             texts.append(UNCONFIRMED)
         if not texts:
             return reply
         warnings = warning_header([*texts, *json.loads(reply.headers.get(WARNINGS, "[]"))])
-        return structs.replace(reply, headers={**reply.headers, **warnings})
+        return structs.replace(reply, headers={**reply.headers, **warnings, **of_code})
 
     return replace(route, handler=handle)
 

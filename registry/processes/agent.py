@@ -55,6 +55,7 @@ from ..agent_sync.minter import RemoteMinter
 from ..agent_sync.own_node import OwnNode
 from ..agent_sync.remote_alias import RemoteAlias
 from ..agent_sync.renaming import apply_node_name
+from ..agent_sync.reserve import Reserve
 from ..agent_sync.server_client import ServerClient, Trust
 from ..agent_sync.store import Store
 from ..agent_sync.tokens import TokenStore
@@ -467,7 +468,9 @@ class AgentProcess:
                 raise Forbidden(f"{agent_report.PATH} is available only from this machine")
             return web.json_response(self.membership_report())
 
-        routes = local_routes(self.servers, own, saver_of(self._data_dir.path), self._callers.is_cut_off)
+        reserve = Reserve(self._data_dir.path)
+        await reserve.hold()
+        routes = local_routes(self.servers, own, reserve, self._callers.is_cut_off)
         api = Api(parts, routes, elsewhere, self.settings.ui)
         self._closers += (api.close, self.listeners.close)
         self.http = await self.listeners.start(api, parts, LOOPBACK, self.settings.http_port)

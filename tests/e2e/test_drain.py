@@ -87,15 +87,16 @@ async def test_no_request_fails_while_an_instance_is_drained(mesh: DevMesh) -> N
     mesh.processes.forget(first.running)
 
 
-async def test_drain_timeout_aborts_and_reports_open_streams(mesh: DevMesh) -> None:
+async def test_drain_timeout_fails_and_names_the_command_that_cuts_open_streams(mesh: DevMesh) -> None:
     first, _, caller = await two_and_a_caller(mesh, "hurried")
     async with connect(caller.to("hurried")) as client:
         stream = await stream_to(client, first.id)
         process = await weft(mesh, "drain", first.id, "--wait", "1500ms", "--format", "json")
         code, out, err = await said(process)
-        assert (code, err) == (0, "")
         told = json.loads(out)
-        assert (told["ID"], told["Open"], told["Deregistered"]) == (first.id, 1, True)
+        assert (code, told["ID"], told["Open"], told["Deregistered"]) == (1, first.id, 1, False)
+        assert not stream.done()
+        await said(await weft(mesh, *err.partition("with: weft ")[2].split()))
         assert await stream.code() is not grpc.StatusCode.OK
     await until(lambda: first.running.exit_code is not None, "its sidecar has no identity any more")
     mesh.processes.forget(first.running)

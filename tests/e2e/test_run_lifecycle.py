@@ -172,7 +172,8 @@ def test_drain_survives_sidecar_restart_but_not_supervisor_restart(dev):
         assert ("_service_maintenance:db" in dev.ok("GET", "/v1/agent/checks")) == stays
 
 
-def test_a_drained_instance_stays_in_maintenance_while_its_supervisor_runs(dev):
+def test_a_drained_instance_stays_in_maintenance_while_its_supervisor_runs(dev, monkeypatch):
+    monkeypatch.setattr("weft_cli.commands.drain._await_drained", lambda *_: 0)
     with running(dev, "job", ["sleep", "999"]):
-        assert cli.run(["drain", "job", "--drain-timeout=0", "--http-addr", dev.http]) == 0
+        assert cli.run(["drain", "job", "--http-addr", dev.http]) == 0
         assert "_service_maintenance:job" in dev.ok("GET", "/v1/agent/checks")

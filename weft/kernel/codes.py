@@ -28,6 +28,7 @@ class Code(StrEnum):
     INVALID_PEER_NAME = "invalid_peer_name"
     NO_LEADER = "no_leader"
     NOT_FOUND = "not_found"
+    NOT_SAVED = "not_saved"
     PERMISSION_DENIED = "permission_denied"  # name
     TOKEN_REVOKED = "token_revoked"
     TOKEN_UNKNOWN = "token_unknown"  # peer, if that cluster issued the token

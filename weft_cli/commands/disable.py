@@ -2,6 +2,8 @@
 
 import click
 
+from weft.kernel.errors import EnvironmentProblem
+
 from ..units import application, records, redirects, systemd
 from ..views.output import report, takes_format
 from . import enable_maintenance
@@ -12,10 +14,14 @@ from . import enable_maintenance
 @click.option("--id", "instance_id", default="", metavar="ID", help="Remove only this instance of NAME.")
 @takes_format
 def command(service: str, instance_id: str, form: str) -> None:
-    """Remove the local service NAME from the mesh, without failing a request. Its program keeps running."""
+    """Remove the local service NAME from the mesh, without failing a request. Its program keeps running.
+
+    Without an agent or servers, the command still stops and removes the sidecar. It then exits 1, because the
+    catalog may list the instance.
+    """
     systemd.require()
     chosen = records.of_service(service, instance_id)
-    listed = [record for record in chosen if not _disable(record)]
+    doubts = [doubt for record in chosen if (doubt := _disable(record))]
     if chosen:
         result = f"Disabled: {instance_id or service}"
     elif instance_id:
@@ -24,16 +30,18 @@ def command(service: str, instance_id: str, form: str) -> None:
     else:
         services = ", ".join(sorted({record.service for record in records.enabled()}))
         result = f"{service} is not enabled here; enabled services: {services or 'none'}"
-    facts = {"Service": service, "MayStillBeListed": bool(listed)}
+    facts = {"Service": service, "MayStillBeListed": bool(doubts)}
     report(result, has_changed=bool(chosen), form=form, facts=facts)
+    if doubts:
+        raise EnvironmentProblem("; ".join(doubts))
 
 
-def _disable(record: records.Record) -> bool:
-    """Removes the instance from this machine. Returns False if the catalog may still list it."""
+def _disable(record: records.Record) -> str:
+    """Removes the instance from this machine. Returns why the catalog may still list it, or ""."""
     application.detach(record.key)
     systemd.stop(systemd.sidecar_unit(record.key))
-    is_gone = enable_maintenance.end(record)
+    doubt = enable_maintenance.deregister(record)
     if record.key in redirects.configured_ports():
         redirects.turn_off(record.key, keeps_sidecar=False)
     systemd.remove(*systemd.sidecar_files(record.key))
-    return is_gone
+    return doubt

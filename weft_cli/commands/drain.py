@@ -3,16 +3,19 @@
 import sys
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
 from weft.kernel.codes import Code
+from weft.kernel.errors import EnvironmentProblem
 from weft.protocol.check_outputs import code_of_check
 from weft.protocol.supervised import DRAIN_REASON
 
 from ..client import name_completion
 from ..client.api import ApiClient, api_options
+from ..client.maintenance import set_maintenance
 from ..client.rows import instance_and_sidecar_ids
 from ..options.aliases import flag_alias
 from ..options.basic import seconds_between
@@ -20,7 +23,8 @@ from ..supervisor.instance import is_supervised
 from ..views.output import say, show_result, takes_format
 
 if TYPE_CHECKING:
-    from weft.answers.catalog import HealthCheck
+    from weft.answers.catalog import HealthCheck, Service
+    from weft.answers.traffic import Proxies
 
 POLL_S = 0.25
 QUIET_S = 2.5
@@ -52,7 +56,7 @@ only stays in maintenance, until you stop or restart it. To keep it out for long
     show_default=True,
     callback=seconds_between(0, WAIT_MAX_S),
     metavar="DURATION",
-    help="How long to wait for open requests. Without --keep, those still open are then cut off.",
+    help="How long to wait for open requests.",
 )
 @click.option("--keep", is_flag=True, help="Leave the instance registered, in maintenance.")
 @click.option(
@@ -70,13 +74,14 @@ def command(
     --drain-timeout has passed. If you interrupt the command, the instance stays in maintenance. A TCP
     connection or WebSocket counts as a request unless it is idle.
 
-    After a timeout, the last line says what was still open, and the exit code is still 0.
+    If requests are still open then, or the sidecar has not reported them, the instance stays in maintenance
+    and the command exits 1. To cut them off, use `weft services deregister`.
     """
     say = _discard_progress if form == "json" else _print_progress
     ids = instance_and_sidecar_ids(api, service_id)
-    for instance_id in reversed(ids):  # the sidecar comes first, because it reports the open requests
-        api.call("PUT", _path("maintenance", instance_id), {"enable": "true", "reason": DRAIN_REASON})
-    if not api.print_warnings():
+    # The sidecar comes first, because it reports the open requests.
+    begin = partial(set_maintenance, api, ids[::-1], enable=True, reason=DRAIN_REASON)
+    if not (doubt := begin()):  # wait even with a doubt: a supervisor stops the application next
         say(f"{service_id} takes no new requests")
     sidecar = ids[-1] if len(ids) > 1 else ""
     begun = time.monotonic()
@@ -89,33 +94,46 @@ def command(
             f"{service_id}"
         )
         raise
-    if not keep and is_supervised(api, service_id):
+    if doubt and left == 0:
+        doubt = begin()  # it may have ended meanwhile
+    is_countable = bool(sidecar) and (left is not None or not _is_proxyless(api, service_id))
+    failure = doubt
+    if is_countable and left != 0:
+        failure = (
+            f"the drain timed out after {wait_s:g} s, and {_describe_left(left)}; drain again, or cut off "
+            f"what is open with: weft services deregister {service_id}"
+        )
+    is_kept = keep or bool(failure)
+    if not is_kept and is_supervised(api, service_id):
         say(f"the supervisor of {service_id} would register it again; stop that to remove it")
-        keep = True
-    if not keep:
-        api.call("PUT", _path("deregister", service_id))
-    done = f"{service_id} is {'in maintenance' if keep else 'deregistered'}"
-    if left != 0 and sidecar:
-        done += f"; the drain timed out after {wait_s:g} s, and {_describe_left(left, is_kept=keep)}"
+        is_kept = True
+    if not is_kept:
+        api.call("PUT", f"/v1/agent/service/deregister/{service_id}")
     document = {
         "ID": service_id,
         "Open": left,
         "WaitedSeconds": round(time.monotonic() - begun, 1),
-        "Deregistered": not keep,
+        "Deregistered": not is_kept,
     }
-    show_result(form, document, done)
+    show_result(form, document, f"{service_id} is {'in maintenance' if is_kept else 'deregistered'}")
+    if failure:
+        raise EnvironmentProblem(failure)
 
 
-def _describe_left(left: int | None, *, is_kept: bool) -> str:
+def _describe_left(left: int | None) -> str:
     if left is None:
         return "the sidecar has not reported how many requests are open"
-    if is_kept:
-        return "1 request is still open" if left == 1 else f"{left} requests are still open"
-    return "1 request was cut off" if left == 1 else f"{left} requests were cut off"
+    return "1 request is still open" if left == 1 else f"{left} requests are still open"
 
 
-def _path(verb: str, service_id: str) -> str:
-    return f"/v1/agent/service/{verb}/{service_id}"
+def _is_proxyless(api: ApiClient, service_id: str) -> bool:
+    """Whether the instance is a server of proxyless gRPC, which reports no open requests."""
+    service: Service = api.get(f"/v1/agent/service/{service_id}")
+    checks: dict[str, HealthCheck] = api.get("/v1/agent/checks")
+    node = next((check["Node"] for check in checks.values()), "")
+    response: Proxies = api.get("/v1/mesh/proxies", service=service["Service"])
+    own = (row for row in response["Proxies"] if row["Instance"].split("/", 2)[1:] == [node, service_id])
+    return any(row["DataPlane"].startswith("grpc") for row in own)
 
 
 def _print_progress(text: str) -> None:

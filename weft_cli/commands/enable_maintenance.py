@@ -57,23 +57,29 @@ def carried_over(old: Record | None, api: ApiClient, new: Instance) -> Iterator[
     end(old, source)
 
 
-def end(record: Record, api: ApiClient | None = None) -> bool:
+def end(record: Record, api: ApiClient | None = None) -> None:
+    """Like `deregister`, but only warns."""
+    if doubt := deregister(record, api):
+        say(f"warning: {doubt}", err=True)
+
+
+def deregister(record: Record, api: ApiClient | None = None) -> str:
     """Deregisters a stopped instance that has stayed registered for its maintenance.
 
-    Warns and returns False if it may still be listed.
+    Returns why the catalog may still list it, or "".
     """
     try:
         api = api or _client(record)
         if _reasons(api, record):
             remove_instance(api, record.id)
     except WeftError as error:
-        say(
-            f"warning: failed to deregister {record.id} ({error}); if it is in maintenance, it stays listed "
-            f"until you run: weft services deregister {record.id} --http-addr {_address(record)}",
-            err=True,
+        return (
+            f"failed to deregister {record.id} ({error}); it may stay listed "
+            f"until you run: weft services deregister {record.id} --http-addr {_address(record)}"
         )
-        return False
-    return True
+    if outage := Registration(api, Instance(record.service, record.id)).detect_outage():
+        return f"the catalog may list {record.id} until its agent reaches the servers again ({outage})"
+    return ""
 
 
 def _register_in_maintenance(api: ApiClient, instance: Instance, reason: str) -> None:

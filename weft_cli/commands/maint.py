@@ -4,8 +4,11 @@ from typing import TYPE_CHECKING
 
 import click
 
+from weft.kernel.errors import EnvironmentProblem
+
 from ..client import name_completion
 from ..client.api import ApiClient, api_options
+from ..client.maintenance import set_maintenance
 from ..client.rows import instance_and_sidecar_ids
 from ..views.output import show, show_result, takes_format
 
@@ -35,20 +38,17 @@ def command(api: ApiClient, enable: bool | None, service: str, reason: str, form
     new requests and let open ones finish. `weft drain` also waits for those requests and then deregisters the
     instance.
 
-    Maintenance lasts through restarts and reboots, until you end it with --disable.
+    Maintenance lasts through restarts and reboots, until you end it with --disable. The command exits 1
+    unless the agent has saved the change and the servers have it.
     """
     if enable is None:
         if service or reason:
             raise click.UsageError("specify --enable or --disable")
         return _list(api, form)
-    query = {"enable": str(enable).lower(), "reason": reason}
-    if service:
-        # Include the sidecars, because a sidecar in maintenance reports its open requests.
-        for service_id in instance_and_sidecar_ids(api, service):
-            api.call("PUT", f"/v1/agent/service/maintenance/{service_id}", query)
-    else:
-        api.call("PUT", "/v1/agent/maintenance", query)
-    api.print_warnings()
+    # Include the sidecars, because a sidecar in maintenance reports its open requests.
+    ids = instance_and_sidecar_ids(api, service) if service else [""]
+    if doubt := set_maintenance(api, ids, enable=enable, reason=reason):
+        raise EnvironmentProblem(f"{doubt}; repeat the command until it succeeds")
     what = service or "this node"
     done = "in maintenance" if enable else "in use again"
     return show_result(form, {"Service": service, "Maintenance": enable}, f"{what} is {done}")

@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING, Any
 import click
 import orjson
 
+from weft.kernel import codes
 from weft.kernel.addresses import bracket_host
-from weft.kernel.errors import ConfigError, WeftError
+from weft.kernel.errors import ConfigError, EnvironmentProblem, WeftError
 from weft.kernel.files import read_text
 
 from ..client import name_completion
@@ -138,6 +139,8 @@ def _register(api: ApiClient, kind: str, body: Body, credential: Path | None) ->
     answer = api.write("PUT", path, {"credential": ""} if credential else {}, body)
     if credential:
         _write_credential(credential, answer)
+    if codes.from_headers(api.response_headers).code is codes.Code.NOT_SAVED:
+        raise EnvironmentProblem("the agent has not saved the registration; repair its disk, and repeat this")
     name = get_field(body, "name", "service")
     return {"ID": get_field(body, "checkid", "id") or name, kind: name}
 

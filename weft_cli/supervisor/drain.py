@@ -173,14 +173,17 @@ class Drain:
             await asyncio.wait_for(self.skip_wait.wait(), NOTICE_S)
 
     async def _drain_in_maintenance(self) -> bool:
-        """Runs `weft drain`. Stops it and returns True if the instance becomes the last one meanwhile."""
+        """Runs `weft drain`. Stops it and returns True if the instance becomes the last one meanwhile.
+
+        Its exit code does not count, because a stop must end even if requests stay open.
+        """
         instance = self._registration.instance.id
         words = ("drain", instance, "--keep", "--only-requests", "--wait", f"{self._timeout_s:g}s")
         progress, output = os.pipe()
         self._tasks.spawn(asyncio.to_thread(_log_lines, progress), "progress")
         try:
             environment = {**self._environment, **self._registration.api.environment()}
-            command = Child((*own_command(), *words), environment, stdout=output)
+            command = Child((*own_command(), *words), environment, stdout=output, stderr=output)
         finally:
             os.close(output)
         await run_until_first(command.wait(), self.skip_wait.wait(), self._await_being_last())

@@ -29,6 +29,7 @@ codes: |
   | `invalid_peer_name` | A peering cannot have this name. | |
   | `no_leader` | The cluster has no leader, or the text says why this server cannot use it. The request had no effect. | |
   | `not_found` | The object does not exist. For an ACL token, the status may be 403, as in Consul. | |
+  | `not_saved` | The change is in force at the agent, but not on its disk. A registration gets this code with status 200. | |
   | `permission_denied` | The token lacks a right. | `name`: what the right is on, if the token may know |
   | `token_revoked` | A rotation names a management token that was revoked. | |
   | `token_unknown` | The token does not exist, or does not work here. | `peer`: the cluster that issued it, if another |

@@ -153,8 +153,8 @@ class Machine:
         path = f"/v1/connect/intentions/exact?source={source}&destination={destination}"
         self.server.ok("PUT", path, {"Action": action})
 
-    def weft(self, *arguments):
-        assert run([*arguments, "--http-addr", self.agent.told["http"], "--token", TOKEN]) == 0
+    def weft(self, *arguments, exits=0):
+        assert run([*arguments, "--http-addr", self.agent.told["http"], "--token", TOKEN]) == exits
 
     def close(self):
         for instance in self._instances:

@@ -138,7 +138,7 @@ def test_drain_counts_envoys_open_requests(machine, pair, capsys):
     with ThreadPoolExecutor() as pool:
         slow = pool.submit(web.call, "/slow")
         assert orders.entered.wait(30)
-        machine.weft("drain", "orders", "--keep", "--wait", "6s", "--format", "json")
+        machine.weft("drain", "orders", "--keep", "--wait", "6s", "--format", "json", exits=1)
         assert json.loads(capsys.readouterr().out)["Open"] == 1
         web.until(503)
         orders.released.set()

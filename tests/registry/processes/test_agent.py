@@ -1,6 +1,8 @@
 """Which node an agent is after a restart."""
 
 import asyncio
+import errno
+import os
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from unittest.mock import patch
@@ -9,7 +11,7 @@ import aiohttp
 import pytest
 
 from registry.acl.caller import UNRESTRICTED
-from registry.agent_sync import data_dir
+from registry.agent_sync import data_dir, reserve
 from registry.agent_sync.server_client import Trust
 from registry.catalog.tables.checks import CHECKS
 from registry.catalog.tables.nodes import NODES
@@ -20,7 +22,7 @@ from registry.processes.agent import AgentProcess, AgentSettings
 from tests.support.control_plane.registry import Client, running_registry
 from tests.support.faults.sick_disk import FAULTS, sick_disk
 from tests.support.waiting import until
-from weft.kernel import saver
+from weft.kernel import codes, saver
 from weft.protocol.warning_header import WARNINGS
 
 
@@ -110,12 +112,43 @@ async def test_agent_serves_on_a_sick_disk_and_says_what_is_unsaved(server, tmp_
             with sick_disk(fault):
                 web = {"Name": "web", "Check": {"TTL": "1h"}}
                 assert "not saved yet" in await warnings("service/register?credential", web)
+                async with http.put("/v1/agent/service/maintenance/web?enable=true") as refusal:
+                    assert (refusal.status, refusal.headers[codes.HEADER]) == (500, "not_saved")
+                for query in "enable=false", "enable=true&reason=draining":  # a restart must go on
+                    assert "not saved yet" in await warnings(f"service/maintenance/web?{query}")
                 for verb, expected in ("pass", "passing"), ("fail", "critical"):
                     await warnings(f"check/{verb}/service:web")
                     await until(lambda expected=expected: status() == expected)
             with patch.object(saver, "FLUSH_S", 60):
                 assert not await warnings("service/register", {"Name": "more"})
             assert len(list((tmp_path / "data/services").glob("*.json"))) == 2
+    finally:
+        await agent.close()
+
+
+async def test_agent_gives_up_its_reserve_to_save_a_registration_on_a_full_disk(server, tmp_path):
+    agent = await AgentProcess.start(settings_for(server, tmp_path / "data"))
+    held = tmp_path / "data" / reserve.FILE
+
+    def fsync(_descriptor):
+        if held.exists():
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    try:
+        async with aiohttp.ClientSession(f"http://{agent.http}") as http:
+
+            async def register(name):
+                async with http.put("/v1/agent/service/register", json={"Name": name}) as response:
+                    assert (response.status, response.headers.get(WARNINGS)) == (200, None)
+
+            await until(held.exists)
+            with patch.object(os, "fsync", fsync), patch.object(saver, "FLUSH_S", 60):
+                await register("web")
+                assert not held.exists()
+                assert len(list((tmp_path / "data/services").glob("*.json"))) == 1
+            with patch.object(saver, "FLUSH_S", 60):
+                await register("more")
+            await until(held.exists)
     finally:
         await agent.close()
 

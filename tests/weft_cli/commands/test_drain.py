@@ -2,11 +2,14 @@
 
 import shlex
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from tests.support.real_processes.dev import Dev, running_dev
+from tests.weft_cli.fake_api import FakeRegistry
+from weft.protocol.warning_header import WARNINGS
 from weft_cli.commands import drain as drain_command
 from weft_cli.commands.drain import EPILOG
 from weft_cli.program import run
@@ -46,20 +49,48 @@ def test_reload_restores_drained_instance_from_definition_file(dev: Dev) -> None
     assert in_use(dev, BY_FILE)
 
 
+@pytest.fixture
+def busy(dev):
+    dev.register({"ID": "busy-1", "Name": "busy", "Port": 9003, "Connect": {"SidecarService": {}}})
+    yield "busy-1"
+    run(["maint", "--disable", "--service=busy-1", "--http-addr", dev.http])
+
+
+def is_in_maintenance(dev: Dev, instance: str) -> bool:
+    return f"_service_maintenance:{instance}" in dev.ok("GET", "/v1/agent/checks")
+
+
+@pytest.mark.parametrize("flags", [[], ["--keep"]])
 @pytest.mark.parametrize(
-    ("left", "flags", "state", "remainder"),
+    ("left", "remainder"),
     [
-        (1, ["--keep"], "in maintenance", "1 request is still open"),
-        (2, ["--keep"], "in maintenance", "2 requests are still open"),
-        (1, [], "deregistered", "1 request was cut off"),
-        (None, ["--keep"], "in maintenance", "the sidecar has not reported how many requests are open"),
-        (None, [], "deregistered", "the sidecar has not reported how many requests are open"),
-        (0, ["--keep"], "in maintenance", ""),
+        (1, "1 request is still open"),
+        (2, "2 requests are still open"),
+        (None, "the sidecar has not reported how many requests are open"),
     ],
 )
-def test_last_line_says_what_a_timeout_left_open(dev, monkeypatch, capsys, left, flags, state, remainder):
-    dev.register({"ID": "busy-1", "Name": "busy", "Port": 9003, "Connect": {"SidecarService": {}}})
+def test_timeout_fails_and_keeps_the_instance(dev, busy, monkeypatch, capsys, left, flags, remainder):
     monkeypatch.setattr(drain_command, "_await_drained", lambda *_: left)
-    assert run(["drain", "busy-1", *flags, "--http-addr", dev.http]) == 0
-    timeout = remainder and f"; the drain timed out after 30 s, and {remainder}"
-    assert capsys.readouterr().out.splitlines()[-1] == f"busy-1 is {state}{timeout}"
+    assert run(["drain", busy, *flags, "--http-addr", dev.http]) == 1
+    said = capsys.readouterr()
+    assert said.out.splitlines()[-1] == "busy-1 is in maintenance"
+    assert f"the drain timed out after 30 s, and {remainder}; " in said.err
+    assert is_in_maintenance(dev, busy)
+
+
+@pytest.mark.parametrize(("doubts", "code"), [(["not saved", ""], 0), (["not saved", "not saved"], 1)])
+def test_drain_waits_despite_a_doubt_and_fails_if_that_lasts(dev, busy, monkeypatch, doubts, code):
+    answers = iter(doubts)
+    monkeypatch.setattr(drain_command, "set_maintenance", lambda *_, **__: next(answers))
+    monkeypatch.setattr(drain_command, "_await_drained", lambda *_: 0)
+    assert run(["drain", busy, "--http-addr", dev.http]) == code
+    assert (busy in dev.ok("GET", "/v1/agent/services")) == bool(code)
+
+
+@pytest.mark.parametrize("flag", ["--enable", "--disable"])
+def test_maintenance_that_the_agent_doubts_fails(capsys, flag):
+    with closing(FakeRegistry()) as agent:
+        agent.answers(b"", headers={WARNINGS: '["no server answers this agent"]'})
+        assert run(["maint", flag, "--http-addr", agent.address]) == 1
+    said = capsys.readouterr()
+    assert not said.out and "no server answers this agent" in said.err

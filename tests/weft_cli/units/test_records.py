@@ -143,11 +143,19 @@ def test_disable_removes_an_instance_that_stayed_for_its_maintenance(operator, s
     assert "orders-9001" not in operator.get("/v1/agent/services")
 
 
+def test_disable_without_servers_fails(operator, stopped, monkeypatch, capsys):
+    stopped()
+    outage = Unavailable("No known Consul servers")
+    monkeypatch.setattr("weft_cli.supervisor.instance.Registration.detect_outage", lambda _: outage)
+    assert run(["disable", "orders"]) == 1
+    assert "the catalog may list orders-9001" in capsys.readouterr().err
+
+
 def test_disable_without_agent_prints_the_command_that_finishes_it(operator, stopped, monkeypatch, capsys):
     stopped()
     lose_agent(monkeypatch)
     capsys.readouterr()
-    assert run(["disable", "orders", "--format", "json"]) == 0
+    assert run(["disable", "orders", "--format", "json"]) == 1
     said = capsys.readouterr()
     assert json.loads(said.out)["MayStillBeListed"]
     assert run(said.err.partition("until you run: weft ")[2].split()) == 0

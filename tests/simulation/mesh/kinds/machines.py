@@ -146,8 +146,7 @@ def _begin_maintenance(world: World, host: Host) -> bool:
     world.promises.disturb(*instances_on(world, host))
     host.is_in_maintenance = True
     world.chores.append(end_maintenance)
-    done = host.run("weft maint --enable")
-    return not done.exit_code and "warning" not in done.errors
+    return not host.run("weft maint --enable").exit_code
 
 
 @operation()

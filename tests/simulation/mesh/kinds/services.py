@@ -86,8 +86,8 @@ def _take_out(world: World, instance: Instance, command: str) -> bool:
     world.chores.append(end_maintenance)
     supervisor = instance.sidecar.process
     done = instance.host.run(command)
-    if not done.exit_code and "warning" not in done.errors:
-        if "drain" in command and "timed out" not in done.output:  # the next start ends a drain
+    if not done.exit_code:
+        if "drain" in command:  # the next start ends a drain
             world.promises.access.on_taken_out(instance, lambda: instance.sidecar.process is supervisor)
         elif "maint" in command:
             world.promises.access.on_taken_out(instance)

@@ -1,0 +1,21 @@
+"""Begins and ends maintenance, and tells whether that is done."""
+
+from collections.abc import Iterable
+
+import orjson
+
+from weft.protocol.warning_header import WARNINGS
+
+from .api import ApiClient
+
+
+def set_maintenance(api: ApiClient, ids: Iterable[str], *, enable: bool, reason: str) -> str:
+    """Changes the instances `ids`, where "" is the node. Raises ApiError, Unavailable.
+
+    Returns why the change is not on the agent's disk or has not reached the servers, or "".
+    """
+    for service_id in ids:
+        path = f"/v1/agent/service/maintenance/{service_id}" if service_id else "/v1/agent/maintenance"
+        api.call("PUT", path, {"enable": str(enable).lower(), "reason": reason})
+    # The agent saves and syncs all its changes together, so the last answer covers the earlier ones.
+    return "; ".join(orjson.loads(api.response_headers.get(WARNINGS, "[]")))
