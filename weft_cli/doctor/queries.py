@@ -43,6 +43,7 @@ class QueryClient:
         self.has_server_error = False
         self.acl_filter_hint = ""
         self.is_blind = False  # it has seen no node
+        self.is_dev = False  # the registry is `weft dev`
         self.agent: dict[str, Any] = {}  # the response of /v1/agent/self
 
     def get(self, path: str, about: str, /, **query: str) -> Any:
@@ -67,11 +68,13 @@ class QueryClient:
 
     @contextmanager
     def optional(self, about: str) -> Iterator[None]:
-        """Skips a check in silence if the token may not run it, or the registry does not offer it."""
+        """Skips a check that the registry refuses, and in silence one that it does not offer."""
         try:
             yield
         except ApiError as refusal:
-            if _is_server_error(refusal):
+            if refusal.status == FORBIDDEN:
+                self.forbidden[about] = refusal.text
+            elif _is_server_error(refusal):
                 self._record_failure(about, refusal)
 
     def _record_failure(self, about: str, refusal: ApiError) -> None:
@@ -169,8 +172,9 @@ def _check_services(
     others = [row for row in checks or () if row["CheckID"] != mesh.AGENT_CHECK]
     if others or checks == []:
         yield from mesh.check_health(others, explained, remedies)
-    exposed = client.get("/v1/health/state/passing", "checks", filter=EXPOSED_FILTER)
-    yield from limit_findings(mesh.check_exposed(exposed or ()), remedies.run_weft("catalog services"))
+    passing = client.get("/v1/health/state/passing", "checks", filter=EXPOSED_FILTER)
+    exposed = mesh.check_exposed(passing or (), is_dev=client.is_dev)
+    yield from limit_findings(exposed, remedies.run_weft("catalog services"))
     if proxies is None:
         return
     graph: Graph | None = client.get("/v1/mesh/graph", "calls", edges="false") if rows else None
@@ -236,8 +240,7 @@ def report_skipped_checks(
 ) -> Iterator[Finding]:
     """Yields findings on the checks that could not run, because a query failed or ACLs hid its result.
 
-    They count as problems only if doctor would otherwise pass despite a server error, or without any
-    evidence.
+    They count as problems only if doctor would otherwise pass despite a server error.
     """
     level = "note" if has_problem or not client.has_server_error else "problem"
     yield from (unchecked(f"could not check {failure}", level) for failure in client.failed)
@@ -245,8 +248,7 @@ def report_skipped_checks(
     if client.is_blind and not client.failed:
         only = "only this machine was checked, so calls may fail elsewhere" * has_local_evidence
         text = f"{only or 'the mesh was not checked'}: nodes, instances and calls are hidden"
-        level = "note" if has_problem or has_local_evidence else "problem"
-        yield unchecked("; ".join(filter(None, (text, client.acl_filter_hint or why))), level)
+        yield unchecked("; ".join(filter(None, (text, client.acl_filter_hint or why))))
     elif client.forbidden:
         yield unchecked(f"not checked: {', '.join(client.forbidden)}; {why}")
     elif client.acl_filter_hint:

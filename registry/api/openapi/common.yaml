@@ -29,6 +29,7 @@ codes: |
   | `invalid_peer_name` | A peering cannot have this name. | |
   | `no_leader` | The cluster has no leader, or the text says why this server cannot use it. The request had no effect. | |
   | `not_found` | The object does not exist. For an ACL token, the status may be 403, as in Consul. | |
+  | `not_saved` | The change is in force at the agent, but not on its disk. A registration gets this code with status 200. | |
   | `permission_denied` | The token lacks a right. | `name`: what the right is on, if the token may know |
   | `token_revoked` | A rotation names a management token that was revoked. | |
   | `token_unknown` | The token does not exist, or does not work here. | `peer`: the cluster that issued it, if another |
@@ -83,6 +84,7 @@ headers:
   X-Weft-Facts: A JSON object with the names and numbers of the error.
   X-Weft-Peers: The peers that may hold the old rights, separated by commas.
   X-Weft-Peer-Age: With `peer`, the milliseconds since the peer confirmed these rows.
+  X-Weft-Dev: Is `true` if the server is `weft dev`.
   X-Weft-Registry-Addresses: The servers' gRPC addresses, separated by commas.
   X-Weft-Unlinked-Credentials: The number of credentials without a recorded token.
   X-Weft-Warnings: A JSON list of warnings.
