@@ -14,8 +14,8 @@ from ..discovery_chain.chain import Chain, ChainRoute, ResolverNode, RouterNode
 from .matching import edits_to_pb, hash_policy_to_pb, match_to_pb, to_ppm
 
 DEFAULT = "default"
-RETRY_ON_DEFAULT = ("connect-failure", "refused-stream", "unavailable")
-"""The default retry conditions. After these failures the instance has probably not processed the request."""
+RETRY_ON_DEFAULT = ("connect-failure", "refused-stream")
+"""The default retry conditions. After these failures the instance has surely not processed the request."""
 
 BUDGET = RetryBudget()
 BACKOFF = RetryBackoff()
@@ -159,7 +159,8 @@ def retry_policy_to_pb(to: RouteDestination) -> pb.RetryPolicy | None:
     if not to.has_retries:
         return None
     on = [*to.retry_on, *(["connect-failure"] if to.retry_on_connect_failure else [])]
-    if not on and not to.retry_on_status_codes:
+    is_default = not on and not to.retry_on_status_codes
+    if is_default:
         on = list(RETRY_ON_DEFAULT)
     budget = to.budget or BUDGET
     backoff = to.backoff or BACKOFF
@@ -173,4 +174,5 @@ def retry_policy_to_pb(to: RouteDestination) -> pb.RetryPolicy | None:
         budget_percent=budget.percent,
         budget_min=budget.minimum,
         body_bytes_max=to.retry_body_bytes,
+        repeats_idempotent=is_default,
     )

@@ -263,6 +263,8 @@ def _unsupported_match(context: Context, match: pb.HttpMatch) -> str:
 def _grpc_retry(context: Context, subject: str, retry: pb.RetryPolicy) -> RetryPolicy | None:
     if others := [condition for condition in retry.on if condition not in (*_GRPC_STATUSES, *_UNPROCESSED)]:
         context.add_gap(subject, f"does not retry on {', '.join(others)}; name gRPC statuses in RetryOn")
+    if retry.repeats_idempotent:
+        context.add_gap(subject, "retries only calls that no server has seen; name gRPC statuses in RetryOn")
     if retry.attempts_max > GRPC_ATTEMPTS_MAX:
         context.add_gap(subject, f"makes at most {GRPC_ATTEMPTS_MAX} attempts")
     statuses = [condition for condition in retry.on if condition in _GRPC_STATUSES]

@@ -277,6 +277,7 @@ class RetryPolicy:
     budget_percent: int = 20
     budget_min: int = 3
     body_bytes_max: int = 64 * 1024  # a longer request body is not buffered for a retry
+    repeats_idempotent: bool = False  # for a request with an idempotent method, `on` also has UNAVAILABLE
 
 
 @dataclass(frozen=True, slots=True)

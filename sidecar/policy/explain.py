@@ -20,6 +20,7 @@ from .admit import RefusalKind, admit_request, clean_head, depends_on_path, matc
 from .authorize import Authorizer
 from .balancers import HASHED, balancer_for
 from .failover import load_shares
+from .failures import policy_for_method
 from .hashing import caller_key, hash_connection, hash_request, route_hashes
 from .header_edits import make_editor
 from .instance_health import InstanceHealth
@@ -148,7 +149,10 @@ def _explain_route(
     keys = {split.target: hash_request(policies[split.target], block, source).key for split in splits}
     for mirror in rule.route.mirrors:
         keys.setdefault(mirror.target, None)  # a copy goes to any instance
-    return OutboundExplanation(tried, rule.route, splits, _target_statuses(snapshot, keys))
+    retry = rule.route.retry and policy_for_method(rule.route.retry, head.method)
+    return OutboundExplanation(
+        tried, replace(rule.route, retry=retry), splits, _target_statuses(snapshot, keys)
+    )
 
 
 def _hash_policy(target: Target) -> HashPolicy:

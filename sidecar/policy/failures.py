@@ -11,7 +11,9 @@ Blame is the HTTP status that outlier detection counts against an instance. It f
 refused stream and an expired attempt always count.
 """
 
+from dataclasses import replace
 from enum import Enum, auto
+from functools import lru_cache
 from typing import NamedTuple, Protocol
 
 from ..config.traffic import RetryOn, RetryPolicy
@@ -250,6 +252,16 @@ def grpc_status_of(failure: Failure) -> int:
 
 
 # --- whether to retry --------------------------------------------------------------------------------
+
+
+def policy_for_method(policy: RetryPolicy, method: bytes) -> RetryPolicy:
+    """Returns the route's policy as it holds for requests with this method."""
+    return _with_lost_connections(policy) if policy.repeats_idempotent and method in _IDEMPOTENT else policy
+
+
+@lru_cache(256)
+def _with_lost_connections(policy: RetryPolicy) -> RetryPolicy:
+    return replace(policy, on=policy.on | {RetryOn.UNAVAILABLE})
 
 
 def _retry_action(attempt: Attempt, failure: Failure) -> Action | None:

@@ -53,4 +53,5 @@ def _parse_retry(retry: mesh_pb2.RetryPolicy) -> RetryPolicy:
         budget_percent=budget.budget_percent,
         budget_min=budget.budget_min,
         body_bytes_max=retry.body_bytes_max or _DEFAULT.body_bytes_max,
+        repeats_idempotent=retry.repeats_idempotent,
     )

@@ -14,6 +14,7 @@ from ..errors import NoRoute
 from ..h2.block import Field, Head
 from ..h2.outbox import Outbox
 from ..h2.placement import missing_from_head, path_prefix_keys
+from ..policy.failures import policy_for_method
 from ..policy.grpc_health import WATCH
 from ..policy.hashing import RouteHashes, caller_key, hash_connection, route_hashes
 from ..policy.header_edits import HeaderEditor, make_editor
@@ -315,7 +316,7 @@ class OutboundManager(ConnectionManager):
         plan.budget = compiled.budget
         plan.editor = split.response
         if (retry := compiled.rule.route.retry) is not None:
-            plan.retry = retry
+            plan.retry = policy_for_method(retry, head.method)
             plan.replay_max = retry.body_bytes_max
         return plan
 

@@ -96,7 +96,8 @@ def test_router_compiles_retries_mirrors_and_header_edits(world: MemoryCatalog) 
         "request_timeout_ms": 2000,
         "retry": {
             "attempts_max": 3,
-            "on": ["connect-failure", "refused-stream", "unavailable"],
+            "on": ["connect-failure", "refused-stream"],
+            "repeats_idempotent": True,
             "budget_percent": 20,
             "budget_min": 3,
         },

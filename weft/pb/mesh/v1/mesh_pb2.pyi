@@ -1135,9 +1135,12 @@ class Permission(_message.Message):
     JWT_FIELD_NUMBER: _builtins.int
     EXCEPTED_FIELD_NUMBER: _builtins.int
     IS_IMPLIED_FIELD_NUMBER: _builtins.int
+    IS_VARIANT_FIELD_NUMBER: _builtins.int
     allow: _builtins.bool
     is_implied: _builtins.bool
     """nobody has written it: it allows gRPC's health checks"""
+    is_variant: _builtins.bool
+    """another spelling of a written permission; it has no number of its own"""
     @_builtins.property
     def match(self) -> Global___HttpMatch:
         """absent: every request"""
@@ -1148,7 +1151,7 @@ class Permission(_message.Message):
 
     @_builtins.property
     def excepted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """Earlier permissions, by position, whose JWT this allow must not void. It skips what they match."""
+        """Other permissions, by position, such as those whose JWT this allow must not void. It skips what they match."""
 
     def __init__(
         self,
@@ -1158,10 +1161,11 @@ class Permission(_message.Message):
         jwt: Global___JwtRequirement | None = ...,
         excepted: _abc.Iterable[_builtins.int] | None = ...,
         is_implied: _builtins.bool = ...,
+        is_variant: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["jwt", b"jwt", "match", b"match"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow", b"allow", "excepted", b"excepted", "is_implied", b"is_implied", "jwt", b"jwt", "match", b"match"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow", b"allow", "excepted", b"excepted", "is_implied", b"is_implied", "is_variant", b"is_variant", "jwt", b"jwt", "match", b"match"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1717,6 +1721,7 @@ class RetryPolicy(_message.Message):
     BUDGET_PERCENT_FIELD_NUMBER: _builtins.int
     BUDGET_MIN_FIELD_NUMBER: _builtins.int
     BODY_BYTES_MAX_FIELD_NUMBER: _builtins.int
+    REPEATS_IDEMPOTENT_FIELD_NUMBER: _builtins.int
     attempts_max: _builtins.int
     """includes the first attempt"""
     per_try_timeout_ms: _builtins.int
@@ -1728,6 +1733,8 @@ class RetryPolicy(_message.Message):
     budget_min: _builtins.int
     body_bytes_max: _builtins.int
     """a longer request body is not kept for a retry"""
+    repeats_idempotent: _builtins.bool
+    """for a request with an idempotent method, `on` also has "unavailable" """
     @_builtins.property
     def on(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Envoy's and gRPC's words: "connect-failure", "refused-stream", "reset",
@@ -1751,10 +1758,11 @@ class RetryPolicy(_message.Message):
         budget_percent: _builtins.int = ...,
         budget_min: _builtins.int = ...,
         body_bytes_max: _builtins.int = ...,
+        repeats_idempotent: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempts_max", b"attempts_max", "backoff_base_ms", b"backoff_base_ms", "backoff_max_ms", b"backoff_max_ms", "body_bytes_max", b"body_bytes_max", "budget_min", b"budget_min", "budget_percent", b"budget_percent", "on", b"on", "on_status_codes", b"on_status_codes", "per_try_timeout_ms", b"per_try_timeout_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempts_max", b"attempts_max", "backoff_base_ms", b"backoff_base_ms", "backoff_max_ms", b"backoff_max_ms", "body_bytes_max", b"body_bytes_max", "budget_min", b"budget_min", "budget_percent", b"budget_percent", "on", b"on", "on_status_codes", b"on_status_codes", "per_try_timeout_ms", b"per_try_timeout_ms", "repeats_idempotent", b"repeats_idempotent"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
