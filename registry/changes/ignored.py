@@ -130,11 +130,6 @@ def _check_proxy_kind(state: State, entry: Entry) -> Remarks:
         if text := _check_role(affects, role) if role else _check_no_proxy(state, entry.name, affects):
             named += f"{path}.", f"{path}["
             yield path, text
-    if isinstance(entry, ServiceDefaults):
-        for at, port in enumerate(entry.ports):
-            if port.ext_authz and not rows and role is not Proxies.LINKED:
-                text = f"guards only a port named {port.name}, and no instance is registered yet"
-                yield f"Ports[{at}].Name", text
     if isinstance(entry, ServiceRateLimits):
         for at, limit in enumerate(entry.limits):
             if role is Proxies.INGRESS and limit.match and limit.match.sources:

@@ -19,7 +19,7 @@ from ..catalog.state import Cluster, State, WatchKey
 from ..catalog.tables.checks import CHECKS, SERVICE_MAINTENANCE
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config, watch_config_entry
 from ..catalog.tables.experiments import EXPERIMENTS, watch_experiments_on
-from ..catalog.tables.intentions import INTENTION_DEFAULTS, WILDCARD, watch_intention_destination
+from ..catalog.tables.intentions import INTENTION_DEFAULTS, INTENTIONS, WILDCARD, watch_intention_destination
 from ..catalog.tables.leaves import serial_bytes
 from ..catalog.tables.nodes import NODES, Node
 from ..catalog.tables.peer_trust import PEER_TRUST, WATCH_PEER_TRUST
@@ -43,6 +43,7 @@ from ..discovery_chain.compile import declared_protocol
 from ..errors import NotFound
 from ..intentions.groups import WATCH_GROUPS
 from ..intentions.match import WATCH_DEFAULTS, policy_tables
+from .doubtful_ports import describe_doubts
 from .endpoints import application_of, locality_of
 from .exports import export_watch_keys
 from .gateways.roles import GatewayPlanner, as_proxy
@@ -133,6 +134,8 @@ class ProxyCompiler:
             left_out.append(f"intentions: {_NO_PORTS} (denies all)")
         elif resources[1].intentions.allow_plaintext and not own.proxy.plaintext_address:
             left_out.append(f"proxy: MutualTLSMode: {NO_ADDRESS} (stays strict)")
+        if not row.is_gateway and application_of(state, row):
+            left_out += self._port_doubts(state, own.proxy)
         if left_out:
             resources[0] = _with_omissions(resources[0].proxy, left_out)
         return outbound.resources | {resource.name: resource for resource in resources}, outbound
@@ -209,6 +212,12 @@ class ProxyCompiler:
             inputs,
             lambda: pb.Resource(intentions=intentions_by_port(state, cluster, service, allow, peers, ports)),
         )
+
+    def _port_doubts(self, state: State, proxy: pb.Proxy) -> list[str]:
+        names = tuple(port.name for port in proxy.ports)
+        inputs = (state[INTENTIONS], defaults_of(state, proxy.service))
+        make = partial(describe_doubts, state, proxy.service, names)
+        return self._memo.get("doubts", (proxy.service, names), inputs, make)
 
     def _jwt_resources(self, state: State, service: str) -> Iterator[pb.Resource]:
         for name in required_jwt_providers(state, service):

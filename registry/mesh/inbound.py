@@ -1,5 +1,6 @@
 """Compiles a proxy's inbound settings: intentions, limits, faults, path normalisation and telemetry."""
 
+from collections.abc import Sequence
 from functools import partial
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
@@ -26,12 +27,14 @@ from ..config_entries.service_intentions import Permission, jwt_provider_names
 from ..intentions.groups import display_name, expand_groups
 from ..intentions.match import allows_by_default, match_destination
 from ..intentions.precedence import precedence
+from .doubtful_ports import authorizers_at, permissions_at
 from .exports import is_exported
 from .guards import all_authorizers, defaults_of, ext_authz_to_pb, port_authorizer, proxy_protocol_for
 from .health_access import add_health_permissions
 from .matching import PROTOCOLS, health_check_to_pb, jwt_to_pb, match_to_pb, permissions_to_pb, to_ppm
 from .peer_trust import Peers
 from .ports import Ports, declared_ports, default_port_of, protocol_of
+from .spellings import cover_spellings
 
 _SLASHES = {
     "KEEP_UNCHANGED": pb.PathNormalization.ESCAPED_SLASHES_KEEP,
@@ -239,6 +242,10 @@ def compile_intentions(
     Each rule gets the JWT requirement of its service-intentions entry. Intentions for a peer's callers apply
     only while the service is exported to that peer. Each of `peers` also gets a final deny rule: sidecars
     trust its certificates, so default-allow would otherwise admit it."""
+    names = [own.name for own in ports]
+    authorizers = authorizers_at(defaults_of(state, service), port, names)
+    if authorizers[1:]:  # the port is in doubt, and a proxy asks only one
+        return pb.Intentions()
     consumers = {
         name: trusted_peer.peering.trust_domain
         for name, trusted_peer in peers.items()
@@ -250,9 +257,11 @@ def compile_intentions(
     for source, row in expand_groups(state, match_destination(state, service).rows):
         if (peer := split_qualified(source)[1]) not in domains:
             continue
-        rule = compile_rule(state, row, port, domains[peer])
+        written = permissions_at(row.permissions, port, names)
+        rule = _compile_rule(state, row, written, domains[peer])
         if rule.permissions:
-            add_health_permissions(rule, _written_for_port(row, port), is_grpc=is_grpc)
+            add_health_permissions(rule, written, is_grpc=is_grpc)
+            cover_spellings(rule)
         rules.append(rule)
     for name, trusted_peer in peers.items():
         why = PEER_DEFAULT if name in consumers else UNEXPORTED
@@ -264,6 +273,8 @@ def compile_intentions(
             )
         )
     message = port_rules(state, service, port)
+    for authorizer in filter(None, map(ext_authz_to_pb, authorizers)):
+        message.ext_authz.CopyFrom(authorizer)
     message.default_allow = allows_by_default(state, service, default_allow)
     message.rules.extend(rules)
     return message
@@ -280,9 +291,17 @@ def port_rules(state: State, service: str, port: str) -> pb.Intentions:
     )
 
 
-def compile_rule(state: State, row: Intention, port: str, trust_domain: str = "") -> pb.Intentions.Rule:
+def compile_rule(state: State, row: Intention, port: str) -> pb.Intentions.Rule:
+    """Compiles an intention as it is written for one port, whichever ports an instance has."""
+    written = [permission for permission in row.permissions if permission.port in ("", ANY_PORT, port)]
+    return _compile_rule(state, row, written, "")
+
+
+def _compile_rule(
+    state: State, row: Intention, written: Sequence[Permission], trust_domain: str
+) -> pb.Intentions.Rule:
     defaults = state[INTENTION_DEFAULTS].get((row.destination,))
-    allows, permissions = _permissions_for_port(row, port)
+    allows, permissions = _permissions_for_port(row, written)
     return pb.Intentions.Rule(
         id=row.id,
         name=display_name(row),
@@ -295,17 +314,12 @@ def compile_rule(state: State, row: Intention, port: str, trust_domain: str = ""
     )
 
 
-def _written_for_port(row: Intention, port: str) -> list[Permission]:
-    return [permission for permission in row.permissions if permission.port in ("", ANY_PORT, port)]
-
-
-def _permissions_for_port(row: Intention, port: str) -> tuple[bool, list[pb.Permission]]:
-    """Returns (allow, permissions) of an intention at one port.
+def _permissions_for_port(row: Intention, own: Sequence[Permission]) -> tuple[bool, list[pb.Permission]]:
+    """Returns (allow, permissions) of an intention at a port for which it has the permissions `own`.
 
     If the port alone decides, with no HTTP or gRPC condition, the permissions are empty. The action then also
     holds for TCP.
     """
-    own = _written_for_port(row, port)
     if row.permissions and not (own and own[0].is_layer7):
         return bool(own) and own[0].action == "allow", []
     return row.allow, permissions_to_pb(own)

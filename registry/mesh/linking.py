@@ -5,7 +5,7 @@ If our route sends every request to a peer's service, the peer's routes replace 
 routes' conditions cannot be combined.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, replace
 from typing import NamedTuple
@@ -27,6 +27,7 @@ from .routes import DEFAULT, compile_routes, default_target, set_splits
 # The limits of fail-over lists and header edits that join ours and a peer's.
 JOINED_FAILOVER_MAX = 32
 JOINED_EDITS_MAX = 64
+_DENIED_SUBSET = "denied-by-intention"
 
 
 class PeerTarget(NamedTuple):
@@ -67,17 +68,23 @@ class LinkedChain:
         )
 
 
-def link_chain(chain: Chain, imports: Mapping[str, Import], peers: Peers) -> LinkedChain:
+def link_chain(
+    chain: Chain, imports: Mapping[str, Import], peers: Peers, denied: Container[str]
+) -> LinkedChain:
     """Builds the chain's routes, merged with those of the imported services in `imports` (by target id).
+    The caller may not use the `denied` targets, which are not in `imports`.
     A chain that is too large for any proxy gets no routes, and a cost above every size budget."""
     try:
-        return _Linker(chain, imports, peers).link()
+        return _Linker(chain, imports, peers, denied).link()
     except Unusable:
         return LinkedChain(chain, PROTOCOLS[chain.protocol], (), {}, {}, PROXY_BUDGET.plus(PROXY_BUDGET))
 
 
 class _Linker:
-    def __init__(self, chain: Chain, imports: Mapping[str, Import], peers: Peers) -> None:
+    def __init__(
+        self, chain: Chain, imports: Mapping[str, Import], peers: Peers, denied: Container[str]
+    ) -> None:
+        self._denied = denied
         self._chain = chain
         self._imports = imports
         self._peers = peers
@@ -118,7 +125,16 @@ class _Linker:
                 split.target in self._peer_targets or split.target in self._imports for split in route.splits
             ):
                 self._link_splits(route)
+            for split in route.splits:
+                if split.target in self._denied:
+                    split.target = self._add_dead_end(self._chain.targets[split.target])
             yield route
+
+    def _add_dead_end(self, denied: Target) -> str:
+        """Returns the id of an empty target. Another upstream may share the denied one, and use it."""
+        leg = denied.leg._replace(subset=_DENIED_SUBSET)
+        self._peer_targets[leg.id] = PeerTarget(Target(leg, denied.entry), None)
+        return leg.id
 
     def _link_mirrors(self, route: pb.Route) -> None:
         mirrors = [mirror for mirror in route.mirrors if mirror.target not in self._missing]

@@ -45,6 +45,7 @@ from .gateways.egress_links import link_watch_keys, route_via_gateway
 from .imports import decode_import, imported_endpoints, path_to_peer
 from .linking import LinkedChain, PeerTarget, link_chain
 from .memo import Memo, versioned_resource
+from .peer_denials import denied_peer_targets, services_before
 from .peer_trust import NO_PEERS, Peers
 from .ports import (
     NO_PORTS,
@@ -245,6 +246,8 @@ class OutboundCompiler:
             for leg in chain.peer_targets:
                 yield watch_imported(leg.peer, leg.service)
                 yield from (WATCH_PEER_GATEWAYS, WATCH_MESH_GATEWAYS, WATCH_PEER_HEALTH)
+                if not upstream.destination_peer:
+                    yield from map(watch_intention_destination, (*services_before(chain, leg), WILDCARD))
 
     def fit_to_budget(self, caller: Caller, settings: UpstreamSettings) -> Fitted:
         """Compiles each upstream's routes, and returns the upstreams that fit the proxy's size limits.
@@ -282,7 +285,8 @@ class OutboundCompiler:
         state = caller.state
         protocol = settings.resolve(row.name, row.destination).protocol
         chain = self._compile_chain(state, caller.cluster, row, protocol)
-        linked = self._link_imports(state, row.host, chain, peers)
+        denied = denied_peer_targets(state, caller.proxy.destination_service, row, chain)
+        linked = self._link_imports(state, row.host, chain, peers, denied)
         if not linked.routes:
             return linked
 
@@ -296,7 +300,7 @@ class OutboundCompiler:
             state[CONFIG_ENTRIES],
             has_instance(state, row.destination),
         )
-        return self._memo.get(f"routed/{row.name}", f"{protocol}/{bool(peers)}", inputs, make)
+        return self._memo.get(f"routed/{row.name}", (protocol, bool(peers), denied), inputs, make)
 
     def _upstream_cost(self, caller: Caller, name: str, linked: LinkedChain) -> UpstreamCost:
         state = caller.state
@@ -337,15 +341,19 @@ class OutboundCompiler:
 
         return self._memo.get(f"chain/{name}", protocol, (cluster, state[CONFIG_ENTRIES]), make)
 
-    def _link_imports(self, state: State, name: str, chain: Chain, peers: Peers) -> LinkedChain:
+    def _link_imports(
+        self, state: State, name: str, chain: Chain, peers: Peers, denied: frozenset[str]
+    ) -> LinkedChain:
         imports = {
             leg.id: self._memo.get("import", leg.id, (row,), partial(decode_import, row))
             for leg in chain.peer_targets
-            if leg.peer in peers and (row := state[IMPORTED_SERVICES].get((leg.peer, leg.service)))
+            if leg.peer in peers
+            and leg.id not in denied
+            and (row := state[IMPORTED_SERVICES].get((leg.peer, leg.service)))
         }
         inputs = (chain, peers, *imports.values()) if imports else (chain,)
-        of = f"{chain.protocol}/{bool(imports)}"
-        return self._memo.get(f"linked/{name}", of, inputs, lambda: link_chain(chain, imports, peers))
+        of = (chain.protocol, bool(imports), denied)
+        return self._memo.get(f"linked/{name}", of, inputs, lambda: link_chain(chain, imports, peers, denied))
 
     def _local_target(
         self, caller: Caller, target: Target, port: str, linked: LinkedChain, settings: UpstreamConfig

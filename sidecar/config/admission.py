@@ -44,8 +44,9 @@ class Permission:
     allow: bool
     match: HttpMatch | None = None
     jwt: Requirement = ()  # required in addition to `match`
-    excepted: tuple[int, ...] = ()  # it skips the requests that these earlier permissions match
+    excepted: tuple[int, ...] = ()  # it skips the requests that these other permissions match
     is_implied: bool = False  # the registry has added it, for gRPC's health checks
+    is_variant: bool = False  # the registry has added it, for another spelling of a guarded path
 
 
 class TokenSource(Enum):

@@ -109,6 +109,7 @@ def _parse_rule(rule: mesh_pb2.Intentions.Rule) -> Rule:
                 parse_requirement(permission.jwt),
                 tuple(permission.excepted),
                 permission.is_implied,
+                permission.is_variant,
             )
             for permission in rule.permissions
         ),

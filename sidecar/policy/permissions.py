@@ -135,7 +135,7 @@ class RequestAuthorizer:
         lacking = ""
         at = -1
         for permission, matcher in self._permissions:
-            at += not permission.is_implied
+            at += not (permission.is_implied or permission.is_variant)
             if not matcher.matches(head, source):
                 continue
             if permission.excepted and any(

@@ -73,7 +73,6 @@ async def weft(tmp_path, command_output):
         (PROVIDER | {"Audiences": ["a"]}, PROVIDER | {"Audiences": ["a", "b"]}, "with its new Audiences"),
         (PROVIDER | {"Forwarding": {"HeaderName": "x-a"}}, PROVIDER | {"Forwarding": None}, "their own x-a"),
         (MESH, MESH | {"HTTP": {"Incoming": {"RequestNormalization": RAW_PATHS}}}, "/a/../admin"),
-        (route(*SITE), route(*SITE, rule("/v1/", URLRewrite={"Path": "/"})), "(idp) at edge:9080/v1/admin"),
         (route(rule(), rule("/admin", **JWT)), route(rule()), "(idp) for edge:9080/admin, edge:9443/admin"),
         (
             route(rule(), answering("/a", DirectResponse={"StatusCode": 403})),
@@ -116,14 +115,13 @@ async def test_undoing_intention_keeps_jwt_requirement_added_later(weft):
 
 
 @pytest.mark.parametrize("destination", ["orders", "*"])
-async def test_deny_intention_warns_when_route_to_peer_bypasses_it(weft, destination):
-    way = "lead to orders@west, where only that peer's intentions can deny web"
+async def test_only_default_deny_warns_that_route_to_peer_bypasses_it(weft, destination):
+    way = "lead to orders@west, where the default does not deny"
     await weft("config", "write", TO_WEST)
-    assert way in await weft("intention", "create", "--deny", "web", destination)
+    await weft("config", "write", default("deny"))
     assert way in await weft("intention", "check", "web", "orders", code=2)
-    await weft("config", "delete", "service-resolver", "orders")
+    assert way not in await weft("intention", "create", "--deny", "web", destination)
     assert way not in await weft("intention", "check", "web", "orders", code=2)
-    assert way in await weft("config", "write", TO_WEST)
 
 
 async def test_audit_mode_and_unknown_port_are_reported_by_cli_and_doctor(weft):

@@ -148,9 +148,9 @@ def _guard_notes(
                     yield f"calls to {with_port(destination, port)} are still subject to {guard}"
         if not decision.intention and matching.default_action(state, destination, allow) == AUDIT:
             yield "only audit mode lets these calls pass"
-    elif not split_qualified(source)[1]:
+    elif not (decision.intention or split_qualified(source)[1]):
         for target in peer_targets(state, destination):
-            yield f"routes or fail-over lead to {target}, where only that peer's intentions can deny {source}"
+            yield f"routes or fail-over lead to {target}, where the default does not deny {source}"
 
 
 def match(reading: ReadRequest) -> ReadResult:

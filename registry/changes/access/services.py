@@ -3,7 +3,6 @@
 from collections import defaultdict
 from collections.abc import Iterator
 from itertools import chain
-from typing import NamedTuple
 
 from weft.guards.kinds import Denial, has_denial, missing_guards, port_guards
 from weft.protocol.ports import with_port
@@ -23,13 +22,6 @@ from ...mesh.permissive import is_permissive
 from .finding import Finding, Guarding, Level, States, describe_lost_guard, diff_guards
 
 
-class _Peers(NamedTuple):
-    """The peers to which a service's routes or fail-over lead."""
-
-    before: list[str]
-    after: list[str]
-
-
 def diff_services(states: States, guarding: Guarding, default_allow: bool) -> Iterator[Finding | None]:
     for name in dict.fromkeys(name for _, name in guarding[Guards.PORT]):
         yield from _diff_ports(states, name)
@@ -38,7 +30,7 @@ def diff_services(states: States, guarding: Guarding, default_allow: bool) -> It
         if is_permissive(states.after, name) and not is_permissive(states.before, name):
             yield Finding(Level.OPENED, "this admits callers without an identity to", name, name)
     for service, sources in _affected_callers(states, guarding).items():
-        peers = _Peers(peer_targets(states.before, service), peer_targets(states.after, service))
+        peers = peer_targets(states.after, service)
         callers = sources if sources is not None else _callers(states, service)
         for caller in sorted(callers):
             yield from _diff_caller(states, caller, service, peers, default_allow)
@@ -112,7 +104,7 @@ def _diff_ports(states: States, service: str) -> Iterator[Finding]:
 
 
 def _diff_caller(
-    states: States, caller: str, service: str, peers: _Peers, default_allow: bool
+    states: States, caller: str, service: str, peers: list[str], default_allow: bool
 ) -> Iterator[Finding]:
     was, now = (check(state, caller, service, default_allow=default_allow).rows.intention for state in states)
     found: dict[str, list[tuple[Level, str]]] = {}
@@ -132,13 +124,11 @@ def _diff_caller(
                 found[port].append((Level.WARNING, describe_lost_guard(guard, new)))
 
         is_local = "@" not in caller
-        is_denied = has_denial(new) and (now or not has_denial(old))  # by an intention, or newly by default
-        if is_local and is_denied:
-            known_peers = peers.before if was and has_denial(old) else []
-            for peer in peers.after:
-                if peer not in known_peers:
-                    text = f"routes or fail-over lead to {peer}, where only that peer's intentions can deny"
-                    found[port].append((Level.WARNING, text))
+        is_newly_by_default = has_denial(new) and not now and (was or not has_denial(old))
+        if is_local and is_newly_by_default:  # a written deny holds there too
+            for peer in peers:
+                text = f"routes or fail-over lead to {peer}, where the default does not deny"
+                found[port].append((Level.WARNING, text))
     return _findings_by_port(found, f"{caller} → {service}", service)
 
 

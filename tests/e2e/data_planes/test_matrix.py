@@ -154,6 +154,7 @@ def test_path_variants_do_not_bypass_deny_at_envoy(mesh):
         "/%C3%A9",
         "/%c3%a9",
         "/admin?x",
+        *("/ADMIN", "/Admin/", "/My%20Docs", "/V1/X%40Y/"),
         *("/a:b", "/a%3Ab", "/a%3Ab;c", "/my%20docs/x", "/b.txt", "/c,d", "/c%2Cd", "/v1/x%40y", "/v12/x@y"),
         *("/;/admin", "/admin;a", "/;a/;b/admin;c?d", "/admin;" + "a" * 9000),
     ]
