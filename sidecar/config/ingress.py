@@ -77,6 +77,7 @@ class IngressRule:
     path_rewrite: str = ""  # replaces the whole path, but not the query
     buffering: bool = False
     request_bytes_max: int = 0  # 0: no limit
+    backends: frozenset[str] = frozenset()  # the ports that its splits name, each in one spelling
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +114,8 @@ class IngressPort:
     acme_thumbprints: Mapping[str, str] = field(default_factory=dict)  # by host
     # The gateway's HTTPS ports, if a trusted proxy may end TLS and send their requests to this plain port.
     https_ports: tuple["IngressPort", ...] = ()
+    # The listeners of the gateway's other HTTP ports, with each port's own guards. A rewrite may lead there.
+    neighbours: tuple[tuple[Guards, tuple[IngressListener, ...]], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,6 +124,7 @@ class Inherited:
 
     routes: tuple[tuple[HttpMatch | None, Guards], ...]
     tcp: Guards
+    rewrites: tuple[Route, ...] = ()  # its routes' matches and prefix rewrites, if it has such a rewrite
 
 
 @dataclass(frozen=True, slots=True)

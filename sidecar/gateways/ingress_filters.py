@@ -107,8 +107,15 @@ class IngressFilters:
             count_call(exchange)
             reply_locally(exchange, refusal)
         elif routed.authorizers:
+            authorizer = routed.authorizers[0]
+            head = routed.head
+            keeps_path = True
+            for guarding, rewritten in routed.rewritten:
+                if guarding == authorizer:  # it may decide by the path, so it gets the one that it guards
+                    head = rewritten
+                    keeps_path = not (routed.rule and routed.rule.config.path_rewrite) or b"?" in head.path
             checked = CheckContext(
-                routed.authorizers[0], routed.head.fields, client.principal, address=client.address
+                authorizer, head.fields, client.principal, address=client.address, keeps_path=keeps_path
             )
             manager.engine.authorizers.check(exchange, checked, partial(self._on_authorized, request))
         else:

@@ -4,7 +4,7 @@ from dataclasses import replace
 from ipaddress import ip_network
 
 from weft.guards.ingress import IngressGuards
-from weft.guards.kinds import ingress_rule_guards
+from weft.guards.kinds import ingress_port_guards, ingress_rule_guards
 from weft.pb.mesh.v1 import mesh_pb2
 from weft.proxy_rules.filters import rules_of
 from weft.proxy_rules.headers import CLIENT_CERT_FIELDS, CREDENTIALS, header_spellings
@@ -25,6 +25,7 @@ from ..config.ingress import (
     Redirect,
 )
 from ..config.snapshot import Address, Snapshot
+from ..config.traffic import Route
 from .routes import parse_route
 
 
@@ -35,16 +36,42 @@ def parse_ingress(kinds: ByKind, snapshot: Snapshot) -> Ingress:
     for name in guards.published:
         by_route = [route.guards for route in guards.http_routes(name)]
         tcp = guards.tcp_route(name).guards
+        routes = snapshot.upstreams[name].routes if name in snapshot.upstreams else ()
+        rewrites = _rewrites_of(routes)
         if tcp or any(by_route):
-            matches = (route.match for route in snapshot.upstreams[name].routes)
-            inherited[name] = Inherited(tuple(zip(matches, by_route, strict=False)), tcp)
-    ports = [_parse_port(ingress, port, snapshot, guards) for port in ingress.ports]
+            matches = (route.match for route in routes)
+            inherited[name] = Inherited(tuple(zip(matches, by_route, strict=False)), tcp, rewrites)
+        elif rewrites:
+            inherited[name] = Inherited((), (), rewrites)
+    ports = _with_neighbours(
+        ingress, [_parse_port(ingress, port, snapshot, guards) for port in ingress.ports]
+    )
     https = tuple(port for port in ports if port.tls and not port.is_tcp)
     return Ingress(
         tuple(replace(port, https_ports=https) if _allows_tls_offload(port) else port for port in ports),
         inherited,
         ingress.temp_file_mb * 1024 * 1024 or TEMP_FILE_BYTES,
     )
+
+
+def _rewrites_of(routes: tuple[Route, ...]) -> tuple[Route, ...]:
+    if not any(route.prefix_rewrite for route in routes):
+        return ()
+    return tuple(Route("", (), route.match, prefix_rewrite=route.prefix_rewrite) for route in routes)
+
+
+def _with_neighbours(ingress: mesh_pb2.Ingress, ports: list[IngressPort]) -> list[IngressPort]:
+    sites = {
+        at: (ingress_port_guards(message), port.listeners)
+        for at, (message, port) in enumerate(zip(ingress.ports, ports, strict=True))
+        if not port.is_tcp
+    }
+    return [
+        port
+        if port.is_tcp
+        else replace(port, neighbours=tuple(site for other, site in sites.items() if other != at))
+        for at, port in enumerate(ports)
+    ]
 
 
 def _allows_tls_offload(port: IngressPort) -> bool:
@@ -138,6 +165,7 @@ def _parse_rule(rule: mesh_pb2.Ingress.Rule, guards: IngressGuards) -> IngressRu
         path_rewrite=rule.path_rewrite,
         buffering=rule.buffering,
         request_bytes_max=rule.request_bytes_max,
+        backends=guards.backends(rule),
     )
 
 

@@ -31,7 +31,8 @@ from .decisions import RequestValues
 from .ext_authz import Allowed
 from .forwarded import Client
 from .header_edits import make_editor, with_path
-from .ingress_guards import evaluate_guards, loose_matchers, pre_auth_matcher
+from .ingress_guards import authorizer_settings, evaluate_guards, loose_matchers, pre_auth_matcher
+from .ingress_rewrites import RewriteGuards
 from .local_replies import LOCAL_REPLIES, LocalReply
 from .match import Matcher, matcher_inputs
 from .multi_value import OnAmbiguity
@@ -116,6 +117,7 @@ class Routed(NamedTuple):
     onward: Sequence[Head] = ()  # the edited head for each split
     authorizers: Sequence[ExtAuthz] = ()  # each must allow the request
     answer: direct_responses.Answer | None = None  # the gateway's own, in place of `onward`
+    rewritten: Sequence[tuple[ExtAuthz, Head]] = ()  # the authorisers that guard a rewritten path, with that
 
 
 class _VirtualHost(NamedTuple):
@@ -198,6 +200,7 @@ class IngressRouter:
             name: [(Matcher(match), guards) for match, guards in upstream.routes]
             for name, upstream in inherited.items()
         }
+        self._rewrites = RewriteGuards(port, inherited, self._keeping)
         self._verified = client_cert_guards(port.tls.client_roots_pem.decode()) if port.tls else ()
         self._own = gateway_only_headers(provider.forward_header for provider in admission.providers.values())
         self._port = port
@@ -224,7 +227,12 @@ class IngressRouter:
             for listener in port.listeners
         }
         self._listeners = HostTable(listeners)
-        self.in_head = path_prefix_keys(self.reads).union(*(rule.in_head for rule in self.rules))
+        self.in_head: frozenset[bytes] = path_prefix_keys(self.reads).union(
+            self._rewrites.in_head,
+            *(router.in_head for router in self._https.values()),
+            *(rule.in_head for rule in self.rules),
+        )
+        self.reads |= self._rewrites.reads
         passed = () if port.is_tcp else port.passed_through
         self._is_passed = (
             HostTable(dict.fromkeys(listeners, False) | dict.fromkeys(passed, True)) if passed else None
@@ -362,7 +370,7 @@ class IngressRouter:
     def _apply_guards(self, rule: HostRule, guards: Guards, head: Head, request: _Request) -> Routed:
         """Returns the routed request, or a refusal if it fails one of `guards`, such as a JWT requirement.
 
-        The service's own router may lead to further guards. The method then repeats with those added,
+        A rewrite or the service's router may lead to more guards. The method then repeats with those added,
         because a guard sets headers from its token's claims, and those may change the route.
         """
         values = request.values
@@ -390,7 +398,23 @@ class IngressRouter:
         )
         if more := [guard for own in behind for guard in own if guard not in guards]:
             return self._apply_guards(rule, (*guards, *more), head, request)
-        return Routed(head, rule, None, onward, authorizers)
+        hosts = list(filter(None, (host_of(head) or "*", rule.config.host_rewrite)))
+        met = [
+            (guard, found.head)
+            for split, sent in zip(rule.splits, onward, strict=True)
+            for found in self._rewrites.find(rule.config, split.target, sent, hosts, values.matches_edited)
+            for guard in found.guards
+            if guard not in guards
+        ]
+        if not met:
+            return Routed(head, rule, None, onward, authorizers)
+        routed = self._apply_guards(rule, (*guards, *(guard for guard, _ in met)), head, request)
+        asked = (
+            (settings, _with_target(head, rewritten))
+            for guard, rewritten in met
+            if isinstance(guard, Authorizer) and (settings := authorizer_settings(guard))
+        )
+        return routed._replace(rewritten=(*asked, *routed.rewritten))
 
     def _inherited_guards(self, split: Split, head: Head, values: RequestValues) -> Guards:
         if split.target not in self._inherited:
@@ -423,6 +447,15 @@ class IngressRouter:
             if rule.keeps_slashes and _path_variants(head):
                 refuse_hidden_segment(path.partition(b"?")[0])
         return fields
+
+
+def _with_target(head: Head, rewritten: Head) -> Head:
+    """Returns the client's request with the host and path of `rewritten`."""
+    fields = with_path(head.fields, rewritten.path)
+    if rewritten.authority != head.authority:
+        others = (field for field in fields if field[0] not in (b":authority", b"host"))
+        fields = (b":authority", rewritten.authority), *others
+    return request_head(fields)
 
 
 @lru_cache(256)

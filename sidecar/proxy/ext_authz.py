@@ -63,6 +63,7 @@ class CheckContext(NamedTuple):
     principal: str = ""
     own_principal: str = ""
     address: str = ""  # of the client, if a trusted proxy has named it
+    keeps_path: bool = True  # otherwise `fields` have the whole path, and the request adds only its query
 
 
 Proceed = Callable[[Exchange, Allowed], None]
@@ -188,7 +189,8 @@ class Authorizers:
     def _build_request(self, exchange: Exchange, checked: CheckContext) -> CheckInput:
         extra = exchange.block.extra
         ends = socket_addresses(exchange.conn)
-        path = dict(checked.fields)[b":path"] + extra.path
+        rest = extra.path if checked.keeps_path else b"".join(extra.path.partition(b"?")[1:])
+        path = dict(checked.fields)[b":path"] + rest
         client, server = ends or (("", 0), ("", 0))
         return CheckInput(
             request_head(all_fields(with_path(checked.fields, path), extra)),

@@ -2,7 +2,7 @@
 
 import random
 
-from tests.guards.model import CALLS, PLAINTEXT_CALLS, VISITS, Model, Received, service_of
+from tests.guards.model import CALLS, OLD, PLAINTEXT_CALLS, VISITS, Model, Received, service_of
 from tests.sidecar.gateways.jwt_rules import PROVIDER, asks, bearing
 from tests.support.data_plane.ingress import gateway, listener, pair_for, route, rule
 
@@ -96,6 +96,9 @@ class Draws:
             rules[-1]["Services"] = [{"Name": to[0], "Port": to[1]}]
             if not prefix:
                 rules[-1]["Matches"][0]["Headers"] = [{"Name": "X-User", "Match": "exact", "Value": "admin"}]
+        if name == "plain" and len(rules) > 1:
+            rules.append(rule(OLD, URLRewrite={"Path": "/"}))
+            rules[-1]["Services"] = rules[0]["Services"]
         listeners = ("plain", "strict") if name == "both" else [name]
         return route(*rules, Parents=[{"Name": "edge", "SectionName": it} for it in listeners])
 
@@ -166,9 +169,11 @@ def _check(mesh, old, new, said, ports):
     warnings, notes = said
     calls = *CALLS, *PLAINTEXT_CALLS
     gained = [(it, old.admits, True, (service_of(it.place), "*")) for it in calls if new.admits(it)]
-    gained += [
-        (it, old.forwards, to, [f":{ports[it.listener]}"]) for it in VISITS if (to := new.forwards(it))
-    ]
+    for it in (it for it in VISITS if new.forwards(it)):
+        # A plan names a guard where it stands, and a rewrite may meet one of another listener.
+        listeners = ("plain", "strict") if it.path.startswith(OLD) else ()
+        names = [f":{ports[own]}" for own in (it.listener, *listeners)]
+        gained.append((it, old.forwards, new.forwards(it), names))
     for request, before, result, names in (it for it in gained if it[1](it[0]) != it[2]):
         was_guarded = (
             not before(request)

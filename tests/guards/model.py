@@ -42,12 +42,9 @@ class Received(NamedTuple):
 
 FORGED = Received("billing", "root")
 WAYS = ("service", "instance", "tcp", "http")
-VISITS = [
-    Visit(*it)
-    for it in product(
-        GATEWAY_OF, ("/", "/admin/a", "/Admin/a", "/door/a"), (False, True), ("", "guest", "admin")
-    )
-]
+OLD = "/old/"  # a rule for this prefix rewrites it to "/"
+PATHS = "/", "/admin/a", "/Admin/a", "/door/a", "/old/Admin/a"
+VISITS = [Visit(*it) for it in product(GATEWAY_OF, PATHS, (False, True), ("", "guest", "admin"))]
 CALLS = [
     Call(*it) for it in product(("web", "web@west", "edge", "lobby"), PLACES, (False, True), ("", "guest"))
 ]
@@ -162,12 +159,29 @@ class Model:
             )
             place = self._routed(rule.place, visit.path, user)
             needs = rule.needs.union(*(it.needs for it in alike), self._inherited(gateway, rule, place))
+            if rule.prefix == OLD:
+                needs |= self._behind_rewrite(gateway, rule, visit.path.replace(OLD, "/"), user)
             if not all(map(has.get, needs)):
                 return None
             if "cookie" not in needs:
                 break
             user = visit.cookie
         return place
+
+    def _behind_rewrite(self, gateway, rule, path, user):
+        """What a visitor needs who asks this place for the new path, here or else at another listener."""
+        doors = [it for it in gateway if it.place == rule.place and path.lower().startswith(it.prefix)]
+        needs, waiting = set(), set()
+        for it in (it for it in doors if it.listener == rule.listener):
+            if user == "admin" or not it.for_admin:
+                needs |= it.needs
+                if path.startswith(it.prefix):
+                    return needs
+            elif "cookie" in it.needs:
+                waiting |= it.needs
+        for it in (it for it in doors if it.listener != rule.listener and it.prefix != "/"):
+            needs |= it.needs | ({"certificate"} if self._asks_certificate(it.listener) else set())
+        return needs | waiting
 
     def has_open_rule(self, visit, place):
         """Whether only the visitor's X-User stands between it and a rule without guards."""

@@ -82,6 +82,10 @@ class IngressGuards:
         """The guards that every request for the upstream has passed already."""
         return self._common[name]
 
+    def backends(self, rule: pb.Ingress.Rule) -> frozenset[str]:
+        """The ports that the rule names, each in one spelling."""
+        return frozenset(self._canonical_name(split.target) for split in rule.route.splits)
+
     def authorizer_headers(self, rule: pb.Ingress.Rule) -> set[str]:
         """The headers that the rule's backends get from an authoriser, by this rule or by another."""
         backends = self._reachable_services(rule) if self._vouched else ()

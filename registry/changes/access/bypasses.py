@@ -4,52 +4,37 @@ In each function, `place` is the `host:port` with which the findings name the ru
 """
 
 from collections.abc import Iterator, Sequence
-from copy import copy
 
 from weft.guards.kinds import missing_guards
 from weft.pb.mesh.v1.mesh_pb2 import HttpMatch
-from weft.proxy_rules.matches import covers, covers_path, matches_path, path_of
+from weft.proxy_rules.matches import covers_path, matches_path, path_of
 
 from .finding import Finding, Level
 from .gateway_rules import Rule, RuleTable, Site
-from .matches import literal_start, takes_path
+from .matches import literal_start, may_overlap
 
 
-def rewrite_bypasses(rule: Rule, table: RuleTable, site: Site, place: str) -> Iterator[Finding]:
-    """Yields a warning for each guard that `rule` bypasses by rewriting the path or the host.
-
-    Those are the guards that a client would have to pass if it requested the rewritten URL directly.
-    """
-    rewrites_path = rule.rewritten != rule.match
-    if not rewrites_path and not rule.host_rewrite:
-        return
-    asked = copy(rule.match)
-    if rewrites_path:
-        asked.MergeFrom(rule.rewritten)  # replaces the path, and keeps the other conditions
-    for rules in table.rules_for_host(Site(site.port, rule.host_rewrite or site.host)):
-        for direct in _rules_taking(asked, rules):
-            if not takes_path(direct.rewritten, asked):
-                continue
-            shared = {backend.destination for backend in direct.backends}
-            for backend in rule.reachable_backends:
-                if backend.destination in shared:
-                    subject = f"{place}{path_of(rule.match)} → {backend.destination}"
-                    for guard in missing_guards(direct.guards, backend.guards):
-                        yield Finding(Level.WARNING, f"this bypasses {guard} at", subject)
-
-
-def _rules_taking(asked: HttpMatch, rules: Sequence[Rule]) -> Iterator[Rule]:
-    """Yields the rules that match some of the requests `asked`, up to the first that matches all of them."""
-    for rule in rules:
-        if takes_path(rule.match, asked):
-            yield rule
-            if covers(rule.match, asked):
-                return
+def unguarded_rewrites(old: RuleTable, new: RuleTable, site: Site, place: str) -> Iterator[Finding]:
+    """Warns of the guards that a rule's rewritten requests met at another rule, which has lost them."""
+    was = old.rules(site)
+    for rule in new.rules(site):
+        if rule.rewritten == rule.match or rule not in was:
+            continue
+        for backend in rule.reachable_backends:
+            left = [other for other, _ in new.ways_to[backend.destination]]
+            for guarded, _ in old.ways_to[backend.destination]:
+                is_met = guarded in was or path_of(guarded.rewritten) != "/"
+                if is_met and guarded not in left and may_overlap(guarded.rewritten, rule.rewritten):
+                    same = (other for other in left if other.rewritten == guarded.rewritten)
+                    kept = (*backend.guards, *(guard for other in same for guard in other.guards))
+                    for guard in missing_guards(guarded.guards, kept):
+                        subject = f"{place}{path_of(rule.match)} → {backend.destination}"
+                        yield Finding(Level.WARNING, f"rewritten requests no longer meet {guard} at", subject)
 
 
 def prefix_bypasses(rule: Rule, rules: Sequence[Rule], table: RuleTable, place: str) -> Iterator[Finding]:
     """Warns of backend paths that a new prefix rule exposes without the guards that other rules give them."""
-    if not rule.match.path_prefix:
+    if not rule.match.path_prefix or rule.rewritten != rule.match:  # a rewritten request meets those guards
         return
     for backend in rule.backends:
         for guarded, _ in table.ways_to[backend.destination]:

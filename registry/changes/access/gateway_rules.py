@@ -29,7 +29,6 @@ class Rule(NamedTuple):
     backends: tuple[Backend, ...]
     vouched_headers: set[str]  # only an authoriser may set these
     rewritten: pb.HttpMatch  # the paths that the backends see
-    host_rewrite: str
 
     @property
     def reachable_backends(self) -> list[Backend]:
@@ -55,16 +54,6 @@ class RuleTable:
     def rules(self, site: Site) -> list[Rule]:
         hosts = HostTable(self._listeners[site.port]).find(site.host)
         return (hosts.find(site.host) if hosts else None) or []
-
-    def rules_for_host(self, site: Site) -> list[list[Rule]]:
-        """Returns the host's rules on the site's port, or, if none of them has a backend, on every port.
-
-        The result has one list for each port.
-        """
-        own = self.rules(site)
-        if any(rule.backends for rule in own):
-            return [own]
-        return [self.rules(Site(port, site.host)) for port in self._listeners]
 
     def _add_listener(self, port: pb.Ingress.Port, listener: pb.Ingress.Listener) -> None:
         by_host: dict[str, list[Rule]] = {}
@@ -96,7 +85,6 @@ class RuleTable:
             backends=backends,
             vouched_headers=self._guards.authorizer_headers(rule),
             rewritten=_rewritten_paths(rule),
-            host_rewrite=rule.host_rewrite,
         )
 
     def _find_backends(self, service: str, is_tcp: bool) -> list[Backend]:

@@ -15,7 +15,7 @@ from ...discovery_chain.validate import affected_services
 from ...mesh.access import Gateway, compile_gateway
 from ...mesh.gateways.ingress_bindings import Route, exposed_services
 from .addresses import diff_clients
-from .bypasses import prefix_bypasses, rewrite_bypasses, shadowed_guards
+from .bypasses import prefix_bypasses, shadowed_guards, unguarded_rewrites
 from .finding import Finding, Guarding, Level, States, describe_lost_guard, diff_guards
 from .gateway_rules import Backend, Rule, RuleTable, Site
 from .matches import may_overlap
@@ -34,6 +34,7 @@ def diff_gateways(states: States, guarding: Guarding) -> Iterator[Finding | None
             yield from _diff_vouched_headers(old.rules(site), new.rules(site), place)
             yield from _diff_rules(old, new, site, place)
             yield from _new_bypasses(old, new, site, place)
+            yield from unguarded_rewrites(old, new, site, place)
 
 
 def _affected_gateways(states: States, guarding: Guarding) -> Iterator[EntryKey]:
@@ -106,11 +107,8 @@ def _new_bypasses(old: RuleTable, new: RuleTable, site: Site, place: str) -> Ite
 
 
 def _bypasses(table: RuleTable, site: Site, place: str) -> Iterator[Finding | None]:
-    rules = table.rules(site)
-    yield from shadowed_guards(rules, place)
-    for rule in rules:
-        yield from rewrite_bypasses(rule, table, site, place)
-        yield None
+    yield from shadowed_guards(table.rules(site), place)
+    yield None
 
 
 def _with_predecessors(old: Sequence[Rule], new: Sequence[Rule]) -> Iterator[tuple[Rule, list[Rule | None]]]:
@@ -167,12 +165,19 @@ def _guards_on_other_ways(backend: Backend, rule: Rule, before: RuleTable) -> se
     """Returns the guards on each route that led to the backend's service before the change.
 
     A route that only its gateway rule guards counts only if its paths may overlap those of `rule`.
+    It does not count if `rule` rewrites requests to them, because those meet that rule's guards.
     """
     return {
         guards
         for other, guards in before.ways_to[backend.destination]
-        if other.guards != guards or may_overlap(other.rewritten, rule.rewritten)
+        if other.guards != guards
+        or (may_overlap(other.rewritten, rule.rewritten) and not _follows_rewrite(other, rule))
     }
+
+
+def _follows_rewrite(guarded: Rule, rule: Rule) -> bool:
+    is_for_path = bool(guarded.guards) and path_of(guarded.rewritten) != "/"
+    return is_for_path and rule.rewritten != rule.match and not rule.guards
 
 
 def _fewest_lost_guards(old_ways: set[Guards], backend: Backend) -> Guards:

@@ -160,7 +160,9 @@ async def test_client_disconnect_during_check_leaks_nothing(edge):
 async def test_rule_with_ext_authz_disabled_allows_no_forged_headers_or_auth_bypass(edge):
     await edge.serve("blog", await edge.app("blog"))
     exempt = {"ExtAuthz": {"Disabled": True}, "URLRewrite": {"Path": "/"}}
-    await edge.write(route(rule(), rule("/open/", **exempt), rule("/blog/", "blog", **exempt)))
+    public = rule("/seen", ExtAuthz={"Disabled": True})
+    await edge.write(route(rule(), public, rule("/open/", **exempt), rule("/blog/", "blog", **exempt)))
+    assert (await edge.get("/open/private")).status == 302
     assert (await edge.get("/open/seen", FORGED)).seen("x-user") == []
     assert (await edge.get("/blog/seen")).body == b"blog"
     await edge.write({"Kind": "service-resolver", "Name": "blog", "Redirect": {"Service": "web"}})

@@ -4,10 +4,11 @@ import asyncio
 
 import orjson
 import pytest
+from aiohttp import web
 
 from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.kinds import entry_from_json
-from tests.sidecar.gateways.jwt_rules import PROVIDER, asks
+from tests.sidecar.gateways.jwt_rules import PROVIDER, asks, bearing
 from tests.support.data_plane.ingress import (
     answering,
     definition,
@@ -80,48 +81,132 @@ async def test_rewritten_request_needs_jwt_of_service_it_reaches(edge):
     assert (await edge.get("/open")).status == 401
 
 
-@pytest.mark.parametrize(
-    ("guarded", "opening"),
-    [
-        (rule("/admin/", JWT=asks()), rule("/open", URLRewrite={"ReplaceFullPath": "/admin/users"})),
-        (rule(JWT=asks()), rule(URLRewrite={"Hostname": "admin.test"})),
-    ],
-)
-async def test_config_write_warns_about_rewrite_to_jwt_protected_url(edge, guarded, opening):
-    await edge.write(route(guarded, Name="admin", Hostnames=["admin.test"]))
-    assert "JWT" in await warnings_of(edge, route(opening, Hostnames=["shop.test"]))
+async def statuses(edge, paths, host="a.test", **headers):
+    return {path: (await edge.get(path, {"Host": host, **headers})).status for path in paths}
 
 
-@pytest.mark.parametrize("others", [(), (rule(),)])
-@pytest.mark.parametrize(
-    ("host", "rewrite", "warns"),
-    [
-        ("a.test", {"Path": "/admin/"}, True),
-        ("a.test", {"Path": "/admin/users/"}, True),
-        ("a.test", {"ReplaceFullPath": "/admin/users"}, True),
-        ("a.test", {"ReplaceFullPath": "/report7"}, True),
-        ("b.test", {"Path": "/admin/", "Hostname": "a.test"}, True),
-        ("b.test", {"Hostname": "all.test"}, True),
-        ("a.test", {"Path": "/admin/help/"}, False),
-    ],
-)
-async def test_adding_rewrite_to_protected_path_warns_once(edge, others, host, rewrite, warns):
-    pattern = rule(JWT=asks()) | {"Matches": [{"Path": {"Match": "regex", "Value": "/report[0-9]"}}]}
-    guarded = rule("/admin/", JWT=asks()), rule("/admin/help/"), pattern
-    await edge.write(
-        route(*guarded, *others, Name="a", Hostnames=["a.test"]),
-        route(rule(JWT=asks()), Name="all", Hostnames=["all.test"]),
-        route(rule("/x/"), Hostnames=[host]),
+@pytest.fixture
+async def site(edge):
+    await edge.serve("site", await edge.app("page"))
+    return edge
+
+
+def to_site(prefix="/", **filters):
+    return rule(prefix, "site", **filters)
+
+
+REPORTS = to_site(JWT=asks()) | {"Matches": [{"Path": {"Match": "regex", "Value": "/report[0-9]"}}]}
+GUARDED = to_site("/admin/", JWT=asks()), to_site("/admin/help/"), REPORTS
+
+
+@pytest.mark.parametrize("others", [(), (to_site(),)])
+async def test_rewritten_request_needs_guards_of_path_that_backend_gets(site, others):
+    """The open paths come first, so that a decision that is cached for too short a path would show."""
+    own = (
+        to_site("/api/", URLRewrite={"Path": "/"}),
+        to_site("/bare", URLRewrite={"Path": "/"}),
+        to_site("/full", URLRewrite={"ReplaceFullPath": "/admin/users"}),
+        to_site("/seven", URLRewrite={"ReplaceFullPath": "/report7"}),
+        to_site("/help/", URLRewrite={"Path": "/admin/help/"}),
+        to_site("/console/", JWT=asks(), URLRewrite={"Path": "/inner/"}),
     )
-    rewriting = rule("/x/", URLRewrite=rewrite)
-    assert ("JWT" in await warnings_of(edge, route(rewriting, Hostnames=[host]))) == warns
-    assert not await warnings_of(edge, route(rewriting, Hostnames=[host], Meta={"a": "b"}))
+    foreign = (
+        to_site("/host/", URLRewrite={"Path": "/admin/", "Hostname": "a.test"}),
+        to_site("/all/", URLRewrite={"Hostname": "all.test"}),
+        to_site("/api/", URLRewrite={"Path": "/"}),
+    )
+    await site.write(
+        route(*GUARDED, *own, *others, Name="a", Hostnames=["a.test"]),
+        route(to_site(JWT=asks()), Name="all", Hostnames=["all.test"]),
+        route(*foreign, Hostnames=["b.test"]),
+    )
+    opened = (
+        "/api/a",
+        "/api/adm",
+        "/api/administer",
+        "/api/admin/help/a",
+        "/api/reports",
+        "/help/a",
+        "/bare./a",
+    )
+    closed = (
+        *("/api/admin/a", "/api/ADMIN/a", "/api/admin", "/api/admin;a/b", "/api/%61dmin/a", "/api/report1"),
+        *("/bareadmin/a", "/bare/admin/a", "/bare./admin/a", "/full/a?b", "/seven/a", "/api/inner/a"),
+    )
+    assert await statuses(site, opened) == dict.fromkeys(opened, 200)
+    assert await statuses(site, closed) == dict.fromkeys(closed, 401)
+    assert await statuses(site, closed, **bearing()) == dict.fromkeys(closed, 200)
+    expected = {"/api/a": 200, "/host/help/a": 200, "/host/a": 401, "/all/a": 401, "/api/admin/a": 401}
+    assert await statuses(site, expected, "b.test") == expected
 
 
-async def test_config_write_warns_when_rule_shares_rewrite_target_with_jwt_protected_rule(edge):
-    guarded = rule("/admin/", JWT=asks(), URLRewrite={"Path": "/inner/"})
-    await edge.write(route(guarded, rule("/x/")))
-    assert "JWT" in await warnings_of(edge, route(guarded, rule("/x/", URLRewrite={"Path": "/inner/"})))
+async def test_routers_rewrite_needs_guards_of_path_that_backend_gets(site):
+    routes = [{"Match": {"HTTP": {"PathPrefix": "/old/"}}, "Destination": {"PrefixRewrite": "/"}}]
+    rules = to_site("/admin/", JWT=asks()), to_site(), to_site("/api/", URLRewrite={"Path": "/"})
+    await site.write({"Kind": "service-router", "Name": "site", "Routes": routes}, route(*rules))
+    expected = {"/old/a": 200, "/api/old/a": 200, "/old/admin/a": 401, "/api/old/Admin/a": 401}
+    assert await statuses(site, expected) == expected
+
+
+async def test_rewrite_meets_fixed_answer_that_hides_path_but_no_guard_of_another_backend(site):
+    hiding = answering("/hidden/", DirectResponse={"StatusCode": 404})
+    await site.write(
+        route(hiding, rule("/web/", JWT=asks()), to_site(), to_site("/api/", URLRewrite={"Path": "/"}))
+    )
+    expected = {"/api/web/a": 200, "/api/hidden/a": 403}
+    assert await statuses(site, expected) == expected
+
+
+async def test_authoriser_of_rewritten_path_is_asked_about_that_path(site):
+    asked = []
+
+    async def policy(request):
+        asked.append(request.raw_path)
+        return web.Response(status=200 if "cookie" in request.headers else 401)
+
+    await site.serve("policy", await site.app(policy))
+    await site.write(
+        route(
+            to_site("/admin/", ExtAuthz={"Service": "policy", "Timeout": "20s"}),
+            to_site("/api/", URLRewrite={"Path": "/"}),
+            to_site("/full", URLRewrite={"ReplaceFullPath": "/admin/b"}),
+        )
+    )
+    paths = "/api/admin/users?a", "/full/long/path?c"
+    assert await statuses(site, paths) == dict.fromkeys(paths, 401)
+    assert await statuses(site, paths, cookie="ada") == dict.fromkeys(paths, 200)
+    assert asked == ["/admin/users?a", "/admin/b?c"] * 2
+
+
+async def test_config_write_warns_only_of_rewrite_to_host_wide_guard_that_does_not_follow(edge):
+    await edge.write(route(rule("/admin/", JWT=asks()), Name="admin", Hostnames=["admin.test"]))
+    opening = route(rule("/open", URLRewrite={"ReplaceFullPath": "/admin/a"}), Hostnames=["shop.test"])
+    assert not await warnings_of(edge, opening)
+    await edge.delete("http-route/shop")
+    await edge.write(route(rule(JWT=asks()), Name="admin", Hostnames=["admin.test"]))
+    assert "JWT" in await warnings_of(edge, opening)
+
+
+@pytest.mark.invariant("retries")
+@pytest.mark.parametrize(
+    ("method", "conditions", "runs"), [("POST", [], 1), ("PUT", [], 2), ("POST", ["unavailable"], 2)]
+)
+async def test_request_whose_sidecar_dies_is_repeated_only_if_idempotent_or_asked_for(
+    edge, method, conditions, runs
+):
+    seen = []
+
+    async def handler(request):
+        seen.append(request.method)
+        if len(seen) == 1:
+            for conn in list(edge.engines["site"].inbound.connections):
+                conn.aio.abort()
+        return web.Response()
+
+    await edge.serve("site", await edge.app(handler))
+    await edge.write(route(to_site(RetryFilter={"NumRetries": 2, "RetryOn": conditions})))
+    reply = await edge.get("/", method=method)
+    assert (len(seen), reply.status == 200) == (runs, runs == 2)
 
 
 @pytest.mark.parametrize(
