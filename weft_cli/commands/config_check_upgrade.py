@@ -10,7 +10,7 @@ import click
 from weft.protocol.releases import THIS_RELEASE
 
 from ..client.api import ApiClient, ApiError, api_options
-from ..upgrade_checks import versions
+from ..upgrade_checks import guards, versions
 from ..upgrade_checks.finding import Finding
 from ..views.output import say, show_json, takes_format
 
@@ -20,6 +20,11 @@ CHECKS: dict[str, Check] = {
     "agents": versions.check_agents,
     "proxies": versions.check_proxies,
     "peers": versions.check_peers,
+    "rewrites": guards.check_rewrites,
+    "denies": guards.check_denies,
+    "guards on ports": guards.check_port_guards,
+    "retries": guards.check_retries,
+    "denies behind fail-overs": guards.check_denied_failovers,
 }
 
 

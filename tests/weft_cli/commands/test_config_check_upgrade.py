@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from registry.config_entries.kinds import KINDS
 from weft.protocol.releases import too_old
 from weft_cli.client.api import ApiClient, ApiError
 from weft_cli.program import run
@@ -43,6 +44,7 @@ HEALTHY = {
     PROXIES: proxies({}),
     CHECKS: [check("", "passing"), check("web-1", "passing")],
     PEERINGS: [],
+    **{f"/v1/config/{kind}": [] for kind in KINDS},
 }
 ABSENT = proxies({"State": "absent", "DataPlane": "", "Version": ""})
 
