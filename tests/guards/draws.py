@@ -169,7 +169,8 @@ def _check(mesh, old, new, said, ports):
     warnings, notes = said
     calls = *CALLS, *PLAINTEXT_CALLS
     gained = [(it, old.admits, True, (service_of(it.place), "*")) for it in calls if new.admits(it)]
-    for it in (it for it in VISITS if new.forwards(it)):
+    is_rewritten = any(it.prefix == OLD for it in new.rules)  # otherwise such a visit reaches another path
+    for it in (it for it in VISITS if new.forwards(it) and (is_rewritten or not it.path.startswith(OLD))):
         # A plan names a guard where it stands, and a rewrite may meet one of another listener.
         listeners = ("plain", "strict") if it.path.startswith(OLD) else ()
         names = [f":{ports[own]}" for own in (it.listener, *listeners)]
