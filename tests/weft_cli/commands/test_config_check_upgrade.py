@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from registry.config_entries.kinds import KINDS
 from weft.protocol.features import SIDECAR_FEATURES
 from weft.protocol.releases import too_old
 from weft_cli.client.api import ApiClient, ApiError
@@ -45,6 +46,7 @@ HEALTHY = {
     PROXIES: proxies({}),
     CHECKS: [check("", "passing"), check("web-1", "passing")],
     PEERINGS: [],
+    **{f"/v1/config/{kind}": [] for kind in KINDS},
 }
 ABSENT = proxies({"State": "absent", "DataPlane": "", "Version": ""})
 
