@@ -156,6 +156,7 @@ class Sidecar:
         self._stop_requests = 0
         self._grace_s = config.drain_timeout_s
         self._is_supervised = False
+        self._is_orphan = False
 
     def with_servers_of(self, previous: "Sidecar") -> Self:
         """Takes the servers that this process's last sidecar has learned, unless the credential is new."""
@@ -329,6 +330,9 @@ class Sidecar:
         await self._announce_ready(address)
 
     def _subscribe(self, svid: Svid, cached: Snapshot | None) -> None:
+        self._session.has_unsaved_rules = self._has_unsaved_rules
+        if self._writer:
+            self._writer.call_when_rules_are_saved(self._session.report_saved)
         on_demand = self._config.workers == 1  # workers do not report their upstreams
         subscription = Subscription(
             self._session, self._apply_snapshot, self._rng, self._telemetry, cached, on_demand=on_demand
@@ -395,6 +399,10 @@ class Sidecar:
         if self._writer:
             self._writer.queue_config(snapshot.source, snapshot.index)
 
+    def _has_unsaved_rules(self) -> bool:
+        """An orphan saves nothing. Neither does a replaced process, but its successor answers for that."""
+        return self._writer.has_unsaved_rules if self._writer else self._is_orphan
+
     async def _configure_exporters(self, snapshot: Snapshot) -> None:
         self._telemetry.limits_requests = snapshot.inbound.limits_requests
         self._telemetry.recent.methods.keep_totals(snapshot.telemetry.method_metrics)
@@ -427,6 +435,7 @@ class Sidecar:
         """Stops if the supervisor dies. The next sidecar needs our ports and state directory at once."""
         await wait_for_exit(supervisor_pid)
         log.error("supervisor exited; shutting down", grace_s=ORPHAN_S)
+        self._is_orphan = True
         self._abandon_state()
         if not self._stop_requests:
             self.stop()

@@ -60,8 +60,9 @@ class ProxyStatus:
     troubles: tuple[Trouble, ...] = ()  # only its own server knows these two
     row_key: str = ""  # of the proxy's own row in the catalog; only its own server knows it
     held_index: int = 0  # as of this index, the subscriber needs nothing that it has not accepted
-    confirmed_index: int = 0  # the same, but its xDS clients have accepted it too, and its disk works
+    confirmed_index: int = 0  # the same, but its xDS clients have accepted it too, and it is on its disk
     has_left: bool = False  # the stream has ended; lists have such a proxy only if it is too old
+    has_unsaved_rules: bool = False  # a restart could bring back older rules
 
     @property
     def is_too_old(self) -> bool:
@@ -97,9 +98,9 @@ class ProxyStatus:
         """Records that the subscriber has accepted all that it needs as of the catalog's `index`."""
         self.held_index = max(self.held_index, index)
         is_held_back = self.data_plane and (self.data_plane.waiting or self.data_plane.refused)
-        # A sidecar whose disk hangs would restart with the rules that it saved before.
-        is_unsaved = any(trouble[:2] == (Part.DISK, Fault.HUNG) for trouble in self.troubles)
-        if not (is_held_back or is_unsaved):
+        # A sidecar of 0.5.0 does not tell what it has saved, but only that its disk hangs.
+        is_hung = any(trouble[:2] == (Part.DISK, Fault.HUNG) for trouble in self.troubles)
+        if not (is_held_back or is_hung or self.has_unsaved_rules):
             self.confirmed_index = self.held_index
 
     def set_troubles(self, troubles: tuple[Trouble, ...]) -> None:
@@ -217,11 +218,11 @@ class Proxies:
         With `checks_state`, each server first compares its sidecars with what the cluster has committed.
         Without it, a sidecar that lacks a change may still show as `synced`.
         """
-        rows = other_servers(self._log.view(), self._log.status().server_id) if self._to_leader else ()
+        rows = self.other_servers()
         local, answers = await asyncio.gather(
             self.list_local(checks_state=checks_state),
             asyncio.gather(
-                *(self._list_remote(row, ProxiesRequest(checks_state=checks_state)) for row in rows)
+                *(self.ask_server(row, ProxiesRequest(checks_state=checks_state)) for row in rows)
             ),
         )
         proxies = [ConnectedProxy(self._own_name, status) for status in local]
@@ -257,7 +258,7 @@ class Proxies:
         """
         best: dict[str, ProxyStatus] = {}
         missing = set(needed)
-        rows = other_servers(self._log.view(), self._log.status().server_id) if self._to_leader else ()
+        rows = self.other_servers()
         silent = {self._own_name, *(row.node.name for row in rows)}
         request = ProxiesRequest(confirming=needed)
 
@@ -275,7 +276,7 @@ class Proxies:
             silent.discard(self._own_name)
 
         async def ask(row: ServerEntry) -> None:
-            if (answer := await self._list_remote(row, request, timeout_s)) is not None:
+            if (answer := await self.ask_server(row, request, timeout_s)) is not None:
                 take(map(_from_message, answer.proxies))
                 silent.discard(row.node.name)
 
@@ -293,7 +294,10 @@ class Proxies:
             await tasks.close()
         return best, silent
 
-    async def _list_remote(
+    def other_servers(self) -> Sequence[ServerEntry]:
+        return other_servers(self._log.view(), self._log.status().server_id) if self._to_leader else ()
+
+    async def ask_server(
         self, row: ServerEntry, request: ProxiesRequest, timeout_s: float = 0
     ) -> ProxiesResponse | None:
         """Asks another server for its sidecars. Returns None if the server does not answer."""
@@ -344,6 +348,7 @@ def proxies_response(statuses: Sequence[ProxyStatus]) -> ProxiesResponse:
                 data_plane=status.data_plane,
                 confirmed_index=status.confirmed_index,
                 has_left=status.has_left,
+                has_unsaved_rules=status.has_unsaved_rules,
             )
             for status in statuses
         ],
@@ -365,4 +370,5 @@ def _from_message(message: ProxyMessage) -> ProxyStatus:
         message.is_stale,
         confirmed_index=message.confirmed_index,
         has_left=message.has_left,
+        has_unsaved_rules=message.has_unsaved_rules,
     )

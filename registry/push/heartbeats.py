@@ -50,6 +50,7 @@ class Heartbeats:
     def on_answer(self, answer: Heartbeat) -> None:
         status = self._stream.status
         status.is_silent = False
+        status.has_unsaved_rules = answer.has_unsaved_rules
         if status.data_plane is None:  # else the problems are those of the agent that subscribes for it
             status.set_troubles(read_troubles(answer.troubles))
         self._answered.set()

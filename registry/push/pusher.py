@@ -150,6 +150,7 @@ class Pusher:
         owed = stream.deferred
         if (reason := reason and without_secrets(reason)) and reason != stream.status.refused:
             log.warning("proxy rejected its configuration", instance=stream.proxy.key, error=reason)
+        stream.status.has_unsaved_rules = ack.has_unsaved_rules
         stream.status.on_ack(reason, is_taken=not stream.session.is_behind)
         stream.deferred = None
         if stream.session.is_behind:  # its roots and intentions follow by themselves

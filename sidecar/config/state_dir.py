@@ -5,7 +5,7 @@ servers' addresses. The files are replaced atomically, and only their owner can 
 """
 
 import hashlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -140,6 +140,13 @@ class StateWriter:
     @property
     def _saver(self) -> Saver:
         return saver_of(self._directory.config.parent)
+
+    @property
+    def has_unsaved_rules(self) -> bool:
+        return self._saver.has_unsafe_files
+
+    def call_when_rules_are_saved(self, callback: Callable[[], None]) -> None:
+        self._saver.on_safe = callback
 
     def queue_config(self, resources: Mapping[str, mesh_pb2.Resource], index: int) -> None:
         """If new rules cannot be saved, the old ones are deleted: a restart with them would undo a deny."""

@@ -36,10 +36,17 @@ class Saver:
         self._waiting: dict[Path, Content] = {}
         self._batch: dict[Path, Content] = {}  # the thread removes each file that it has saved
         self._unsafe: set[Path] = set()  # files whose old content must not outlast a failed write
+        self._unsafe_waiting: set[Path] = set()  # those of them that were queued after the batch began
         self._writing: asyncio.Future[None] | None = None
         self._began = 0.0
         self._timer: asyncio.Handle | None = None
         self.error: BaseException | None = None  # of the last attempt
+        self.on_safe: Callable[[], None] = lambda: None  # called when `has_unsafe_files` turns false
+
+    @property
+    def has_unsafe_files(self) -> bool:
+        """Whether content that was queued with `is_old_unsafe` is not on the disk yet, for any reason."""
+        return bool(self._unsafe)
 
     def save(self, path: Path, content: Content, *, is_old_unsafe: bool = False) -> None:
         """Queues `content` to be written to `path`, or None to delete the file. Never blocks or raises.
@@ -49,6 +56,7 @@ class Saver:
         self._waiting[path] = content
         if is_old_unsafe:
             self._unsafe.add(path)
+            self._unsafe_waiting.add(path)
         if self._timer is None and self._writing is None:
             self._timer = asyncio.get_running_loop().call_soon(self._start)  # one batch for this turn's files
 
@@ -69,6 +77,7 @@ class Saver:
         self._waiting.clear()
         self._batch.clear()
         self._unsafe.clear()
+        self._unsafe_waiting.clear()
 
     def _start(self) -> None:
         if self._timer:
@@ -79,6 +88,7 @@ class Saver:
             self._began = loop.time()
             self._batch = self._waiting
             self._waiting = {}
+            self._unsafe_waiting = set()
             self._writing = loop.run_in_executor(self._thread, self._write, self._batch)
             self._writing.add_done_callback(self._on_written)
 
@@ -91,9 +101,10 @@ class Saver:
             if path not in batch or len(errors) >= FAILURES_MAX:
                 break
             data = content() if callable(content) else content
+            syncs_directory = last[path.parent] is path or path in self._unsafe
             try:
                 with TROUBLES.watch(Part.DISK, str(self._directory), tracks_space=False):
-                    self._write_file(path, data, syncs_directory=last[path.parent] is path)
+                    self._write_file(path, data, syncs_directory=syncs_directory)
                 batch.pop(path, None)
             except EnvironmentProblem as error:
                 errors.append(error)
@@ -126,8 +137,11 @@ class Saver:
         self._writing = None
         self.error = error
         self._waiting = self._batch | self._waiting
+        was_unsafe = self.has_unsafe_files
+        self._unsafe &= self._batch.keys() | self._unsafe_waiting
         self._batch = {}
-        self._unsafe &= self._waiting.keys()
+        if was_unsafe and not self.has_unsafe_files:
+            self.on_safe()
         if error:
             self._timer = asyncio.get_running_loop().call_later(RETRY_S, self._start)
         else:

@@ -97,6 +97,7 @@ class Session:
         self._outbox: asyncio.Queue[mesh_pb2.SubscribeRequest] | None = None  # None unless subscribed
         self._failed_openings = 0  # subscriptions in a row to which no server responded
         self._failed_dials = 0  # channels in a row that never connected
+        self.has_unsaved_rules: Callable[[], bool] = lambda: False  # a restart would bring back older rules
 
     @property
     def _metadata(self) -> tuple[tuple[str, str], ...]:
@@ -184,7 +185,7 @@ class Session:
                     self._failed_dials = 0
                     self._failed_openings = 0
                     watchdog.is_listening = False
-                    outbox.put_nowait(await _answer(delta, take))
+                    outbox.put_nowait(await self._answer(delta, take))
                     watchdog.on_message(delta.heartbeat_ms)
         except RegistryUnreachable:
             if not watchdog.has_fired:
@@ -195,6 +196,24 @@ class Session:
             self._outbox = None
             await tasks.close()
         raise RegistryUnreachable(f"registry {address} ended the stream")
+
+    async def _answer(
+        self, delta: mesh_pb2.Delta, take: Callable[[mesh_pb2.Delta], Awaitable[mesh_pb2.Ack]]
+    ) -> mesh_pb2.SubscribeRequest:
+        if delta.heartbeat_ms:
+            return self._heartbeat()
+        ack = await take(delta)
+        ack.has_unsaved_rules = self.has_unsaved_rules()
+        return mesh_pb2.SubscribeRequest(ack=ack)
+
+    def _heartbeat(self) -> mesh_pb2.SubscribeRequest:
+        heartbeat = mesh_pb2.Heartbeat(troubles=own_troubles(), has_unsaved_rules=self.has_unsaved_rules())
+        return mesh_pb2.SubscribeRequest(heartbeat=heartbeat)
+
+    def report_saved(self) -> None:
+        """Tells the server at once that the rules are on the disk, because a command may wait for that."""
+        if self._outbox is not None:
+            self._outbox.put_nowait(self._heartbeat())
 
     async def _close_on_silence(self, watchdog: Watchdog) -> None:
         """Closes the stream when the server has been silent for too long, and another server is known.
@@ -322,14 +341,6 @@ def build_ack(delta: mesh_pb2.Delta, problems: Sequence[str]) -> mesh_pb2.Ack:
     """Returns the Ack of an accepted delta. `problems` names the parts that the proxy could not use."""
     more = [f"{len(problems) - PROBLEMS_MAX} more"] if len(problems) > PROBLEMS_MAX else []
     return mesh_pb2.Ack(nonce=delta.nonce, problems=[*problems[:PROBLEMS_MAX], *more])
-
-
-async def _answer(
-    delta: mesh_pb2.Delta, take: Callable[[mesh_pb2.Delta], Awaitable[mesh_pb2.Ack]]
-) -> mesh_pb2.SubscribeRequest:
-    if delta.heartbeat_ms:
-        return mesh_pb2.SubscribeRequest(heartbeat=mesh_pb2.Heartbeat(troubles=own_troubles()))
-    return mesh_pb2.SubscribeRequest(ack=await take(delta))
 
 
 def _is_cancelled() -> bool:

@@ -1,6 +1,9 @@
 """State is saved in the background, and catches up when the disk recovers."""
 
 import asyncio
+import errno
+import os
+import tempfile
 
 import pytest
 
@@ -54,3 +57,21 @@ async def test_abandoned_files_do_not_overwrite_those_of_a_successor(tmp_path, f
         files.abandon()
     await files.flush()
     assert not (tmp_path / "second").exists()
+
+
+@pytest.mark.parametrize("number", [errno.EROFS, errno.EACCES, errno.EIO, errno.EDQUOT, errno.ENOENT])
+async def test_file_is_unsafe_after_any_failure_until_it_is_saved(tmp_path, monkeypatch, number):
+    def fail(*_arguments, **_options):
+        raise OSError(number, os.strerror(number))
+
+    monkeypatch.setattr(saver, "FLUSH_S", 60)
+    files = saver_of(tmp_path)
+    told = []
+    files.on_safe = lambda: told.append((tmp_path / "rules").read_bytes())
+    with monkeypatch.context() as patch:
+        patch.setattr(tempfile, "mkstemp", fail)
+        files.save(tmp_path / "rules", b"deny", is_old_unsafe=True)
+        assert await files.flush()
+        assert (files.has_unsafe_files, told) == (True, [])
+    assert await files.flush() == ""
+    assert (files.has_unsafe_files, told) == (False, [b"deny"])

@@ -159,16 +159,20 @@ class Heartbeat(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     TROUBLES_FIELD_NUMBER: _builtins.int
+    HAS_UNSAVED_RULES_FIELD_NUMBER: _builtins.int
+    has_unsaved_rules: _builtins.bool
+    """as in Ack; when it turns false, the proxy sends a Heartbeat unasked"""
     @_builtins.property
     def troubles(self) -> _containers.RepeatedCompositeFieldContainer[_trouble_pb2.Trouble]: ...
     def __init__(
         self,
         *,
         troubles: _abc.Iterable[_trouble_pb2.Trouble] | None = ...,
+        has_unsaved_rules: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["troubles", b"troubles"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_unsaved_rules", b"has_unsaved_rules", "troubles", b"troubles"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -338,12 +342,15 @@ class Ack(_message.Message):
     NONCE_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
     PROBLEMS_FIELD_NUMBER: _builtins.int
+    HAS_UNSAVED_RULES_FIELD_NUMBER: _builtins.int
     nonce: _builtins.int
     error: _builtins.str
     """Empty: applied. Otherwise why the delta was refused; the sidecar keeps
     serving its last good snapshot. The server then sends the intentions,
     roots and revocations of that delta alone.
     """
+    has_unsaved_rules: _builtins.bool
+    """The proxy obeys the rules, but they are not on its disk yet, so a restart could bring back older ones."""
     @_builtins.property
     def problems(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """For an applied delta: the parts of the configuration that the proxy could not use."""
@@ -354,10 +361,11 @@ class Ack(_message.Message):
         nonce: _builtins.int = ...,
         error: _builtins.str = ...,
         problems: _abc.Iterable[_builtins.str] | None = ...,
+        has_unsaved_rules: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "nonce", b"nonce", "problems", b"problems"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "has_unsaved_rules", b"has_unsaved_rules", "nonce", b"nonce", "problems", b"problems"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -233,8 +233,11 @@ class ProxiesRequest(_message.Message):
 
     CHECKS_STATE_FIELD_NUMBER: _builtins.int
     CONFIRMING_FIELD_NUMBER: _builtins.int
+    HEARS_AGENTS_FIELD_NUMBER: _builtins.int
     checks_state: _builtins.bool
     """the server first compares its proxies with what the cluster has committed"""
+    hears_agents: _builtins.bool
+    """If set, the answer has no proxies. The server waits for the next heartbeat of each of its agents."""
     @_builtins.property
     def confirming(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """If set, the answer has only these proxies, each once, and also those whose stream has ended. It then
@@ -246,10 +249,11 @@ class ProxiesRequest(_message.Message):
         *,
         checks_state: _builtins.bool = ...,
         confirming: _abc.Iterable[_builtins.str] | None = ...,
+        hears_agents: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["checks_state", b"checks_state", "confirming", b"confirming"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checks_state", b"checks_state", "confirming", b"confirming", "hears_agents", b"hears_agents"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -261,19 +265,29 @@ class ProxiesResponse(_message.Message):
 
     PROXIES_FIELD_NUMBER: _builtins.int
     HAS_CONFIRMATIONS_FIELD_NUMBER: _builtins.int
+    HAS_HEARD_AGENTS_FIELD_NUMBER: _builtins.int
+    HEARD_AGENTS_FIELD_NUMBER: _builtins.int
     has_confirmations: _builtins.bool
     """always set; a server of 0.5.0 reads it"""
+    has_heard_agents: _builtins.bool
+    """the server has obeyed `hears_agents`"""
     @_builtins.property
     def proxies(self) -> _containers.RepeatedCompositeFieldContainer[Global___ProxyStatus]: ...
+    @_builtins.property
+    def heard_agents(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the nodes whose heartbeat has arrived"""
+
     def __init__(
         self,
         *,
         proxies: _abc.Iterable[Global___ProxyStatus] | None = ...,
         has_confirmations: _builtins.bool = ...,
+        has_heard_agents: _builtins.bool = ...,
+        heard_agents: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_confirmations", b"has_confirmations", "proxies", b"proxies"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_confirmations", b"has_confirmations", "has_heard_agents", b"has_heard_agents", "heard_agents", b"heard_agents", "proxies", b"proxies"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -296,6 +310,7 @@ class ProxyStatus(_message.Message):
     IS_STALE_FIELD_NUMBER: _builtins.int
     CONFIRMED_INDEX_FIELD_NUMBER: _builtins.int
     HAS_LEFT_FIELD_NUMBER: _builtins.int
+    HAS_UNSAVED_RULES_FIELD_NUMBER: _builtins.int
     instance_key: _builtins.str
     service: _builtins.str
     sidecar_version: _builtins.str
@@ -315,6 +330,8 @@ class ProxyStatus(_message.Message):
     """the proxy enforces the catalog as of this index, or a later one"""
     has_left: _builtins.bool
     """its stream has ended; with `refused`, because the proxy is too old"""
+    has_unsaved_rules: _builtins.bool
+    """as in weft.mesh.v1.Ack"""
     @_builtins.property
     def features(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the features in the proxy's Hello that the server knows"""
@@ -339,10 +356,11 @@ class ProxyStatus(_message.Message):
         is_stale: _builtins.bool = ...,
         confirmed_index: _builtins.int = ...,
         has_left: _builtins.bool = ...,
+        has_unsaved_rules: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["data_plane", b"data_plane"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirmed_index", b"confirmed_index", "data_plane", b"data_plane", "features", b"features", "has_left", b"has_left", "index", b"index", "instance_key", b"instance_key", "is_stale", b"is_stale", "refused", b"refused", "sent_index", b"sent_index", "service", b"service", "sidecar_version", b"sidecar_version", "since_unix_ms", b"since_unix_ms", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["confirmed_index", b"confirmed_index", "data_plane", b"data_plane", "features", b"features", "has_left", b"has_left", "has_unsaved_rules", b"has_unsaved_rules", "index", b"index", "instance_key", b"instance_key", "is_stale", b"is_stale", "refused", b"refused", "sent_index", b"sent_index", "service", b"service", "sidecar_version", b"sidecar_version", "since_unix_ms", b"since_unix_ms", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
