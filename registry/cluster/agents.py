@@ -87,7 +87,7 @@ class AgentLiveness:
     ) -> None:
         self._log = replica
         self._writer = writer
-        self._lease_table = lease_table
+        self.leases = lease_table
         self._leader = leader
         self._agent_timeouts = agent_timeouts
         self._lag = lag
@@ -128,7 +128,7 @@ class AgentLiveness:
         status = self._log.status()
         if status.leader_id != self._reported_to:
             self._reported_to = status.leader_id
-            self._lease_table.request_full_report()
+            self.leases.request_full_report()
         if status.is_leader:
             await self._evaluate_agents()
             return
@@ -143,15 +143,15 @@ class AgentLiveness:
             try:
                 answer = await leader.report(self._build_report(self._missing, self._monotonic()))
             except WeftError:
-                self._lease_table.request_full_report()
+                self.leases.request_full_report()
                 raise
             self._missing = answer.missing_nodes
-            more = self._lease_table.has_more and not answer.whole
+            more = self.leases.has_more and not answer.whole
             if answer.whole:
-                self._lease_table.request_full_report()
+                self.leases.request_full_report()
 
     def _build_report(self, missing: Collection[str], now: float) -> ReportAgentsRequest:
-        report = self._lease_table.build_report(now)
+        report = self.leases.build_report(now)
         if missing:
             report.nodes_with_sidecars.extend(self._nodes_with_sidecars().intersection(missing))
         return report
@@ -169,15 +169,15 @@ class AgentLiveness:
         if self._detector is None or term != self._term:
             self._detector = FailureDetector(self._monotonic(), self._agent_timeouts.leader_grace_s)
             self._term = term
-            self._lease_table.request_full_report()
+            self.leases.request_full_report()
         return self._detector
 
     async def _evaluate_agents(self) -> None:
         detector = self._current_detector()
         now = self._monotonic()
         detector.apply_report(self._build_report(detector.machines.missing, now), now)
-        while self._lease_table.has_more:
-            detector.apply_report(self._lease_table.build_report(now), now)
+        while self.leases.has_more:
+            detector.apply_report(self.leases.build_report(now), now)
         lacks_reports = detector.lacks_reports(now, self._present())
         for server_id in detector.drop_stale_servers(now, self._present()):
             log.warning("server stopped sending agent liveness reports", server=server_id)

@@ -15,6 +15,7 @@ from ..cluster.agents import AgentLiveness
 from ..cluster.rivals import Rivals
 from ..identity.errors import Unauthenticated
 from ..identity.server_proof import METADATA_KEY, ServerProof
+from ..observe.agent_contact import hear_agents
 from ..observe.aggregator import Aggregator
 from ..observe.proxies import Proxies, proxies_response
 from ..observe.taps import TapHub, to_tap_response
@@ -57,6 +58,9 @@ class Servers(server_pb2_grpc.ServersServicer):
             self._authenticate(context)
         except Exception as error:
             await abort(context, error)
+        if request.hears_agents:
+            heard = await hear_agents(self._liveness.leases)
+            return pb.ProxiesResponse(has_heard_agents=True, heard_agents=heard)
         if request.confirming:
             return proxies_response(await self._proxies.local_confirmations(request.confirming))
         return proxies_response(await self._proxies.list_local(checks_state=request.checks_state))

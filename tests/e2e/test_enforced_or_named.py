@@ -207,7 +207,8 @@ class Mesh:
             wait(lambda: api(self.home, "GET", "peering/west")["State"] == state, f"the peering is {state}")
 
     def take_away(self):
-        """Returns what the command says on stderr. Its exit code must be 0, and its stdout JSON."""
+        """Returns what the command says on stderr. Its stdout must be JSON, and it must exit with 6 if it
+        names a place, or else with 0."""
         only_docs = {"Action": "allow", "HTTP": {"PathPrefix": "/docs"}}
         self.there.write("/root/permissions.json", json.dumps(self._intentions(Permissions=[only_docs])))
         self.there.write("/root/exports.json", json.dumps(exports("other")))
@@ -217,13 +218,15 @@ class Mesh:
             "permissions": (self.there, "config write permissions.json"),
             "token": (self.pc, f"acl token delete --revoke-credentials {self.web_token['AccessorID']}"),
             "credential": (self.pc, "services register web.json --credential new-key"),
-            "deregister": (self.pc, "services deregister web"),
+            "deregister": (self.pc, "services deregister web --require-enforced"),
             "node": (self.home, "operator remove-agent pc"),
             "unexport": (self.there, "config write exports.json"),
             "delete-peering": (self.there, "peering delete east"),
         }[self.case.way]
-        json.loads(host.run(f"weft {command} --format json 2> said || (cat said; false)"))
-        return host.path("/root/said").read_text()
+        json.loads(host.run(f"weft {command} --format json 2> said; echo $? > code"))
+        said = host.path("/root/said").read_text()
+        assert int(host.path("/root/code").read_text()) == 6 * ("not confirmed by" in said), said
+        return said
 
 
 def exports(service):

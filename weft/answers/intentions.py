@@ -2,7 +2,7 @@
 
 from typing import Annotated, NotRequired, TypedDict
 
-from . import Json, Schema, Time
+from . import CLI_ONLY, Json, Schema, Time
 
 _Default = Annotated[str, "Always `default`."]
 
@@ -103,6 +103,7 @@ class UnconfirmedPlace(TypedDict):
     Kind: Annotated[str, "`proxy`, `agent` or `peer`."]
     Name: Annotated[str, "An instance key, a node or a peer."]
     Reason: str
+    Remedy: Annotated[str, "The command that removes it, if it is gone for good. It may be empty."]
 
 
 class Enforcement(TypedDict):
@@ -110,6 +111,8 @@ class Enforcement(TypedDict):
 
     Unconfirmed: list[UnconfirmedPlace]
     HasHidden: Annotated[bool, "A place that the token may not read has not confirmed."]
-    HasAgents: Annotated[bool, "With `tokens`: there are agents, which take seconds to show as cut off."]
+    HasAgents: NotRequired[Annotated[bool, CLI_ONLY]]  # servers of 0.5.0 need seconds to name a silent agent
+    Services: Annotated[list[str], "The services that were checked. To ask again, give these as `service`."]
     IsRegistered: Annotated[bool, "The servers still list the instance that `deregistered` names."]
+    IsRunning: Annotated[bool, "That instance may have a proxy that runs, and holds a certificate."]
     Peers: Annotated[list[str], "The peers whose servers have the revocations. Their proxies are not asked."]

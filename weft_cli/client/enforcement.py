@@ -1,126 +1,187 @@
-"""After a command has taken access away: waits briefly until that is enforced, and says where it is not."""
+"""After a command has taken access away: waits until that is enforced, and fails where it is not."""
 
 import functools
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeVar, cast
 
 import click
 
 from weft.answers.intentions import Enforcement
 from weft.kernel.errors import WeftError
+from weft.protocol.access_kinds import guarded_service
 
 from ..views.output import say
 from .api import ApiClient, ApiError
 
-REQUIRED_WAIT_S = 10.0  # with the flag; a proxy that changes its server is back by then
-SYNC_WAIT_S = 2.0  # for an agent to tell the servers of a deregistration
+REQUIRED_WAIT_S = 10.0  # a proxy that changes its server is back by then
 PAUSE_S = 0.25
 TIMEOUT_S = 12.0  # of one request, for which the servers may wait 6 s
+LOOKUP_S = 2.0  # for the question before a deregistration, which must work in an outage too
 NAMED_MAX = 20
-SERVICES_MAX = 50  # a change of more services is checked at all proxies
-_HELP = f"Exit 1 unless all who must enforce the change confirm it within {REQUIRED_WAIT_S:g} s."
-_REQUIRED_KEY = "weft.require_enforced"
-_ENDS_KEY = "weft.enforced_by"
-_WARNED_KEY = "weft.unenforced"
-# The kinds of config entries that decide on access: to the service of their name, and to any service.
-_OF_ONE_SERVICE = ("service-intentions", "default-intention", "service-defaults")
-_OF_ALL_SERVICES = (
-    *("jwt-provider", "sameness-group", "exported-services", "egress", "terminating-gateway"),
-    *("ingress-gateway", "api-gateway", "http-route", "tcp-route"),
-)
+REMEDIES_MAX = 3
+ENTRIES_MAX = 20  # in one question, whose URL is limited
+ROUTE = "/v1/mesh/enforcement"
+_HELP = f"Exit 6 if a loss of access is not confirmed everywhere within {REQUIRED_WAIT_S:g} s.  [default: on]"
+_ANY_REMEDY = "weft operator remove-agent NODE, or weft services deregister ID"
+_KEY = "weft.enforcement"
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 
+class NotConfirmed(click.ClickException):
+    """The change is stored, but some place may still grant what it takes away."""
+
+    exit_code = 6
+
+
+@dataclass(slots=True)
+class _Outcome:
+    """What one command has found. `is_required` is its flag, or None if it has none."""
+
+    is_required: bool | None = None
+    is_unconfirmed: bool = False
+    has_remaining_access: bool = False
+    remedies: dict[str, None] = field(default_factory=dict)
+
+    def raise_unless_done(self) -> None:
+        if self.is_required is False:
+            return
+        if self.has_remaining_access:
+            raise click.ClickException("the change is stored, but access may remain; see above")
+        if self.is_unconfirmed:
+            text = "stored, but not confirmed; mend what is named above, or pass --no-require-enforced"
+            if remedies := "; ".join(list(self.remedies)[:REMEDIES_MAX]):
+                text += f". To remove what is gone for good: {remedies}"
+            raise NotConfirmed(text)
+
+
+def _outcome() -> _Outcome:
+    outcome: _Outcome = click.get_current_context().meta.setdefault(_KEY, _Outcome())
+    return outcome
+
+
 def enforced_option(command: F) -> F:
-    """Adds --require-enforced: after all its work, the command fails if it has called `warn_unenforced`."""
+    """Makes the command fail, after all its work, if it has called `warn_unenforced` or `warn_remaining`."""
 
     @functools.wraps(command)
-    def run(*arguments: Any, require_enforced: bool, **options: Any) -> None:
-        meta = click.get_current_context().meta
-        meta[_REQUIRED_KEY] = require_enforced
+    def run(*arguments: Any, require_enforced: bool | None, **options: Any) -> None:
+        outcome = _Outcome(require_enforced)
+        click.get_current_context().meta[_KEY] = outcome
         try:
             command(*arguments, **options)
         except click.exceptions.Exit as ended:
             if ended.exit_code:
                 raise
-        if require_enforced and meta.get(_WARNED_KEY):
-            raise click.ClickException("the change stays, but is not confirmed everywhere; see above")
+        outcome.raise_unless_done()
 
-    return cast(F, click.option("--require-enforced", is_flag=True, help=_HELP)(run))
+    return cast(F, click.option("--require-enforced/--no-require-enforced", default=None, help=_HELP)(run))
 
 
 class Loss(NamedTuple):
     """What a command has taken away: access to `services` (`*` is all), certificates, or tokens' rights.
-    `deregistered` is the id of an instance that the command has removed at its agent."""
+
+    `deregistered` is the id of an instance that the command has removed at its agent. `entries` are the kinds
+    and names of written config entries. The servers decide which of those take anything away.
+    """
 
     services: Collection[str] = ()
     revocations: bool = False
     tokens: bool = False
     deregistered: str = ""
+    entries: tuple[tuple[str, str], ...] = ()
 
 
 def loss_by_entries(entries: Iterable[tuple[str, str]]) -> Loss:
     """Returns what may be lost by a change of the config entries with these kinds and names."""
-    kinds = (*_OF_ONE_SERVICE, *_OF_ALL_SERVICES)
-    services = {name if kind in _OF_ONE_SERVICE else "*" for kind, name in entries if kind in kinds}
-    return Loss(services if len(services) <= SERVICES_MAX else ("*",))
+    return Loss(entries=tuple(key for key in entries if guarded_service(*key)))
+
+
+def loss_by_deregistration(api: ApiClient, service_id: str) -> Loss:
+    """Call it beforehand. Only for an instance whose proxy still runs, or with --require-enforced, must all
+    proxies confirm the revocation. Otherwise one dead machine would fail each routine deregistration."""
+    is_running = True
+    if _outcome().is_required is None:
+        with suppress(WeftError):
+            answer: Enforcement = api.fresh_copy(LOOKUP_S).call("GET", ROUTE, {"deregistered": service_id})
+            is_running = answer.get("IsRunning", True)
+    return Loss(revocations=is_running, deregistered=service_id)
 
 
 def warn_unenforced(api: ApiClient, text: str) -> None:
-    """Says where access may remain. With --require-enforced, the command then fails."""
+    """Names a place that has not confirmed. The command then exits with 6."""
     say(f"warning: {_where(api)}{text}", err=True)
-    click.get_current_context().meta[_WARNED_KEY] = True
+    _outcome().is_unconfirmed = True
+
+
+def warn_remaining(api: ApiClient, text: str) -> None:
+    """Names access that no confirmation will end. The command then exits with 1."""
+    say(f"warning: {_where(api)}{text}", err=True)
+    _outcome().has_remaining_access = True
 
 
 def confirm_enforced(api: ApiClient, loss: Loss) -> list[str]:
-    """Warns of each place that has not confirmed the loss, and returns those warnings.
+    """Waits for the places that must enforce the loss. Warns of each that does not confirm it, and returns
+    those warnings. It prints only to stderr, and never raises."""
+    outcome = _outcome()
+    ends = time.monotonic() + (0 if outcome.is_required is False else REQUIRED_WAIT_S)
+    for part in _parts_of(loss):
+        report = _ask(api, part)
+        while report.may_change and time.monotonic() < ends:
+            time.sleep(PAUSE_S)
+            report = _ask(api, report.rest)
+        for text in report.warnings:
+            warn_unenforced(api, text)
+        outcome.remedies |= dict.fromkeys(report.remedies)
+        if report.peers:
+            told = f"the servers of {', '.join(report.peers)} have the revocations"
+            say(f"note: {_where(api)}{told}; `weft proxies` there shows whether their proxies do", err=True)
+        if report.warnings:
+            return report.warnings
+    return []
 
-    It prints only to stderr, and never raises. Several calls of one command share the flag's waiting time.
-    """
-    if not any(loss):
-        return []
-    meta = click.get_current_context().meta
-    is_required = meta.get(_REQUIRED_KEY, False)
-    now = time.monotonic()
-    ends = meta.setdefault(_ENDS_KEY, now + REQUIRED_WAIT_S) if is_required else now + SYNC_WAIT_S
-    while True:
-        warnings, peers, may_change = _ask(api, loss, is_required=is_required)
-        if not may_change or time.monotonic() >= ends:
-            break
-        time.sleep(PAUSE_S)
-    for text in warnings:
-        warn_unenforced(api, text)
-    if peers:
-        told = f"the servers of {', '.join(peers)} have the revocations"
-        say(f"note: {_where(api)}{told}; `weft proxies` there shows whether their proxies do", err=True)
-    return warnings
+
+def _parts_of(loss: Loss) -> Iterator[Loss]:
+    if any(loss):
+        for start in range(0, len(loss.entries) or 1, ENTRIES_MAX):
+            yield loss._replace(entries=loss.entries[start : start + ENTRIES_MAX])
 
 
 def _where(api: ApiClient) -> str:
     return f"in {api.cluster}: " if api.cluster else ""
 
 
-def _ask(api: ApiClient, loss: Loss, *, is_required: bool) -> tuple[list[str], list[str], bool]:
-    """Returns the warnings, the peers that have the revocations, and whether to ask again."""
+class _Report(NamedTuple):
+    rest: Loss  # what to ask about next, so that a later write of an entry cannot hide this one
+    warnings: list[str]
+    may_change: bool
+    remedies: Collection[str] = ()
+    peers: Collection[str] = ()  # those that have the revocations
+
+
+def _ask(api: ApiClient, loss: Loss) -> _Report:
     query = {
-        "service": tuple(sorted(loss.services)),
+        "service": tuple(sorted({*loss.services, *(guarded_service(*key) for key in loss.entries)})),
+        "entry": tuple(map("/".join, loss.entries)),
         "revocations": ("",) * loss.revocations,
         "tokens": ("",) * loss.tokens,
         "deregistered": loss.deregistered or (),
     }
     try:
-        answer: Enforcement = api.fresh_copy(TIMEOUT_S).call("GET", "/v1/mesh/enforcement", query)
+        answer: Enforcement = api.fresh_copy(TIMEOUT_S).call("GET", ROUTE, query)
     except WeftError as error:
         is_final = isinstance(error, ApiError) and error.status < 429
-        return [f"cannot tell whether the change is enforced: {error}"], [], is_required and not is_final
+        return _Report(loss, [f"cannot tell whether the change is enforced: {error}"], not is_final)
     places = answer["Unconfirmed"]
     lines = [f"not confirmed by {row['Kind']} {row['Name']}: {row['Reason']}" for row in places[:NAMED_MAX]]
     if len(places) > NAMED_MAX:
         lines.append(f"not confirmed by {len(places) - NAMED_MAX} more; see: weft proxies{api.cluster_flag}")
     if answer["HasHidden"]:
         lines.append("not confirmed in places that the token may not read")
-    # An agent confirms nothing. One that was cut off just now shows only when its lease has run out.
-    may_change = bool(lines or answer.get("HasAgents")) if is_required else answer["IsRegistered"]
-    return lines, answer["Peers"], may_change
+    rest = loss._replace(services=answer["Services"], entries=()) if answer.get("Services") else loss
+    remedies = [f"{remedy}{api.cluster_flag}" for row in places if (remedy := row.get("Remedy"))]
+    if not remedies and (answer["HasHidden"] or any(row["Kind"] != "peer" for row in places)):
+        remedies = [_ANY_REMEDY]
+    return _Report(rest, lines, bool(lines or answer.get("HasAgents")), remedies, answer["Peers"])

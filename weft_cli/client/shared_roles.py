@@ -3,13 +3,12 @@
 import time
 from collections.abc import Callable, Collection
 
-import click
-
 from weft.answers.acl import RoleSharing
 from weft.protocol.peers import HOLDING_PEERS
 
 from ..views.output import say
 from .api import ApiClient
+from .enforcement import warn_unenforced
 
 CONFIRM_S = 5.0  # a connected peer needs a round trip, and one that reconnects a second more
 
@@ -55,14 +54,15 @@ def affected_peers(api: ApiClient) -> set[str]:
 def confirm_revocation(api: ApiClient, peers: Collection[str]) -> None:
     """Waits for `peers` to confirm that they have applied a revocation, and prints those that did.
 
-    Raises ClickException unless all of them confirm in time.
+    Unless all of them confirm in time, the command exits with 6.
     """
     left = unconfirmed_peers(api, peers)
     if done := sorted({*peers} - {*left}):
         rest = "Credentials that were obtained there keep working; see: weft acl token delete --help"
         say(f"Confirmed by {', '.join(done)}. {rest}", err=True)
     if left:
-        raise click.ClickException(
+        warn_unenforced(
+            api,
             f"revoked here, but not confirmed by {', '.join(left)}. Access may continue there until the link "
-            "is back or --max-stale has passed. To stop it now, run there: weft acl token block"
+            "is back or --max-stale has passed. To stop it now, run there: weft acl token block",
         )

@@ -37,6 +37,7 @@ def export(api: ApiClient, form: str, name: str, roles: tuple[str, ...]) -> None
 @peer.command()
 @click.argument("name", metavar="PEER")
 @click.argument("roles", nargs=-1, required=True, metavar="ROLE...")
+@enforced_option
 @api_options
 @takes_format
 def unexport(api: ApiClient, form: str, name: str, roles: tuple[str, ...]) -> None:
@@ -56,14 +57,17 @@ def unexport(api: ApiClient, form: str, name: str, roles: tuple[str, ...]) -> No
     metavar="DURATION",
     help="How long its tokens keep working while PEER is cut off, 1m to 720h.  [default: as before, or 1h]",
 )
+@enforced_option
 @api_options
 @takes_format
 def accept(api: ApiClient, form: str, name: str, ceiling: str, max_stale: str) -> None:
     """Accept the roles that PEER exports to this cluster, now and later."""
     body = {"Ceiling": {"Name": ceiling}, **({"MaxStale": max_stale} if max_stale else {})}
+    had_ceiling = any(peer == name and row["Import"] for peer, row in peer_statuses(api).items())
     api.write("PUT", f"/v1/acl/import/{name}", None, body)
     await_peers(api, [name], lambda _, now: now["Import"] and now["Import"]["Synced"])
     _show_status(api, form, name, f"Accepted: the roles of {name}, within {ceiling}")
+    confirm_enforced(api, Loss(tokens=had_ceiling))  # the new one may be lower
 
 
 @peer.command()

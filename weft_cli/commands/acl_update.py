@@ -14,6 +14,7 @@ from weft.answers.acl import BindingRule, Policy, Role
 from ..client.api import ApiClient, ApiError
 from ..client.enforcement import Loss, confirm_enforced, warn_unenforced
 from ..client.impact import write_after_warning
+from ..client.lost_rights import may_lose_rights
 from ..client.shared_roles import affected_peers, confirm_revocation, unconfirmed_peers
 from ..views.output import say, show_result
 
@@ -101,9 +102,11 @@ def update(
     body = {name: value for name, value in old.items() if name not in _READ_ONLY_FIELDS} | changes
     key = old[_ID_FIELDS.get(kind, "ID")]
     new = api.write("PUT", f"/v1/acl/{kind}/{key}", None, body)
-    for peer in unconfirmed_peers(api, affected_peers(api)):
-        warn_unenforced(api, f"{peer} has not confirmed the change; see: weft acl peer list")
-    confirm_enforced(api, Loss(tokens=kind in ("token", "policy", "role")))
+    peers = affected_peers(api)
+    if may_lose_rights(api, old, new, changes):
+        for peer in unconfirmed_peers(api, peers):
+            warn_unenforced(api, f"{peer} has not confirmed the change; see: weft acl peer list")
+        confirm_enforced(api, Loss(tokens=True))
     for rule in rules:
         _warn_of_lost_binding(rule, f"update {rule['ID']} --bind-name {changes['Name']}")
     return new

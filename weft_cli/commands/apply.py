@@ -59,7 +59,7 @@ def command(connect: Callable[[], list[ApiClient]], form: str, directory: Path, 
     """Write a folder of config entries at once, and undo it if calls fail.
 
     The command prints the plan first, as `weft plan` does. The exit code is 2 if the files are invalid, 4 if
-    --watch has undone the change, and 5 if the watch needs your attention.
+    --watch has undone the change, 5 if the watch needs your attention, and 6 if a proxy has not confirmed.
 
     With several clusters, it applies and watches in one after the other, and stops at the first that fails.
     """
@@ -108,7 +108,9 @@ def _apply(progress: Progress, folder: Folder, form: str, options: dict[str, Any
         report("No change: somebody else has just made it.")
     # An apply that changes nothing checks the whole folder, so that a repeat cannot hide a silent proxy.
     changed = [(entry["Kind"], entry["Name"]) for entry in plan["Entries"]]
-    confirm_enforced(api, loss_by_entries(changed or (file.key for file in folder.files)))
+    loss = loss_by_entries(changed or (file.key for file in folder.files))
+    if unconfirmed := confirm_enforced(api, loss):
+        progress.document["Unconfirmed"] = unconfirmed
     if number and options["watch"]:
         report(f"The leader watches it for {options['watch']}, even if you stop this command.")
     if is_watched:

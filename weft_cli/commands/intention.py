@@ -15,7 +15,7 @@ from weft.protocol.ports import ANY_PORT, is_port_name, split_port
 
 from ..client import name_completion
 from ..client.api import ApiClient, ApiError, api_options
-from ..client.enforcement import Loss, confirm_enforced, enforced_option, warn_unenforced
+from ..client.enforcement import Loss, confirm_enforced, enforced_option, warn_remaining, warn_unenforced
 from ..client.rows import intention_source
 from ..client.suggestions import warn_unknown_group, warn_unknown_services
 from ..doctor.checks import check_audit_mode
@@ -189,7 +189,7 @@ def _warn_of_outranking_allows(api: ApiClient, source: str) -> None:
     if remaining := sorted(allowed - denied - {"*"}):
         why = "an intention that names its destination outranks this one"
         remedy = f"for each, run: weft intention create --deny --replace {shlex.quote(source)} NAME"
-        warn_unenforced(api, f"{source} may still call {', '.join(remaining)}, because {why}; {remedy}")
+        warn_remaining(api, f"{source} may still call {', '.join(remaining)}, because {why}; {remedy}")
 
 
 def _source_of(row: Intention) -> str:

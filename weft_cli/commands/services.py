@@ -12,7 +12,13 @@ from weft.kernel.files import read_text
 
 from ..client import name_completion
 from ..client.api import ApiClient, ApiError, api_options, errors_in_file
-from ..client.enforcement import Loss, confirm_enforced, enforced_option, warn_unenforced
+from ..client.enforcement import (
+    Loss,
+    confirm_enforced,
+    enforced_option,
+    loss_by_deregistration,
+    warn_remaining,
+)
 from ..options.basic import GroupedCommand
 from ..options.checks import (
     GRPC_PORT,
@@ -196,11 +202,12 @@ def _write_credential(path: Path, answer: Any) -> None:
 def deregister(api: ApiClient, form: str, service_id: str) -> None:
     """Remove the instance SERVICE_ID and its sidecar; its certificates are revoked."""
     warning = _supervisor_warning(api, service_id)
+    loss = loss_by_deregistration(api, service_id)
     api.call("PUT", f"/v1/agent/service/deregister/{service_id}")
     show_result(form, {"ID": service_id}, f"Deregistered: {service_id}")
     if warning:
-        warn_unenforced(api, warning)
-    confirm_enforced(api, Loss(revocations=True, deregistered=service_id))
+        warn_remaining(api, warning)
+    confirm_enforced(api, loss)
 
 
 def _supervisor_warning(api: ApiClient, service_id: str) -> str:

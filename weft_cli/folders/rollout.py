@@ -89,5 +89,7 @@ def _summary_lines(clusters: Sequence[Progress]) -> Iterator[str]:
         yield f"{cluster.api.cluster}: " + _STATES[cluster.state].format(
             number=cluster.number, flag=cluster.api.cluster_flag
         )
+        if "Unconfirmed" in cluster.document:
+            yield f"{cluster.api.cluster}: stored, but not confirmed"
     if rest := [cluster.api.cluster for cluster in clusters if cluster.state not in _PASSED]:
         yield f"To continue, resolve this in {rest[0]}, then run it again with --cluster {','.join(rest)}"

@@ -1,14 +1,26 @@
 """`/v1/mesh/enforcement`: the places that have not confirmed a loss of access."""
 
+import asyncio
+
 from weft.answers.intentions import Enforcement, UnconfirmedPlace
 from weft.kernel.pacing import collect_in_slices
+from weft.protocol.access_kinds import guarded_service
 
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
 from ...catalog.tables.intentions import WILDCARD
-from ...catalog.tables.members import MEMBERS
 from ...catalog.tables.services import SERVICES
-from ...observe.enforcement import AGENT, PEER, PROXY, Place, Scope, await_enforcement
+from ...changes.losses import takes_access_away
+from ...observe.enforcement import (
+    AGENT,
+    PEER,
+    PROXY,
+    Place,
+    Scope,
+    await_agents,
+    await_enforcement,
+    may_be_running,
+)
 from ..http import can_read
 from ..http.handling import Call
 from ..http.respond import Reply
@@ -19,12 +31,18 @@ _CLUSTER_WIDE = ("acl", "mesh", "operator", "peering")
 async def get_enforcement(call: Call) -> Reply:
     """Whoever may take access away learns whether that is in force. Names need the right to read them."""
     query = call.query
-    scope = Scope(frozenset(query.all("service")), query.flag("revocations"), query.flag("tokens"))
-    _require_rights(call, scope)
+    written = {(kind, name) for kind, _, name in (text.partition("/") for text in query.all("entry"))}
+    _require_rights(call, {*query.all("service"), *(guarded_service(*key) for key in written)} - {""})
     await call.parts.log.read_index()
     state = call.parts.log.view()
     server = call.parts.server
-    places, told_peers = await await_enforcement(state, scope, server.proxies, server.peer_links)
+    verdicts = await collect_in_slices(key if takes_access_away(state, key) else None for key in written)
+    entries = list(filter(None, verdicts))
+    scope = Scope(() if written else frozenset(query.all("service")), query.flag("revocations"), entries)
+    (places, told_peers), agents = await asyncio.gather(
+        await_enforcement(state, scope, server.proxies, server.peer_links), _unconfirmed_agents(call)
+    )
+    places += agents
     # An agent answers a deregistration before the servers know of it.
     if row := state[SERVICES].get((call.node, query.text("deregistered"))):
         places.append(Place(AGENT, call.node, "it has not told the servers yet", row.name))
@@ -33,25 +51,33 @@ async def get_enforcement(call: Call) -> Reply:
     answer: Enforcement = {
         "Unconfirmed": [shown for shown in rows if shown],
         "HasHidden": None in rows,
-        "HasAgents": scope.tokens and len(state[MEMBERS]) > 0,
+        "Services": sorted({*scope.services, *(guarded_service(*key) for key in entries)}),
         "IsRegistered": bool(row),
+        "IsRunning": row is not None and await may_be_running(state, row, server.proxies),
         "Peers": told_peers if may.allows("peering", "", Access.READ) else [],
     }
     return call.json(answer)
 
 
-def _require_rights(call: Call, scope: Scope) -> None:
+async def _unconfirmed_agents(call: Call) -> list[Place]:
+    server = call.parts.server
+    return (
+        await await_agents(call.parts.log, server.leases, server.proxies) if call.query.flag("tokens") else []
+    )
+
+
+def _require_rights(call: Call, services: set[str]) -> None:
     may = call.caller.may
     if any(may.allows(resource, "", Access.WRITE) for resource in _CLUSTER_WIDE):
         return
-    for service in scope.services:
+    for service in sorted(services - {WILDCARD}):
         if not may.allows("service", service, Access.READ):
             call.caller.require_intention(service, Access.READ)
-    if scope.tokens:
+    if call.query.flag("tokens"):
         call.caller.require("acl", "", Access.WRITE)
-    is_about_all = scope.revocations or WILDCARD in scope.services or call.query.text("deregistered")
+    is_about_all = call.query.flag("revocations") or WILDCARD in services or call.query.text("deregistered")
     may_write = may.allows_any("service", Access.WRITE) or may.allows_any_intention(Access.WRITE)
-    if (is_about_all or not scope.services) and not may_write:
+    if (is_about_all or not services) and not may_write:
         raise call.caller.denied_error("service:write")
 
 
@@ -66,4 +92,4 @@ def _is_readable(may: Authorizer, place: Place) -> bool:
 
 
 def _render(place: Place) -> UnconfirmedPlace:
-    return {"Kind": place.kind, "Name": place.name, "Reason": place.reason}
+    return {"Kind": place.kind, "Name": place.name, "Reason": place.reason, "Remedy": place.remedy}

@@ -27,6 +27,7 @@ parameters:
   state: string Only sidecars in this state.
   status: string Only these statuses, such as `UNAVAILABLE,404,5xx`.
   service.narrowed: string Access to this service has changed. `*` is all. May be repeated.
+  entry: string A config entry that was written or deleted, as `KIND/NAME`. It is checked only if that took access away. May be repeated, and replaces `service`.
   revocations: flag Certificates were revoked, which all proxies and peers must learn.
   tokens: flag Tokens have lost rights, which an agent that is cut off does not learn.
   deregistered: string The id of an instance that was just deregistered at this agent.
@@ -87,10 +88,10 @@ operations:
     200: Proxies
   GET /v1/mesh/enforcement:
     summary: List the places that have not confirmed a loss of access
-    about: Ask after the write. The leader waits up to 2 s for connected proxies and peers.
+    about: Ask after the write. The leader waits up to 2 s for connected proxies and peers, and up to 5 s for agents.
     rights: '`acl:write`, `mesh:write`, `operator:write` or `peering:write`. Else `service:read` or `intention:read` on each `service`, and for all proxies `service:write` or `intention:write` on any service'
     sees: proxies with `service:read` and `node:read`, agents with `node:read`, and peers with `peering:read`
-    takes: service.narrowed revocations tokens deregistered
+    takes: service.narrowed entry revocations tokens deregistered
     200: Enforcement
   GET /v1/mesh/proxy/{service}:
     summary: Read the configuration of a service's sidecar

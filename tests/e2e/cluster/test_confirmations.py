@@ -16,10 +16,10 @@ from weft_cli.program import run
 
 @pytest.mark.long
 def test_deny_is_confirmed_at_each_server_while_versions_are_mixed(tmp_path, capsys):
-    def deny(source, *flags):
+    def deny(source):
         api = ("--http-addr", new.told["http"], "--token-file", str(tmp_path / "token"))
         capsys.readouterr()
-        return run(["intention", "create", "--deny", source, "orders", *api, *flags]), capsys.readouterr().err
+        return run(["intention", "create", "--deny", source, "orders", *api]), capsys.readouterr().err
 
     def start_sidecar(server):
         orders = {"Name": "orders", "ID": server.name, "Connect": {"SidecarService": {"Port": free_port()}}}
@@ -47,19 +47,19 @@ def test_deny_is_confirmed_at_each_server_while_versions_are_mixed(tmp_path, cap
             cluster.when_ready()
 
         lead(old)
-        assert deny("a", "--require-enforced") == (0, "")
+        assert deny("a") == (0, "")
         lead(new)
         try:
             sidecars = [start_sidecar(it) for it in (new, follower, old)]
             eventually(are_synced, "each server has a sidecar")
-            assert deny("b", "--require-enforced") == (0, "")
+            assert deny("b") == (0, "")
             for sidecar in sidecars[1:]:
                 sidecar.signal(signal.SIGSTOP)
             code, said = deny("c")
             for sidecar in sidecars[1:]:
                 sidecar.signal(signal.SIGCONT)
-            assert code == 0
+            assert code == 6
             assert all(f"/{it.name}: " in said for it in (follower, old)), said
-            assert deny("d", "--require-enforced") == (0, "")
+            assert deny("d") == (0, "")
         finally:
             processes.stop()

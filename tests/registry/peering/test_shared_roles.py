@@ -168,23 +168,23 @@ async def test_reestablishing_peering_that_imports_roles_requires_acl_write(pair
 
 
 @pytest.mark.parametrize(
-    ("first", "code", "then"),
+    ("first", "then"),
     [
-        ("acl token update {} --role plain", 0, "acl token delete --subject ada"),
-        ("acl peer unexport west ops", 1, "acl token delete --subject ada"),
-        ("acl role delete ops", 1, "acl token delete {}"),
-        ("acl policy delete ops", 1, "acl auth-method delete corp"),
+        ("acl token update {} --role plain", "acl token delete --subject ada"),
+        ("acl peer unexport west ops", "acl token delete --subject ada"),
+        ("acl role delete ops", "acl token delete {}"),
+        ("acl policy delete ops", "acl auth-method delete corp"),
     ],
 )
 async def test_revocation_reports_failure_while_peer_may_still_have_token(
-    pair, weft, monkeypatch, first, code, then
+    pair, weft, monkeypatch, first, then
 ):
     await acl(pair.home, "role", {"Name": "plain"})
     ada, other = await login_at(pair, TokenLocality="global"), await pair.token("plain", Local=True)
     pair.cable.is_silent = True
     monkeypatch.setattr(shared_roles, "CONFIRM_S", 0.05)
-    assert "confirmed" in await weft(pair.home, first.format(ada["AccessorID"]), code)
-    assert "not confirmed by west" in await weft(pair.home, then.format(ada["AccessorID"]), 1)
+    assert "confirmed" in await weft(pair.home, first.format(ada["AccessorID"]), 6)
+    assert "not confirmed by west" in await weft(pair.home, then.format(ada["AccessorID"]), 6)
     assert await writes(pair.peer, ada)
     await weft(pair.home, f"acl token delete {other['AccessorID']}")
 
@@ -198,8 +198,8 @@ async def test_update_that_must_be_enforced_fails_while_peer_is_silent(pair, wef
     ada = await pair.token("ops")
     pair.cable.is_silent = True
     monkeypatch.setattr(shared_roles, "CONFIRM_S", 0.05)
-    command = f"acl {words.format(ada['AccessorID'])} --require-enforced"
-    assert "west has not confirmed" in await weft(pair.home, command, 1)
+    command = f"acl {words.format(ada['AccessorID'])}"
+    assert "west has not confirmed" in await weft(pair.home, command, 6)
 
 
 async def test_logout_and_peering_deletion_warn_when_peer_is_unreachable(pair):
@@ -276,7 +276,7 @@ async def test_cli_shares_login_tokens_and_reports_no_false_revocation(pair, wef
     ada = await login()
     pair.cable.is_silent = True
     monkeypatch.setattr(shared_roles, "CONFIRM_S", 0.1)
-    assert "not confirmed by west" in await weft(pair.home, f"acl token delete {ada['AccessorID']}", 1)
+    assert "not confirmed by west" in await weft(pair.home, f"acl token delete {ada['AccessorID']}", 6)
     await weft(pair.peer, "acl token block --subject ada")
     assert not await writes(pair.peer, ada)
     await weft(pair.peer, "acl token unblock --subject ada")

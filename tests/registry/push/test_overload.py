@@ -22,7 +22,7 @@ from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 class Agents:
     def __init__(self, registry):
-        self._registry, self._table, self._leases = registry, registry._agents_port.liveness._lease_table, {}
+        self._registry, self._table, self._leases = registry, registry._agents_port.liveness.leases, {}
 
     def connect(self, *numbers):
         for it in numbers:

@@ -21,14 +21,23 @@ if TYPE_CHECKING:
 PUSH_S = 2.0  # for a change to reach a caller
 LOST_S = 6.0 + PUSH_S  # a silent node turns critical after about 4 s
 
+NOT_CONFIRMED = 6  # the exit code
+
 
 class Removal(NamedTuple):
     at: float
     unconfirmed: Collection[str] | None  # the ids of the named instances; None if the command could not tell
 
 
+def is_stored(command: Process) -> bool:
+    """Whether the command has made its change, confirmed or not."""
+    return command.exit_code in (0, NOT_CONFIRMED)
+
+
 def unconfirmed_by(command: Process) -> list[str] | None:
     """The instances whose proxies a command has named. None if it has warned of anything else."""
+    if not command.exit_code:
+        return []
     warnings = [line for line in command.errors.splitlines() if line.startswith("warning")]
     warnings = [line for line in warnings if "not confirmed by agent" not in line]  # it carries no call
     named = [re.match(r"warning: not confirmed by proxy \S+/(\S+):", line) for line in warnings]

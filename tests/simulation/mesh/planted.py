@@ -128,7 +128,7 @@ def unconfirmed_deny() -> None:
     """A deny reported success at the write, while a proxy still let the calls pass."""
     from weft_cli.client import enforcement
 
-    _replace(enforcement, "_ask", lambda *_, **__: ([], [], False))
+    _replace(enforcement, "_ask", lambda _api, loss: enforcement._Report(loss, [], False))
 
 
 @planted

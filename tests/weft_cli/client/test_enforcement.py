@@ -84,25 +84,29 @@ async def subscribed(client, credential, *, acks=True, plane=None):
     ("words", "is_named"),
     [
         (DENY, True),
-        ("intention create --deny web '*'", True),
+        ("intention create --deny audit '*'", True),
         ("intention update --deny web orders", True),
         ("intention delete web orders", True),
         ("config delete service-intentions orders", True),
         ("config write {folder}/deny.json", True),
         ("config undo {last}", True),
         ("apply {folder}", True),
-        ("services deregister web", True),
+        ("services deregister web --require-enforced", True),
+        ("services deregister web", False),
+        ("config write {folder}/../http.json", False),
         ("services register {folder}/../web.json --credential {folder}/../key", True),
         ("intention create audit orders", False),
         ("intention create --deny web audit", False),
     ],
 )
-async def test_command_names_an_absent_proxy_and_fails_only_with_the_flag(weft, tmp_path, words, is_named):
+async def test_command_names_an_absent_proxy_and_exits_with_6(weft, tmp_path, words, is_named):
     (folder := tmp_path / "entries").mkdir()
     entry = {"Kind": "service-intentions", "Name": "orders", "Sources": [{"Name": "web", "Action": "deny"}]}
     (folder / "deny.json").write_text(json.dumps(entry))
     (tmp_path / "web.json").write_text(json.dumps(WEB))
-    for flag, code in (("", 0), (" --require-enforced", int(is_named))):
+    (tmp_path / "http.json").write_text('{"Kind": "service-defaults", "Name": "orders", "Protocol": "http"}')
+    cases = [("", 6 * is_named), (" --no-require-enforced", 0)]
+    for flag, code in cases[: 1 if "deregister" in words else 2]:
         async with running_registry() as client:
             await certified(client, ORDERS)
             await certified(client, WEB)
@@ -120,8 +124,8 @@ async def test_repeated_undo_does_not_hide_an_absent_proxy(weft):
         await client.put("/v1/connect/intentions/exact?source=web&destination=orders", {"Action": "allow"})
         last = (await client.get("/v1/mesh/changes"))[0]["Number"]
         for _ in range(2):
-            result, lines = await weft(client, f"config undo {last} --require-enforced")
-            assert (result, ABSENT in lines) == (1, True)
+            result, lines = await weft(client, f"config undo {last}")
+            assert (result, ABSENT in lines) == (6, True)
 
 
 async def test_deny_waits_for_the_acknowledgement_and_not_for_a_sidecar_that_never_ran(weft):
@@ -134,7 +138,7 @@ async def test_deny_waits_for_the_acknowledgement_and_not_for_a_sidecar_that_nev
                 await asyncio.sleep(0.1)
                 await sidecar.ack(delta.nonce)
 
-            result, _ = await asyncio.gather(weft(client, f"{DENY} --require-enforced"), answer_late())
+            result, _ = await asyncio.gather(weft(client, DENY), answer_late())
             assert result == (0, [])
 
 
@@ -142,8 +146,8 @@ async def test_silence_is_named_and_does_not_undo_the_deny(weft, monkeypatch):
     monkeypatch.setattr(waiting, "WAIT_S", 0.05)
     async with running_registry() as client, subscribed(client, await certified(client, ORDERS), acks=False):
         for _ in range(2):  # the repeat writes nothing
-            code, lines = await weft(client, f"{DENY} --require-enforced")
-            assert (code, len(lines), "proxy dc1/n1/orders" in lines[0]) == (1, 1, True)
+            code, lines = await weft(client, DENY)
+            assert (code, len(lines), "proxy dc1/n1/orders" in lines[0]) == (6, 1, True)
         assert [it["Action"] for it in await client.get("/v1/connect/intentions")] == ["deny"]
 
 
@@ -157,13 +161,48 @@ def test_a_proxy_confirms_nothing_while_its_disk_hangs():
     assert status.confirmed_index == 7
 
 
+async def test_a_proxy_confirms_only_once_the_rules_are_on_its_disk(weft, monkeypatch):
+    monkeypatch.setattr(waiting, "WAIT_S", 0)
+    async with (
+        running_registry() as client,
+        subscribed(client, await certified(client, ORDERS), acks=False) as sidecar,
+    ):
+        await client.put("/v1/connect/intentions/exact?source=web&destination=orders", {"Action": "deny"})
+        ack = pb.Ack(nonce=(await sidecar.delta(ack=False)).nonce, has_unsaved_rules=True)
+        await sidecar.call.write(pb.SubscribeRequest(ack=ack))
+        (status,) = client.registry.proxies.local
+        await until(lambda: not status.waiting)
+        code, (line,) = await weft(client, DENY)
+        assert (code, "cannot save its rules" in line) == (6, True)
+        await sidecar.call.write(pb.SubscribeRequest(heartbeat=pb.Heartbeat()))
+        await until(lambda: not status.has_unsaved_rules)
+        assert await weft(client, DENY) == (0, [])
+
+
+async def test_deregistering_an_instance_that_runs_needs_all_proxies(weft):
+    async with running_registry() as client:
+        await certified(client, ORDERS)
+        async with subscribed(client, await certified(client, WEB), acks=False):
+            assert await weft(client, "services deregister web") == (6, [ABSENT])
+
+
+async def test_the_failure_names_the_command_that_removes_a_dead_instance(capsys):
+    async with running_registry() as client:
+        await certified(client, ORDERS)
+        deny = [*DENY.split(), "--http-addr", client.registry.http]
+        assert await in_thread(run, deny) == 6
+        assert "on n1, weft services deregister orders" in capsys.readouterr().err
+        assert await in_thread(run, ["services", "deregister", "orders", *deny[-2:]]) == 0
+        assert await in_thread(run, deny) == 0
+
+
 async def test_a_proxy_that_has_left_keeps_what_it_confirmed(weft):
     async with running_registry() as client:
         async with subscribed(client, await certified(client, ORDERS)):
             assert await weft(client, DENY) == (0, [])
         await until(lambda: not client.registry.proxies.local)
         assert await weft(client, DENY) == (0, [])
-        assert await weft(client, "intention create --deny audit orders") == (0, [ABSENT])
+        assert await weft(client, "intention create --deny audit orders") == (6, [ABSENT])
 
 
 def test_an_agents_acknowledgement_counts_only_once_its_xds_client_has_accepted():
@@ -182,7 +221,7 @@ async def test_proxyless_grpc_confirms_a_deny_but_no_revocation(weft):
         await certified(client, WEB)
         async with subscribed(client, await certified(client, ORDERS), plane=pb.DataPlane(name="grpc-go")):
             assert await weft(client, DENY) == (0, [])
-            _, (line,) = await weft(client, "services deregister web")
+            _, (line,) = await weft(client, "services deregister web --require-enforced")
             assert "dc1/n1/orders: proxyless gRPC accepts a revoked certificate" in line
 
 
@@ -196,7 +235,7 @@ async def test_a_token_that_may_not_list_proxies_learns_only_that_one_is_silent(
         await make(client, management, "/v1/acl/policy", {"Name": "team", "Rules": rules})
         token = await make(client, management, "/v1/acl/token", {"Policies": [{"Name": "team"}]})
         hidden = "warning: not confirmed in places that the token may not read"
-        assert await weft(client, f"{DENY} --require-enforced --token {token['SecretID']}") == (1, [hidden])
+        assert await weft(client, f"{DENY} --token {token['SecretID']}") == (6, [hidden])
 
 
 async def test_revocation_says_that_a_peers_proxies_were_not_asked(weft):
@@ -206,7 +245,7 @@ async def test_revocation_says_that_a_peers_proxies_were_not_asked(weft):
         assert (code, line.startswith("note: the servers of west have the revocations")) == (0, True)
 
 
-@pytest.mark.parametrize(("flags", "code"), [([], 0), (["--require-enforced"], 1)])
+@pytest.mark.parametrize(("flags", "code"), [([], 6), (["--no-require-enforced"], 0)])
 def test_an_older_server_confirms_nothing(fake, capsys, flags, code):
     fake.answers(None)
     fake.answers(
@@ -221,7 +260,7 @@ async def test_a_deny_for_all_destinations_names_the_allows_that_outrank_it(caps
     async with running_registry() as client:
 
         async def create(words):
-            flags = ("--require-enforced", "--replace", "--http-addr", client.registry.http)
+            flags = ("--replace", "--http-addr", client.registry.http)
             code = await in_thread(run, ["intention", "create", *words.split(), *flags])
             return code, re.findall(r"may still call (.*), because", capsys.readouterr().err)
 
@@ -240,7 +279,7 @@ def test_deregistration_says_that_weft_run_will_undo_it(fake, capsys, check, cod
     assert ("registers web again" in capsys.readouterr().err) == bool(code)
 
 
-@pytest.mark.parametrize(("status", "code"), [(404, 0), (429, 1), (500, 1)])
+@pytest.mark.parametrize(("status", "code"), [(404, 0), (429, 6), (500, 6)])
 async def test_a_new_credential_is_confirmed_unless_the_instance_is_surely_new(
     fake, capsys, tmp_path, status, code
 ):
@@ -273,7 +312,7 @@ def test_a_required_confirmation_waits_for_an_agent_to_show_as_cut_off(fake, cap
     fake.answers({"ID": "1", "Name": "team"}, "/v1/acl/policy/name/team")
     fake.answers([])
     fake.answers(ENFORCED | {"HasAgents": True}, "/v1/mesh/enforcement")
-    assert run(["acl", "policy", "delete", "team", "--require-enforced"]) == 1
+    assert run(["acl", "policy", "delete", "team"]) == 6
     assert "not confirmed by agent vm" in capsys.readouterr().err
 
 
@@ -281,7 +320,7 @@ def test_a_long_list_is_cut(fake, capsys):
     places = [{"Kind": "proxy", "Name": f"dc1/n{it}/web", "Reason": "silent"} for it in range(5000)]
     fake.answers(None)
     fake.answers(ENFORCED | {"Unconfirmed": places}, "/v1/mesh/enforcement")
-    assert run(["services", "deregister", "web"]) == 0
-    assert capsys.readouterr().err.splitlines()[20:] == [
+    assert run(["services", "deregister", "web"]) == 6
+    assert capsys.readouterr().err.splitlines()[20:-1] == [
         "warning: not confirmed by 4980 more; see: weft proxies"
     ]

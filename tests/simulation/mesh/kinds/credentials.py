@@ -7,6 +7,7 @@ import random
 from collections.abc import Iterator
 
 from .. import procedures
+from ..access import is_stored
 from ..application import Instance
 from ..cluster import SERVICES_TOKEN, Cluster, NotPossible
 from ..hosts import Host
@@ -26,7 +27,7 @@ def _register(host: Host) -> Procedure:
     command = f"weft services register {SERVICE}.hcl --credential {SERVICE}.credential"
     command += f" --token-file {SERVICES_TOKEN}"
     return until(
-        lambda: host.is_retired or (host.boot and not host.run(command).exit_code), f"`{command}` succeeds"
+        lambda: host.is_retired or (host.boot and is_stored(host.run(command))), f"`{command}` succeeds"
     )
 
 

@@ -2,7 +2,7 @@
 
 import random
 
-from ..access import unconfirmed_by
+from ..access import is_stored, unconfirmed_by
 from ..cluster import EDGES
 from ..steps import operation
 from ..world import World
@@ -19,12 +19,12 @@ def allow_or_deny(world: World, draw: random.Random) -> None:
     command = draw.choice(("delete {} {}", "create {} {} --deny --replace")).format(caller, called)
     world.promises.before_access_changes(edge, may_allow=False)
     done = world.cluster.run(draw, f"weft intention {command}")
-    if done.exit_code:
+    if not is_stored(done):
         return
     world.promises.is_allowed[edge] = False
     world.promises.on_access_removed(edge, unconfirmed := unconfirmed_by(done))
     if unconfirmed != []:  # the manual's way to check again
-        again = f"weft intention create {caller} {called} --deny --replace --require-enforced"
+        again = f"weft intention create {caller} {called} --deny --replace"
         if not world.cluster.run(draw, again).exit_code:
             world.promises.on_access_removed(edge)
 

@@ -6,7 +6,7 @@ import shutil
 
 from ...system import processes
 from ...system.kernel import sleep
-from ..access import unconfirmed_by
+from ..access import is_stored, unconfirmed_by
 from ..application import Instance
 from ..cluster import UPSTREAMS, NotPossible
 from ..hosts import Host, Unit
@@ -54,7 +54,7 @@ def _give_up(world: World, agent: Unit) -> list[Instance]:
 
     def is_removed() -> bool:
         done = cluster.servers[0].host.run(f"weft operator remove-agent {host}")
-        return not done.exit_code or "no agent had joined" in done.errors
+        return is_stored(done) or "no agent had joined" in done.errors
 
     def remove_node() -> None:
         _scrap(host)
@@ -118,7 +118,7 @@ def remove_machine(world: World, draw: random.Random) -> None:
         raise NotPossible
     world.promises.strike(*(instances := _give_up(world, agent)))
     done = cluster.run(draw, f"weft operator remove-agent {agent.host}")
-    if not done.exit_code:
+    if is_stored(done):
         for instance in instances:
             world.promises.on_access_removed(instance, unconfirmed_by(done))
         # A restore brings the agent back, which can then get new certificates.

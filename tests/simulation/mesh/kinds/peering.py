@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection
 from functools import partial
 
 from ...system.kernel import KERNEL, sleep
-from ..access import unconfirmed_by
+from ..access import is_stored, unconfirmed_by
 from ..cluster import Cluster, NotPossible
 from ..promises import Edge
 from ..steps import operation
@@ -95,10 +95,10 @@ class Border:
         self.is_peered = None
         self._before(SERVICES, may_allow=False)
         done = here.run(KERNEL.draw, f"weft peering delete {there.name}")
-        if done.exit_code:
+        if not is_stored(done):
             return False
         self.is_peered = False
-        if "not confirmed" in done.errors or "cannot tell" in done.errors:
+        if done.exit_code:
             return self._after(SERVICES)
         return self._after(SERVICES, unconfirmed=())  # its other warnings say what each side loses
 
@@ -112,7 +112,7 @@ class Border:
         rows = [{"Name": name, "Consumers": [{"Peer": self.abroad.name}]} for name in services]
         entry = {"Kind": "exported-services", "Name": "default", "Services": rows}
         (host := self.home.shell(KERNEL.draw)).write_and_tell("exports.json", json.dumps(entry))
-        if (done := host.run("weft config write exports.json")).exit_code:
+        if not is_stored(done := host.run("weft config write exports.json")):
             return False
         self.is_exported = {name: name in services for name in SERVICES}
         return self._after(added) and self._after(removed, unconfirmed_by(done))
@@ -121,7 +121,7 @@ class Border:
         self.is_allowed[service] = None
         self._before([service], may_allow=allows)
         command = f"weft intention create web@{self.abroad.name} {service} --replace"
-        if (done := self.home.run(KERNEL.draw, command if allows else f"{command} --deny")).exit_code:
+        if not is_stored(done := self.home.run(KERNEL.draw, command if allows else f"{command} --deny")):
             return False
         self.is_allowed[service] = allows
         return self._after([service], None if allows else unconfirmed_by(done))

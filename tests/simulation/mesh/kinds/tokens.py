@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from ...system.kernel import sleep
-from ..access import unconfirmed_by
+from ..access import is_stored, unconfirmed_by
 from ..cluster import Cluster, NotPossible
 from ..hosts import Host
 from ..steps import operation
@@ -61,12 +61,13 @@ def grant_and_withdraw(world: World, draw: random.Random) -> None:
         f"{link} delete {name}",
         f'policy update {name} --rules \'key "other" {{ policy = "read" }}\'',
     )
-    is_required = draw.random() < 0.2
-    if cluster.run(draw, f"weft acl {draw.choice(ways)}" + " --require-enforced" * is_required).exit_code:
+    is_required = draw.random() < 0.8
+    done = cluster.run(draw, f"weft acl {draw.choice(ways)}" + " --no-require-enforced" * (not is_required))
+    if not is_stored(done):
         return
     sleep(CACHED_S)
     informed = [unit.host for unit in cluster.nodes if world.contact.is_steady(unit.host)]
-    informed += [unit.host for unit in cluster.agents if is_required]
+    informed += [unit.host for unit in cluster.agents if is_required and not done.exit_code]
     opened = ", ".join(_opened_by(world, token, informed))
     world.check(not opened, "access", f"the token {token.accessor} has lost its rights, but opens {opened}")
     unchecked = [token]
@@ -111,5 +112,5 @@ def revoke(world: World, draw: random.Random) -> None:
     if not (shell := draw.choice(shells)).boot:
         raise NotPossible
     done = shell.run(f"weft acl token delete --revoke-credentials {token.accessor}")
-    if not done.exit_code:
+    if is_stored(done):
         world.promises.on_access_removed(instance, unconfirmed_by(done))
