@@ -2,6 +2,7 @@
 
 import { ApiError } from "./lib/api.js";
 import { showClusterName } from "./lib/cluster.js";
+import { watchUnconfirmed } from "./lib/confirmations.js";
 import { byId, h, redraw } from "./lib/dom.js";
 import { messageOf } from "./lib/format.js";
 import { isCallback } from "./lib/oidc.js";
@@ -68,3 +69,4 @@ function errorPage(error) {
 
 byId("account").append(accountPanel(), themeSwitch());
 startRouter(open, errorPage);
+watchUnconfirmed();

@@ -1,6 +1,7 @@
 /** Plans and past changes of config entries. */
 
 import { get, send } from "./api.js";
+import { announce } from "./confirmations.js";
 import { dialog, inform } from "./dialog.js";
 import { h } from "./dom.js";
 import { count, withLocalTimes } from "./format.js";
@@ -79,12 +80,20 @@ export async function openChange(number) {
     diff(change.Entries),
   ];
   const title = `Change ${number}`;
-  return change.MayUndo ? dialog(title, "Undo", () => undo(number), body) : inform(title, body);
+  return change.MayUndo
+    ? dialog(title, "Undo", () => undo(number, change.Entries), body)
+    : inform(title, body);
 }
 
-/** @param {number} number */
-async function undo(number) {
+/**
+ * @param {number} number
+ * @param {Diff[]} entries
+ */
+async function undo(number, entries) {
   const done = await send("PUT", `mesh/undo/${number}`);
   if (done.Kept.length) toast("Certificates were not restored: their old keys are gone.", "warn");
-  else toast(done.Number ? `Change ${number} is undone.` : "The entries were already restored.");
+  const entry = entries.map(({ Kind, Name }) => `${Kind}/${Name}`);
+  const loss = entry.length > ENTRIES_SHOWN ? { service: ["*"] } : { entry };
+  if (done.Number) announce(`Change ${number} is undone`, loss);
+  else if (!done.Kept.length) announce("The entries were already restored", loss);
 }

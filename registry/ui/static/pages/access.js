@@ -1,6 +1,7 @@
 /** Access control: a list of tokens, policies or roles, and with `?id=` one of them. */
 
 import { get, path, send } from "../lib/api.js";
+import { announce } from "../lib/confirmations.js";
 import { confirm, dialog } from "../lib/dialog.js";
 import { h, redraw } from "../lib/dom.js";
 import { duration } from "../lib/format.js";
@@ -114,6 +115,11 @@ async function create(kind) {
   go("access", { tab: kind.tab, id: idOf(row) });
 }
 
+/** @param {Row} row */
+function rightsOf({ Rules, Policies, Roles, ServiceIdentities, NodeIdentities, Datacenters }) {
+  return JSON.stringify([Rules, Policies, Roles, ServiceIdentities, NodeIdentities, Datacenters]);
+}
+
 /** @type {(page: Page, kind: Kind, id: string) => Promise<boolean>} */
 async function edit(page, kind, id) {
   const route = routeOf(kind, id);
@@ -123,7 +129,9 @@ async function edit(page, kind, id) {
     // Checks that nobody has changed it since the dialog opened.
     if ((await get(route)).Hash !== row.Hash)
       throw new Error(`Someone changed this ${kind.noun} meanwhile. Cancel, and edit it again.`);
-    await send("PUT", route, { json: { ...row, ...kind.read(values, row) } });
+    const saved = await send("PUT", route, { json: { ...row, ...kind.read(values, row) } });
+    if (rightsOf(saved) !== rightsOf(row))
+      announce(`Saved the ${kind.noun} ${nameOf(row)}`, { tokens: true });
     await page.refresh();
   }
   return dialog(`Edit ${kind.noun}`, "Save", save, await kind.fields(row));
@@ -133,10 +141,11 @@ async function edit(page, kind, id) {
 function remove(kind, row) {
   return confirm(
     `Delete ${kind.noun}`,
-    `Everyone who uses "${nameOf(row)}" loses its rights at once.`,
+    `Everyone who uses "${nameOf(row)}" loses its rights.`,
     "Delete",
     async () => {
       await send("DELETE", routeOf(kind, idOf(row)));
+      announce(`Deleted the ${kind.noun} ${nameOf(row)}`, { tokens: true });
       go("access", { tab: kind.tab });
     },
   );

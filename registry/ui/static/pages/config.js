@@ -2,12 +2,13 @@
 
 import { ApiError, get, path, send } from "../lib/api.js";
 import { openChange, planView } from "../lib/changes.js";
+import { announce } from "../lib/confirmations.js";
 import { confirm, dialog } from "../lib/dialog.js";
 import { h, redraw } from "../lib/dom.js";
 import { field, form } from "../lib/form.js";
 import { go, link } from "../lib/router.js";
 import { grid, table } from "../lib/table.js";
-import { button, card, code, heading, notice, time, toast } from "../lib/widgets.js";
+import { button, card, code, heading, notice, time } from "../lib/widgets.js";
 
 /** @import { Page } from "../lib/router.js" */
 /** @typedef {{Kind: string, OnlyName: string, MayCreate: boolean, Entries: {Name: string, MayWrite: boolean}[]}} Kind */
@@ -133,7 +134,7 @@ function editor({ Text, Since }, entry) {
         json: { ...json, Watch: watch ? WATCH : "" },
       }).catch(explain);
       go("config", { kind: Kind, name: Name });
-      toast(`Saved ${Kind} ${Name}.`);
+      announce(`Saved ${Kind} ${Name}`, { entry: [`${Kind}/${Name}`] });
     }
 
     const guard = field(`Undo if calls fail or are denied within ${WATCH}`, "watch", { type: "checkbox" });
@@ -150,13 +151,9 @@ function explain(error) {
 
 /** @type {(entry: Entry, cas: number) => Promise<boolean>} */
 function remove({ Kind, Name }, cas) {
-  return confirm(
-    "Delete entry",
-    `The sidecars stop applying ${Kind} ${Name} at once.`,
-    "Delete",
-    async () => {
-      if (!(await send("DELETE", path`config/${Kind}/${Name}`, { query: { cas } }))) throw new Error(CHANGED);
-      go("config");
-    },
-  );
+  return confirm("Delete entry", `The sidecars stop applying ${Kind} ${Name}.`, "Delete", async () => {
+    if (!(await send("DELETE", path`config/${Kind}/${Name}`, { query: { cas } }))) throw new Error(CHANGED);
+    announce(`Deleted ${Kind} ${Name}`, { entry: [`${Kind}/${Name}`] });
+    go("config");
+  });
 }

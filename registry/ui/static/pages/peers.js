@@ -1,6 +1,7 @@
 /** The peered clusters, and the gateways of this one. */
 
 import { get, path, send } from "../lib/api.js";
+import { announce } from "../lib/confirmations.js";
 import { confirm, dialog } from "../lib/dialog.js";
 import { h, redraw } from "../lib/dom.js";
 import { field } from "../lib/form.js";
@@ -140,10 +141,11 @@ function accept(page) {
 function remove(page, name) {
   return confirm(
     "Delete peering",
-    `All calls to and from ${name} fail at once. A new peering needs a new token.`,
+    `All calls to and from ${name} fail. A new peering needs a new token.`,
     "Delete",
     async () => {
       await send("DELETE", path`peering/${name}`);
+      announce(`Deleted the peering ${name}`, { service: ["*"], tokens: true });
       await page.refresh();
     },
   );

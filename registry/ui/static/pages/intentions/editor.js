@@ -1,6 +1,7 @@
 /** The dialog for one intention. Before the user saves, it shows what the change would have done. */
 
 import { get, send, unless } from "../../lib/api.js";
+import { announce } from "../../lib/confirmations.js";
 import { dialog, inform } from "../../lib/dialog.js";
 import { h, redraw } from "../../lib/dom.js";
 import { field, valuesOf } from "../../lib/form.js";
@@ -177,11 +178,13 @@ async function save(pair, old, { action, permissions, description }) {
       `The intention ${name} ${old ? "has changed meanwhile" : "exists already"}. Cancel, and open it again.`,
     );
   }
+  const loss = { service: [pair.destination] };
   if (action === "delete") {
     await send("DELETE", EXACT, { query: pair });
-    return toast(`Deleted ${name}.`);
+    return old?.Action === "deny" ? toast(`Deleted ${name}.`) : announce(`Deleted ${name}`, loss);
   }
   const decision = action === "permissions" ? { Permissions: JSON.parse(permissions) } : { Action: action };
   await send("PUT", EXACT, { query: pair, json: { ...decision, Description: description, Meta: old?.Meta } });
-  toast(`Saved ${name}.`);
+  if (action === "allow") toast(`Saved ${name}.`);
+  else announce(`Saved ${name}`, loss);
 }
