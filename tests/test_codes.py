@@ -85,6 +85,11 @@ def command_succeeds(status: int, line: str) -> Decision:
     return lambda message: not command_says(status, line, "weft: ")(message)
 
 
+def is_shown_whole(message: Message) -> bool:
+    with_list = message._replace(text=f"{message.text}{'; a widening' * 100}; the last")
+    return command_says(400, "members", "the last")(with_list)
+
+
 def asks_for_a_peer_name(message: Message) -> bool:
     Path("token").write_text("a token")
     remote = SimpleNamespace(remote=SimpleNamespace(datacenter="dc1"))
@@ -215,6 +220,7 @@ CASES = [
     case(Code.NOT_FOUND, "Cannot find token to delete", revocation_goes_on),
     case(Code.NOT_FOUND, 'Peering not found for "a"', command_says(404, "peering status a", "no peering a")),
     case(Code.PERMISSION_DENIED, DENIAL, plan_says(403, "mesh/web.json"), name="web"),
+    case(Code.RESTORE_REFUSED, "nothing was restored: the snapshot would widen", is_shown_whole),
     case(Code.TOKEN_REVOKED, "this management token was revoked, and stays so; make", rotation_starts_anew),
     case(Code.TOKEN_UNKNOWN, "ACL not found", command_succeeds(403, "logout")),
     case(

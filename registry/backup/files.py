@@ -3,6 +3,9 @@
 <dir>/backup.snap    a snapshot (`archive`)
 <dir>/backup.keys    or a file elsewhere. With `--init`, it is a `servers.join`. With own certificates,
                      it is a file for `--ca-key-file`.
+
+A backup overwrites only what it has kept: the snapshot as a dated copy (`dated.py`), and keys that it drops
+or a file that it cannot read under the file's name with a suffix. Nothing deletes those.
 """
 
 import fcntl
@@ -11,6 +14,7 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
+from itertools import count
 from pathlib import Path
 from typing import Self
 
@@ -26,6 +30,7 @@ from weft.kernel.text import decode
 from ..catalog.tables.cluster_secrets import SECRETS
 from ..cluster.errors import ArchiveInvalid
 from ..identity.cluster_secrets import VERSION, ClusterSecrets
+from . import dated
 from .archive import Meta, read_archive
 from .restore_checks import saved_secrets
 from .verification import LoadedSnapshot, verify_ca_key
@@ -77,6 +82,11 @@ class BackupKeys:
     def missing_keys(self, other: "BackupKeys") -> list[OperatorKey]:
         return [key for key in other.keyring.keys if key not in self.keyring.keys]
 
+    def has_root_of(self, other: "BackupKeys") -> bool:
+        return other.shared is None or (
+            self.shared is not None and self.shared.root_pem == other.shared.root_pem
+        )
+
     def to_bytes(self, *more: OperatorKey) -> bytes:
         """Encodes the keys file. It includes the keys in `more`, but only for decryption."""
         if self.original and not more:
@@ -123,19 +133,34 @@ class BackupFiles:
                 for scratch in file.parent.glob(f".{glob.escape(file.name)}.{'?' * 8}"):
                     with suppress(OSError):
                         scratch.unlink()
+            dated.delete_scratch(self.directory)
             yield
         finally:
             os.close(handle)
 
     def previous_meta(self) -> Meta | None:
-        """Returns the existing snapshot's metadata, if the snapshot is valid. Raises EnvironmentProblem."""
-        try:
-            with self.snapshot.open("rb") as file, read_archive(file, in_memory=True) as archive:
-                return archive.meta
-        except (FileNotFoundError, ArchiveInvalid):
-            return None
-        except OSError as error:
-            raise EnvironmentProblem(f"{self.snapshot}: cannot be read ({error.strerror})") from error
+        """Returns the metadata of the newest valid snapshot, if there is one. Raises EnvironmentProblem."""
+        copies = (copy.path for copy in reversed(dated.dated_copies(self.directory)))
+        return next(filter(None, map(_read_meta, (self.snapshot, *copies))), None)
+
+    def earlier_keys(self) -> list[Path]:
+        """The copies of the keys file that earlier backups have left."""
+        return sorted(self.keys.parent.glob(f"{glob.escape(self.keys.name)}.*"))
+
+    def add(self, archive: bytes, meta: Meta, keys: BackupKeys) -> Path | None:
+        """Makes this the newest backup. Only then does it delete the dated copies that are due.
+
+        Returns and raises as `replace` does.
+        """
+        self._previous_keys()  # refuses an unrelated file before anything is written
+        if previous := _read_meta(self.snapshot):  # 0.5.0 makes no dated copy, and a crash may prevent it
+            dated.keep_dated(self.snapshot, previous.created_ms)
+        else:
+            _keep_unreadable(self.snapshot)
+        old_keys = self.replace(archive, keys)
+        dated.keep_dated(self.snapshot, meta.created_ms)
+        dated.delete_surplus(self.directory)
+        return old_keys
 
     def replace(self, archive: bytes, keys: BackupKeys) -> Path | None:
         """Replaces the backup's snapshot file and keys file.
@@ -149,9 +174,11 @@ class BackupFiles:
         with atomic_write(self.snapshot) as file:
             file.write(archive)
             file.flush()  # if the disk is full, fail here, before any file is replaced
-            if old and retired:  # copies of older snapshots need the retired keys
-                old_copy = self.keys.with_name(f"{self.keys.name}.{retired[0].fingerprint}")
-                write_private(old_copy, old.to_bytes())
+            if old is None:
+                _keep_unreadable(self.keys)
+            elif retired or not keys.has_root_of(old):  # older snapshots need them
+                fingerprint = (*retired, *old.keyring.keys)[0].fingerprint
+                old_copy = _write_aside(self.keys, fingerprint, old.to_bytes())
             write_private(self.keys, keys.to_bytes(*retired))
         if retired:
             write_private(self.keys, keys.to_bytes())
@@ -167,3 +194,37 @@ class BackupFiles:
             raise ConfigError(
                 f"--keys-file {self.keys}: exists, but is not a backup keys file; specify a new file"
             ) from None
+
+
+def _read_meta(snapshot: Path) -> Meta | None:
+    """Returns None for a file that is absent or no valid snapshot. Raises EnvironmentProblem."""
+    try:
+        with snapshot.open("rb") as file, read_archive(file, in_memory=True) as archive:
+            return archive.meta
+    except (FileNotFoundError, ArchiveInvalid):
+        return None
+    except OSError as error:
+        raise EnvironmentProblem(f"{snapshot}: cannot be read ({error.strerror})") from error
+
+
+def _keep_unreadable(path: Path) -> None:
+    """Copies a file aside that is damaged, or was not made by Weft. Raises EnvironmentProblem."""
+    if content := _read_if_present(path):
+        _write_aside(path, "unreadable", content)
+
+
+def _write_aside(path: Path, suffix: str, content: bytes) -> Path:
+    """Writes `content` beside `path`, and overwrites no other content. Raises EnvironmentProblem."""
+    names = (f"{path.name}.{suffix}" + (f".{number}" if number > 1 else "") for number in count(1))
+    aside = next(file for file in map(path.with_name, names) if _read_if_present(file) in (None, content))
+    write_private(aside, content)
+    return aside
+
+
+def _read_if_present(path: Path) -> bytes | None:
+    try:
+        return path.read_bytes()
+    except FileNotFoundError:
+        return None
+    except OSError as error:
+        raise EnvironmentProblem(f"{path}: cannot be read ({error.strerror})") from error

@@ -4,19 +4,28 @@ import asyncio
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
+from typing import NamedTuple
 
 import structlog
 
 from ca.sealing import Keyring
 from weft.kernel.errors import WeftError
+from weft.pb.catalog.v1.command_pb2 import RestoreTerms
 
 from ..catalog.restore import RESTORE_ID_BYTES, digest_of, restore_part
+from ..catalog.rules_digest import digest_of_rules
 from ..catalog.servers import SERVER_SERVICE
+from ..catalog.state import State
 from ..catalog.tables.services import watch_service
+from ..catalog.upgrade_gate import is_upgraded
+from ..cluster.errors import RestoreLocksOut, RestoreRevives, RestoreWidens
 from ..cluster.servers import registered_servers
 from ..identity.cluster_secrets import ClusterSecrets
+from ..replica.limits import SNAPSHOT_SLICE_S
 from ..replica.port import Log
+from ..replica.slicing import run_in_slices
 from ..replica.writer import Entropy, Writer
+from .rehearsal import Effects, Rehearsal
 from .restore_checks import (
     check_cluster,
     check_key,
@@ -24,7 +33,6 @@ from .restore_checks import (
     keyring_after_restore,
     undecryptable_tokens,
 )
-from .revived import Revived, find_revived_secrets
 
 log = structlog.get_logger(__name__)
 
@@ -33,45 +41,78 @@ PART_BYTES = 256 * 1024  # the size of one part: far below the command limit, an
 REGISTER_TIMEOUT_S = 10.0
 
 
+class RestoreRequest(NamedTuple):
+    """Who asks for a restore, and what they have agreed to."""
+
+    accessor_id: str
+    replaces_cluster: bool  # another cluster's snapshot may overwrite a cluster that is in use
+    accepts_widening: bool
+    revives_secrets: bool
+
+
 class Restorer:
-    def __init__(self, replica: Log, writer: Writer, keyring: Keyring, entropy: Entropy) -> None:
+    def __init__(
+        self, replica: Log, writer: Writer, keyring: Keyring, entropy: Entropy, rehearsal: Rehearsal
+    ) -> None:
+        self._rehearsal = rehearsal
         self._log = replica
         self._writer = writer
         self._keyring = keyring
         self._entropy = entropy
 
     async def restore(
-        self, records: Iterator[bytes], shared: ClusterSecrets, *, replace_cluster: bool
-    ) -> list[Revived] | None:
+        self, records: Iterator[bytes], shared: ClusterSecrets, request: RestoreRequest
+    ) -> Effects | None:
         """Replaces the state with the snapshot's. `shared` is the content of this server's `servers.join`.
-        `replace_cluster` allows another cluster's snapshot to overwrite a cluster that is in use.
 
-        Returns the revoked secrets that work again, or None if the snapshot is another cluster's. Raises
+        Returns what that did to access, or None if the snapshot is another cluster's. Raises RestoreRefused,
         OperatorKeyMissing, OtherCluster, ArchiveInvalid, the errors of `Log.propose`, Conflict if another
-        restore has begun, and InvalidCommand if the snapshot does not fit this cluster.
+        restore has begun or the rules have changed, and InvalidCommand if the snapshot does not fit.
         """
         whole = await asyncio.to_thread(list, records)
         saved = await asyncio.to_thread(decode_secret_tables, whole)
         keyring = keyring_after_restore(saved, self._keyring, shared)
         check_key(saved, keyring)
         await self._log.read_index()
-        if not replace_cluster:
-            check_cluster(saved, self._log.view())
         before = self._log.view()
-        now_ms = self._writer.now_ms()
-        back = await asyncio.to_thread(find_revived_secrets, saved, before, now_ms)
+        if not request.replaces_cluster:
+            check_cluster(saved, before)
+        effects = None
+        terms = None
+        if saved.cluster and saved.cluster == before.cluster:
+            effects, terms = await self._check_access(before, whole, request)
         servers = self._live_server_ids()
-        await self._propose_parts(whole)
-        if back:  # the restore has kept revocations, agents and instances
-            still = set(await asyncio.to_thread(find_revived_secrets, self._log.view(), before, now_ms) or ())
-            back = [secret for secret in back if secret in still]
+        await self._propose_parts(whole, terms)
         await self._wait_for_servers(servers)
         log.warning("the state was restored from a snapshot", records=len(whole))
-        kinds = Counter(secret.kind for secret in back or ())
-        log.warning("snapshot restore reinstated revoked secrets", counts=dict(kinds))
+        if effects and effects.revived:
+            kinds = Counter(secret.kind for secret in effects.revived)
+            log.warning("snapshot restore reinstated revoked secrets", counts=dict(kinds))
         for key, tokens in undecryptable_tokens(saved, keyring).items():
             log.warning("operator key for restored tokens is missing", key=key, tokens=tokens)
-        return back
+        return effects
+
+    async def _check_access(
+        self, before: State, whole: list[bytes], request: RestoreRequest
+    ) -> tuple[Effects, RestoreTerms | None]:
+        """Returns what the restore will do, and the terms of its command. Raises RestoreRefused."""
+        # The previous release's restore takes no terms, and revives every secret.
+        takes_terms = is_upgraded(before)
+        terms = RestoreTerms(revives_secrets=True)
+        if takes_terms:
+            terms = RestoreTerms(revives_secrets=request.revives_secrets, accessor_id=request.accessor_id)
+        effects = await self._rehearsal.run(before, whole, terms, self._writer.now_ms())
+        if effects.revived and not request.revives_secrets:
+            raise RestoreRevives(effects.revived)
+        if effects.widenings and not request.accepts_widening:
+            raise RestoreWidens(effects.widenings, effects.still_revoked)
+        if not takes_terms:
+            return effects, None
+        if effects.locks_out:
+            raise RestoreLocksOut
+        if not request.accepts_widening:
+            terms.rules_digest = await run_in_slices(digest_of_rules(before), SNAPSHOT_SLICE_S, lasting=False)
+        return effects, terms
 
     def _live_server_ids(self) -> set[str]:
         alive = {row.server_id for row in registered_servers(self._log.view()) if row.alive}
@@ -85,22 +126,24 @@ class Restorer:
                     index = self._log.view().index
                     await self._log.wait((watch_service(SERVER_SERVICE),), index, REGISTER_TIMEOUT_S)
 
-    async def _propose_parts(self, whole: list[bytes]) -> None:
+    async def _propose_parts(self, whole: list[bytes], terms: RestoreTerms | None) -> None:
         digest = await asyncio.to_thread(digest_of, whole)
         restore_id = self._entropy(RESTORE_ID_BYTES)
         try:
-            parts = _split_into_parts(whole)
-            for number, part in enumerate(parts):
-                last = digest if number == len(parts) - 1 else b""
-                await self._propose_part(restore_id, number, part, last)
+            *earlier, last = _split_into_parts(whole)
+            for number, part in enumerate(earlier):
+                await self._propose_part(restore_id, number, part)
+            await self._writer.propose(
+                lambda stamp: restore_part(stamp, restore_id, len(earlier), last, digest, terms)
+            )
         except BaseException:
             # An empty part 0 discards the parts sent so far. If it fails, the next restore discards them.
             with suppress(WeftError):
-                await self._propose_part(restore_id, 0, [], b"")
+                await self._propose_part(restore_id, 0, [])
             raise
 
-    async def _propose_part(self, restore_id: bytes, number: int, part: list[bytes], digest: bytes) -> None:
-        await self._writer.propose(lambda stamp: restore_part(stamp, restore_id, number, part, digest))
+    async def _propose_part(self, restore_id: bytes, number: int, part: list[bytes]) -> None:
+        await self._writer.propose(lambda stamp: restore_part(stamp, restore_id, number, part))
 
 
 def _split_into_parts(records: list[bytes]) -> list[list[bytes]]:

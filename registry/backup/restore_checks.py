@@ -40,9 +40,7 @@ from ..identity.current_secrets import CurrentSecrets
 MADE_BY_INIT = "made by weft server --init"
 """The description of the tokens and the policy that a first server makes by itself."""
 
-_TABLES = frozenset(
-    ("authority", "root", "acl_token", "join_token", "member", "credential", "revocation", "cluster_secrets")
-)
+_TABLES = frozenset(("authority", "root", "acl_token", "cluster_secrets"))
 _ALSO_IN_UNUSED = (
     *(NODES, SERVICES, CHECKS, COORDINATES, TOKENS, ROOTS, LEAVES, REVOCATIONS),
     *(EVENTS, LOCK_DELAYS, ADDRESSES, FREED_ADDRESSES, RESTORE_PARTS),

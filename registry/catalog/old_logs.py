@@ -24,6 +24,7 @@ from ..config_entries.service_intentions import ServiceIntentions
 from ..errors import Conflict, InvalidCommand, TransactionRefused
 from . import rules
 from .cross_table.history import add_change, add_revisions, record_change
+from .cross_table.lasting_revocations import keep_revocations
 from .cross_table.peerings import reconcile_after_restore
 from .cross_table.running import keep_running
 from .cross_table.txn import BY_ID
@@ -70,6 +71,7 @@ class Since(IntEnum):
     DEAD_NAMES_REUSED = 45
     NAMESAKES_REFUSED = RESTORES_KEEP_REVOCATIONS = 46
     REVISED_VERDICTS = 48
+    RESTORES_KEEP_SECRETS_REVOKED = 50
 
 
 def run_as_then(draft: Draft, before: State, command: Command) -> Steps:
@@ -173,7 +175,7 @@ def _handle_as_then(draft: Draft, command: Command) -> Steps:
             return (yield from _write_unordered(draft, command))
         case "set_acme_order" if version < Since.RENEWAL_TIMES:
             return (yield from _set_order_without_renewal_times(draft, command))
-        case "restore" if version < Since.RESTORES_KEEP_REVOCATIONS:
+        case "restore" if version < Since.RESTORES_KEEP_SECRETS_REVOKED:
             return (yield from _restore(draft, command.restore, version))
         case "redeem_join_token" if version < Since.NAMESAKES_REFUSED:
             return admit_agent(draft, command.redeem_join_token, partial(_claim_exact_name, version))
@@ -223,13 +225,16 @@ def _restore(draft: Draft, command: command_pb2.Restore, version: int) -> Steps:
         return ""
     if version >= Since.RESTORES_KEEP_RUNNING:
         record_restore(draft, before, command.id.hex())
-        if before.cluster != draft.state.cluster and (record := draft.state[LAST_RESTORE]):
+        record = draft.state[LAST_RESTORE]
+        if record and before.cluster != draft.state.cluster and version < Since.RESTORES_KEEP_REVOCATIONS:
             draft.put_single(LAST_RESTORE, replace(record, unrecorded_until_ms=0))
     elif version >= Since.RESTORES_RECORDED:
         draft.put_single(LAST_RESTORE, LastRestore(draft.index))
     yield from reconcile_after_restore(draft, before, command.id.hex())
     if version >= Since.RESTORES_KEEP_RUNNING:
         yield from keep_running(draft, before)
+    if version >= Since.RESTORES_KEEP_REVOCATIONS:
+        yield from keep_revocations(draft, before)
     return ""
 
 

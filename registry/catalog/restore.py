@@ -11,9 +11,12 @@ from ..errors import Conflict, InvalidCommand, LogCorrupt
 from .command import Stamp, handles, new_command
 from .cross_table.lasting_revocations import keep_revocations
 from .cross_table.peerings import reconcile_after_restore
+from .cross_table.restorer import keep_restorer
+from .cross_table.revoked_secrets import keep_secrets_revoked
 from .cross_table.running import keep_running
 from .draft import Draft
 from .rules import refuse_unless
+from .rules_digest import digest_of_rules
 from .snapshot import decode_steps
 from .state import State
 from .tables.cluster_version import CLUSTER_VERSION, version_of
@@ -28,16 +31,21 @@ Steps = Generator[None, None, str]
 
 
 def restore_part(
-    stamp: Stamp, restore_id: bytes, part: int, records: Iterable[bytes], digest: bytes = b""
+    stamp: Stamp,
+    restore_id: bytes,
+    part: int,
+    records: Iterable[bytes],
+    digest: bytes = b"",
+    terms: command_pb2.RestoreTerms | None = None,
 ) -> Command:
     """Builds the command for one piece of a snapshot. The last piece has the digest and replaces the state.
 
-    It fails with Conflict if another restore has begun, and with InvalidCommand if the pieces form no valid
-    snapshot.
+    It fails with Conflict if another restore has begun or the access rules have changed, and with
+    InvalidCommand if the pieces form no valid snapshot.
     """
     command = new_command(stamp)
     command.restore.CopyFrom(
-        command_pb2.Restore(id=restore_id, part=part, records=list(records), digest=digest)
+        command_pb2.Restore(id=restore_id, part=part, records=list(records), digest=digest, terms=terms)
     )
     return command
 
@@ -46,11 +54,33 @@ def restore_part(
 def apply_restore(draft: Draft, command: command_pb2.Restore) -> Steps:
     """Raft's membership is not in the state, so a restore does not change it."""
     if before := (yield from take_part(draft, command)):
-        record_restore(draft, before, command.id.hex())
-        yield from reconcile_after_restore(draft, before, command.id.hex())
-        yield from keep_running(draft, before)
-        yield from keep_revocations(draft, before)
+        checked = command.terms.rules_digest
+        if checked and checked != (yield from digest_of_rules(before)):
+            raise Conflict("nothing was restored: the access rules have changed meanwhile; restore again")
+        yield from _carry_over(draft, before, command.id.hex(), command.terms)
     return ""
+
+
+def rehearse_restore(
+    draft: Draft, saved: State, terms: command_pb2.RestoreTerms
+) -> Generator[None, None, None]:
+    """Changes the draft as a restore of the decoded snapshot `saved` would. Raises InvalidCommand."""
+    before = draft.state
+    draft.replace_state(_rebase_state(draft, saved))
+    yield from _carry_over(draft, before, "", terms)
+
+
+def _carry_over(
+    draft: Draft, before: State, restore_id: str, terms: command_pb2.RestoreTerms
+) -> Generator[None, None, None]:
+    record_restore(draft, before, restore_id)
+    yield from reconcile_after_restore(draft, before, restore_id)
+    yield from keep_running(draft, before)
+    if before.cluster == draft.state.cluster:
+        if not terms.revives_secrets:
+            yield from keep_secrets_revoked(draft, before)
+        keep_restorer(draft, before, terms.accessor_id)
+    yield from keep_revocations(draft, before)
 
 
 def take_part(draft: Draft, command: command_pb2.Restore) -> Generator[None, None, State | None]:

@@ -169,7 +169,7 @@ class Mesh:
         self.cluster.run("weft snapshot save saved")
 
     def restore(self):
-        return self.cluster.run("weft snapshot restore saved 2>&1")
+        return self.cluster.run("weft snapshot restore saved --accept-widening 2>&1")
 
     def enter_state(self):
         state = self.case.state
@@ -282,7 +282,7 @@ def test_call_is_refused_or_the_command_names_the_place(tmp_path, seed):
             eventually(mesh.is_refused, "the call is refused before the restore", WITHIN_S)
             warned = mesh.restore()
             if case.way in (*RULES, "unexport"):  # a restore brings back rules, but no certificate or peering
-                assert "denials since the snapshot are undone" in warned
+                assert "access that the restore has widened" in warned
                 said = mesh.take_away()
             wait(lambda: mesh.is_synced(mesh.there, "orders"), "orders has the restored state")
         place = place_to_name(case)

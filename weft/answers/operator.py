@@ -264,9 +264,7 @@ class Leaf(TypedDict):
     ModifyIndex: int
 
 
-class RevivedSecret(TypedDict):
-    """The revoked secrets that work again, 10,000 at most."""
-
+class NamedSecret(TypedDict):
     Kind: str
     Name: str
     Description: str
@@ -274,8 +272,10 @@ class RevivedSecret(TypedDict):
 
 class Restored(TypedDict):
     Known: Annotated[bool, "Whether the server could compare with the state before."]
-    Count: int
-    Revived: list[RevivedSecret]
+    Count: Annotated[int, "How many revoked secrets work again."]
+    Revived: Annotated[list[NamedSecret], "Those secrets. Each list has 10,000 items at most."]
+    StillRevoked: Annotated[list[NamedSecret], "The snapshot's secrets that stay revoked."]
+    Widened: Annotated[list[str], "The access that the restore has opened."]
 
 
 class LastBackup(TypedDict):
@@ -292,4 +292,4 @@ class Secrets(TypedDict):
     SealedByOlderKeys: Annotated[int, "The number of secrets that still wait for the new key."]
 
 
-INLINE = (CaSettings, Load, KnownServer, RaftServer, SerfHealth, Root, RevivedSecret, Chained)
+INLINE = (CaSettings, Load, KnownServer, RaftServer, SerfHealth, Root, NamedSecret, Chained)

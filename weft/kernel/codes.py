@@ -29,6 +29,7 @@ class Code(StrEnum):
     NO_LEADER = "no_leader"
     NOT_FOUND = "not_found"
     PERMISSION_DENIED = "permission_denied"  # name
+    RESTORE_REFUSED = "restore_refused"
     TOKEN_REVOKED = "token_revoked"
     TOKEN_UNKNOWN = "token_unknown"  # peer, if that cluster issued the token
     UNKNOWN_ENDPOINT = "unknown_endpoint"

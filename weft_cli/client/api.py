@@ -282,7 +282,8 @@ class ApiClient:
         is_page = "html" in self.response_headers.get("Content-Type", "")
         if status == 404 and codes.HEADER not in self.response_headers and not is_page:
             coded = Coded(Code.UNKNOWN_ENDPOINT)  # only a Weft that is too old sends no code
-        chars_max = DENIAL_CHARS_MAX if status == 403 and not is_page else ERROR_CHARS_MAX
+        has_list = (status == 403 and not is_page) or coded.code is Code.RESTORE_REFUSED
+        chars_max = DENIAL_CHARS_MAX if has_list else ERROR_CHARS_MAX
         hint = ""
         if coded.code is Code.TOKEN_UNKNOWN and "peer" not in coded.facts and self.uses_login:
             hint = f"your login has expired or was revoked: use `weft login{self.cluster_flag}`"

@@ -30,6 +30,9 @@ Write a backup, with the keys on another disk:
   weft backup /var/backups/weft --keys-file /mnt/keys/weft.keys
 Verify it, on any machine and without a cluster:
   weft backup verify /var/backups/weft --keys-file /mnt/keys/weft.keys
+Verify an earlier one, and go back to it:
+  weft backup verify /var/backups/weft/backup-000042-20270105T141700Z.snap
+  weft snapshot restore /var/backups/weft/backup-000042-20270105T141700Z.snap
 """
 
 
@@ -48,35 +51,42 @@ def command(
 ) -> None:
     """Back up the cluster's state and keys to DIR: backup.snap and backup.keys.
 
-    The command replaces the previous backup in DIR only after loading the new one. It needs a management
-    token.
+    backup.snap is the newest backup, and each one also gets a dated copy. The last 48 copies stay, and the
+    first of each of the last 30 days, within 2 GiB. The command needs a management token, and writes nothing
+    unless the keys decrypt every secret.
 
     `weft backup verify DIR` works offline. It verifies the checksums, loads the whole state, and decrypts
-    the CA's key and every token.
+    the CA's key and every token. Name a dated copy in place of DIR to verify that one.
 
     A newer server's backup is saved whole. Both commands name the parts of it that they cannot verify.
     """
     from registry.backup.files import BackupFiles
-    from registry.backup.verification import undecryptable_secrets
 
     *verb, directory = words
     if verb not in ([], [VERIFY]) or words == (VERIFY,) or not directory:
         raise click.UsageError("expected `weft backup DIR` or `weft backup verify DIR`")
-    files = BackupFiles(Path(directory), keys_file)
+    place = Path(directory)
+    is_one_snapshot = bool(verb) and place.is_file()
+    files = BackupFiles(place.parent if is_one_snapshot else place, keys_file)
     if files.keys.resolve() in (files.snapshot.resolve(), files.directory.resolve()):
         raise click.UsageError("--keys-file must differ from the snapshot and its directory")
-    saved, keys = _verify(files) if verb else _write(connect(), files)
-    undecrypted = [] if verb else undecryptable_secrets(saved, keys.keyring)
+    snapshot_path = place if is_one_snapshot else files.snapshot
+    keys_path = files.keys
+    if verb:
+        saved = _load(snapshot_path)
+        keys_path, keys = _find_keys(saved, [files.keys, *(files.earlier_keys() if is_one_snapshot else ())])
+    else:
+        saved, keys = _write(connect(), files)
     meta = saved.meta
     unverified = [*saved.unverified, *["the servers' secrets"] * keys.is_newer]
     created = rfc3339(meta.created_ms / 1000, zone="+00:00")
     document = {
-        "Snapshot": str(files.snapshot),
-        "Keys": str(files.keys),
+        "Snapshot": str(snapshot_path),
+        "Keys": str(keys_path),
         "Datacenter": meta.datacenter,
         "Index": meta.index,
         "Created": created,
-        "Unverified": [*unverified, *undecrypted],
+        "Unverified": unverified,
     }
     done = "Verified" if verb else "Saved and verified"
     if unverified:
@@ -86,39 +96,52 @@ def command(
             f"this one could not verify {printable(format_names(unverified))}; upgrade this command line",
             err=True,
         )
-    if undecrypted:  # no error, because the cluster has lost them too, and a job must still copy the files
-        done = "Saved"
-        names = format_names(undecrypted)
-        say(f"warning: no cluster key decrypts {names}; delete them and back up again", err=True)
-    message = f"{done}: {files.snapshot} and {files.keys}: {meta.datacenter}, index {meta.index}, {created}"
+    message = f"{done}: {snapshot_path} and {keys_path}: {meta.datacenter}, index {meta.index}, {created}"
     show_result(form, document, message)
 
 
-def _verify(files: "BackupFiles") -> "tuple[LoadedSnapshot, BackupKeys]":
-    """Loads the backup's snapshot and checks that its keys decrypt it. Raises EnvironmentProblem."""
-    from registry.backup.files import BackupKeys
-    from registry.backup.verification import load, undecryptable_secrets
+def _load(path: Path) -> "LoadedSnapshot":
+    """Raises EnvironmentProblem."""
+    from registry.backup.verification import load
 
     try:
-        with files.snapshot.open("rb") as file:
-            saved = load(file)
+        with path.open("rb") as file:
+            return load(file)
     except (OSError, WeftError) as error:
         reason = f"cannot be read ({error.strerror})" if isinstance(error, OSError) else error
-        raise EnvironmentProblem(f"the backup is unusable: {files.snapshot}: {reason}") from error
+        raise EnvironmentProblem(f"the backup is unusable: {path}: {reason}") from error
+
+
+def _find_keys(saved: "LoadedSnapshot", paths: list[Path]) -> "tuple[Path, BackupKeys]":
+    """Returns the first keys file that decrypts the snapshot. Raises the first's EnvironmentProblem."""
+    problems = []
+    for path in paths:
+        try:
+            return path, _read_keys(saved, path)
+        except EnvironmentProblem as problem:
+            problems.append(problem)
+    raise problems[0]
+
+
+def _read_keys(saved: "LoadedSnapshot", path: Path) -> "BackupKeys":
+    """Raises EnvironmentProblem unless the keys in this file decrypt the snapshot."""
+    from registry.backup.files import BackupKeys
+    from registry.backup.verification import undecryptable_secrets
+
     try:
-        keys = BackupKeys.read(files.keys)
+        keys = BackupKeys.read(path)
         keys.check(saved)
     except WeftError as error:
         raise EnvironmentProblem(
-            f"the backup is unusable with {files.keys}: {error}; pass its keys with --keys-file"
+            f"the backup is unusable with {path}: {error}; pass its keys with --keys-file"
         ) from error
     if undecrypted := undecryptable_secrets(saved, keys.keyring):
         names = format_names(undecrypted)
         raise EnvironmentProblem(
-            f"{files.keys} does not decrypt {names}; pass the backup's keys with --keys-file, or "
+            f"{path} does not decrypt {names}; pass the backup's keys with --keys-file, or "
             "delete these in the cluster and back up again"
         )
-    return saved, keys
+    return keys
 
 
 def _write(api: ApiClient, files: "BackupFiles") -> "tuple[LoadedSnapshot, BackupKeys]":
@@ -127,9 +150,9 @@ def _write(api: ApiClient, files: "BackupFiles") -> "tuple[LoadedSnapshot, Backu
     with files.locked():
         archive, saved, keys, is_stale = _fetch(api)
         _check_safe_to_replace(files, saved, is_stale=is_stale)
-        old_keys = files.replace(archive, keys)
+        old_keys = files.add(archive, saved.meta, keys)
     if old_keys:
-        say(f"the operator key has changed; {old_keys} decrypts older snapshots", err=True)
+        say(f"the keys have changed; {old_keys} decrypts older snapshots", err=True)
     if (beside := files.directory / KEYS_FILE).exists() and not beside.samefile(files.keys):
         say(f"warning: the keys of an earlier backup are still in {beside}; move them away", err=True)
     if is_stale:
@@ -149,7 +172,7 @@ def _fetch(api: ApiClient) -> "tuple[bytes, LoadedSnapshot, BackupKeys, bool]":
     from registry.backup.verification import load, undecryptable_secrets
 
     query: dict[str, str] = {}
-    for left in reversed(range(ATTEMPTS)):
+    for _ in range(ATTEMPTS):
         archive = _download(api, snapshot.PATH, query)
         is_stale = snapshot.is_stale(api)
         keys = BackupKeys.parse(_download(api, KEYS_PATH, query), f"the answer of {api.registry}")
@@ -157,11 +180,16 @@ def _fetch(api: ApiClient) -> "tuple[bytes, LoadedSnapshot, BackupKeys, bool]":
         try:
             keys.check(saved)
         except KeyUnusable as error:
-            reason = error
+            reason = f"{error}; retry, or run: weft doctor"
             continue
-        if not left or not undecryptable_secrets(saved, keys.keyring):
+        undecrypted = undecryptable_secrets(saved, keys.keyring)
+        if not undecrypted:
             return archive, saved, keys, is_stale
-    raise Unavailable(f"nothing was written: {reason}; retry, or run: weft doctor")
+        reason = (
+            f"no key of the cluster decrypts {format_names(undecrypted)}; give the servers the lost key, or "
+            "delete these, and back up again"
+        )
+    raise EnvironmentProblem(f"nothing was written: {reason}")
 
 
 def _download(api: ApiClient, path: str, query: dict[str, str]) -> bytes:

@@ -6,7 +6,7 @@ from typing import IO
 
 import click
 
-from weft.answers.operator import Restored
+from weft.answers.operator import NamedSecret, Restored
 from weft.kernel.codes import Code
 from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.files import atomic_write
@@ -67,39 +67,62 @@ def save(api: ApiClient, form: str, file: Path, stale: bool) -> None:
     help="Restore even if FILE comes from another cluster and this cluster is in use. The snapshot "
     "replaces the trust domain, tokens, agents and services.",
 )
+@click.option(
+    "--accept-widening",
+    is_flag=True,
+    help="Restore even if that widens intentions, exports, policies or logins.",
+)
+@click.option(
+    "--revive-secrets",
+    is_flag=True,
+    help="Bring back all tokens, credentials, join tokens and agents that were revoked after the snapshot.",
+)
 @api_options
 @takes_format
-def restore(api: ApiClient, form: str, file: Path, replace_cluster: bool) -> None:
+def restore(api: ApiClient, form: str, file: Path, **consents: bool) -> None:
     """Replace the cluster's state with the snapshot in FILE.
 
-    All changes since the snapshot are lost, so secrets that were revoked since then work again. The servers
-    need the operator key (--ca-key-file or WEFT_CA_KEY) of the cluster that saved it.
+    All changes since the snapshot are lost. But revoked secrets stay revoked, your own token stays, and the
+    servers refuse a snapshot that would widen access. New servers know of no revocation or denial. The
+    servers need the operator key (--ca-key-file or WEFT_CA_KEY) of the cluster that saved it.
     """
-    query = {"report": "", **({"replace-cluster": ""} if replace_cluster else {})}
+    query = {"report": "", **{name.replace("_", "-"): "" for name, is_given in consents.items() if is_given}}
     with _open_snapshot(file) as content:
         archive = content.read()
     api = api.fresh_copy(TRANSFER_TIMEOUT_S)
     report: Restored | None = api.call("PUT", PATH, query, raw=archive)
     show_result(form, {"File": str(file), **(report or {})}, f"Restored: {file}")
     api.print_warnings()
-    say(*_revived_secrets_warning(report), err=True)
+    for line in _describe_access(report):
+        say(line, err=True)
 
 
-def _revived_secrets_warning(report: Restored | None) -> Iterator[str]:
-    begin = "warning: denials since the snapshot are undone. "
-    begin += "Secrets that were revoked after the snapshot work again"
-    if not (report and report["Known"]):
+def _describe_access(report: Restored | None) -> Iterator[str]:
+    if not (report and report["Known"] and "Widened" in report):
         yield (
-            f"{begin}: tokens, management tokens, join tokens, credentials and agents. This cluster cannot "
-            "name them; revoke them again. It cannot revoke certificates that are newer than the snapshot; "
-            "deny their services, or replace the root with `weft ca rotate`"
+            "warning: denials since the snapshot are undone. Secrets that were revoked after the snapshot "
+            "work again: tokens, management tokens, join tokens, credentials and agents. This cluster cannot "
+            "name them all; revoke them again. It cannot revoke certificates that are newer than the "
+            "snapshot; deny their services, or replace the root with `weft ca rotate`"
         )
+    if not report:
         return
-    yield f"{begin}; revoke them again:" if report["Count"] else f"{begin}; this cluster knows of none"
-    for row in report["Revived"]:
-        yield f"  {row['Kind']} {row['Name']}" + (f" ({row['Description']})" if row["Description"] else "")
+    if widenings := report.get("Widened"):
+        yield "access that the restore has widened:"
+        yield from (f"  {widening}" for widening in widenings)
+    if report["Revived"]:
+        yield "revoked secrets that work again:"
+        yield from map(_describe_secret, report["Revived"])
     if left := report["Count"] - len(report["Revived"]):
         yield f"  and {left} more"
+    if revoked := report.get("StillRevoked"):
+        yield "secrets of the snapshot that stay revoked, unless you restore with --revive-secrets:"
+        yield from map(_describe_secret, revoked)
+
+
+def _describe_secret(secret: NamedSecret) -> str:
+    description = secret["Description"]
+    return f"  {secret['Kind']} {secret['Name']}" + (f" ({description})" if description else "")
 
 
 def is_stale(api: ApiClient) -> bool:

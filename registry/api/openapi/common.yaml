@@ -30,6 +30,7 @@ codes: |
   | `no_leader` | The cluster has no leader, or the text says why this server cannot use it. The request had no effect. | |
   | `not_found` | The object does not exist. For an ACL token, the status may be 403, as in Consul. | |
   | `permission_denied` | The token lacks a right. | `name`: what the right is on, if the token may know |
+  | `restore_refused` | A restore would harm access. The text lists how. | |
   | `token_revoked` | A rotation names a management token that was revoked. | |
   | `token_unknown` | The token does not exist, or does not work here. | `peer`: the cluster that issued it, if another |
   | `unknown_endpoint` | This version has no such path. | |

@@ -13,7 +13,9 @@ parameters:
   id.token: string The join token's `ID`.
   pem: bool Answer with the certificates as PEM.
   replace-cluster: bool Let the archive of another cluster replace a cluster that is in use.
-  report: bool List the revoked secrets that work again.
+  accept-widening: bool Restore even if that widens intentions, exports, policies or logins.
+  revive-secrets: bool Bring back the tokens, credentials, join tokens and agents that were revoked after the snapshot.
+  report: bool Say what the restore did to access.
   new-key: bool Discard the pending key, so that earlier requests are void.
   rotate: bool Also begin a rotation to a new root.
 
@@ -101,7 +103,7 @@ operations:
   GET /v1/snapshot: {summary: Save a snapshot, takes: stale, 200: bytes(application/x-gzip) The archive.}
   PUT /v1/snapshot:
     summary: Restore a snapshot
-    takes: replace-cluster report
+    takes: replace-cluster accept-widening revive-secrets report
     headers: X-Weft-Warnings
     body: bytes(application/octet-stream) The archive.
     200: text|Restored Empty, unless `report` is set.

@@ -10,6 +10,9 @@ from weft.kernel.timestamps import rfc3339_ms
 from weft.protocol.warning_header import warning_header
 
 from ...backup.archive import ARCHIVE_BYTES_MAX, META_VERSION, SPOOL_BYTES, read_archive
+from ...backup.rehearsal import Effects
+from ...backup.restore import RestoreRequest
+from ...backup.revived import Secret
 from ...backup.snapshot_saver import create_archive, record_backup_time
 from ...catalog.tables.last_backup import LAST_BACKUP
 from ...cluster.errors import ArchiveInvalid
@@ -23,7 +26,7 @@ from ..http.respond import Reply
 from ..http.route import Requires, Route, get_route, with_meta, write
 
 ARCHIVE_TYPE = "application/x-gzip"
-REVIVED_MAX = 10_000  # a restore's report lists this many un-revoked secrets at most (about 1 MB)
+LISTED_MAX = 10_000  # the length of each list in a restore's report (about 1 MB)
 
 
 async def save(call: Call) -> Reply:
@@ -36,10 +39,14 @@ async def save(call: Call) -> Reply:
 async def restore(call: Call) -> Reply:
     """Replaces the cluster's state with a snapshot archive, and responds when that is done.
 
-    `?replace-cluster` lets an archive of another cluster replace a cluster that is in use. With `?report`,
-    the answer names the revoked secrets that work again.
+    With `?report`, the answer says what that did to access.
     """
-    replace_cluster = call.query.boolean("replace-cluster")
+    request = RestoreRequest(
+        call.caller.accessor_id,
+        replaces_cluster=call.query.boolean("replace-cluster"),
+        accepts_widening=call.query.boolean("accept-widening"),
+        revives_secrets=call.query.boolean("revive-secrets"),
+    )
     report = call.query.boolean("report")
     with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as body:
         await _receive_upload(call.upload, body)
@@ -50,16 +57,26 @@ async def restore(call: Call) -> Reply:
         restorer = call.parts.server.restorer
         shared = call.parts.server.secrets.current()
         before = call.parts.log.view()
-        revived = await restorer.restore(archive.records(), shared, replace_cluster=replace_cluster)
+        effects = await restorer.restore(archive.records(), shared, request)
     headers = warning_header(list(restore_warnings(before, call.parts.log.view())))
     if not report:
         return Reply(headers=headers)
-    named: list[answers.RevivedSecret] = [
-        {"Kind": secret.kind, "Name": secret.name, "Description": secret.description}
-        for secret in revived or ()
-    ]
-    answer = answers.Restored(Known=revived is not None, Count=len(named), Revived=named[:REVIVED_MAX])
+    widenings, revived, still_revoked, _ = effects or Effects([], [], [], locks_out=False)
+    answer = answers.Restored(
+        Known=effects is not None,
+        Count=len(revived),
+        Revived=_render_secrets(revived),
+        StillRevoked=_render_secrets(still_revoked),
+        Widened=widenings[:LISTED_MAX],
+    )
     return call.json(answer, headers)
+
+
+def _render_secrets(secrets: list[Secret]) -> list[answers.NamedSecret]:
+    return [
+        {"Kind": secret.kind, "Name": secret.name, "Description": secret.description}
+        for secret in secrets[:LISTED_MAX]
+    ]
 
 
 async def last_backup(call: Call) -> Reply:

@@ -9,19 +9,24 @@ from typing import Any
 import pytest
 
 from ca import operator_key
+from registry.backup.restore import Restorer
 from registry.backup.restore_checks import MADE_BY_INIT, decode_secret_tables, undecryptable_tokens
 from registry.catalog import snapshot
 from registry.catalog.tables.acl_tokens import bootstrap_acl
+from registry.catalog.tables.cluster_version import PREVIOUS_VERSION
 from registry.catalog.tables.revocations import REVOCATIONS
 from registry.catalog.tables.services import SERVICES
+from registry.catalog.upgrade_gate import fit_to_servers
 from registry.cluster.servers import find_server
 from registry.identity.server_proof import ServerProof
 from registry.local_services.definitions import DefinitionPaths
+from registry.processes.settings import AclSettings
 from tests.support.control_plane.acl import acl_bootstrap
-from tests.support.control_plane.acl_registry import MANAGEMENT, Guarded, guarded_registry
+from tests.support.control_plane.acl_registry import MANAGEMENT, Guarded, bootstrap, guarded_registry
 from tests.support.control_plane.catalog import MemoryCatalog, stamp
 from tests.support.control_plane.registry import Client, running_registry
 from tests.support.waiting import until
+from weft.pb.catalog.v1.command_pb2 import Command
 from weft_cli.program import run
 
 SNAPSHOT = "/v1/snapshot"
@@ -211,14 +216,16 @@ async def test_freshly_initialized_cluster_restores_without_replace_cluster_flag
     assert await restore(new, saved[0]) == (200, "")
 
 
-async def restored_by_command(it: Guarded, archive: bytes, file: Path) -> None:
+async def restored_by_command(it: Guarded, archive: bytes, file: Path, *flags: str) -> None:
     await asyncio.to_thread(file.write_bytes, archive)
     options = ("--http-addr", it.client.registry.http, "--token", MANAGEMENT)
-    assert await asyncio.to_thread(run, ["snapshot", "restore", str(file), *options]) == 0
+    assert await asyncio.to_thread(run, ["snapshot", "restore", str(file), *flags, *options]) == 0
 
 
-async def test_restore_lists_revoked_secrets_that_become_valid_again(
-    new: Guarded, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+@pytest.mark.invariant("revocation")
+@pytest.mark.parametrize("revives", [False, True])
+async def test_revoked_secrets_are_listed_and_work_again_only_on_request(
+    new: Guarded, tmp_path: Path, capsys: pytest.CaptureFixture[str], revives: bool
 ) -> None:
     kept, gone = [await new.token("", Description=name) for name in ("kept", "leaked")]
     root = await new.told("PUT", "/v1/acl/token", {"Policies": [{"Name": "global-management"}]})
@@ -232,17 +239,109 @@ async def test_restore_lists_revoked_secrets_that_become_valid_again(
     await new.told("PUT", "/v1/agent/service/deregister/web")
     await new.told("PUT", f"{REGISTER}?credential", {"Name": "orders", "Port": 80})  # the restore keeps it
 
-    await restored_by_command(new, archive, tmp_path / "backup.snap")
-    warning, *named = capsys.readouterr().err.splitlines()
-    assert "revoked after the snapshot work again" in warning
+    await restored_by_command(new, archive, tmp_path / "backup.snap", *["--revive-secrets"] * revives)
+    heading, *named = capsys.readouterr().err.splitlines()
+    assert ("work again" if revives else "stay revoked") in heading
     assert {line.strip() for line in named} == {
         f"token {gone['AccessorID']} (leaked)",
         f"management token {root['AccessorID']}",
         f"join token {invited[0]['ID']}",
         "credential dc1/n1/web",
     }
-    for row in (kept, gone):
-        assert (await new.call("GET", "/v1/acl/token/self", token=row["SecretID"]))[0] == 200
+    assert [await works(new, row) for row in (kept, gone, root)] == [True, revives, revives]
+
+
+async def works(it: Guarded, token: dict[str, str]) -> bool:
+    return (await it.call("GET", "/v1/acl/token/self", token=token["SecretID"]))[0] == 200
+
+
+def intention(action: str) -> dict[str, object]:
+    return {"Kind": "service-intentions", "Name": "db", "Sources": [{"Name": "web", "Action": action}]}
+
+
+async def is_allowed(it: Guarded) -> bool:
+    return (await it.told("GET", "/v1/connect/intentions/check?source=web&destination=db"))["Allowed"]
+
+
+async def test_restore_that_widens_access_is_refused_until_that_is_accepted(
+    new: Guarded, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    leaked = await new.token("")
+    await new.told("PUT", "/v1/config", intention("allow"))
+    archive = await archive_of(new.client)
+    await new.told("PUT", "/v1/config", intention("deny"))
+    await new.told("DELETE", f"/v1/acl/token/{leaked['AccessorID']}")
+    index = new.client.registry.log.view().index
+    for query in ("", "?revive-secrets", "?replace-cluster", "?accept-widening=false"):
+        status, text = await restore(new, archive, query)
+        assert (status, "web → db" in text, "--accept-widening" in text) == (400, True, True)
+    assert leaked["AccessorID"] in text
+    assert new.client.registry.log.view().index == index
+    await restored_by_command(new, archive, tmp_path / "backup.snap", "--accept-widening")
+    assert "web → db" in capsys.readouterr().err
+    assert (await is_allowed(new), await works(new, leaked)) == (True, False)
+
+
+async def test_deny_that_is_written_during_a_restore_is_not_erased(
+    new: Guarded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await new.told("PUT", "/v1/config", intention("allow"))
+    propose = Restorer._propose_parts
+
+    async def deny_first(*arguments: Any) -> None:
+        await new.told("PUT", "/v1/config", intention("deny"))
+        await propose(*arguments)
+
+    monkeypatch.setattr(Restorer, "_propose_parts", deny_first)
+    assert "rules have changed" in (await restore(new, await archive_of(new.client)))[1]
+    assert not await is_allowed(new)
+
+
+async def test_token_that_restores_stays_with_its_policy_and_other_new_tokens_go(new: Guarded) -> None:
+    archive = await archive_of(new.client)
+    own, other = await new.token('acl = "write"'), await new.token("")
+    await new.told("PUT", SNAPSHOT, archive, own["SecretID"])
+    assert await new.told("PUT", "/v1/acl/token", {}, own["SecretID"])
+    assert not await works(new, other)
+
+
+async def test_restore_that_leaves_no_lasting_manager_is_refused() -> None:
+    async with running_registry(acl=AclSettings()) as client:
+        it = Guarded(client)
+        first = await bootstrap(it.client)
+        archive = (await it.client.call("GET", SNAPSHOT, X_Consul_Token=first))[2]
+        manager = {"Policies": [{"Name": "global-management"}]}
+        lasting = (await it.told("PUT", "/v1/acl/token", manager, first))["SecretID"]
+        brief = (await it.told("PUT", "/v1/acl/token", manager | {"ExpirationTTL": "1h"}, first))["SecretID"]
+        accessor = (await it.told("GET", "/v1/acl/token/self", None, first))["AccessorID"]
+        await it.told("DELETE", f"/v1/acl/token/{accessor}", None, lasting)
+        assert "no lasting token" in (await it.call("PUT", SNAPSHOT, archive, brief))[1]
+        await it.told("PUT", SNAPSHOT, archive, lasting)
+        assert await it.told("GET", "/v1/acl/tokens", None, lasting)
+
+
+@pytest.mark.invariant("versions")
+async def test_beside_the_previous_release_a_restore_revives_nothing_unasked(
+    new: Guarded, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    log = new.client.registry.log
+    leaked = await new.token("")
+    archive = await archive_of(new.client)
+    propose = log.propose
+
+    async def beside_old_server(command: Command) -> object:
+        if command.HasField("restore"):
+            fit_to_servers(command, log.view(), {"old": PREVIOUS_VERSION})
+        return await propose(command)
+
+    monkeypatch.setattr("registry.backup.restore.is_upgraded", lambda _state: False)
+    monkeypatch.setattr(log, "propose", beside_old_server)
+    assert await restore(new, archive) == (200, "")
+    await new.told("DELETE", f"/v1/acl/token/{leaked['AccessorID']}")
+    status, text = await restore(new, archive, "?accept-widening")
+    assert (status, leaked["AccessorID"] in text, await works(new, leaked)) == (400, True, False)
+    assert await restore(new, archive, "?revive-secrets") == (200, "")
+    assert await works(new, leaked)
 
 
 async def test_restore_into_new_cluster_warns_generically_about_revoked_secrets(

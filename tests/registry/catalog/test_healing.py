@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from registry.acl.secrets import SealedSecret
+from registry.acl.templates import GLOBAL_MANAGEMENT_ID
 from registry.catalog.cross_table.acl import delete_acl
 from registry.catalog.cross_table.liveness import reap_report, report_agents
 from registry.catalog.cross_table.registrations import (
@@ -20,16 +21,17 @@ from registry.catalog.servers import GRPC_META
 from registry.catalog.snapshot import encode
 from registry.catalog.state import Cluster
 from registry.catalog.tables.acl_roles import Grants, ServiceIdentity
-from registry.catalog.tables.acl_tokens import TOKENS, Token
+from registry.catalog.tables.acl_tokens import TOKENS, Token, bootstrap_acl, bootstrapped_at
 from registry.catalog.tables.checks import CHECKS
 from registry.catalog.tables.cluster import init_cluster
 from registry.catalog.tables.credentials import CREDENTIALS, mint_credential, record_leaf, revoke_credential
 from registry.catalog.tables.holders import obtained_by_token, revoke_by_token
-from registry.catalog.tables.join_tokens import JoinToken, create_join_token, delete_join_token
+from registry.catalog.tables.join_tokens import JOIN_TOKENS, JoinToken, create_join_token, delete_join_token
 from registry.catalog.tables.last_restore import LAST_RESTORE, lineage_of, with_recovery
 from registry.catalog.tables.leaves import leaves_of
 from registry.catalog.tables.makers import add_maker
 from registry.catalog.tables.members import MEMBERS, agent_leaf_key, redeem_join_token, remove_agent
+from registry.catalog.tables.removed_agents import REMOVED_AGENTS
 from registry.catalog.tables.revocations import REVOCATIONS
 from registry.catalog.tables.services import SERVICES
 from registry.catalog.tables.suspended_credentials import REAPED_TTL_MS, TTL_MS
@@ -311,6 +313,55 @@ def test_restore_drops_instance_that_restored_state_would_not_admit(world, deplo
     restore(world, saved)
     assert secret_of(world) is None
     assert ("vm", "web") not in world.state[SERVICES]
+
+
+@pytest.mark.invariant("revocation")
+@pytest.mark.parametrize(
+    ("revocation", "table", "key"),
+    [
+        (delete_acl(stamp(), token=accessor(1)), TOKENS, (accessor(1),)),
+        (revoke_credential(stamp(), KEY), CREDENTIALS, (KEY,)),
+        (delete_join_token(stamp(), f"{1:016x}"), JOIN_TOKENS, (f"{1:016x}",)),
+        (remove_agent(stamp(), "vm"), MEMBERS, ("vm",)),
+        (remove_agent(stamp(), "vm"), SERVICES, ("vm", "web")),
+    ],
+    ids=["token", "credential", "join token", "agent", "instance of an agent"],
+)
+@pytest.mark.parametrize("is_old", [False, True], ids=["today", "0.5.0"])
+def test_only_an_old_restore_revives_what_was_revoked(deployed, revocation, table, key, is_old):
+    saved = list(encode(deployed.state))
+    deployed.do(revocation)
+    restore(deployed, saved, version=Since.RESTORES_KEEP_SECRETS_REVOKED - is_old)
+    assert (key in deployed.state[table]) == is_old
+
+
+def test_restore_keeps_a_join_token_used_an_agent_removed_and_the_bootstrap_done(world):
+    saved = list(encode(world.state))
+    join(world)
+    world.do(remove_agent(stamp(), "vm"))
+    world.do(bootstrap_acl(stamp(), token_rows.token(2, grants=Grants((GLOBAL_MANAGEMENT_ID,)))))
+    restore(world, saved)
+    assert world.state[JOIN_TOKENS].get((f"{1:016x}",)).redeemed_by == "vm"
+    assert ("vm",) in world.state[REMOVED_AGENTS]
+    assert bootstrapped_at(world.state)
+
+
+def test_restore_revives_no_secret_whose_accessor_was_reused(world):
+    saved = list(encode(world.state))
+    world.do(delete_acl(stamp(), token=accessor(1)))
+    token_rows.put(world, replace(token_rows.token(2), accessor_id=accessor(1)))
+    restore(world, saved)
+    assert (accessor(1),) not in world.state[TOKENS]
+
+
+def test_credential_of_an_absent_machine_outlives_a_restore_of_an_earlier_snapshot(deployed):
+    saved = list(encode(deployed.state))
+    reap(deployed)
+    restore(deployed, saved)
+    assert secret_of(deployed) is None
+    join_again(deployed, Returning(is_certified=True))
+    resume(deployed)
+    assert secret_of(deployed) == SECRET
 
 
 def test_old_restore_keeps_nothing(world):

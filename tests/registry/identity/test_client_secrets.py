@@ -58,5 +58,5 @@ async def test_sign_in_works_after_a_key_rotation_and_a_restore(provider, tmp_pa
         after = await save()
         assert ("auth method corp" in closed(before), closed(after)) == (True, [])
         await site.told("DELETE", METHOD)
-        assert (await site.call("PUT", "/v1/snapshot", after))[0] == 200
+        assert (await site.call("PUT", "/v1/snapshot?accept-widening", after))[0] == 200
         assert (await site.sign_in())[0] == 200

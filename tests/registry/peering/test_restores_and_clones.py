@@ -60,7 +60,7 @@ async def test_in_place_restore_starts_new_peering_epoch_and_resyncs(east, west,
         for owner, peer, importer, called in ((ours, name, theirs, side), (theirs, side, ours, name)):
             await export(owner, peer, "new")
             await imported(importer, called, "new")
-        await ours.put("/v1/snapshot", archive)
+        await ours.put("/v1/snapshot?accept-widening", archive)
         assert list(imports(ours, name)) == ["new"]
         await until(lambda: list(imports(theirs, side)) == ["old"])
         assert epoch != link(ours, name).epoch == link(theirs, side).peer_epoch

@@ -47,6 +47,7 @@ class World:
         self.routines: list[Callable[[], None]] = []  # chores that return each time, after the others
         self.healing_checks: list[Callable[[Cluster], Iterator[str]]] = []
         self.before_restore: list[Callable[[], None]] = []  # each forgets what a restore may undo
+        self.before_new_servers: list[Callable[[], None]] = []  # and what only one into new servers may
         self.steps = 0
         self.director: Process  # it takes the steps
         self._mends: list[Callable[[], None]] = []

@@ -62,6 +62,10 @@ def content(folder: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in folder.iterdir()}
 
 
+def copies(folder: Path) -> list[Path]:
+    return sorted(folder.glob("backup-*.snap"))
+
+
 def modes(folder: Path) -> dict[str, int]:
     return {path.name: stat.S_IMODE(path.stat().st_mode) for path in (folder, *folder.iterdir())}
 
@@ -69,7 +73,8 @@ def modes(folder: Path) -> dict[str, int]:
 async def test_backup_has_owner_only_permissions_passes_verify_and_is_recorded(
     registry: Guarded, folder: Path
 ) -> None:
-    assert modes(folder) == {"weft": 0o700, "backup.snap": 0o600, "backup.keys": 0o600}
+    (copy,) = copies(folder)
+    assert modes(folder) == {"weft": 0o700, "backup.snap": 0o600, "backup.keys": 0o600, copy.name: 0o600}
     assert verify(folder) == 0
     last = await registry.told("GET", "/v1/operator/backup")
     assert (last["Kind"], bool(last["Time"])) == ("backup", True)
@@ -81,7 +86,7 @@ async def test_keys_file_flag_stores_keys_separately(
     keys = tmp_path / "vault" / "weft.keys"
     assert await back_up(registry, tmp_path / "b", "--keys-file", keys) == 0
     assert not capsys.readouterr().err, "cron mails nothing"
-    assert list(content(tmp_path / "b")) == ["backup.snap"]
+    assert all(name.endswith(".snap") for name in content(tmp_path / "b"))
     assert verify(tmp_path / "b", "--keys-file", keys) == 0
     assert verify(tmp_path / "b") == 1
     assert "--keys-file" in capsys.readouterr().err
@@ -107,14 +112,35 @@ async def test_verify_detects_corruption_and_next_backup_repairs_it(
     assert verify(folder) == 0
 
 
-async def test_verify_decrypts_every_token(registry: Guarded, tmp_path: Path, capsys: Capture) -> None:
+async def test_earlier_backup_outlives_a_mistake_and_is_verified_with_its_own_keys(
+    registry: Guarded, tmp_path: Path, capsys: Capture
+) -> None:
+    await registry.told("PUT", "/v1/kv/lost", "needed")
+    assert await back_up(registry, tmp_path) == 0
+    await registry.told("DELETE", "/v1/kv/lost")
+    assert await back_up(registry, tmp_path) == 0
+    good, newest = copies(tmp_path)
+    assert newest.read_bytes() == content(tmp_path)["backup.snap"]
+    kept = BackupFiles(tmp_path, None).replace(b"", BackupKeys(operator_key.ephemeral_keyring()))
+    assert verify(good) == 0
+    assert f"{good} and {kept}" in capsys.readouterr().out
+    await registry.told("PUT", snapshot.PATH, good.read_bytes())
+    assert await registry.told("GET", "/v1/kv/lost")
+
+
+async def test_backup_and_verify_fail_unless_the_keys_decrypt_every_token(
+    registry: Guarded, tmp_path: Path, capsys: Capture
+) -> None:
     """As in the middle of a rotation, when the CA's key and a token have different keys."""
+    assert await back_up(registry, tmp_path) == 0
+    before = content(tmp_path)
     lost = operator_key.ephemeral_keyring()
     await registry.client.registry.log.propose(token_sealed_by(lost, registry))
-    assert await back_up(registry, tmp_path) == 0
-    said = capsys.readouterr()
-    assert f"decrypts token {ACCESSOR}" in said.err
-    assert ("Saved: " in said.out, "verified" in said.out) == (True, False)
+    assert await back_up(registry, tmp_path) == 1
+    assert f"decrypts token {ACCESSOR}" in capsys.readouterr().err
+    assert content(tmp_path) == before
+    _, _, archive = await registry.client.call("GET", snapshot.PATH, X_Consul_Token=MANAGEMENT)
+    (tmp_path / "backup.snap").write_bytes(archive)
     assert verify(tmp_path) == 1
     assert f"does not decrypt token {ACCESSOR}" in capsys.readouterr().err
     (tmp_path / "backup.keys").write_bytes(BackupKeys.read(tmp_path / "backup.keys").to_bytes(*lost.keys))
@@ -171,10 +197,11 @@ async def test_a_refused_backup_changes_nothing(registry: Guarded, folder: Path,
 
 
 async def test_temp_files_of_killed_backup_are_removed(registry: Guarded, folder: Path) -> None:
-    for name in (".backup.snap.a1b2c3d4", ".backup.keys.a1b2c3d4", "mine"):
+    scratch = (f".{name}.a1b2c3d4" for name in content(folder))
+    for name in (*scratch, "mine"):
         (folder / name).touch()
     assert await back_up(registry, folder) == 0
-    assert set(content(folder)) == {"backup.snap", "backup.keys", "mine"}
+    assert set(content(folder)) == {"backup.snap", "backup.keys", "mine", *(it.name for it in copies(folder))}
 
 
 @pytest.mark.parametrize("with_root", [False, True])

@@ -13,6 +13,7 @@ from .credentials import renew_credential
 
 FOLDER = "/var/tmp/backup"
 SNAPSHOT = f"{FOLDER}/backup.snap"
+RESTORE = "weft snapshot restore restored.snap"
 
 
 class Backup(NamedTuple):
@@ -53,7 +54,12 @@ def _restore(world: World, draw: random.Random, backup: Backup) -> None:
     for forget in world.before_restore:
         forget()
     host.write("restored.snap", backup.snapshot)
-    if not host.run("weft snapshot restore restored.snap").exit_code:
+    done = host.run(RESTORE)
+    reopened = [edge for edge, it in changed.items() if it and before[edge] is False]
+    world.check(bool(done.exit_code) or not reopened, "access", "a restore undid a deny unasked")
+    if "--accept-widening" in done.errors:
+        done = host.run(f"{RESTORE} --accept-widening")
+    if not done.exit_code:
         promises.is_allowed |= {edge: it for edge, it in changed.items() if before[edge] is not None}
 
 

@@ -121,8 +121,8 @@ def remove_machine(world: World, draw: random.Random) -> None:
     if not done.exit_code:
         for instance in instances:
             world.promises.on_access_removed(instance, unconfirmed_by(done))
-        # A restore brings the agent back, which can then get new certificates.
-        world.before_restore.append(
+        # The backup of a server that lags may still have the agent, which can then get new certificates.
+        world.before_new_servers.append(
             lambda: [world.promises.access.removals.pop(it, None) for it in instances]
         )
     _take_over(world, agent.host, _other_machine(world, draw), instances)

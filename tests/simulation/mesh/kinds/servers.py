@@ -310,7 +310,7 @@ def lose_the_majority(world: World, draw: random.Random) -> None:
 def _restore_into_new_server(world: World, backup: Path) -> None:
     cluster, host = world.cluster, world.new_host("s")
     world.promises.strike(*cluster.instances)
-    for forget in world.before_restore:
+    for forget in (*world.before_restore, *world.before_new_servers):
         forget()
     _copy(backup, host.file(BACKUP))
     cluster.hand_out_keys(host)

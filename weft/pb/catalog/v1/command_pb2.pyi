@@ -1066,6 +1066,7 @@ class Restore(_message.Message):
     PART_FIELD_NUMBER: _builtins.int
     RECORDS_FIELD_NUMBER: _builtins.int
     DIGEST_FIELD_NUMBER: _builtins.int
+    TERMS_FIELD_NUMBER: _builtins.int
     id: _builtins.bytes
     """16 random bytes"""
     part: _builtins.int
@@ -1073,6 +1074,10 @@ class Restore(_message.Message):
     """SHA-256 of all records, each after its length (u32, big-endian)"""
     @_builtins.property
     def records(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+    @_builtins.property
+    def terms(self) -> Global___RestoreTerms:
+        """of the last part"""
+
     def __init__(
         self,
         *,
@@ -1080,14 +1085,45 @@ class Restore(_message.Message):
         part: _builtins.int = ...,
         records: _abc.Iterable[_builtins.bytes] | None = ...,
         digest: _builtins.bytes = ...,
+        terms: Global___RestoreTerms | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["terms", b"terms"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "id", b"id", "part", b"part", "records", b"records"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "id", b"id", "part", b"part", "records", b"records", "terms", b"terms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Restore: _TypeAlias = Restore  # noqa: Y015
+
+@_typing.final
+class RestoreTerms(_message.Message):
+    """How a cluster restores its own snapshot."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REVIVES_SECRETS_FIELD_NUMBER: _builtins.int
+    ACCESSOR_ID_FIELD_NUMBER: _builtins.int
+    RULES_DIGEST_FIELD_NUMBER: _builtins.int
+    revives_secrets: _builtins.bool
+    """tokens, credentials, join tokens and agents that have ended since come back"""
+    accessor_id: _builtins.str
+    """the token that asks for the restore, which stays"""
+    rules_digest: _builtins.bytes
+    """if set, the restore fails unless the access rules still have this digest"""
+    def __init__(
+        self,
+        *,
+        revives_secrets: _builtins.bool = ...,
+        accessor_id: _builtins.str = ...,
+        rules_digest: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accessor_id", b"accessor_id", "revives_secrets", b"revives_secrets", "rules_digest", b"rules_digest"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoreTerms: _TypeAlias = RestoreTerms  # noqa: Y015
 
 @_typing.final
 class NoteBackup(_message.Message):

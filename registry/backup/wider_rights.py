@@ -1,0 +1,175 @@
+"""Sans-IO. Finds the ACL rights and logins that one state grants and another does not."""
+
+from collections.abc import Generator, Iterator
+from dataclasses import replace
+from functools import lru_cache
+from typing import Any
+
+from ..acl.access import PLAIN, Access, Grant
+from ..acl.authorizer import Authorizer
+from ..acl.rules import Rules, parse_rules
+from ..catalog.rows import same_content
+from ..catalog.state import State
+from ..catalog.table import Index, Table
+from ..catalog.tables.acl_auth_methods import AUTH_METHODS, AuthMethod
+from ..catalog.tables.acl_binding_rules import BINDING_RULES, BindingRule
+from ..catalog.tables.acl_policies import POLICIES, POLICIES_BY_NAME
+from ..catalog.tables.acl_roles import NO_GRANTS, ROLES, ROLES_BY_NAME, Grants
+from ..catalog.tables.acl_tokens import ANONYMOUS, ANONYMOUS_ACCESSOR, TOKENS, get_token
+from ..catalog.tables.shared_roles import ROLE_IMPORTS, exported_to
+from ..identity.resolve import policy_texts
+
+_CACHED_MAX = 1024
+_UNNAMED = "\0"  # after a prefix, it gives a name that no other rule has
+_TABLES: dict[str, Table[Any]] = {"policy": POLICIES, "role": ROLES}
+_BY_NAME: dict[str, Index[Any]] = {"policy": POLICIES_BY_NAME, "role": ROLES_BY_NAME}
+
+Texts = frozenset[str]
+
+
+class RightsComparison:
+    """Compares `after` with `before`. `default_allow` applies if no ACL rule matches."""
+
+    def __init__(self, before: State, after: State, *, default_allow: bool) -> None:
+        self._before = before
+        self._after = after
+        self._default_allow = default_allow
+        self._parse = lru_cache(_CACHED_MAX)(parse_rules)
+        self._allows_more = lru_cache(_CACHED_MAX)(self._compare)
+
+    def widenings(self) -> Iterator[str | None]:
+        """Yields a sentence for each. Yielding None lets other work run."""
+        yield from self._policies_and_roles()
+        yield from self._logins()
+        yield from self._ceilings()
+        yield from self._tokens()
+
+    def has_manager(self, state: State) -> Generator[None, None, bool]:
+        """Whether a token that never expires may write ACLs."""
+        for token in state[TOKENS].values():
+            may = Authorizer(map(self._parse, _texts(state, token.grants)), default_allow=False)
+            if not token.expires_ms and may.allows("acl", "", Access.WRITE):
+                return True
+            yield
+        return False
+
+    def _policies_and_roles(self) -> Iterator[str | None]:
+        """One that comes back or goes counts only through the tokens and logins that use it."""
+        for kind, table in _TABLES.items():
+            for key, row in self._after[table].items():
+                link = _link(kind, key[0])
+                is_wider = key in self._before[table] and self._is_wider_link(link, link)
+                yield f"{kind} {row.name} grants more" if is_wider else None
+
+    def _tokens(self) -> Iterator[str | None]:
+        tokens = self._after[TOKENS]
+        for token in (*tokens.values(), *[ANONYMOUS] * ((ANONYMOUS_ACCESSOR,) not in tokens)):
+            if present := get_token(self._before, token.accessor_id):
+                name = f"token {token.accessor_id}" + f" ({token.display_name})" * bool(token.display_name)
+                gained = tuple(role for role in token.grants.roles if role not in present.grants.roles)
+                if self._allows_more(_texts(self._before, present.grants), _texts(self._after, token.grants)):
+                    yield f"{name} gets more rights"
+                elif peers := exported_to(self._after, gained):
+                    yield f"{name} gets a role that is shared with {', '.join(peers)}"
+            yield None
+
+    def _ceilings(self) -> Iterator[str | None]:
+        for key, consent in self._after[ROLE_IMPORTS].items():
+            present = self._before[ROLE_IMPORTS].get(key)
+            old = _link("policy", present.ceiling) if present else NO_GRANTS
+            is_wider = self._is_wider_link(old, _link("policy", consent.ceiling))
+            yield f"the shared roles of {consent.peer} get a higher ceiling" if is_wider else None
+
+    def _logins(self) -> Iterator[str | None]:
+        """Nobody can tell which claims a provider issues, so every difference in a condition counts."""
+        for key, method in self._after[AUTH_METHODS].items():
+            present = self._before[AUTH_METHODS].get(key)
+            is_wider = present is None or _may_admit_more(present, method)
+            yield f"auth method {method.name} {'changes' if present else 'comes back'}" if is_wider else None
+        for key, rule in self._after[BINDING_RULES].items():
+            known = self._before[BINDING_RULES].get(key)
+            name = f"binding rule {rule.id} of {rule.auth_method}"
+            if known is None or not same_content(rule, replace(known, description=rule.description)):
+                yield f"{name} {'changes' if known else 'comes back'}"
+            else:
+                yield from self._bound_links(rule, f"{name} grants more", self._after)
+            yield None
+        for key, rule in self._before[BINDING_RULES].items():
+            if key not in self._after[BINDING_RULES] and (rule.auth_method,) in self._after[AUTH_METHODS]:
+                text = f"binding rule {rule.id} of {rule.auth_method} stops denying"
+                yield from self._bound_links(rule, text, State())
+            yield None
+
+    def _bound_links(self, rule: BindingRule, text: str, after: State) -> Iterator[str | None]:
+        """Compares the policies or roles that a rule may bind by name with those of that name in `after`."""
+        if rule.bind_type not in _BY_NAME:
+            return
+        start, variable, _ = rule.bind_name.partition("${")
+        names = {start: None}
+        for state in (self._before, after) if variable else ():
+            for (name,), _row in state[_BY_NAME[rule.bind_type]].items((start,)):
+                if not name.startswith(start):
+                    break
+                names[name] = None
+        for name in names:
+            old, new = (_link_by_name(state, rule.bind_type, name) for state in (self._before, after))
+            yield (
+                f"{text} by {rule.bind_type} {name}" if old != new and self._is_wider_link(old, new) else None
+            )
+
+    def _is_wider_link(self, old: Grants, new: Grants) -> bool:
+        """A lost deny counts, because it may have overruled another policy of the same token."""
+        was = _texts(self._before, old)
+        now = _texts(self._after, new)
+        return was != now and (self._allows_more(was, now) or not self._denials(was) <= self._denials(now))
+
+    def _denials(self, texts: Texts) -> set[object]:
+        denials = set[object]()
+        for rules in map(self._parse, texts):
+            denials.update(rule for rule in rules.labelled if Grant.DENY in (rule.grant, rule.intentions))
+            denials.update(resource for resource, grant in rules.plain if grant is Grant.DENY)
+        return denials
+
+    def _compare(self, was: Texts, now: Texts) -> bool:
+        if was == now:
+            return False
+        old, new = (
+            Authorizer(map(self._parse, texts), default_allow=self._default_allow) for texts in (was, now)
+        )
+        for resource, label in _requests([self._parse(text) for text in was | now]):
+            for access in Access:
+                if new.allows(resource, label, access) > old.allows(resource, label, access):
+                    return True
+                if resource == "service" and (
+                    new.allows_intention(label, access) > old.allows_intention(label, access)
+                ):
+                    return True
+        return False
+
+
+def _requests(policies: list[Rules]) -> Iterator[tuple[str, str]]:
+    """Yields one resource and name for each set of names that the rules treat alike."""
+    for resource in PLAIN:
+        yield resource, ""
+    for rules in policies:
+        for rule in rules.labelled:
+            yield rule.resource, rule.label + _UNNAMED * rule.is_prefix
+
+
+def _texts(state: State, grants: Grants) -> Texts:
+    return frozenset(policy_texts(state, grants, state.datacenter))
+
+
+def _link(kind: str, row_id: str) -> Grants:
+    return Grants(roles=(row_id,)) if kind == "role" else Grants(policies=(row_id,))
+
+
+def _link_by_name(state: State, kind: str, name: str) -> Grants:
+    row = state[_BY_NAME[kind]].get((name,))
+    return _link(kind, row.id) if row else NO_GRANTS
+
+
+def _may_admit_more(old: AuthMethod, new: AuthMethod) -> bool:
+    lasts_longer = old.max_token_ttl_ms and not 0 < new.max_token_ttl_ms <= old.max_token_ttl_ms
+    is_changed = (old.type, old.config_json) != (new.type, new.config_json)
+    return bool(is_changed or lasts_longer or new.is_global > old.is_global)
