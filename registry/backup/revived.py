@@ -1,6 +1,6 @@
 """Sans-IO. The secrets of a snapshot that were revoked, replaced or used after it."""
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import NamedTuple
 
 from ..acl.templates import GLOBAL_MANAGEMENT_ID
@@ -27,6 +27,16 @@ class Secret(NamedTuple):
 def find_revived_secrets(saved: State, live: State, now_ms: int) -> list[Secret]:
     """Lists the secrets that work in `saved`, but not in `live`. Both are states of one cluster."""
     return [*_revived_tokens(saved, live, now_ms), *_revived_credentials(saved, live, now_ms)]
+
+
+def find_dropped_secrets(saved: State, restored: State, now_ms: int) -> list[Secret]:
+    """Lists the secrets of a snapshot that its restore has left revoked, unless they were replaced."""
+    successors: dict[str, Container[tuple[str]]] = {
+        "credential": restored[CREDENTIALS],
+        "agent": restored[MEMBERS],
+    }
+    ended = find_revived_secrets(saved, restored, now_ms)
+    return [secret for secret in ended if (secret.name,) not in successors.get(secret.kind, ())]
 
 
 def _revived_tokens(saved: State, live: State, now_ms: int) -> Iterator[Secret]:

@@ -20,6 +20,7 @@ def find_widenings(
 ) -> Generator[None, None, list[str]]:
     """Returns a sentence for each. `rights` is None without ACLs; `default_allow` is that of intentions."""
     keys = yield from _differing_entries(before, after)
+    after = yield from _share_equal_intentions(before, after)
     findings = yield from access_changes(before, after, keys, default_allow)
     sentences = chain(
         (f"{finding.text} {finding.subject}" for finding in findings if finding.level is not Level.STRICTER),
@@ -52,6 +53,20 @@ def _differing_entries(before: State, after: State) -> Generator[None, None, lis
                 keys[SERVICE_INTENTIONS, defaults.destination] = None
             yield
     return list(keys)
+
+
+def _share_equal_intentions(before: State, after: State) -> Generator[None, None, State]:
+    """`access_changes` skips the rows that are one object in both states, and visits the others at once."""
+    shared = before[INTENTIONS]
+    for key, _ in before[INTENTIONS].items():
+        if key not in after[INTENTIONS]:
+            shared = shared.without(key)
+        yield
+    for key, intention in after[INTENTIONS].items():
+        if not same_content(intention, shared.get(key)):
+            shared = shared.put(key, intention)
+        yield
+    return after.replace(slots=after.slots | {INTENTIONS: shared})
 
 
 def _exports(before: State, after: State) -> Iterator[str]:

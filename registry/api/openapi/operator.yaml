@@ -107,6 +107,7 @@ operations:
     headers: X-Weft-Warnings
     body: bytes(application/octet-stream) The archive.
     200: text|Restored Empty, unless `report` is set.
+    409: text
   GET /v1/operator/backup: {summary: Read the time of the last good backup, 200: LastBackup}
   PUT /v1/operator/backup: {summary: Record a verified backup, body: VerifiedBackup, 200: bool}
   GET /v1/operator/secrets: {summary: Name the current operator key and management token, 200: Secrets}

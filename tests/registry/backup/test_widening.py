@@ -54,8 +54,10 @@ def entry(kind, name, **fields):
     return ConfigEntry(kind, name, body, decode_entry(body))
 
 
-def policy(*rules, id="p"):
-    return Policy(id, id, rules="\n".join(f'{target} {{ policy = "{grant}" }}' for target, grant in rules))
+def policy(*rules, name="p"):
+    return Policy(
+        name, name, rules="\n".join(f'{target} {{ policy = "{grant}" }}' for target, grant in rules)
+    )
 
 
 ALLOW = Intention("web", "db", allow=True)
@@ -66,7 +68,7 @@ EXPORT = entry("exported-services", "default", Services=[{"Name": "db", "Consume
 ALL_KEYS = 'key_prefix ""'
 READ = policy((ALL_KEYS, "read"))
 WRITE = policy((ALL_KEYS, "write"))
-BAN = policy(('key "secret"', "deny"), id="ban")
+BAN = policy(('key "secret"', "deny"), name="ban")
 READER = Token("t", grants=Grants(("p",)))
 ROLE = Role("r", "r", grants=Grants(("p",)))
 METHOD = AuthMethod("corp", "jwt", max_token_ttl_ms=60_000)
@@ -85,7 +87,7 @@ WIDER = {
     "a longer prefix": ([policy(('key_prefix "a/"', "read"))], [READ], "policy p"),
     "a name becomes a prefix": ([policy(('key ""', "read"))], [READ], "policy p"),
     "an exception goes": ([policy((ALL_KEYS, "write"), ('key "a"', "read"))], [WRITE], "policy p"),
-    "a deny rule goes": ([BAN], [policy(id="ban")], "policy ban"),
+    "a deny rule goes": ([BAN], [policy(name="ban")], "policy ban"),
     "a linked policy comes back": ([READER], [READER, READ], "token t gets more"),
     "a link comes back": ([READ, Token("t")], [READ, READER], "token t gets more"),
     "a role's link": ([READ, Role("r", "r")], [READ, ROLE], "role r grants more"),
