@@ -1,6 +1,6 @@
 """Sans-IO. The secrets of a snapshot that were revoked, replaced or used after it."""
 
-from collections.abc import Container, Iterator
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from ..acl.templates import GLOBAL_MANAGEMENT_ID
@@ -31,12 +31,14 @@ def find_revived_secrets(saved: State, live: State, now_ms: int) -> list[Secret]
 
 def find_dropped_secrets(saved: State, restored: State, now_ms: int) -> list[Secret]:
     """Lists the secrets of a snapshot that its restore has left revoked, unless they were replaced."""
-    successors: dict[str, Container[tuple[str]]] = {
-        "credential": restored[CREDENTIALS],
-        "agent": restored[MEMBERS],
-    }
     ended = find_revived_secrets(saved, restored, now_ms)
-    return [secret for secret in ended if (secret.name,) not in successors.get(secret.kind, ())]
+    return [secret for secret in ended if not _is_replaced(restored, secret)]
+
+
+def _is_replaced(state: State, secret: Secret) -> bool:
+    if secret.kind == "agent":
+        return (secret.name,) in state[MEMBERS]
+    return secret.kind == "credential" and (secret.name,) in state[CREDENTIALS]
 
 
 def _revived_tokens(saved: State, live: State, now_ms: int) -> Iterator[Secret]:

@@ -223,7 +223,7 @@ def test_restore_with_old_join_file_keeps_revoked_secrets_revoked(site):
     eventually(lambda: kept(fresh, "management.token") == current, "the file follows")
 
     write_private(site.token, current.encode())
-    site.weft(fresh, "join-token", "revoke", files[0].split(".")[1])
+    site.weft(fresh, "join-token", "delete", files[0].split(".")[1])
     accessor = json.loads(fresh.call("GET", "/v1/acl/token/self", None, files[1])[2])["AccessorID"]
     site.weft(fresh, "acl", "token", "delete", accessor)
     eventually(lambda: not any(kept(fresh, name) for name in FILES), "revoked files go")
