@@ -91,6 +91,11 @@ def registration_fails(message: Message) -> bool:
     return run(["services", "register", "--name=web", "--http-addr", message.registry.address]) == 1
 
 
+def is_shown_whole(message: Message) -> bool:
+    with_list = message._replace(text=f"{message.text}{'; a widening' * 100}; the last")
+    return command_says(400, "members", "the last")(with_list)
+
+
 def asks_for_a_peer_name(message: Message) -> bool:
     Path("token").write_text("a token")
     remote = SimpleNamespace(remote=SimpleNamespace(datacenter="dc1"))
@@ -222,6 +227,7 @@ CASES = [
     case(Code.NOT_FOUND, 'Peering not found for "a"', command_says(404, "peering status a", "no peering a")),
     case(Code.NOT_SAVED, "the change is in force but not saved yet", registration_fails),
     case(Code.PERMISSION_DENIED, DENIAL, plan_says(403, "mesh/web.json"), name="web"),
+    case(Code.RESTORE_REFUSED, "nothing was restored: the snapshot would widen", is_shown_whole),
     case(Code.TOKEN_REVOKED, "this management token was revoked, and stays so; make", rotation_starts_anew),
     case(Code.TOKEN_UNKNOWN, "ACL not found", command_succeeds(403, "logout")),
     case(

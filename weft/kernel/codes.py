@@ -30,6 +30,7 @@ class Code(StrEnum):
     NOT_FOUND = "not_found"
     NOT_SAVED = "not_saved"
     PERMISSION_DENIED = "permission_denied"  # name
+    RESTORE_REFUSED = "restore_refused"
     TOKEN_REVOKED = "token_revoked"
     TOKEN_UNKNOWN = "token_unknown"  # peer, if that cluster issued the token
     UNKNOWN_ENDPOINT = "unknown_endpoint"
