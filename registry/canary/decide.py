@@ -80,10 +80,12 @@ def decide(canary: ServiceCanary, observed: Observation) -> Decision:
     if observed.splitter_index != status.splitter_index:
         what = f"changed at index {observed.splitter_index}" if observed.splitter_index else "deleted"
         return Decision(Action.END, f"the service-splitter was {what} by somebody else; it is left as it is")
-    if status.phase == PAUSED:
-        return Decision(Action.HOLD, status.history[-1].reason if canary.is_stuck else "paused")
+    if canary.is_stuck:
+        return Decision(Action.HOLD, status.history[-1].reason)
     if status.step and (harm := _rollback_reason(canary, observed)):
         return Decision(Action.ROLL_BACK, harm)
+    if status.phase == PAUSED:
+        return Decision(Action.HOLD, "paused")
     if not observed.has_instances:
         reason = f"{canary.subset} has no healthy instance"
         return _hold_or_roll_back(canary, observed, reason, is_urgent=True)

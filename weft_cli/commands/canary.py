@@ -482,7 +482,7 @@ def _add_subcommand(verb: str, done: str, help_text: str) -> None:
 _add_subcommand("abort", "aborted", "Stop the canary of SERVICE and restore the original splitter.")
 command_alias(command, "stop")(command.commands["abort"])
 _add_subcommand(
-    "pause", "paused", "Hold the canary of SERVICE at its current step. A paused canary does not roll back."
+    "pause", "paused", "Hold the canary of SERVICE at its current step. Clear harm still rolls it back."
 )
 _add_subcommand("resume", "resumed", "Resume the canary of SERVICE. Its current step starts over.")
 _add_subcommand(

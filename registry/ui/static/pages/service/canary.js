@@ -26,7 +26,7 @@ import { badge, button, card, empty, stats, time } from "../../lib/widgets.js";
 const TONES = { running: "info", paused: "warn", promoted: "good", "rolled-back": "bad" };
 
 const ACTIONS = [
-  { label: "Pause", phases: ["running"], effect: "The canary stays at this step, even if it does badly." },
+  { label: "Pause", phases: ["running"], effect: "The canary stays at this step, unless it does harm." },
   { label: "Resume", phases: ["paused"], effect: "The leader judges this step again." },
   {
     label: "Promote",
