@@ -45,7 +45,7 @@ def compile_routes(chain: Chain, budget: Cost = PROXY_BUDGET) -> list[pb.Route]:
 
 
 def default_target(routes: Sequence[pb.Route]) -> str:
-    """Returns the target for plain TCP: the heaviest split of the catch-all route."""
+    """Returns the main target: the heaviest split of the catch-all route."""
     return max(routes[-1].splits, key=lambda split: split.weight).target
 
 

@@ -254,6 +254,9 @@ def _upstream_listener(proxy: pb.Proxy, name: str, upstream: pb.Upstream) -> Lis
             # Envoy's default is an hour. The destination's proxy enforces TCPIdleTimeout instead.
             idle_timeout=NO_TIMEOUT,
         )
+        splits = [split for route in upstream.routes[-1:] for split in route.splits]
+        for split in splits if len(splits) > 1 else ():
+            tunnel.weighted_clusters.clusters.add(name=split.target, weight=split.weight)
         listener.filter_chains.add(name="tcp", filters=[network_filter("tcp_proxy", tunnel)])
     if upstream.protocol == pb.PROTOCOL_UNSPECIFIED:
         protocols = "http/1.0", "http/1.1", "h2c"

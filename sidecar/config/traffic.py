@@ -317,7 +317,7 @@ class Upstream:
     name: str  # "orders", "orders@west" in a peer, "orders/orders-1" for one instance, or "orders:grpc"
     listen: Address
     routes: tuple[Route, ...]  # the first match wins
-    default_target: str  # the target id for plain TCP
+    default_target: str  # the id of the main target, which gets plain TCP unless the last route splits
     protocol: Protocol = Protocol.HTTP2
     original_destinations: tuple[str, ...] = ()  # redirected connections to these addresses use this upstream
 

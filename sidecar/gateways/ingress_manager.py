@@ -313,10 +313,9 @@ class IngressManager(ConnectionManager):
             self._backends[rule, at] = backend
         if not self.port.is_tcp:
             return backend.plan_first_match(values.matches_edited, conn, head, client.address)
-        plan = backend.plan_tunnel(connect_message(backend.authority).head, client.address)
-        if ends := socket_addresses(conn):
-            plan.set_fields((*plan.fields, NeverIndexed((ENDS, ends.to_bytes()))))
-        return plan
+        ends = socket_addresses(conn)
+        extra = (NeverIndexed((ENDS, ends.to_bytes())),) if ends else ()
+        return backend.plan_tunnel(connect_message(backend.authority).head, client.address, extra)
 
     def _configure_backend(self, backend: OutboundManager, rule: HostRule, at: int) -> None:
         split = rule.splits[at]

@@ -110,10 +110,10 @@ def _with_makers(policy: HashPolicy, makers: Mapping[str, HashInput]) -> HashPol
     return tuple(inputs)
 
 
-def hash_connection(policy: HashPolicy, source: str) -> Hash | None:
+def hash_connection(policy: HashPolicy, source: str, salt: bytes = b"") -> Hash | None:
     """Hashes a TCP connection by its client's address. Returns None if `policy` does not hash by source."""
     by_source = tuple([hash_input for hash_input in policy if hash_input.kind is HashKind.SOURCE])
-    return hash_request(by_source, _NO_REQUEST, source).key
+    return hash_request(by_source, _NO_REQUEST, source, salt).key
 
 
 def format_set_cookie(cookie: HashInput, value: bytes) -> bytes:

@@ -22,7 +22,7 @@ from ..policy.local_replies import LOCAL_REPLIES
 from ..policy.match import Matcher
 from ..policy.normalize import full_head
 from ..policy.retry import NO_POLICY, RetryBudget
-from ..policy.routing import LEAVES_PREFIX, RouteRule
+from ..policy.routing import LEAVES_PREFIX, SPLIT_SALT, RouteRule
 from ..policy.timeouts import TIMEOUT, parse_timeout, request_timeout
 from ..policy.upstreams import target_ids
 from ..telemetry.stats import Direction, Series, Telemetry
@@ -204,15 +204,33 @@ class OutboundManager(ConnectionManager):
     def _hashed_source(self, conn: Downstream) -> str:
         return self._instance_key + source_ip(conn)
 
-    def plan_tunnel(self, head: Head, source: str) -> Plan:
-        """Returns the forwarding plan for a TCP stream, which goes to the default pool without routing.
+    def plan_tunnel(self, head: Head, source: str, extra: tuple[Field, ...] = ()) -> Plan:
+        """Returns the forwarding plan for a TCP stream. Of all routes, only the last one's splits apply.
 
-        `source` identifies the caller for hash-based load balancing.
+        `source` identifies the caller for hashing. `extra` is sent after the fields of `head`.
         """
-        plan = Plan(head.fields, self.pool, self._unrouted, grpc=False, head_only=False)
+        fields = (*head.fields, *extra)
+        route = self._routes[-1] if self._routes else None
+        if route and len(route.splits) > 1:
+            plans = [Plan(fields, split.pool, split.series, False, False) for split in route.splits]
+            plans[0].on_request = partial(self._send_to_split, route, plans, source)
+            return plans[0]
+        plan = Plan(fields, self.pool, self._unrouted, grpc=False, head_only=False)
         if (key := hash_connection(self.pool.hash, source)) is not None:
             plan.on_request = partial(_send_hashed, key)
         return plan
+
+    def _send_to_split(
+        self, route: CompiledRoute, plans: Sequence[Plan], source: str, exchange: Exchange
+    ) -> None:
+        rule = route.rule
+        sticky = hash_connection(route.hashes.sticky, source, SPLIT_SALT)
+        at = rule.weights.pick(self.pool.random()) if sticky is None else rule.split_index(sticky)
+        pool = route.splits[at].pool
+        exchange.plan = plans[at]
+        count_call(exchange)
+        request_state_of(exchange).hash_key = hash_connection(pool.hash, source)
+        pool.send(exchange)
 
     def plan_first_match(
         self, matches: Callable[[Matcher, Head], bool], conn: Downstream, head: Head, source: str

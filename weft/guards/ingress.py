@@ -76,7 +76,9 @@ class IngressGuards:
         return routes or [self.tcp_route(name)]
 
     def tcp_route(self, name: str) -> GuardedRoute:
-        return self._resolve_route(name, filter(None, [self.upstream(name).default_target]))
+        upstream = self.upstream(name)
+        splits = (split.target for route in upstream.routes[-1:] for split in route.splits)
+        return self._resolve_route(name, filter(None, [upstream.default_target, *splits]))
 
     def common_guards(self, name: str) -> Guards:
         """The guards that every request for the upstream has passed already."""

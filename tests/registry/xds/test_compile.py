@@ -206,6 +206,13 @@ def test_jwt_requirement_changes_no_listener(east):
     }
 
 
+def test_a_splitter_divides_tunnels(east):
+    east.put("service-splitter", "orders", Splits=[{"Weight": 90}, {"Weight": 10, "Service": "stock"}])
+    chains = Listener.FromString(xds(east).resources[LISTENER]["upstream.orders"]).filter_chains
+    tunnel = TcpProxy.FromString(chains[1].filters[0].typed_config.value)
+    assert [cluster.weight for cluster in tunnel.weighted_clusters.clusters] == [9000, 1000]
+
+
 def test_a_tunnel_to_one_instance_has_a_valid_authority(east):
     east.world.register(proxy("web-1", "web", upstreams=(Upstream("db", 5000, destination_instance="m1"),)))
     (chain,) = Listener.FromString(xds(east).resources[LISTENER][routes_name("db/m1")]).filter_chains

@@ -1,7 +1,9 @@
 """Routes: what matches goes where it says, changed as it says."""
 
+import asyncio
 import dataclasses
 from collections import Counter
+from contextlib import closing
 
 import pytest
 
@@ -12,11 +14,12 @@ from sidecar.config.traffic import (
     HeaderEdits,
     HeaderMatch,
     HttpMatch,
+    Protocol,
     QueryMatch,
     TextKind,
 )
 from tests.sidecar.proxy.two_subsets import V1, V2, Versions
-from tests.support.data_plane.proxy_engines import EngineMesh, all_to
+from tests.support.data_plane.proxy_engines import EngineMesh, all_to, outbound_port
 from tests.support.data_plane.scripted import Calls, get, grpc, serves, silent, status_of
 
 
@@ -173,6 +176,19 @@ async def test_sole_failing_instance_triggers_failover(versions: Versions) -> No
     versions.engine.swap_snapshot(dataclasses.replace(old, targets={**old.targets, V1: over}))
     assert [await served_by(calls, grpc()) for _ in range(8)] == ["v2"] * 8
     assert versions.engine.pools[V1].series.ejected == 1
+
+
+@pytest.mark.parametrize(("sticky", "reached"), [((), 2), ((HashInput(HashKind.SOURCE, ""),), 1)])
+async def test_splits_divide_tcp_streams(versions: Versions, sticky: tuple, reached: int) -> None:
+    route = Route("split", (Split(5_001, V1), Split(4_999, V2)), sticky=sticky)
+    await versions.calls(route, protocol=Protocol.UNKNOWN)
+    for _ in range(40):
+        reader, writer = await asyncio.open_connection("127.0.0.1", outbound_port(versions.engine))
+        with closing(writer):
+            writer.write(b"\0 is not HTTP\n")
+            writer.write_eof()
+            await reader.read()
+    assert sum(bool(peer.seen) for peer in (versions.v1, versions.v2)) == reached
 
 
 async def test_inflight_request_finishes_under_old_routes(versions: Versions) -> None:

@@ -3,6 +3,7 @@
 import dataclasses
 
 from sidecar.config.snapshot import Route, Upstream
+from sidecar.config.traffic import Protocol
 from sidecar.proxy.engine import Engine
 from tests.support.data_plane.proxy_engines import LOOPBACK, EngineMesh, outbound_port, target_id
 from tests.support.data_plane.scripted import Calls, Peer, serves
@@ -25,12 +26,12 @@ class Versions:
         await self.v2.start()
         return self
 
-    async def calls(self, *routes: Route) -> Calls:
+    async def calls(self, *routes: Route, protocol: Protocol = Protocol.HTTP2) -> Calls:
         """A caller of an engine with these routes."""
         self.engine: Engine = await self.mesh.engine(
             dataclasses.replace(
                 self.mesh.snapshot("web"),
-                upstreams={"orders": Upstream("orders", LOOPBACK, routes, V1)},
+                upstreams={"orders": Upstream("orders", LOOPBACK, routes, V1, protocol)},
                 targets={
                     target.id: target
                     for target in (
