@@ -25,6 +25,11 @@ NO_CONFIG = UpstreamConfig()
 ENVOY_KEYS = ("envoy_prometheus_bind_addr", "envoy_ready_bind_addr", "envoy_stats_tags")  # for its bootstrap
 LOCAL_TIMEOUTS = {"local_connect_timeout_ms": 60_000, "local_request_timeout_ms": DAY_MS}  # with their limits
 METHOD_METRICS = "method_metrics"
+_UNREAD_LIMITS = {  # Consul's keys that narrow or guard, with the field of service-defaults that does it here
+    "max_inbound_connections": "MaxInboundConnections",
+    "max_request_headers_kb": "MaxRequestHeadersKB",
+    "envoy_public_listener_json": "ExtAuthz or RateLimits",
+}
 _JSON_DEPTH_MAX = 32  # json.loads recurses per level; nothing sensible nests deeper
 
 
@@ -92,6 +97,20 @@ def local_timeouts(config: Mapping[str, object]) -> dict[str, int]:
         and not isinstance(ms, bool)
         and 0 <= ms <= maximum
     }
+
+
+def dropped_limits(config: Mapping[str, object]) -> dict[str, str]:
+    """Returns the keys of a proxy's Config that set a limit or a guard to no effect, each with the remedy."""
+    keys = {canonical_key(key): key for key, value in config.items() if value}
+    dropped = {
+        key: f"has no effect; set {field} in service-defaults"
+        for name, field in _UNREAD_LIMITS.items()
+        if (key := keys.get(canonical_key(name)))
+    }
+    for name, maximum in LOCAL_TIMEOUTS.items():
+        if (key := keys.get(canonical_key(name))) and name not in local_timeouts(config):
+            dropped[key] = f"has no effect; give a number up to {maximum}"
+    return dropped
 
 
 def metrics_settings(config: Mapping[str, object]) -> dict[str, bool]:

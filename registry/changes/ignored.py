@@ -1,12 +1,20 @@
-"""Names the settings that are accepted, but have no effect where they stand, or a surprising one."""
+"""Names the settings that have no effect where they stand, or a surprising one."""
 
 from collections.abc import Callable, Iterator, Mapping
+from typing import NamedTuple
 
 from weft.formats.json_fields import canonical_key
 from weft.protocol.ports import ANY_PORT
 from weft.proxy_rules.filters import authorizer_headers
 
-from ..catalog.proxy_config import ENVOY_KEYS, NO_CONFIG, ProxySettings, local_timeouts, metrics_settings
+from ..catalog.proxy_config import (
+    ENVOY_KEYS,
+    NO_CONFIG,
+    ProxySettings,
+    dropped_limits,
+    local_timeouts,
+    metrics_settings,
+)
 from ..catalog.state import State
 from ..catalog.tables.config_entries import get_config
 from ..catalog.tables.services import (
@@ -31,8 +39,19 @@ from ..config_entries.mesh_wide import Mesh
 from ..config_entries.own_cluster import self_references
 from ..config_entries.routing import RouteDestination, ServiceResolver, ServiceRoute
 from ..config_entries.schema import non_defaults, walk_objects
-from ..config_entries.service_defaults import PortDefaults, ProxyDefaults, ServiceDefaults
-from ..config_entries.service_intentions import Permission, ServiceIntentions
+from ..config_entries.service_defaults import (
+    NEEDS_INTERVAL,
+    PassiveHealthCheck,
+    PortDefaults,
+    ProxyDefaults,
+    ServiceDefaults,
+)
+from ..config_entries.service_intentions import (
+    DefaultIntention,
+    Permission,
+    ServiceIntentions,
+    SourceIntention,
+)
 from ..config_entries.settings import given_settings
 from ..config_entries.shadows import covered_jwt_allows
 from ..mesh.gateways.egress_links import find_egress_link
@@ -48,6 +67,13 @@ Remarks = Iterator[tuple[str, str]]
 """Pairs of a field's path and a text."""
 
 
+class Flaw(NamedTuple):
+    """A remark for which `flaws.py` refuses a write. Any other remark is a warning."""
+
+    path: str
+    text: str
+
+
 _PLACES = {
     Proxies.INGRESS: "at an ingress gateway",
     Proxies.EGRESS_GATEWAY: "at an egress gateway",
@@ -55,20 +81,33 @@ _PLACES = {
     Proxies.LINKED: "behind an egress gateway",
 }
 _OF_RETRIES = ("PerTryTimeout", "RetryBackoff", "RetryBudget", "RetryBodyBytes")
+_NARROWING = (
+    "ExtAuthz",
+    "JWT",
+    "Limits",
+    "RateLimits",
+    "MaxInboundConnections",
+    "MaxInboundRequests",
+    "LocalRequestTimeoutMs",
+)
+_UPSTREAM_LIMITS = frozenset(map(canonical_key, ("limits", "passive_health_check")))
 
 
 def ignored_settings(state: State, entry: Entry, may_read: Callable[[str], bool]) -> Remarks:
-    for path, _ in self_references(entry, state.datacenter):
+    for path, part in self_references(entry, state.datacenter):
         text = f"the peer {state.datacenter.lower()} is this cluster, and matches nothing here"
-        yield path, f"{text}; name local services without a peer"
+        yield _remark(path, f"{text}; name local services without a peer", is_flaw=_has_deny(part))
     for path, part in walk_objects(entry):
-        yield from _check_port_name(state, path, *_named_port(entry.name, part), may_read)
+        for remark in _check_port_name(state, path, *_named_port(entry.name, part), may_read):
+            yield from _check_denied_port(state, entry.name, part, *remark)
         yield from _check_rewrite_slash(path, part)
+        yield from _check_interval(path, part)
         for spec, _ in non_defaults(part):
             if spec.affects and (why := spec.affects.ignored_because):
                 yield f"{path}.{spec.name}".lstrip("."), f"has no effect: {why}"
             elif isinstance(part, RouteDestination) and spec.name in _OF_RETRIES and not part.has_retries:
-                yield f"{path}.{spec.name}", "has no effect on a route without retries; set NumRetries"
+                text = "has no effect on a route without retries; set NumRetries"
+                yield _remark(f"{path}.{spec.name}", text, is_flaw=spec.name == "PerTryTimeout")
     if entry.IS_OF_SERVICE and may_read(entry.name):
         yield from _check_proxy_kind(state, entry)
     if isinstance(entry, ServiceDefaults) and entry.limits_requests and may_read(entry.name):
@@ -92,13 +131,54 @@ def ignored_settings(state: State, entry: Entry, may_read: Callable[[str], bool]
             if is_valid and parse_defaults({key: value}) != NO_CONFIG
         }
         yield from _unknown_keys("Config", entry.config, {"protocol", *read})
+        for path, part in walk_objects(parse_defaults(entry.config), "Config"):
+            yield from _check_interval(path, part)
     if isinstance(entry, ApiGateway | IngressGateway):
         yield from _check_listeners(state, entry)
     if isinstance(entry, HttpRoute):
-        yield from redirect_loops(state, entry)
+        yield from map(Flaw._make, redirect_loops(state, entry))
     if isinstance(entry, ServiceIntentions):
-        yield from dropped_headers(state, entry)
-        yield from _check_optional_jwts(entry)
+        yield from map(Flaw._make, dropped_headers(state, entry))
+        yield from map(Flaw._make, _check_optional_jwts(entry))
+
+
+def _remark(path: str, text: str, *, is_flaw: bool) -> tuple[str, str]:
+    return Flaw(path, text) if is_flaw else (path, text)
+
+
+def _has_deny(part: object) -> bool:
+    return any(
+        isinstance(rule, SourceIntention | Permission | DefaultIntention) and rule.action == "deny"
+        for _, rule in walk_objects(part)
+    )
+
+
+def narrowing_fields(entry: Entry, path: str) -> list[str]:
+    """Returns the fields at or below `path` that keep calls from a service."""
+    found = list[str]()
+    for at, part in walk_objects(entry):
+        found += (
+            f"{at}.{spec.name}".lstrip(".") for spec, _ in non_defaults(part) if spec.name in _NARROWING
+        )
+        if isinstance(part, SourceIntention) and part.permissions:
+            found.append(f"{at}.Permissions")
+        if isinstance(part, SourceIntention | Permission | DefaultIntention) and part.action == "deny":
+            found.append(f"{at}.Action".lstrip("."))
+    return [field for field in found if field == path or field.startswith((f"{path}.", f"{path}["))]
+
+
+def _check_interval(path: str, part: object) -> Remarks:
+    for name in part.rates_without_interval if isinstance(part, PassiveHealthCheck) else ():
+        yield Flaw(f"{path}.{name}", NEEDS_INTERVAL)
+
+
+def _check_denied_port(state: State, service: str, part: object, path: str, text: str) -> Remarks:
+    """A deny on a port that no instance has is misspelt, unless the service declares that port."""
+    declared = {port.name for port in defaults_of(state, service).ports}
+    if isinstance(part, Permission) and part.action == "deny" and part.port not in declared:
+        yield Flaw(path, f"{text}; to deny a future port, list it in Ports of the service-defaults first")
+    else:
+        yield path, text
 
 
 def ignored_config(config: Mapping[str, object]) -> Remarks:
@@ -108,8 +188,15 @@ def ignored_config(config: Mapping[str, object]) -> Remarks:
 
 def _unknown_keys(path: str, config: Mapping[str, object], read: set[str]) -> Remarks:
     known = set(map(canonical_key, (*read, *ENVOY_KEYS, *local_timeouts(config), *metrics_settings(config))))
+    dropped = dropped_limits(config)
     for key in (key for key in config if canonical_key(key) not in known):
-        yield f"{path}.{key[:100]}", "has no effect: Weft does not read this key, or a value is invalid"
+        text = dropped.get(key, "has no effect: Weft does not read this key, or a value is invalid")
+        is_limit = key in dropped or (canonical_key(key) in _UPSTREAM_LIMITS and _sets_value(config[key]))
+        yield _remark(f"{path}.{key[:100]}", text, is_flaw=is_limit)
+
+
+def _sets_value(setting: object) -> bool:
+    return any(setting.values()) if isinstance(setting, Mapping) else bool(setting)
 
 
 def _check_proxy_kind(state: State, entry: Entry) -> Remarks:
@@ -129,7 +216,11 @@ def _check_proxy_kind(state: State, entry: Entry) -> Remarks:
             continue
         if text := _check_role(affects, role) if role else _check_no_proxy(state, entry.name, affects):
             named += f"{path}.", f"{path}["
-            yield path, text
+            # A service's first sidecar must find its guards, so they may come before it.
+            is_settled = role or (affects.guards and _redirect_target(state, entry.name))
+            is_outage = role and role in affects.refused_by
+            fields = [path] if is_outage else narrowing_fields(entry, path) if is_settled else []
+            yield from (_remark(field, text, is_flaw=bool(fields)) for field in fields or [path])
     if isinstance(entry, ServiceDefaults):
         for at, port in enumerate(entry.ports):
             if port.ext_authz and not rows and role is not Proxies.LINKED:
@@ -138,12 +229,14 @@ def _check_proxy_kind(state: State, entry: Entry) -> Remarks:
     if isinstance(entry, ServiceRateLimits):
         for at, limit in enumerate(entry.limits):
             if role is Proxies.INGRESS and limit.match and limit.match.sources:
-                yield f"Limits[{at}].Match.Sources", "has no effect: a gateway's clients are not services"
+                yield Flaw(
+                    f"Limits[{at}].Match.Sources", "has no effect: a gateway's clients are not services"
+                )
     if isinstance(entry, ServiceDefaults) and port_authorizer(entry, ""):
         for gateway in (get_config(state, kind, entry.name) for kind in (INGRESS_GATEWAY, API_GATEWAY)):
             if isinstance(gateway, ApiGateway | IngressGateway):
                 yield from (
-                    finding for finding in _check_listeners(state, gateway) if finding[0] == "ExtAuthz"
+                    Flaw(*finding) for finding in _check_listeners(state, gateway) if finding[0] == "ExtAuthz"
                 )
 
 
@@ -171,7 +264,7 @@ def _check_request_limits(state: State, entry: ServiceDefaults) -> Remarks:
     on_tcp = "has no effect on TCP; use MaxInboundConnections"
     for at, port in enumerate(entry.ports):
         if port.max_inbound_requests and protocol_of(state, entry.name, port.name) == "tcp":
-            yield f"Ports[{at}].MaxInboundRequests", on_tcp
+            yield Flaw(f"Ports[{at}].MaxInboundRequests", on_tcp)
     if not entry.max_inbound_requests:
         return
     ports = ports_of(state, entry.name)
@@ -182,7 +275,7 @@ def _check_request_limits(state: State, entry: ServiceDefaults) -> Remarks:
     if not sharing:
         yield "MaxInboundRequests", "has no effect: every port has a number of its own"
     elif all(protocol_of(state, entry.name, port) == "tcp" for port in sharing):
-        yield "MaxInboundRequests", on_tcp
+        yield Flaw("MaxInboundRequests", on_tcp)
 
 
 def _check_listeners(state: State, entry: ApiGateway | IngressGateway) -> Remarks:
@@ -192,16 +285,18 @@ def _check_listeners(state: State, entry: ApiGateway | IngressGateway) -> Remark
         yield "ExtAuthz", "the api-gateway entry overrides the gateway's service-defaults"
     for listener in entry.listeners:
         if listener.is_tcp and general:
-            yield (
+            yield Flaw(
                 "ExtAuthz",
                 f"cannot check TCP, so setting it in service-defaults closes port {listener.port}",
             )
         elif listener.is_tcp and own:
-            yield "ExtAuthz", f"has no effect on the TCP port {listener.port}"
+            yield Flaw(
+                "ExtAuthz", f"has no effect on the TCP port {listener.port}; set it in the HTTP routes"
+            )
         if entry.tls and entry.tls.clients and not (listener.redirects or tls_settings(entry.tls, listener)):
-            yield (
+            yield Flaw(
                 "TLS.FrontendValidation",
-                f"has no effect on port {listener.port}, which does not terminate TLS",
+                f"has no effect on port {listener.port}, which does not terminate TLS; set it by listener",
             )
 
 
@@ -210,7 +305,7 @@ def _check_optional_jwts(entry: ServiceIntentions) -> Remarks:
         for at, wide in enumerate(source.permissions):
             for place, is_narrower in covered_jwt_allows(source.permissions, at).items():
                 if not is_narrower and wide.port in ("", ANY_PORT, source.permissions[place].port):
-                    text = f"is optional: Permissions[{at}] allows the same without one"
+                    text = f"is optional: Permissions[{at}] allows the same without one; remove either"
                     yield f"Sources[{number}].Permissions[{place}].JWT", text
 
 

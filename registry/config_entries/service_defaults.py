@@ -60,6 +60,7 @@ _ENVOY = "Weft does not pass this setting to Envoy, and its own sidecar lacks it
 _TRANSPARENT = "set `Proxy.Mode` in each service's registration"
 _EXPOSE = "health checks from other machines use the sidecar's own port"
 _MODES = ("none", "local", "remote")
+NEEDS_INTERVAL = 'needs an Interval beside it, such as "10s"'
 _EVERY_LISTENER = Affects(ENDPOINTS | Proxies.LINKED | Proxies.MESH_GATEWAY, Calls.INBOUND)
 _TCP_STREAMS = Affects(SERVING, Calls.ALL)
 _MUTUAL_TLS = Affects(Proxies.SIDECAR, Calls.FROM_CLUSTER, Guards.PLAINTEXT)
@@ -104,7 +105,8 @@ class PassiveHealthCheck:
     """Outlier detection: sidecars eject an instance that fails calls which others serve."""
 
     interval_ms: int = duration(
-        "Interval", "Time between evaluations of SuccessRateStdev and FailurePercent, which need it."
+        "Interval",
+        "Time between evaluations of SuccessRateStdev and FailurePercent, which need it beside them.",
     )
     max_failures: int = integer(
         "MaxFailures", "Consecutive failures that eject an instance; 5 by default.", 0, 10_000
@@ -163,6 +165,11 @@ class PassiveHealthCheck:
         0,
         100,
     )
+
+    @property
+    def rates_without_interval(self) -> list[str]:
+        rates = {"FailurePercent": self.failure_percent, "SuccessRateStdev": self.success_rate_stdev}
+        return [name for name, rate in rates.items() if rate and not self.interval_ms]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -25,10 +25,7 @@ def rule_lists(entry: Entry) -> Iterator[tuple[str, list[Rule]]]:
     if isinstance(entry, ServiceIntentions):
         for at, source in enumerate(entry.sources):
             if source.permissions and not any(permission.jwt for permission in source.permissions):
-                rules = [
-                    Rule(permission.port or ANY_PORT, as_http(permission))
-                    for permission in source.permissions
-                ]
+                rules = [_rule_of(permission) for permission in source.permissions]
                 yield f"Sources[{at}].Permissions", rules
 
 
@@ -47,8 +44,34 @@ def find_shadowed_rules(entry: Entry) -> Iterator[tuple[str, str]]:
     for path, rules in rule_lists(entry):
         for at in range(1, len(rules)):
             first = find_shadowing_rule(rules, at)
-            text = f"can never match, because {path}[{first}] takes its requests; put it first"
-            yield f"{path}[{at}]", "" if first is None else text
+            yield f"{path}[{at}]", "" if first is None else _describe_shadow(path, first)
+
+
+def find_shadowed_denies(entry: ServiceIntentions) -> Iterator[tuple[str, str]]:
+    """Yields the path of each permission that denies, with the reason why its requests pass, or ""."""
+    for number, source in enumerate(entry.sources):
+        path = f"Sources[{number}].Permissions"
+        permissions = source.permissions
+        rules = [_rule_of(permission) for permission in permissions]
+        for at in (at for at, permission in enumerate(permissions) if permission.action == "deny"):
+            first = find_shadowing_rule(rules, at)
+            if first is not None and _lets_pass(permissions[first]):
+                yield f"{path}[{at}]", _describe_shadow(path, first)
+            else:
+                yield f"{path}[{at}]", ""
+
+
+def _lets_pass(earlier: Permission) -> bool:
+    """An allow with a JWT leaves the other requests to the deny."""
+    return earlier.action == "allow" and not earlier.jwt
+
+
+def _rule_of(permission: Permission) -> Rule:
+    return Rule(permission.port or ANY_PORT, as_http(permission))
+
+
+def _describe_shadow(path: str, first: int) -> str:
+    return f"can never match, because {path}[{first}] takes its requests; put it first"
 
 
 def covered_jwt_allows(permissions: Sequence[Permission], at: int) -> dict[int, bool]:

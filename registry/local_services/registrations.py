@@ -36,6 +36,7 @@ from .authorization import authorize_register
 from .check_definition import CheckSpec, clamp_durations
 from .defined_tags import DefinedTags
 from .errors import InvalidDefinition, NoPortLeft, NotTtl, UnknownCheck, UnknownService
+from .ineffective import refuse_ineffective
 from .permission import require_check_write, require_service_change
 from .registrar import Registrar
 from .scripts import ScriptPolicy, check_script_policy
@@ -126,6 +127,7 @@ class LocalServices:
         new_checks = [check for spec in specs for check in spec.checks]
         authorize_register(registrar.caller, view, rows, new_checks)
         check_rows(view, self.node.address, rows, new_checks)
+        refuse_ineffective(view, rows)
         self._check_script_policy(new_checks, is_plain=registrar.is_plain)
         checks = [self._preserve_status(view, check) for check in registrar.restrict(new_checks, rows, view)]
         replaced = [row.id for row in rows] if replace_checks else []

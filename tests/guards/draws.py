@@ -142,7 +142,7 @@ def play(draws, mesh, steps):
     for it in draws.fixed():
         mesh.write((it["Kind"], it["Name"]), it)
     for key, it in first.items():
-        mesh.write(key, it)
+        first[key], _ = _write(mesh, key, it)
     model = Model({key: it for key, it in first.items() if it})
     mesh.agrees_with(model)
     for _ in range(steps):
@@ -152,13 +152,19 @@ def play(draws, mesh, steps):
             entry = model.entry(*key) | {"Sources": left} if left or "JWT" in model.entry(*key) else None
             said = mesh.delete_intention("@".join(filter(None, (gone["Name"], gone.get("Peer")))), key[1])
         else:
-            said = mesh.write(key, entry := draws.entry(key))
+            entry, said = _write(mesh, key, draws.entry(key))
         edited = Model({own: it for own, it in (model.entries | {key: entry}).items() if it})
         _check(mesh, model, edited, said, draws.ports)
         if draws.one(True, False) and (said := mesh.undo()):
             _check(mesh, edited, model, said, draws.ports)
         else:
             model = edited
+
+
+def _write(mesh, key, entry):
+    """The API refuses a guard without effect. Then the entry is deleted instead."""
+    said = mesh.write(key, entry)
+    return (entry, said) if said else (None, mesh.write(key, None))
 
 
 def _check(mesh, old, new, said, ports):

@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import re
 import threading
 from contextlib import ExitStack, closing, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -81,7 +82,11 @@ class RunningMesh:
         if not entry:
             return self._do("DELETE", "/v1/config/" + "/".join(key))
         plan = self.agent.ok("POST", "/v1/mesh/plan", {"Entries": [entry]})
-        way = ("/v1/mesh/apply", {"Entries": [entry]}) if len(str(entry)) % 2 else ("/v1/config", entry)
+        if plan["Errors"]:
+            assert re.search("can never match|is optional|never sees|no effect", plan["Errors"][0]["Text"])
+            return None
+        folder = {"Entries": [entry], "Accept": ["drift"]}
+        way = ("/v1/mesh/apply", folder) if len(str(entry)) % 2 else ("/v1/config", entry)
         return self._do("PUT", *way)[0], plan["Notes"] + [it["Text"] for it in plan["Warnings"]]
 
     def delete_intention(self, source, destination):

@@ -15,10 +15,11 @@ from weft.protocol.change_risks import Risk
 
 from ...acl.access import Access
 from ...catalog import rules
-from ...catalog.cross_table.entry_sets import Refusal, Write
+from ...catalog.cross_table.entry_sets import Refusal, Write, collect_refusal
 from ...catalog.state import State
 from ...catalog.tables.changes import OWNERSHIPS
-from ...changes.plan import Plan, Problem, build_plan, locate_errors, read_entries
+from ...changes.flaws import refuse_new_flaws
+from ...changes.plan import Plan, Problem, build_plan, locate_errors, read_entries, stored_entry
 from ...config_entries.entry import Entry
 from ...config_entries.ingress_gateways import InlineCertificate
 from ...config_entries.kinds import KINDS
@@ -127,10 +128,23 @@ def plan_proposal(
                     unpruned.append(key)
             yield
     plan = replace((yield from build_plan(state, writes)), unpruned=unpruned)
-    for problem in locate_errors(plan, (redact_refusal(call, refusal) for refusal in plan.refusals)):
+    refusals = [redact_refusal(call, refusal) for refusal in plan.refusals]
+    for problem in locate_errors(plan, refusals or (yield from _refuse_flaws(call, plan))):
         problems.append(problem)
         yield
     return list(dict.fromkeys(problems)) or plan
+
+
+def _refuse_flaws(call: Call, plan: Plan) -> Steps[list[Refusal]]:
+    refusals: list[Refusal] = []
+    may_read = partial(can_read.mesh_service, call.caller.may)
+    for entry in plan.edited_entries:
+        key = entry.kind, entry.name
+        with collect_refusal(refusals, key):
+            yield from refuse_new_flaws(
+                plan.before, plan.after, stored_entry(plan.before, key), entry, may_read
+            )
+    return refusals
 
 
 def unpruned_warnings(plan: Plan) -> list[str]:

@@ -1,5 +1,7 @@
 """`/v1/config*`: config entries."""
 
+from functools import partial
+
 from weft.answers import Json
 from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.catalog.v1.command_pb2 import Command
@@ -12,6 +14,8 @@ from ...catalog.rows import Indexes
 from ...catalog.tables.config_entries import ConfigEntry, read_config_entries, read_config_entry
 from ...catalog.tables.intentions import SERVICE_INTENTIONS, Intention
 from ...changes.access.finding import States
+from ...changes.flaws import refuse_new_flaws
+from ...changes.plan import stored_entry
 from ...config_entries.api_rules import parse_client_entry, to_client_json
 from ...config_entries.entry import Entry
 from ...config_entries.errors import UnreadableEntry
@@ -23,6 +27,7 @@ from ...intentions.precedence import precedence
 from ...mesh import validation
 from ...mesh.permissive import check_opening
 from ...observe.traffic import compute_in_slices
+from ..http import can_read
 from ..http.errors import BadRequest, EntryUnreadable, NotFound
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
 from ..http.respond import Reply
@@ -82,6 +87,9 @@ async def _dry_run(call: Call, build: Builder, entry: Entry | None) -> tuple[Com
     check_opening(before, after, entry)
     if entry:
         await compute_in_slices(validation.check_routes(before, after, entry))
+        old = stored_entry(before, (entry.kind, entry.name))
+        may_read = partial(can_read.mesh_service, call.caller.may)
+        await compute_in_slices(refuse_new_flaws(before, after, old, entry, may_read))
     return command, States(before, after)
 
 

@@ -3,6 +3,7 @@
 import uuid
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 
 from weft.answers import intentions as answers
 from weft.formats.regex import pattern_budget
@@ -13,8 +14,15 @@ from ...acl.access import Access
 from ...catalog.apply import dry_run
 from ...catalog.command import Builder
 from ...catalog.state import State
-from ...catalog.tables.intentions import Intention, delete_intention, read_intention, set_intention
+from ...catalog.tables.intentions import (
+    INTENTIONS,
+    Intention,
+    delete_intention,
+    read_intention,
+    set_intention,
+)
 from ...changes.access.finding import States
+from ...changes.flaws import refuse_new_flaws
 from ...config_entries.checks import group_name
 from ...config_entries.peer_name import PEER_NAME, PEER_NAME_HINT
 from ...config_entries.service_intentions import (
@@ -27,6 +35,7 @@ from ...intentions import match as matching
 from ...local_services.fields import Fields
 from ...mesh.access import access_watch_keys, guarded_ports, guards_between, peer_targets
 from ...mesh.permissive import describe_opening, is_permissive
+from ...observe.traffic import compute_in_slices
 from ..http import can_read
 from ..http.errors import BadRequest, MissingParameter
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
@@ -112,6 +121,11 @@ async def _write(
     command = call.parts.writer.build_command(build)
     before = call.parts.log.view()
     after = dry_run(before, command)
+    if entry:
+        stored = before[INTENTIONS].get((destination, entry.sources[0].key))
+        old = replace(entry, sources=(stored.as_source,)) if stored else None
+        may_read = partial(can_read.mesh_service, call.caller.may)
+        await compute_in_slices(refuse_new_flaws(before, after, old, entry, may_read))
     await call.parts.writer.propose_stamped(command)
     key = ServiceIntentions.KIND, destination
     return await warnings.write_warnings(call, States(before, after), {key: entry}, first)

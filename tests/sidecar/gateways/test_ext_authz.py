@@ -9,6 +9,7 @@ from structlog.testing import capture_logs
 
 from sidecar.proxy.open_streams import count_bytes
 from sidecar.telemetry.counters import AUTHORIZATIONS
+from tests.support.control_plane.old_entries import accept_flaws
 from tests.support.data_plane.http1 import calling
 from tests.support.data_plane.ingress import gateway, listener, route, rule, running_edge
 from tests.support.processes import free_port
@@ -226,7 +227,8 @@ async def test_routing_and_hashing_use_headers_set_by_authorizer(edge):
 
 
 @pytest.mark.parametrize("edge", ["web http"], indirect=True)
-async def test_intention_ignores_client_supplied_authorizer_header(edge):
+async def test_intention_ignores_client_supplied_authorizer_header(edge, monkeypatch):
+    accept_flaws(monkeypatch)  # as if the authoriser came later
     permission = {"Action": "allow", "HTTP": {"Header": [{"Name": "X-User", "Exact": "root"}]}}
     await edge.write(
         {"Kind": "service-intentions", "Name": "web", "Sources": [{"Name": "*", "Permissions": [permission]}]}

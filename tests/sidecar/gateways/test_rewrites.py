@@ -27,6 +27,11 @@ async def edge(tmp_path):
         yield it
 
 
+async def refusal_of(edge, entry):
+    status, _, body = await edge.client.call("PUT", "/v1/config", entry)
+    return str(body) if status == 400 else ""
+
+
 async def warnings_of(edge, entry):
     status, headers, body = await edge.client.call("PUT", "/v1/config", entry)
     assert status == 200, body
@@ -151,18 +156,18 @@ async def test_prefix_rewrite_that_drops_slash_is_applied_with_warning(edge):
 
 
 @pytest.mark.invariant("settings")
-async def test_config_write_warns_about_per_try_timeout_without_retries(edge):
+async def test_config_write_refuses_per_try_timeout_without_retries(edge):
     def router(**destination):
         return {"Kind": "service-router", "Name": "web", "Routes": [{"Destination": destination}]}
 
-    assert "PerTryTimeout: has no effect" in await warnings_of(edge, router(PerTryTimeout="1s"))
+    assert "PerTryTimeout: has no effect" in await refusal_of(edge, router(PerTryTimeout="1s"))
     assert not await warnings_of(edge, router(PerTryTimeout="1s", NumRetries=1))
 
 
-async def test_config_write_warns_about_redirect_loop(edge):
+async def test_config_write_refuses_a_redirect_loop(edge):
     async def loops(path, **to):
         redirecting = route(answering(path, RequestRedirect=to), Hostnames=["a.test"])
-        return "Rules[0].Filters.RequestRedirect: loops" in await warnings_of(edge, redirecting)
+        return "Rules[0].Filters.RequestRedirect: loops" in await refusal_of(edge, redirecting)
 
     assert await loops("/search", Query="q=1")
     assert await loops("/", Hostname="A.test", Scheme="http", Port=edge.port)
