@@ -19,7 +19,8 @@ from ..catalog.tables.changes import (
     digest_of,
 )
 from ..catalog.tables.config_entries import CONFIG_ENTRIES
-from ..config_entries.service_intentions import AUDIT, DefaultIntention
+from ..catalog.tables.intentions import INTENTIONS
+from ..config_entries.service_intentions import AUDIT, DefaultIntention, ServiceIntentions
 from ..discovery_chain.chain import EntryKey
 from ..measurements.flows import Steps
 from .plan import Plan
@@ -35,24 +36,55 @@ class Drift(NamedTuple):
     change: Change | None
 
 
-def find_drift(plan: Plan, owner: str) -> Steps[list[Drift]]:
-    """Returns the entries in which the plan would overwrite somebody else's change."""
+class Overwrites(NamedTuple):
+    drifts: list[Drift]
+    unrecorded: list[EntryKey]  # no apply is on record, so the difference may be the folder's own edit
+
+
+def find_overwrites(plan: Plan, owner: str) -> Steps[Overwrites]:
+    """Returns the entries in which the plan would overwrite somebody else's change, or might."""
     state = plan.before
-    drifts = []
+    found = Overwrites([], [])
     for edit in plan.edits:
         applied = state[APPLIED].get((owner, *edit.key))
+        if not applied and edit.owner_before:
+            applied = state[APPLIED].get((edit.owner_before, *edit.key))
         revisions = list(state[REVISIONS_BY_ENTRY].prefix(edit.key))
         change = _last_effective_change(state, revisions)
         if applied:
             has_drifted = applied.digest != digest_of(edit.before)
-        else:  # the entry is new to the folder, or an older version has applied it
-            is_managed = state[APPLIED].has_prefix((owner,)) or edit.owner_before == owner != ""
-            has_drifted = is_managed and change is not None and change.cause != Cause.APPLY
-            has_drifted = has_drifted and not _is_audit_mode(state, edit.key)
+        else:
+            has_drifted = _is_foreign(state, edit, owner, change) or _drops_deny(plan, edit.key)
         if has_drifted:
-            drifts.append(Drift(edit.key, change))
+            found.drifts.append(Drift(edit.key, change))
+        elif edit.before and not applied:
+            found.unrecorded.append(edit.key)
         yield
-    return drifts
+    return found
+
+
+def _is_foreign(state: State, edit: Revision, owner: str, change: Change | None) -> bool:
+    """Whether a folder that is in use meets an entry that somebody else has written or deleted.
+
+    A new folder is exempt, because it usually begins as an export that is then edited.
+    """
+    is_in_use = state[APPLIED].has_prefix((owner,)) or edit.owner_before == owner != ""
+    is_by_hand = change is not None and change.cause != Cause.APPLY
+    is_unowned = bool(edit.before) and not edit.owner_before
+    return is_in_use and (is_by_hand or is_unowned) and not _is_audit_mode(state, edit.key)
+
+
+def _drops_deny(plan: Plan, key: EntryKey) -> bool:
+    """Whether an intention that denies goes. That counts even where the default would deny too."""
+    return key[0] == ServiceIntentions.KIND and bool(
+        _denied_sources(plan.before, key[1]) - _denied_sources(plan.after, key[1])
+    )
+
+
+def _denied_sources(state: State, destination: str) -> set[str]:
+    rows = state[INTENTIONS].prefix((destination,))
+    own = f"@{state.datacenter.lower()}"  # an apply translates a source of this peer into a local one
+    return {row.source.removesuffix(own) for row in rows if not (row.allow or row.permissions_json)}
 
 
 def _is_audit_mode(state: State, key: EntryKey) -> bool:

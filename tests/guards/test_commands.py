@@ -90,7 +90,7 @@ async def weft(tmp_path, command_output):
 async def test_loosening_access_restriction_warns_but_tightening_does_not(weft, strict, lax, words):
     await weft("config", "write", lax)
     assert "warning: this" not in await weft("config", "write", strict)
-    assert words in await weft("plan", lax, code=3)
+    assert words in await weft("plan", lax, "--accept", "drift", code=3)
     assert words in await weft("config", "undo", "4")
 
 
@@ -141,7 +141,7 @@ async def test_write_warns_about_ineffective_settings(weft):
     assert [it for it in config if it in said] == ["local_idle_timeout_ms"]
     service = {"Name": "web", "Port": 1, "Connect": {"SidecarService": {"Proxy": {"Config": config}}}}
     assert "Proxy.Config.local_idle_timeout_ms: has no effect" in await weft("services", "register", service)
-    assert "has no effect on port 9080" in await weft("config", "write", gateway(OPEN, TLS=CLIENTS))
+    assert "has no effect on port 9080" in await weft("config", "write", gateway(OPEN, TLS=CLIENTS), code=1)
 
 
 @pytest.mark.parametrize(
@@ -153,14 +153,23 @@ async def test_write_warns_about_ineffective_settings(weft):
             "of edge:9080/admin",
         ),
         (route(*SITE, Parents=[{"Name": "edge", "SectionName": "typo"}]), "check SectionName"),
-        (permitting({"Action": "allow", "HTTP": {"PathPrefix": "/"}}, NO_ADMIN), "can never match"),
-        (permitting(GET | JWT, GET), "JWT: is optional"),
-        (entry("intentions", "alias", **JWT), "redirected to orders"),
     ],
 )
 async def test_config_write_warns_when_access_restriction_is_bypassed(weft, dead, words):
     await weft("config", "write", entry("resolver", "alias", Redirect={"Service": "orders"}))
     assert words in await weft("config", "write", dead)
+
+
+@pytest.mark.parametrize(
+    ("dead", "words"),
+    [
+        (permitting(GET | JWT, GET), "JWT: is optional"),
+        (entry("intentions", "alias", **JWT), "redirected to orders"),
+    ],
+)
+async def test_config_write_refuses_a_jwt_requirement_without_effect(weft, dead, words):
+    await weft("config", "write", entry("resolver", "alias", Redirect={"Service": "orders"}))
+    assert words in await weft("config", "write", dead, code=1)
 
 
 async def test_route_rule_without_jwt_on_other_path_causes_no_warning(weft):

@@ -226,7 +226,8 @@ async def test_mesh_entry_gates_only_the_change_to_permissive(site):
     ):
         status, said = await site.answer(*request)
         assert status >= 400 and "AllowEnablingPermissiveMutualTLS" in said, request
-    assert (await site.answer("PUT", "/v1/mesh/apply", {"Entries": [OPEN, MAY_OPEN]}))[0] == 200
+    both = {"Entries": [OPEN, MAY_OPEN], "Accept": ["drift"]}
+    assert (await site.answer("PUT", "/v1/mesh/apply", both))[0] == 200
 
 
 async def test_answers_say_that_the_service_is_open(site):

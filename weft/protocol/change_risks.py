@@ -1,4 +1,4 @@
-"""Sans-IO. The risks of a change, as `weft apply --strict` and the registry name them."""
+"""Sans-IO. The risks of a change, as `weft apply` and the registry name them."""
 
 from collections.abc import Collection, Iterable
 from enum import StrEnum
@@ -9,7 +9,7 @@ if TYPE_CHECKING:
 
 
 class Risk(StrEnum):
-    """A risk for which `weft apply --strict` refuses or undoes a change, unless the user accepts it."""
+    """A risk for which `weft apply` refuses or undoes a change, unless the user accepts it."""
 
     DRIFT = "drift"
     TAKEOVER = "takeover"
@@ -21,9 +21,22 @@ class Risk(StrEnum):
     UNMATCHED = "unmatched"
 
 
-def strict_apply_error(warnings: Iterable["Finding"], accepted: Collection[str]) -> str:
-    risks = dict.fromkeys(
-        warning["Risk"] for warning in warnings if "Risk" in warning and warning["Risk"] not in accepted
-    )
-    flags = " ".join(f"--accept {risk}" for risk in risks)
-    return flags and f"strict apply refused: the plan has risks ({', '.join(risks)}); fix them or add {flags}"
+ALWAYS_REFUSED = frozenset({Risk.DRIFT, Risk.TAKEOVER, Risk.EMPTY})
+"""These harm what the folder's author has not edited. The others need `--strict`."""
+
+
+def apply_error(warnings: Iterable["Finding"], accepted: Collection[str], *, strict: bool) -> str:
+    """Returns why an apply of a folder with these warnings is refused, or ""."""
+    refused = [
+        warning
+        for warning in warnings
+        if (risk := warning.get("Risk")) and risk not in accepted and (strict or risk in ALWAYS_REFUSED)
+    ]
+    if not refused:
+        return ""
+    first = refused[0]
+    entry = f"{first['Kind']}/{first['Name']} " if "Kind" in first else ""
+    cause = " ".join(f"{entry}{first['Text']}".split())  # the note of a change may have several lines
+    more = f", and {len(refused) - 1:,} more" if len(refused) > 1 else ""
+    flags = " ".join(dict.fromkeys(f"--accept {warning['Risk']}" for warning in refused))
+    return f"apply refused: {cause}{more}; fix the folder, or add {flags}"

@@ -11,7 +11,7 @@ from weft.answers.config import Applied, Change, ChangeWatch
 from weft.kernel.durations import format_duration
 from weft.kernel.errors import Unavailable
 from weft.protocol.change_limits import WATCH_S_MAX, WATCH_S_MIN
-from weft.protocol.change_risks import Risk, strict_apply_error
+from weft.protocol.change_risks import Risk, apply_error
 
 from ..client.api import ApiClient, ApiError, multi_cluster_options
 from ..client.enforcement import confirm_enforced, enforced_option, loss_by_entries
@@ -51,7 +51,7 @@ def _parse_watch(context: click.Context, option: click.Parameter, text: str | No
     help="Have the leader undo the change if calls fail or get far slower within this time, such as 2m.",
 )
 @click.option("--accept-denials", is_flag=True, help="Let --watch accept the denials that the plan shows.")
-@strict_options("For CI: refuse a risky plan. --watch also undoes if latency rises or it is inconclusive.")
+@strict_options("For CI: refuse risky edits too. --watch also undoes if latency rises or it is inconclusive.")
 @enforced_option
 @multi_cluster_options
 @takes_format
@@ -60,6 +60,9 @@ def command(connect: Callable[[], list[ApiClient]], form: str, directory: Path, 
 
     The command prints the plan first, as `weft plan` does. The exit code is 2 if the files are invalid, 4 if
     --watch has undone the change, and 5 if the watch needs your attention.
+
+    It refuses to overwrite what was changed outside the folder (drift) or belongs to another owner
+    (takeover), and to prune with an empty folder (empty), unless --accept names that risk.
 
     With several clusters, it applies and watches in one after the other, and stops at the first that fails.
     """
@@ -82,15 +85,17 @@ def _apply(progress: Progress, folder: Folder, form: str, options: dict[str, Any
         time.sleep(wait_s)
         plan = folder.plan(api, options["since"])
     report(*plan_lines(plan))
-    request = {"Since": plan["Since"], "Watch": options["watch"], "AcceptDenials": options["accept_denials"]}
-    if Risk.SLOWER in options["accept"]:
-        request["Accept"] = [Risk.SLOWER]
-    if options["strict"]:
-        request |= {"Strict": True, "Accept": options["accept"]}
-        accepted = [*options["accept"], *[Risk.BLIND] * (not options["watch"])]
-        if why := strict_apply_error(plan["Warnings"], accepted):
-            progress.document = {**plan, "Number": 0, "Watch": None}
-            raise click.ClickException(why)
+    accepted = [*options["accept"], *[Risk.BLIND] * (not options["watch"])]
+    if why := apply_error(plan["Warnings"], accepted, strict=options["strict"]):
+        progress.document = {**plan, "Number": 0, "Watch": None}
+        raise click.ClickException(why)
+    request = {
+        "Since": plan["Since"],
+        "Watch": options["watch"],
+        "AcceptDenials": options["accept_denials"],
+        "Strict": options["strict"],
+        "Accept": options["accept"],
+    }
     done = _write_change(progress, folder, request, options["note"])
     number = done["Number"]
     watched = options["resumes"] and done.get("Unsettled")

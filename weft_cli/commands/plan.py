@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from weft.protocol.change_risks import strict_apply_error
+from weft.protocol.change_risks import apply_error
 
 from ..client.api import ApiClient, multi_cluster_options
 from ..folders.planning import Folder
@@ -30,7 +30,7 @@ def command(
     """Show what a folder of config entries would change, and the affected calls.
 
     Each .hcl or .json file below DIR holds one entry. The exit code is 0 if nothing would change, 3 if
-    something would, 2 if the files are invalid, and 1 for any other error.
+    something would, 2 if the files are invalid, and 1 if `weft apply` would refuse, or for any other error.
     """
     folder = Folder(directory, form, options["owner"], options["prune"], options["strict"])
     if offline:
@@ -47,7 +47,7 @@ def command(
         hint = f"With --since {plan['Since']}, `weft apply` refuses if somebody changes these entries first."
         if form != "json":
             say(*plan_lines(plan), *([hint] if plan["Entries"] and len(clients) == 1 else []))
-        if options["strict"] and (why := strict_apply_error(plan["Warnings"], options["accept"])):
+        if why := apply_error(plan["Warnings"], options["accept"], strict=options["strict"]):
             raise click.ClickException(why)
         progress.state, progress.exit_code = (
             ("planned", CHANGES_EXIT_CODE) if plan["Entries"] else ("unchanged", 0)

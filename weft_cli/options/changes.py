@@ -40,6 +40,6 @@ def strict_options(text: str) -> Callable[[FC], FC]:
         type=click.Choice(risks),
         multiple=True,
         metavar="RISK",
-        help=f"Let --strict or --watch accept this: {', '.join(risks)}. Repeat it for several.",
+        help=f"Accept this risk: {', '.join(risks)}. Repeat it for several.",
     )
     return lambda command: strict(accept(command))

@@ -7,7 +7,7 @@ from functools import partial
 from weft.answers import config as answers
 from weft.kernel.durations import InvalidDuration, format_duration, parse_duration_s
 from weft.protocol.change_limits import PROBLEMS_MAX, WATCH_S_MAX, WATCH_S_MIN
-from weft.protocol.change_risks import Risk, strict_apply_error
+from weft.protocol.change_risks import Risk, apply_error
 from weft.protocol.warning_header import warning_header
 
 from ...acl.access import Access
@@ -25,7 +25,7 @@ from ..http.handling import Call
 from ..http.respond import Reply
 from .forecast import forecast, measure_impact, plan_findings
 from .proposal import Proposal, plan_proposal, read_proposal, unpruned_warnings
-from .risks import find_risks, unmeasured_services
+from .risks import edit_risks, overwrite_risks, unmeasured_services
 from .views import render_diffs, visible_source
 
 
@@ -68,7 +68,7 @@ async def apply(call: Call) -> Reply:
         at, _, text = result[0]
         raise BadRequest(text if at is None else f"Entries[{at}]: {text}")
     watch = await _build_watch(call, result, watch_s, proposal) if watch_s and result.revisions else None
-    if proposal.strict:
+    if proposal.is_folder:
         await _reject_unaccepted_risks(call, result, proposal, list(watch.blind) if watch else [])
     if proposal.strict or (watch_s and not result.revisions):
         if (number := await _unverified_change(result, proposal)) and result.edits:
@@ -94,8 +94,10 @@ async def apply(call: Call) -> Reply:
 
 
 async def _reject_unaccepted_risks(call: Call, plan: Plan, proposal: Proposal, blind: list[str]) -> None:
-    access = await plan_findings(call, plan)
-    if why := strict_apply_error(await find_risks(call, plan, proposal, access, blind), proposal.accept):
+    risks = await overwrite_risks(call, plan, proposal)
+    if proposal.strict:
+        risks += await edit_risks(call, plan, await plan_findings(call, plan), blind)
+    if why := apply_error(risks, proposal.accept, strict=proposal.strict):
         raise Conflict(why)
 
 

@@ -34,7 +34,7 @@ from ..mesh.intention_preview import render_effect
 from ..mesh.traffic_view import data_start_note, render_coverage
 from .methods import denial_warnings, render_matches
 from .proposal import Proposal
-from .risks import find_risks, unmeasured_services
+from .risks import edit_risks, overwrite_risks, unmeasured_services
 from .views import caller_name, visible_source
 
 FLOWS_SHOWN = 100
@@ -91,7 +91,8 @@ async def forecast(call: Call, plan: Plan, proposal: Proposal) -> config.Forecas
     others = await xds_proxies(call)
     states = States(plan.before, plan.after)
     access = await plan_findings(call, plan, recent.hour)
-    warnings = await find_risks(call, plan, proposal, access, await unmeasured_services(call, reach.scope))
+    warnings = await overwrite_risks(call, plan, proposal)
+    warnings += await edit_risks(call, plan, access, await unmeasured_services(call, reach.scope))
     warnings += [{"Text": text} for text in format_findings(access, Level.STRICTER)]
     warnings += await compute_in_slices(_collect_warnings(call, plan, reach, recent))
     warnings += [{"Text": text} for text in await compute_in_slices(xds_gap_warnings(call, states, others))]

@@ -103,7 +103,7 @@ operations:
     body: Proposal
     headers: X-Weft-Warnings
     200: Applied
-    409: text An entry has changed after `Since`, or `Strict` meets a warning's `Risk`, a watch that has not passed, or a plan's `BaselineInS`.
+    409: text An entry has changed after `Since`, a folder has the `Risk` `drift`, `takeover` or `empty`, or `Strict` meets another one, a watch that has not passed, or a plan's `BaselineInS`.
   GET /v1/mesh/changes:
     summary: List changes
     sees: *readable
@@ -144,5 +144,5 @@ bodies:
     Since: int The plan's `Since`.
     Watch: duration Watch the touched calls this long, and undo the change if they fail.
     AcceptDenials: bool The watch accepts the denials that the plan shows.
-    Strict: bool Refuse a plan with a risk.
-    Accept: Risk[] The risks that `Strict` accepts.
+    Strict: bool Refuse every risk, not only `drift`, `takeover` and `empty`.
+    Accept: Risk[] The risks that are not refused.

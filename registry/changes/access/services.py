@@ -36,7 +36,7 @@ def diff_services(states: States, guarding: Guarding, default_allow: bool) -> It
         yield None
     for _, name in guarding[Guards.PLAINTEXT]:
         if is_permissive(states.after, name) and not is_permissive(states.before, name):
-            yield Finding(Level.OPENED, "this admits callers without an identity to", name, name)
+            yield Finding(Level.WARNING, "this admits callers without an identity to", name, name)
     for service, sources in _affected_callers(states, guarding).items():
         peers = _Peers(peer_targets(states.before, service), peer_targets(states.after, service))
         callers = sources if sources is not None else _callers(states, service)

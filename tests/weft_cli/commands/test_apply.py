@@ -26,7 +26,10 @@ def dev():
 
 @pytest.fixture
 def weft(dev, tmp_path, monkeypatch, capsys):
-    def typed(line, *more, code=0):
+    def typed(line, *more, code=0, accepts_drift=True):
+        """The registry remembers what earlier tests have applied, so their clean-up counts as drift."""
+        if accepts_drift and line.startswith(("plan ", "apply ")):
+            more += "--accept", "drift"
         got = run([*line.split(), *more])
         said = "".join(capsys.readouterr())
         assert got == code, said
@@ -37,7 +40,8 @@ def weft(dev, tmp_path, monkeypatch, capsys):
     Path("mesh").mkdir()
     yield typed
     for entries in dev.ok("GET", "/v1/mesh/entries"), []:
-        dev.ok("PUT", "/v1/mesh/apply", {"Entries": entries, "Owner": "test", "Prune": True})
+        body = {"Entries": entries, "Owner": "test", "Prune": True, "Accept": ["drift", "takeover", "empty"]}
+        dev.ok("PUT", "/v1/mesh/apply", body)
 
 
 def test_config_change_can_be_planned_applied_and_undone(weft):
@@ -56,7 +60,7 @@ def test_strict_apply_rejects_drift_unless_explicitly_accepted(weft, dev):
     weft("apply mesh --owner git")
     dev.ok("PUT", "/v1/config?note=outage", router(NumRetries=0))
     for command in "plan", "apply":
-        said = weft(f"{command} mesh --owner git --strict", code=1)
+        said = weft(f"{command} mesh --owner git --strict", code=1, accepts_drift=False)
         assert "mesh/a.hcl:1: " in said and "(outage) [drift]" in said and "add --accept drift" in said
     assert "Applied" in weft("apply mesh --owner git --strict --accept drift")
 
@@ -212,6 +216,18 @@ def test_add_callers_extends_intention_file_without_overriding_existing_sources(
     assert dev.ok("GET", "/v1/mesh/entries")[0]["Sources"] == intentions(jobs="deny", web="allow")["Sources"]
 
 
+def test_plan_and_apply_refuse_drift_in_the_same_line(weft):
+    Path("mesh/a.json").write_text(json.dumps(intentions("billing", web="allow")))
+    weft("apply mesh")
+    weft("intention create --deny --replace web billing")
+    planned, applied = (
+        weft(f"{verb} mesh", code=1, accepts_drift=False).splitlines()[-1] for verb in ("plan", "apply")
+    )
+    assert planned == applied and "service-intentions/billing" in applied and "--accept drift" in applied
+    weft("plan mesh", code=3)
+    assert "Applied as change" in weft("apply mesh")
+
+
 def test_apply_with_prune_fails_if_folder_is_missing(weft):
     assert "failed to read mseh" in weft("apply mseh --owner git --prune", code=2)
 
@@ -227,10 +243,11 @@ def own_source(name, action):
     return {"Name": name, "Peer": "dc1", "Action": action}
 
 
-def test_stored_deny_that_names_own_cluster_is_put_into_force(weft, dev):
+def test_deny_that_names_own_cluster_is_put_into_force(weft, dev):
     entry = {"Kind": "service-intentions", "Name": "orders"}
-    entry["Sources"] = [own_source("job", "deny"), own_source("web", "allow"), own_source("*", "allow")]
+    entry["Sources"] = [own_source("web", "allow"), own_source("*", "allow")]
     dev.ok("PUT", "/v1/config", entry)
+    entry["Sources"].append(own_source("job", "deny"))
     Path("mesh/a.json").write_text(json.dumps(entry))
     assert weft("apply mesh").count("the peer dc1 is this cluster, and matches nothing here") == 2
     stored = dev.ok("GET", "/v1/config/service-intentions/orders")["Sources"]

@@ -22,7 +22,7 @@ async def test_interdependent_entries_are_applied_and_pruned_in_any_order(shop):
         stored = [await shop.told("GET", f"/v1/config/{it['Kind']}/{it['Name']}") for it in entries]
         assert len({it["ModifyIndex"] for it in stored}) == 1
         assert not await shop.apply(*entries, Owner="git")
-        assert await shop.apply(Owner="git", Prune=True)
+        assert await shop.apply(Owner="git", Prune=True, Accept=["empty"])
         assert await shop.get("entries") == []
 
 
@@ -94,7 +94,7 @@ async def test_prune_warns_about_entries_token_cannot_delete(shop):
     left = "service-intentions/orders is not pruned: the token may not write it"
     assert (await shop.plan(router(), Owner="git", Prune=True, token=team))["Notes"] == [f"{left}."]
     for entries in [router()], []:
-        body = {"Entries": entries, "Owner": "git", "Prune": True}
+        body = {"Entries": entries, "Owner": "git", "Prune": True, "Accept": ["empty"]}
         _, headers, _ = await shop.client.call("PUT", "/v1/mesh/apply", body, X_Consul_Token=team)
         assert json.loads(headers["X-Weft-Warnings"]) == [left]
 

@@ -69,7 +69,7 @@ async def test_default_policy_changes_reach_sidecar_config(shop):
         ([], True),
     ):
         before = shop.state
-        await shop.apply(*entries, Owner="git", Prune=True)
+        await shop.apply(*entries, Owner="git", Prune=True, Accept=["empty"])
         assert shop.state.has_changed(compiler.watch_keys(before, key), before.index)
         assert compiler.resources(shop.state, key)["intentions"].intentions.default_allow == allows
 

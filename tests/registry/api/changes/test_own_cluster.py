@@ -5,6 +5,7 @@ import pytest
 
 from registry.changes.offline import validate_offline
 from tests.support.control_plane.changes import default, entry, router
+from tests.support.control_plane.old_entries import store_as_before
 from weft_cli.folders.files import write_folder
 
 OWN, WEST = {"Peer": "dc1"}, {"Peer": "west"}
@@ -90,16 +91,16 @@ async def test_unrelated_edit_does_not_activate_intention_with_own_cluster_as_pe
     await shop.apply(default("deny"))
     await shop.told("PUT", "/v1/config", sources(ALLOW | OWN))
     assert (await shop.plan(*await shop.get("entries")))["Entries"] == []
-    await shop.apply(sources(ALLOW | OWN, ALLOW | WEST))
+    await shop.apply(sources(ALLOW | OWN, ALLOW | WEST), Accept=["drift"])
     assert not await is_allowed(shop)
     await shop.apply(sources(ALLOW | WEST))
     await shop.apply(sources(ALLOW | OWN, ALLOW | WEST))
     assert await is_allowed(shop)
 
 
-async def test_stored_deny_with_own_cluster_as_peer_takes_effect_with_next_apply(shop, tmp_path):
+async def test_stored_deny_with_own_cluster_as_peer_takes_effect_with_next_apply(shop, tmp_path, monkeypatch):
     written = sources(ALLOW | OWN | {"Action": "deny"})
-    await shop.told("PUT", "/v1/config", written)
+    await store_as_before(shop, monkeypatch, written)
     assert await is_allowed(shop)
     (tmp_path / "a.json").write_bytes(orjson.dumps(written))
     assert write_folder(tmp_path, await shop.get("entries"), force=False, datacenter="dc1") == []

@@ -46,7 +46,7 @@ async def test_strict_apply_requires_each_risk_to_be_accepted_by_name(shop, risk
     "write",
     [
         ("PUT", "/v1/config?note=on%20fire", TWICE),
-        ("PUT", "/v1/mesh/apply?note=on%20fire", {"Entries": [TWICE]}),
+        ("PUT", "/v1/mesh/apply?note=on%20fire", {"Entries": [TWICE], "Accept": ["takeover"]}),
         ("DELETE", "/v1/config/service-router/orders?note=on%20fire"),
         ("PUT", "/v1/mesh/undo/1?note=on%20fire"),
     ],

@@ -244,7 +244,8 @@ def apply_with_watch(world: World, draw: random.Random) -> None:
         host.write_and_tell(f"{folder}/entry.json", entry)
         if has_mistake:
             release.harms_until = math.inf
-        command = host.begin(f"weft apply {folder} --watch 12s{draw.choice(('', ' --strict'))}")
+        flags = f"--watch 12s --accept drift{draw.choice(('', ' --strict'))}"  # see `prepare`
+        command = host.begin(f"weft apply {folder} {flags}")
         number = release.follow(command, r"Applied as change (\d+)")
         watch = release.await_end(
             f"/v1/mesh/change/{number}", lambda row: (row["Watch"] or {}).get("Outcome", ""), "watching"

@@ -1,0 +1,99 @@
+"""What any apply of a folder refuses, without `Strict`."""
+
+import json
+
+import pytest
+
+from registry.catalog.cross_table import history
+from tests.support.control_plane.acl_registry import MANAGEMENT
+from tests.support.control_plane.changes import default, entry, intentions, router
+
+OPEN, CLOSED = intentions(web="allow"), intentions(web="deny")
+GIT = {"Owner": "git"}
+EXACT = "/v1/connect/intentions/exact?destination=orders&source="
+DENIALS = {
+    "intention": ("PUT", EXACT + "web", {"Action": "deny"}),
+    "another source": ("PUT", EXACT + "jobs", {"Action": "deny"}),
+    "config write": ("PUT", "/v1/config", CLOSED),
+    "editor": ("PUT", "/v1/mesh/apply", {"Entries": [json.dumps(CLOSED)]}),
+}
+
+
+async def refusal(shop, *entries, **options):
+    """Returns the text of the refusal, after checking that nothing was written."""
+    before = await shop.get("entries")
+    status, *_, text = await shop.call("PUT", "/v1/mesh/apply", {"Entries": entries, **options}, MANAGEMENT)
+    assert (status, await shop.get("entries")) == (409, before)
+    return str(text)
+
+
+@pytest.mark.parametrize("route", DENIALS)
+@pytest.mark.parametrize(
+    ("applied", "options"),
+    [([OPEN], {}), ([OPEN], GIT | {"Watch": "15s"}), ([router()], GIT), ([], {})],
+    ids=["without an owner", "watched", "entry is new to the folder", "first apply"],
+)
+async def test_apply_erases_a_deny_only_if_it_accepts_drift(shop, route, applied, options):
+    await shop.apply(*applied, Owner=options.get("Owner", ""))
+    await shop.told(*DENIALS[route])
+    assert "--accept drift" in await refusal(shop, OPEN, **options)
+    assert await shop.apply(OPEN, Accept=["drift"], **options)
+
+
+async def test_prune_does_not_erase_a_later_deny(shop):
+    await shop.apply(OPEN, router(), **GIT)
+    await shop.told(*DENIALS["another source"])
+    assert "service-intentions/orders has changed" in await refusal(shop, router(), Prune=True, **GIT)
+
+
+async def test_apply_does_not_erase_the_deny_of_a_folder_without_an_owner(shop):
+    await shop.apply(router(), **GIT)
+    await shop.apply(CLOSED)
+    assert "--accept drift" in await refusal(shop, router(), OPEN, **GIT)
+
+
+async def test_accepting_a_takeover_does_not_accept_drift(shop):
+    await shop.apply(OPEN, **GIT)
+    await shop.told(*DENIALS["intention"])
+    assert "--accept drift" in await refusal(shop, OPEN, Owner="other", Accept=["takeover"])
+
+
+@pytest.mark.parametrize(
+    ("guarded", "open_"),
+    [
+        (default("deny"), default("audit")),
+        (entry("defaults", ExtAuthz={"Service": "stock"}), entry("defaults")),
+        (intentions(**{"*": "deny"}), OPEN),
+    ],
+)
+async def test_first_apply_keeps_a_guard_that_the_history_has_forgotten(shop, monkeypatch, guarded, open_):
+    monkeypatch.setattr(history, "CHANGES_MAX", 1)
+    for written in default("deny"), guarded, router():
+        await shop.told("PUT", "/v1/config", written)
+    assert "--accept drift" in await refusal(shop, open_)
+
+
+async def test_first_apply_of_an_edited_export_and_later_edits_need_no_flag(shop):
+    for written in default("deny"), intentions(web="deny"), router(NumRetries=1):
+        await shop.told("PUT", "/v1/config", written)
+    assert await shop.apply(
+        default("deny"), intentions(web="deny", jobs="allow"), router(NumRetries=2), **GIT
+    )
+    assert await shop.apply(OPEN, Prune=True, **GIT)
+
+
+@pytest.mark.parametrize(
+    ("risk", "entries", "options"),
+    [("empty", [], GIT | {"Prune": True}), ("takeover", [CLOSED], {}), ("takeover", [OPEN], {"Owner": "b"})],
+)
+async def test_empty_folder_and_takeover_must_be_accepted(shop, risk, entries, options):
+    await shop.apply(OPEN, **GIT)
+    assert f"--accept {risk}" in await refusal(shop, *entries, **options)
+    assert await shop.apply(*entries, Accept=[risk], **options)
+
+
+async def test_permissive_mode_is_a_lost_guard(shop):
+    await shop.apply({"Kind": "mesh", "AllowEnablingPermissiveMutualTLS": True})
+    permissive = entry("defaults", MutualTLSMode="permissive")
+    assert "--accept lost-guard" in await refusal(shop, permissive, Strict=True)
+    assert await shop.apply(permissive)
