@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from weft.protocol.features import SIDECAR_FEATURES
 from weft.protocol.releases import too_old
 from weft_cli.client.api import ApiClient, ApiError
 from weft_cli.program import run
@@ -26,6 +27,7 @@ def node(name, version):
 
 def proxies(*rows, silent=()):
     base = {"Instance": "dc1/vm1/web-1", "State": "synced", "DataPlane": "weft", "Version": PREVIOUS}
+    base["Features"] = sorted(SIDECAR_FEATURES)
     return {"Proxies": [base | row for row in rows], "Silent": silent}
 
 
@@ -43,6 +45,9 @@ HEALTHY = {
     PROXIES: proxies({}),
     CHECKS: [check("", "passing"), check("web-1", "passing")],
     PEERINGS: [],
+    "/v1/mesh/entries": [],
+    "/v1/mesh/changes": [],
+    "/v1/catalog/services": {},
 }
 ABSENT = proxies({"State": "absent", "DataPlane": "", "Version": ""})
 
@@ -50,7 +55,7 @@ ABSENT = proxies({"State": "absent", "DataPlane": "", "Version": ""})
 @pytest.fixture
 def check_upgrade(monkeypatch, capsys):
     def command(changes, *flags):
-        def answer(_api, path):
+        def answer(_api, path, **_query):
             if isinstance(found := (HEALTHY | changes)[path], ApiError):
                 raise found
             return found
@@ -110,3 +115,50 @@ def test_json_lists_findings_and_notes(check_upgrade):
     assert code == 1
     assert agent == {"Kind": "agent", "Name": "vm1", "Text": too_old("agent vm1", "0.4.0"), "Blocks": True}
     assert (note["Kind"], note["Blocks"]) == ("peer", False)
+
+
+def change(number, cause, **more):
+    entries = [{"Kind": "service-intentions", "Name": "orders"}]
+    return {
+        "Number": number,
+        "Cause": cause,
+        "Undoes": 0,
+        "Watch": None,
+        "Count": 1,
+        "Entries": entries,
+    } | more
+
+
+@pytest.mark.parametrize(
+    ("history", "is_named"),
+    [
+        ([change(2, "write"), change(1, "apply")], True),
+        ([change(2, "apply"), change(1, "write")], False),
+        (
+            [
+                change(3, "undo", Undoes=2),
+                change(2, "apply", Watch={"Outcome": "undone"}),
+                change(1, "apply"),
+            ],
+            False,
+        ),
+    ],
+)
+def test_entry_that_was_changed_after_its_apply_is_a_note(check_upgrade, history, is_named):
+    code, lines = check_upgrade({"/v1/mesh/changes": history})
+    assert (code, "change 2 has altered service-intentions/orders" in lines[-1]) == (0, is_named)
+
+
+def test_stored_entry_without_effect_is_a_note(check_upgrade):
+    router = {"Kind": "service-router", "Name": "a", "Routes": [{"Destination": {"PerTryTimeout": "1s"}}]}
+    source = {"Name": "web", "Permissions": [{"Action": "deny", "Port": "admn"}]}
+    intentions = {"Kind": "service-intentions", "Name": "a", "Sources": [source]}
+    misspelt = intentions | {"Field": "Sources[0].Permissions[0]", "Text": "no port admn"}
+    code, lines = check_upgrade({"/v1/mesh/entries": [router, intentions], "/v1/mesh/ignored": [misspelt]})
+    assert code == 0 and "PerTryTimeout: has no effect" in lines[1] and "no port admn" in lines[2]
+
+
+def test_registration_that_would_be_refused_blocks_the_upgrade(check_upgrade):
+    row = {"Node": "vm1", "ServiceID": "p-1", "ServiceProxy": {"Config": {"max_inbound_connections": 5}}}
+    code, lines = check_upgrade({"/v1/catalog/services": {"p": []}, "/v1/catalog/service/p": [row]})
+    assert code == 1 and "vm1/p-1 will be refused" in lines[0]
