@@ -20,7 +20,7 @@ from sidecar.config.traffic import (
 )
 from tests.sidecar.proxy.two_subsets import V1, V2, Versions
 from tests.support.data_plane.proxy_engines import EngineMesh, all_to, outbound_port
-from tests.support.data_plane.scripted import Calls, get, grpc, serves, silent, status_of
+from tests.support.data_plane.scripted import Calls, answers, get, grpc, serves, silent, status_of
 
 
 def to(target: str, match: HttpMatch | None = None, **settings: object) -> Route:
@@ -180,6 +180,7 @@ async def test_sole_failing_instance_triggers_failover(versions: Versions) -> No
 
 @pytest.mark.parametrize(("sticky", "reached"), [((), 2), ((HashInput(HashKind.SOURCE, ""),), 1)])
 async def test_splits_divide_tcp_streams(versions: Versions, sticky: tuple, reached: int) -> None:
+    versions.v1.answer = versions.v2.answer = answers(200, b"hello")
     route = Route("split", (Split(5_001, V1), Split(4_999, V2)), sticky=sticky)
     await versions.calls(route, protocol=Protocol.UNKNOWN)
     for _ in range(40):
@@ -187,7 +188,7 @@ async def test_splits_divide_tcp_streams(versions: Versions, sticky: tuple, reac
         with closing(writer):
             writer.write(b"\0 is not HTTP\n")
             writer.write_eof()
-            await reader.read()
+            assert await reader.read() == b"hello"
     assert sum(bool(peer.seen) for peer in (versions.v1, versions.v2)) == reached
 
 

@@ -99,7 +99,7 @@ async function showEntry(page, { Kind, Entries }) {
     heading(name, { about: Kind, parent: link("config", {}, "Config entries"), actions }),
     entry.Status?.Conditions?.map(condition),
     source.Owner &&
-      notice("info", `${source.Owner} applies this entry from files. After an edit, that apply is refused until they match.`),
+      notice("info", `${source.Owner} applies this entry from files, which must follow an edit.`),
     card(null, mayWrite ? editor(source, entry) : code(source.Text)),
     changes.length > 0 && card("History", grid("History", columns, changes)),
   );
