@@ -10,7 +10,7 @@ import click
 from weft.protocol.releases import THIS_RELEASE
 
 from ..client.api import ApiClient, ApiError, api_options
-from ..upgrade_checks import guards, open_ports, versions
+from ..upgrade_checks import entries, guards, open_ports, versions
 from ..upgrade_checks.finding import Finding
 from ..views.output import say, show_json, takes_format
 
@@ -26,6 +26,9 @@ CHECKS: dict[str, Check] = {
     "guards on ports": guards.check_port_guards,
     "retries": guards.check_retries,
     "denies behind fail-overs": guards.check_denied_failovers,
+    "config entries": entries.check_entries,
+    "folders": entries.check_folders,
+    "registrations": entries.check_registrations,
 }
 
 
