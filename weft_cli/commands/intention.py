@@ -9,13 +9,13 @@ import click
 
 from weft.answers import Json
 from weft.answers.intentions import Intention, IntentionCheck
-from weft.kernel.errors import Unavailable, WeftError
+from weft.kernel.errors import Unavailable
 from weft.protocol.peers import format_source, qualified, split_qualified, split_source
 from weft.protocol.ports import ANY_PORT, is_port_name, split_port
 
 from ..client import name_completion
 from ..client.api import ApiClient, ApiError, api_options
-from ..client.enforcement import Loss, confirm_enforced, enforced_option, warn_unenforced
+from ..client.enforcement import Loss, confirm_enforced, enforced_option
 from ..client.rows import intention_source
 from ..client.suggestions import warn_unknown_group, warn_unknown_services
 from ..doctor.checks import check_audit_mode
@@ -25,6 +25,7 @@ from ..options.changes import note_option, note_query
 from ..views.output import UNCHANGED, say, show, show_result, takes_format
 from . import intention_learn
 from .acl_update import new_description
+from .intention_outranked import fail_if_outranked
 
 EXACT = "/v1/connect/intentions/exact"
 MATCH = "/v1/connect/intentions/match"
@@ -36,15 +37,16 @@ _port_option = click.option(
     "ports",
     multiple=True,
     metavar="PORT",
-    help="Allow only this named port. With --deny, deny it and allow all others. May be repeated.",
+    help="Allow only this named port. With --deny, deny it and change no other. May be repeated.",
 )
 
 
 class _Rule(TypedDict, total=False):
-    """An intention's decision: either an `Action` or L7 `Permissions`."""
+    """An intention's decision: an `Action` or `Permissions`. A request may limit a deny to `Ports`."""
 
     Action: str
     Permissions: list[Json]
+    Ports: list[str]
 
 
 @click.group(commands=intention_learn.COMMANDS)
@@ -93,10 +95,10 @@ def create(
             f"an intention {source} => {destination} exists: add --replace, or use: weft intention update"
         )
     old_rule = _rule_of(old) if old else _Rule()
-    is_same = old and old_rule == rule and old["Description"] == description and not old["Meta"]
-    if not is_same:
-        body = {**rule, "Description": description}
-        api.write("PUT", EXACT, {"source": source, "destination": destination} | note_query(note), body)
+    has_same_fields = old and old["Description"] == description and not old["Meta"]
+    if not (has_same_fields and old_rule == rule):
+        rule = _write_rule(api, source, destination, rule, {"Description": description}, note)
+    is_same = has_same_fields and old_rule == rule
     warn_unknown_services(api, source, destination, only_near=True)
     if group := split_source(source)[2]:
         warn_unknown_group(api, group)
@@ -111,6 +113,8 @@ def create(
         say(f"warning: this removed the description {old['Description']!r}", err=True)
     _warn_of_lost_permissions(old_rule, rule)
     _confirm_unless_allowed(api, source, destination, rule)
+    if action == "deny":
+        fail_if_outranked(api, source, destination, ports)
 
 
 @command.command()
@@ -137,8 +141,8 @@ def update(
 ) -> None:
     """Change the intention from SOURCE to DESTINATION.
 
-    --allow and --deny replace its action, its ports and its permissions. --on-port needs one of them. Other
-    fields keep their values.
+    --allow and --deny replace its action, its ports and its permissions, but --deny with --on-port changes
+    only those ports. --on-port needs one of them. Other fields keep their values.
     """
     if allow == deny and (allow or ports):
         raise click.UsageError("specify either --allow or --deny")
@@ -150,8 +154,7 @@ def update(
     old_rule = _rule_of(old)
     if allow or deny:
         rule = _build_rule(destination, "allow" if allow else "deny", ports)
-        query = {"source": source, "destination": destination} | note_query(note)
-        api.write("PUT", EXACT, query, {**rule, **kept})
+        rule = _write_rule(api, source, destination, rule, kept, note)
     else:
         old_rule = rule = _update_description(api, old, description, note)
     _warn_of_unchecked_ports(api, destination, ports)
@@ -161,39 +164,14 @@ def update(
     _warn_of_lost_permissions(old_rule, rule)
     if allow or deny:
         _confirm_unless_allowed(api, source, destination, rule)
+    if deny:
+        fail_if_outranked(api, source, destination, ports)
 
 
 def _confirm_unless_allowed(api: ApiClient, source: str, destination: str, rule: _Rule) -> None:
     if rule.get("Action") == "allow":
         return
-    if destination == "*" and split_source(source)[0] != "*":
-        _warn_of_outranking_allows(api, source)
     confirm_enforced(api, _loss_at(destination))
-
-
-def _warn_of_outranking_allows(api: ApiClient, source: str) -> None:
-    """A deny for every destination has a lower precedence than any intention that names its destination."""
-    name, peer, group = split_source(source)
-    try:
-        rows: list[Intention] = api.get("/v1/connect/intentions")
-    except WeftError as error:
-        warn_unenforced(api, f"cannot tell whether other intentions outrank this one: {error}")
-        return
-    own = [
-        row for row in rows if row.get("SourcePeer", "") == peer or group or row.get("SourceSamenessGroup")
-    ]
-    denied = {row["DestinationName"] for row in rows if _source_of(row) == source and row["Action"] == "deny"}
-    allowed = {
-        row["DestinationName"] for row in own if row["SourceName"] in (name, "*") and row["Action"] != "deny"
-    }
-    if remaining := sorted(allowed - denied - {"*"}):
-        why = "an intention that names its destination outranks this one"
-        remedy = f"for each, run: weft intention create --deny --replace {shlex.quote(source)} NAME"
-        warn_unenforced(api, f"{source} may still call {', '.join(remaining)}, because {why}; {remedy}")
-
-
-def _source_of(row: Intention) -> str:
-    return format_source(row["SourceName"], row.get("SourcePeer", ""), row.get("SourceSamenessGroup", ""))
 
 
 def _loss_at(destination: str) -> Loss:
@@ -226,9 +204,20 @@ def _build_rule(destination: str, action: str, ports: tuple[str, ...]) -> _Rule:
         raise click.ClickException("--on-port needs the name of a port")
     if ports and destination == "*":
         raise click.UsageError("--on-port needs one service as the destination")
-    permissions = [{"Port": port, "Action": action} for port in ports]
-    others = [{"Port": ANY_PORT, "Action": "allow"}] if action == "deny" else []
-    return {"Permissions": permissions + others} if ports else {"Action": action}
+    if not ports:
+        return {"Action": action}
+    if action == "deny":
+        return {"Action": action, "Ports": list(ports)}
+    return {"Permissions": [{"Port": port, "Action": action} for port in ports]}
+
+
+def _write_rule(api: ApiClient, source: str, destination: str, rule: _Rule, fields: Json, note: str) -> _Rule:
+    """Writes an intention, and returns its rule as stored. The server works out that of a port's deny."""
+    query = {"source": source, "destination": destination} | note_query(note)
+    api.write("PUT", EXACT, query, {**rule, **fields})
+    if "Ports" not in rule:
+        return rule
+    return _rule_of(_require_intention(api, source, destination, consistent=""))
 
 
 def _warn_of_lost_permissions(old: _Rule, rule: _Rule) -> None:

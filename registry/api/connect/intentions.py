@@ -7,13 +7,13 @@ from dataclasses import replace
 from weft.answers import intentions as answers
 from weft.formats.regex import pattern_budget
 from weft.protocol.peers import format_source, split_qualified, split_source
-from weft.protocol.ports import with_port
+from weft.protocol.ports import is_port_name, with_port
 
 from ...acl.access import Access
 from ...catalog.apply import dry_run
 from ...catalog.command import Builder
 from ...catalog.state import State
-from ...catalog.tables.intentions import Intention, delete_intention, read_intention, set_intention
+from ...catalog.tables.intentions import WILDCARD, Intention, delete_intention, read_intention, set_intention
 from ...changes.access.finding import States
 from ...config_entries.checks import group_name
 from ...config_entries.peer_name import PEER_NAME, PEER_NAME_HINT
@@ -24,6 +24,7 @@ from ...config_entries.service_intentions import (
     parse_permissions,
 )
 from ...intentions import match as matching
+from ...intentions.port_denial import deny_ports
 from ...local_services.fields import Fields
 from ...mesh.access import access_watch_keys, guarded_ports, guards_between, peer_targets
 from ...mesh.permissive import describe_opening, is_permissive
@@ -32,6 +33,7 @@ from ..http.errors import BadRequest, MissingParameter
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
 from ..http.query import Query
 from ..http.respond import Reply
+from ..http.tenancy import OURS, require_default
 from . import warnings
 from .intention_view import render_intention
 
@@ -40,13 +42,9 @@ NOT_FOUND = "Intention not found"
 # query string or the registry.
 _READ_ONLY = (
     "ID",
-    "SourceNS",
     "SourceName",
-    "SourcePartition",
     "SourceType",
-    "DestinationNS",
     "DestinationName",
-    "DestinationPartition",
     "Precedence",
     "CreatedAt",
     "UpdatedAt",
@@ -57,6 +55,7 @@ _READ_ONLY = (
     "DefaultAddr",  # clients older than Consul 1.9 send these two
     "DefaultPort",
 )
+_TENANCY = ("SourceNS", "SourcePartition", "DestinationNS", "DestinationPartition")
 
 
 def list_all(reading: ReadRequest) -> ReadResult:
@@ -78,11 +77,24 @@ async def put_exact(call: Call) -> Reply:
     """Creates or replaces one intention. The query string names the pair, the body the action."""
     source, destination = _parse_endpoints(call.query)
     call.caller.require_intention(destination, Access.WRITE)
-    row = call.parse_body(lambda fields: read_body(fields, source, destination))
+    ports, row = call.parse_body(
+        lambda fields: (fields.texts("Ports"), read_body(fields, source, destination))
+    )
+    if ports:
+        _check_denied_ports(row, ports)
+        row = deny_ports(call.parts.log.view(), row, ports, call.parts.default_allow)
     entropy = call.parts.entropy(16)
     fresh = replace(row, id=str(uuid.UUID(bytes=entropy, version=4)))
     others = [f"the body names a peer or group, so the intention's source is {row.source}, not {source}"]
     return call.json(True, await store(call, fresh, others if row.source != source else ()))
+
+
+def _check_denied_ports(row: Intention, ports: Sequence[str]) -> None:
+    if row.action != "deny" or row.destination == WILDCARD:
+        raise BadRequest('Ports needs the Action "deny", and one service as the destination')
+    for port in ports:
+        if not is_port_name(port):
+            raise BadRequest(f"Ports: {port[:64]!r} is not the name of a port; to deny all, name none")
 
 
 async def delete_exact(call: Call) -> Reply:
@@ -221,6 +233,8 @@ def parse_service_name(text: str) -> str:
 def read_body(fields: Fields, source: str, destination: str) -> Intention:
     for name in _READ_ONLY:
         fields.raw(name)
+    for name in _TENANCY:
+        require_default(fields, name, (*OURS, WILDCARD))
     # The peer or group becomes part of the source. Otherwise the intention would allow the local service of
     # the same name.
     peer = fields.text("SourcePeer")

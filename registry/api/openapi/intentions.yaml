@@ -20,6 +20,7 @@ operations:
     body: Intention The query names the two services. The body's names are ignored, but its `SourcePeer` or `SourceSamenessGroup` applies to the source.
     headers: X-Weft-Warnings
     200: bool
+    409: text With `Ports`, no single intention can leave the other ports as they are.
   GET /v1/connect/intentions/exact:
     summary: Read an intention
     rights: &read '`intention:read` on the destination'
@@ -93,7 +94,8 @@ operations:
     404: text
 
 bodies:
-  Intention: {}
+  Intention:
+    Ports: string[] Only in a request to `/exact`, with the `Action` deny. The server writes `Permissions` that deny these ports, and repeat the present decision on the others.
   ConnectionRequest:
     Target!: string The called service.
     ClientCertURI!: string The caller's SPIFFE id.

@@ -84,7 +84,7 @@ async def subscribed(client, credential, *, acks=True, plane=None):
     ("words", "is_named"),
     [
         (DENY, True),
-        ("intention create --deny web '*'", True),
+        ("intention create --deny tool '*'", True),
         ("intention update --deny web orders", True),
         ("intention delete web orders", True),
         ("config delete service-intentions orders", True),
@@ -229,6 +229,12 @@ async def test_a_deny_for_all_destinations_names_the_allows_that_outrank_it(caps
             assert await create(words) == (0, [])
         assert await create("--deny tool *") == (1, ["open, orders"])
         assert await create("--deny * *") == (0, [])
+        group = {"Kind": "sameness-group", "Name": "shops", "Members": [{"Peer": "east"}]}
+        await client.put("/v1/config", group)
+        assert await create("--deny tool@group:shops abroad") == (1, ["abroad"])
+        assert await create("--deny --on-port admin tool@group:shops abroad") == (1, ["abroad"])
+        assert await create("--deny --on-port admin tool@east abroad") == (0, [])
+        assert await create("--deny --on-port admin tool@group:shops abroad") == (0, [])
 
 
 @pytest.mark.parametrize(("check", "code"), [(APPLICATION_CHECK, 1), ("another check", 0)])

@@ -120,6 +120,8 @@ def test_an_update_of_an_intention_keeps_the_other_fields(weft: Weft, dev: Dev, 
     assert stored() == ("deny", "")
     weft(*update, "--allow", "--on-port", "admin")
     assert stored() == ([{"Action": "allow", "Port": "admin"}], "")
+    denied = weft(*update, "--deny", "--on-port", "http")
+    assert denied == f"Updated: {source} => till (deny http, allow admin; was allow admin)\n"
     if source == "web":
         assert weft("intention", "check", "web", "till", code=2).endswith("weft explain web till:PORT\n")
     weft("intention", "delete", source, "till")
