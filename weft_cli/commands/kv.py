@@ -115,14 +115,22 @@ def _conflict_reason(cas: bool, modify_index: int) -> str:
 
 
 @command.command()
-@click.argument("key")
+@click.argument("key", default="")
 @click.option("--recurse", is_flag=True, help="Delete all keys that begin with KEY.")
+@click.option("--all", "everything", is_flag=True, help="Delete every key of the store.")
 @click.option("--cas", is_flag=True, help="Delete only if the key is still at --modify-index.")
 @click.option("--modify-index", type=click.IntRange(min=1), metavar="N", help="The index that --cas expects.")
 @api_options
 @takes_format
-def delete(api: ApiClient, form: str, key: str, recurse: bool, cas: bool, modify_index: int | None) -> None:
+def delete(
+    api: ApiClient, form: str, key: str, recurse: bool, everything: bool, cas: bool, modify_index: int | None
+) -> None:
     """Delete KEY."""
+    if everything and (key or cas):
+        raise click.UsageError("--all deletes every key; omit it, or omit KEY and --cas")
+    if not (everything or key):
+        raise click.UsageError("KEY is empty; to delete every key of the store, use --all")
+    recurse = recurse or everything
     if cas and modify_index is None:
         raise click.UsageError("--cas needs --modify-index; see it with: weft kv get --detailed KEY")
     if cas and recurse:
@@ -131,7 +139,8 @@ def delete(api: ApiClient, form: str, key: str, recurse: bool, cas: bool, modify
     if not api.call("DELETE", _path(key), query):
         raise click.ClickException(f"{key} does not match modify index {modify_index}: read it again")
     what = "keys with prefix" if recurse else "key"
-    show_result(form, {"Key": key, "Recurse": recurse}, f"Success! Deleted {what}: {key}")
+    text = "Success! Deleted all keys" if everything else f"Success! Deleted {what}: {key}"
+    show_result(form, {"Key": key, "Recurse": recurse}, text)
 
 
 @command.command("list")

@@ -136,6 +136,7 @@ async def put(call: Call) -> Reply:
     key = _parse_key(call.name)
     value = call.body
     _authorize(call, KvOp.SET, key)
+    _refuse_namesake(call, key)
     flags = call.query.unsigned("flags") or 0
     expected = call.query.unsigned("cas")
     acquire = call.query.text("acquire")
@@ -158,12 +159,27 @@ async def delete(call: Call) -> Reply:
     _reject_conflicting_flags(call.query, "recurse", "cas")
     expected = call.query.unsigned("cas")
     if call.query.flag("recurse"):
+        if call.name.startswith("/"):  # as from a shell's "$UNSET/"
+            raise BadRequest(
+                f"Prefix {call.name[:256]!r}: this path ignores leading slashes, and would delete other "
+                "keys; omit them, or use delete-tree in /v1/txn"
+            )
         prefix = _parse_key(call.name, is_prefix=True)
         _authorize(call, KvOp.DELETE_TREE, prefix)
         return await _propose(call, lambda stamp: delete_kv_tree(stamp, prefix))
     key = _parse_key(call.name)
     _authorize(call, KvOp.DELETE, key)
+    _refuse_namesake(call, key)
     return await _propose(call, lambda stamp: delete_kv(stamp, key, expected_index=expected))
+
+
+def _refuse_namesake(call: Call, key: str) -> None:
+    """Refuses a write to `/a`, which would reach `a`, if a transaction has made a key `/a` too."""
+    if key != call.name and read_key(call.parts.log.view(), call.name).rows:
+        raise BadRequest(
+            f"Key {call.name[:256]!r}: this path ignores leading slashes, and would change {key[:256]!r}; "
+            "use /v1/txn"
+        )
 
 
 async def _propose(call: Call, build: Builder) -> Reply:

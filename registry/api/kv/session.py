@@ -29,6 +29,7 @@ from ..acl.context import generate_id
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
 from ..http.respond import Reply
+from ..http.tenancy import require_default_tenancy
 
 LOCK_DELAY_DEFAULT_S = 15.0
 SECONDS_BELOW = 1000  # a numeric LockDelay below this value is in seconds, otherwise in nanoseconds
@@ -45,7 +46,8 @@ async def create(call: Call) -> Reply:
 
 
 def _parse_request(fields: Fields, session_id: str, node: str) -> Session:
-    for echoed in ("ID", "CreateIndex", "ModifyIndex", "Namespace", "Partition"):
+    require_default_tenancy(fields)
+    for echoed in ("ID", "CreateIndex", "ModifyIndex"):
         fields.raw(echoed)  # the registry sets these fields
     named = [name for name in ("Checks", "NodeChecks") if fields.has(name)]
     checks = tuple(dict.fromkeys(check_id for name in named for check_id in fields.texts(name)))
@@ -74,7 +76,7 @@ def _parse_ttl(text: str) -> str:
 
 
 def _parse_service_check(fields: Fields) -> str:
-    fields.raw("Namespace")
+    require_default_tenancy(fields)
     return fields.text("ID")
 
 

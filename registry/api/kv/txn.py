@@ -38,6 +38,7 @@ from ..http.blocking import await_consistency
 from ..http.errors import BadRequest, LimitExceeded
 from ..http.handling import Call
 from ..http.respond import JSON_TYPE, Reply
+from ..http.tenancy import require_default_tenancy
 from . import keys
 
 _Verb = kv_pb2.KvOp
@@ -231,8 +232,10 @@ def _parse_op(fields: Fields, datacenter: str) -> pb.TxnOp:
 
 
 def _parse_kv_op(fields: Fields) -> pb.TxnOp:
-    for echoed in ("Namespace", "Partition", "LockIndex", "CreateIndex", "ModifyIndex"):
+    require_default_tenancy(fields)
+    for echoed in ("LockIndex", "CreateIndex", "ModifyIndex"):
         fields.raw(echoed)
+    has_key = fields.has("Key")
     key = fields.text("Key")
     value = _parse_value(fields)
     if len(value) > KV_VALUE_BYTES_MAX:
@@ -247,6 +250,8 @@ def _parse_kv_op(fields: Fields) -> pb.TxnOp:
         index=_parse_uint(fields, "Index"),
         session=fields.text("Session"),
     )
+    if op.verb == _Verb.DELETE_TREE and not has_key:
+        raise BadRequest('delete-tree needs a Key; to delete all keys, set it to ""')
     return pb.TxnOp(kv=op)
 
 

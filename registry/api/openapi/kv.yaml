@@ -34,6 +34,7 @@ operations:
     200: bool False if `cas`, `acquire` or `release` fails. An unknown session gives 500, as in Consul.
   DELETE /v1/kv/{key}:
     summary: Delete a key, or the keys with a prefix
+    about: An empty prefix deletes all keys. A prefix that begins with a slash is refused.
     rights: '`key:write` on the key, or on the whole prefix'
     takes: recurse cas
     200: bool False if the key exists and `cas` fails.

@@ -48,6 +48,18 @@ def test_keys_are_put_read_listed_exported_and_imported(weft: Weft, tmp_path: Pa
     assert weft("get", "again/app/b") == "two\n\n"
 
 
+def test_only_the_flag_all_deletes_every_key(weft: Weft) -> None:
+    weft("put", "a", "1")
+    assert "use --all" in weft("delete", "--recurse", "", code=2)
+    weft("delete", "--recurse", "/", code=2)
+    weft("delete", "--all", "b", code=2)
+    for prefix in ".", "./", "..", "b/..", "?", "#":
+        weft("delete", "--recurse", prefix)
+    assert weft("list") == "a\n"
+    weft("delete", "--all")
+    assert weft("list") == ""
+
+
 def test_failed_cas_exits_with_error(weft: Weft) -> None:
     weft("put", "cas", "--cas", "1")
     assert "does not match modify index 0" in weft("put", "cas", "2", "--cas", code=1)

@@ -34,13 +34,29 @@ async function showFolder(page, prefix) {
   const actions = [
     button("Go to", askForPath),
     mayWrite && prefix && button("Delete folder", () => removeFolder(prefix), "danger"),
-    mayWrite && button("New key", () => create(prefix), "primary"),
+    mayWrite && !prefix.startsWith("/") && button("New key", () => create(prefix), "primary"),
   ];
   page.show(heading(prefix || "Keys", { actions, parent: prefix && trail(prefix) }), list.element);
   await page.poll(async () => {
-    list.update((await unless([404], get(path`kv/${prefix}`, { keys: true, separator: "/" }))) ?? []);
+    list.update(await namesIn(prefix));
   });
 }
+
+/**
+ * `kv/` ignores leading slashes. A transaction takes a prefix as it is.
+ * @type {(prefix: string) => Promise<string[]>}
+ */
+async function namesIn(prefix) {
+  if (!prefix.startsWith("/"))
+    return (await unless([404], get(path`kv/${prefix}`, { keys: true, separator: "/" }))) ?? [];
+  /** @type {{Results: {KV: Entry}[] | null}} */
+  const { Results } = await transact("get-tree", prefix);
+  const names = Results?.map(({ KV }) => KV.Key.slice(0, KV.Key.indexOf("/", prefix.length) + 1) || KV.Key);
+  return [...new Set(names)];
+}
+
+/** @type {(verb: string, key: string) => Promise<any>} */
+const transact = (verb, key) => send("PUT", "txn", { json: [{ KV: { Verb: verb, Key: key } }] });
 
 /** @type {(page: Page, key: string) => Promise<void>} */
 async function showKey(page, key) {
@@ -88,6 +104,8 @@ async function showKey(page, key) {
 
 /** @type {(key: string) => Promise<Entry>} */
 async function read(key) {
+  if (key.startsWith("/"))
+    throw new ApiError(400, `The key "${key}" begins with a slash. Use /v1/txn, or delete its folder.`);
   const response = await unless([404], request("GET", path`kv/${key}`));
   if (!response) throw new ApiError(404, `The key "${key}" does not exist.`);
   // Flags have 64 bits, and a number would round them.
@@ -134,7 +152,7 @@ function create(prefix) {
   async function save({ key, value }) {
     if (!(await send("PUT", path`kv/${key}`, { query: { cas: 0 }, body: value })))
       throw new Error("This key exists already.");
-    go("keys", queryOf(key));
+    go("keys", queryOf(key.replace(/^\/+/, "")));
   }
   return dialog(
     "New key",
@@ -156,7 +174,8 @@ function remove({ Key, ModifyIndex }) {
 /** @param {string} prefix */
 function removeFolder(prefix) {
   return confirm("Delete folder", `This deletes every key that begins with ${prefix}`, "Delete", async () => {
-    await send("DELETE", path`kv/${prefix}`, { query: { recurse: true } });
+    if (prefix.startsWith("/")) await transact("delete-tree", prefix);
+    else await send("DELETE", path`kv/${prefix}`, { query: { recurse: true } });
     go("keys", { prefix: foldersAbove(prefix).join("") });
   });
 }

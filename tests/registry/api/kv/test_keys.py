@@ -220,3 +220,15 @@ async def test_key_list_policy_requires_list_permission_for_recursive_reads() ->
                 assert code == (403 if asked else 200), body
                 assert not asked or body.endswith(b"lacks permission 'key:list' on \"shut/\"")
             assert (await client.call("GET", "/v1/kv/shut/a", X_Consul_Token=secret))[0] == 200
+
+
+async def test_a_leading_slash_never_deletes_or_overwrites_other_keys(client):
+    await client.put("/v1/txn", [{"KV": {"Verb": "set", "Key": key}} for key in ("/app/a", "app/a")])
+    for path in "/?recurse", "%2F?recurse", "/app/?recurse", "/app/a":
+        assert (await client.call("DELETE", f"/v1/kv/{path}"))[0] == 400
+    assert (await client.call("PUT", "/v1/kv//app/a", b"new"))[0] == 400
+    assert (await client.call("PUT", "/v1/txn", [{"KV": {"Verb": "delete-tree"}}]))[0] == 400
+    await client.put("/v1/txn", [{"KV": {"Verb": "delete-tree", "Key": "/"}}])
+    assert await client.get("/v1/kv/?keys") == ["app/a"]
+    await client.call("DELETE", "/v1/kv/?recurse")
+    assert await client.get("/v1/kv/?keys") == []
