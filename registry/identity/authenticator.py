@@ -1,5 +1,6 @@
 """Resolves a request's token to its caller. Only this module matches secrets against the ACL tables."""
 
+import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
@@ -81,6 +82,7 @@ class Authenticator:
         reset_index: Callable[[], int] = lambda: 0,
     ) -> None:
         self.default_allow = default_allow
+        self.change_lock = asyncio.Lock()  # or two deletions could each count on the other's token
         self._secrets = secrets
         self._keyring = secrets.keyring
         self._resolver = TokenResolver(datacenter, default_allow=default_allow)

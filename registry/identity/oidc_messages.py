@@ -199,6 +199,8 @@ def check_id_token(claims: Json, config: OidcConfig, sign_in: SignIn) -> None:
         raise LoginRefused("the ID token must have the claims exp and sub")
     if not sign_in.device_code and claims.get("nonce") != sign_in.nonce:
         raise LoginRefused("the ID token's nonce is not that of this sign-in")
+    if config.acr_values and claims.get("acr") not in config.acr_values.split():  # a user can edit the URL
+        raise LoginRefused(f"the ID token's acr is {quoted(claims.get('acr'))}, not one of the OIDCACRValues")
 
 
 def merge_userinfo(claims: Json, userinfo: Json) -> dict[str, Any]:

@@ -30,6 +30,7 @@ from ...identity.login_rules import normalize_config
 from ...local_services.errors import Undecodable
 from ...local_services.fields import Fields, read_strict
 from ..http.errors import BadRequest
+from ..http.tenancy import require_default_tenancy
 
 T = TypeVar("T")
 _READ_ONLY = (
@@ -37,8 +38,6 @@ _READ_ONLY = (
     "CreateIndex",
     "ModifyIndex",
     "CreateTime",
-    "Namespace",
-    "Partition",
     "Legacy",
     "SharedWith",
 )
@@ -49,6 +48,8 @@ _TOKEN_READ_ONLY = (
 
 
 def ignore_read_only(fields: Fields, names: Iterable[str] = _READ_ONLY) -> None:
+    """Consumes the fields that a client sends back from a read. Raises BadRequest for another tenant."""
+    require_default_tenancy(fields)
     for name in names:
         fields.raw(name)
 
@@ -126,7 +127,11 @@ def parse_auth_method(fields: Fields) -> AuthMethod:
     config = orjson.dumps(normalize_config(fields.mapping("Config")), option=orjson.OPT_SORT_KEYS)
     if len(config) > CONFIG_BYTES_MAX:
         raise BadRequest(f"Config: is over {CONFIG_BYTES_MAX} bytes")
-    fields.raw("NamespaceRules")
+    if fields.raw("NamespaceRules"):
+        raise BadRequest(
+            "NamespaceRules: Weft has no namespaces, so a login's token would apply to the whole cluster; "
+            "to ask for that, omit the field"
+        )
     return AuthMethod(
         name=fields.text("Name"),
         type=fields.text("Type"),

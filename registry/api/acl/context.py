@@ -1,10 +1,18 @@
 """Helpers that the handlers of `/v1/acl/*` share."""
 
+from functools import partial
+
 from ...catalog.acl_rules import Mode
+from ...catalog.apply import dry_run
+from ...catalog.command import Builder
 from ...catalog.cross_table.acl import AclRow, delete_acl, set_acl
 from ...catalog.state import State
+from ...cluster.servers import TOKEN_META, registered_servers
+from ...errors import Conflict
 from ...identity.authenticator import Authenticator
 from ...identity.management import extract_token
+from ...identity.managers import loses_last_manager
+from ...replica.port import Result
 from ..http.errors import AclDisabled, BadRequest, CasInvalid, NotFound
 from ..http.handling import Call
 from .bodies import new_id
@@ -40,12 +48,35 @@ def not_found_error(kind: str) -> NotFound:
 async def store(call: Call, row: AclRow, mode: Mode) -> None:
     """Writes the object. With `?cas=`, it raises Conflict unless that is the object's ModifyIndex."""
     expected = _parse_cas(call)
-    await call.parts.writer.propose(lambda stamp: set_acl(stamp, [row], mode, expected))
+    propose = call.parts.writer.propose if mode is Mode.CREATE else partial(_propose_keeping_manager, call)
+    await propose(lambda stamp: set_acl(stamp, [row], mode, expected))
 
 
 async def remove(call: Call, **named: str) -> None:
     expected = _parse_cas(call)
-    await call.parts.writer.propose(lambda stamp: delete_acl(stamp, expected_index=expected, **named))
+    await _propose_keeping_manager(call, lambda stamp: delete_acl(stamp, expected_index=expected, **named))
+
+
+def has_configured_token(call: Call) -> bool:
+    """Whether a server's own configuration holds a management token, which no write can take away."""
+    servers = (server.service.meta for server in registered_servers(latest_state(call)))
+    return bool(require_acls(call).management) or any(meta.get(TOKEN_META) for meta in servers)
+
+
+async def _propose_keeping_manager(call: Call, build: Builder) -> Result:
+    """Proposes a change. Raises Conflict if it would remove the last way to manage the cluster."""
+    writer = call.parts.writer
+    if has_configured_token(call):
+        return await writer.propose(build)
+    async with require_acls(call).change_lock:
+        command = writer.build_command(build)
+        before = latest_state(call)
+        if loses_last_manager(before, dry_run(before, command), writer.now_ms(), call.caller.accessor_id):
+            raise Conflict(
+                "this could leave nobody who can manage the cluster; first create a management token that "
+                "does not expire: weft acl token create --policy global-management"
+            )
+        return await writer.propose_stamped(command)
 
 
 def _parse_cas(call: Call) -> int | None:

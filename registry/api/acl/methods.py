@@ -10,6 +10,7 @@ from ...catalog.acl_rules import Mode
 from ...catalog.tables.acl_auth_methods import AUTH_METHODS, AuthMethod
 from ...catalog.tables.acl_binding_rules import BINDING_RULES, BindingRule
 from ...catalog.tables.acl_tokens import TOKENS
+from ...identity.login_fields import check_bind_vars, check_claim_names
 from ...identity.login_warnings import login_warnings
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call
@@ -67,6 +68,7 @@ def _method_reply(call: Call, name: str) -> Reply:
 
 async def _set_method(call: Call, row: AuthMethod, old: AuthMethod | None) -> Reply:
     row = require_acls(call).prepare_method(latest_state(call), row, old)
+    check_claim_names(row, old)
     await store(call, row, Mode.UPDATE if old else Mode.CREATE)
     reply = _method_reply(call, row.name)
     failures = await call.parts.server.provider_checks.warnings([row])
@@ -144,6 +146,7 @@ def _rule_reply(call: Call, rule_id: str) -> Reply:
 
 async def _set_rule(call: Call, row: BindingRule, mode: Mode) -> Reply:
     require_acls(call).check_rule(row)
+    check_bind_vars(row, latest_state(call)[BINDING_RULES].get((row.id,)))
     await store(call, row, mode)
     reply = _rule_reply(call, row.id)
     method = latest_state(call)[AUTH_METHODS].get((row.auth_method,))

@@ -25,7 +25,6 @@ from ...catalog.tables.acl_tokens import (
 from ...catalog.tables.holders import count_without_token, obtained_by_token, orphaned_logins, revoke_by_token
 from ...catalog.tables.imported_acl import TOKEN, Imported, get_imported
 from ...catalog.tables.shared_roles import is_blocked
-from ...cluster.servers import TOKEN_META, registered_servers
 from ...errors import Conflict
 from ...identity.authenticator import Authenticator
 from ...identity.errors import TokenUnknown
@@ -35,7 +34,16 @@ from ..http.errors import BadRequest, Forbidden, NotFound
 from ..http.handling import Call
 from ..http.respond import Reply
 from . import bodies, imported, views
-from .context import client_secret, generate_id, latest_state, not_found_error, remove, require_acls, store
+from .context import (
+    client_secret,
+    generate_id,
+    has_configured_token,
+    latest_state,
+    not_found_error,
+    remove,
+    require_acls,
+    store,
+)
 
 SECRET_CHARS_MIN = 8  # a shorter secret is easy to guess; a UUID has 36
 _CLONE = "/clone"
@@ -72,9 +80,7 @@ def _bootstrap_reset_index(call: Call, authenticator: Authenticator) -> int:
     state = call.parts.log.view()
     reset = authenticator.reset_index()
     done_at = bootstrapped_at(state)
-    servers = (server.service.meta for server in registered_servers(state))
-    is_given = authenticator.management or any(meta.get(TOKEN_META) for meta in servers)
-    is_used_up = reset != done_at if done_at else is_given
+    is_used_up = reset != done_at if done_at else has_configured_token(call)
     if is_used_up:
         raise Forbidden(f"Permission denied: ACL bootstrap no longer allowed (reset index: {done_at})")
     return reset

@@ -1,13 +1,11 @@
-"""Warnings for ACL writes: unreachable peers that still hold the old object, and ignored fields."""
+"""Warnings for ACL writes: unreachable peers that still hold the old object."""
 
 import json
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Callable, Iterable
 from functools import wraps
 
 from msgspec.structs import replace
 
-from weft.kernel.errors import WeftError
 from weft.protocol.peers import HOLDING_PEERS
 from weft.protocol.warning_header import WARNINGS, warning_header
 
@@ -17,7 +15,6 @@ from ...catalog.tables.acl_tokens import TOKENS, Token, get_token
 from ...catalog.tables.peer_health import health_of
 from ...catalog.tables.peerings import established_peer
 from ...catalog.tables.shared_roles import FORMER_EXPORTS, ROLE_EXPORTS, exported_to
-from ...local_services.fields import Fields, decode_object
 from ..http.handling import Call, CallHandler
 from ..http.respond import Reply
 from .context import latest_state
@@ -26,15 +23,15 @@ Holders = Callable[[State, Call], set[str]]
 """Returns the peers that may hold the object of a request."""
 
 
-def with_warnings(handler: CallHandler, holders: Holders | None = None) -> CallHandler:
+def with_warnings(handler: CallHandler, holders: Holders) -> CallHandler:
     @wraps(handler)
     async def write(call: Call) -> Reply:
-        peers = sorted(holders(latest_state(call), call)) if holders else []
+        peers = sorted(holders(latest_state(call), call))
         reply = await handler(call)
         state = latest_state(call)
         if peered := [peer for peer in peers if established_peer(state, peer)]:
             reply = replace(reply, headers={**reply.headers, HOLDING_PEERS: ",".join(peered)})
-        return add_warnings(reply, (*_ignored_field_warnings(call), *offline_peer_warnings(state, peers)))
+        return add_warnings(reply, offline_peer_warnings(state, peers))
 
     return write
 
@@ -51,14 +48,6 @@ def offline_peer_warnings(state: State, peers: list[str]) -> list[str]:
         for peer in peers
         if not health_of(state, peer).is_live
     ]
-
-
-def _ignored_field_warnings(call: Call) -> Iterator[str]:
-    with suppress(WeftError):  # a deletion ignores its body
-        fields = Fields(decode_object(call.body))
-        for name in "Namespace", "Partition":
-            if fields.raw(name) not in (None, "", "default"):
-                yield f"{name} is ignored: Weft has only `default`, so this applies to the whole cluster"
 
 
 def token_peers(state: State, call: Call) -> set[str]:

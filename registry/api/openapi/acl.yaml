@@ -1,5 +1,5 @@
 title: ACLs
-about: Tokens, policies, roles and logins, and the roles that clusters share. An update replaces the whole object.
+about: Tokens, policies, roles and logins, and the roles that clusters share. An update replaces the whole object. A write that would remove the last way to manage the cluster gets 409.
 
 parameters:
   accessor: string The token's `AccessorID`. That of an imported token ends with `@PEER`.
@@ -30,7 +30,6 @@ operations:
     body?: BootstrapRequest
     200: BootstrapToken
   PUT /v1/acl/token:
-    headers: X-Weft-Warnings
     summary: Create a token
     body: Token
     200: Token
@@ -82,7 +81,7 @@ operations:
     body: Authorization[] At most 64.
     200: Authorization[]
 
-  PUT /v1/acl/policy: {summary: Create a policy, body: Policy, headers: X-Weft-Warnings, 200: Policy}
+  PUT /v1/acl/policy: {summary: Create a policy, body: Policy, 200: Policy}
   GET /v1/acl/policies:
     summary: List policies
     takes: index wait
@@ -101,7 +100,7 @@ operations:
     200: Policy
     404: text
 
-  PUT /v1/acl/role: {summary: Create a role, body: Role, headers: X-Weft-Warnings, 200: Role}
+  PUT /v1/acl/role: {summary: Create a role, body: Role, 200: Role}
   GET /v1/acl/roles:
     summary: List roles
     takes: policy imported index wait

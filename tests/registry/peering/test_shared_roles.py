@@ -256,8 +256,6 @@ async def test_token_keeps_expiry_time_zone_and_warns_of_ignored_namespace():
             row = await acl(api, "token", {"ExpirationTime": ends})
             assert (await acl(api, f"token/{row['AccessorID']}", {}))["ExpirationTime"] == ends
         assert (await api.call("PUT", f"/v1/acl/token/{row['AccessorID']}?cas=a", {}))[0] == 400
-        made = await api.client.call("PUT", "/v1/acl/token", {"Namespace": "a"}, X_Consul_Token=MANAGEMENT)
-        assert "Namespace is ignored" in made[1]["X-Weft-Warnings"]
 
 
 async def test_cli_shares_login_tokens_and_reports_no_false_revocation(pair, weft, monkeypatch):

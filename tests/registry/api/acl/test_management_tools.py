@@ -209,15 +209,45 @@ async def test_write_and_doctor_warn_of_a_rule_that_admits_strangers(api, rule, 
         assert [says in it for it in texts] == ([True] if says else [])
 
 
-async def test_two_claims_with_one_name_are_named(api):
-    config = CONFIG | {"BoundAudiences": ["weft"], "ListClaimMappings": {"groups": "g", "roles": "g"}}
-    (warning,) = await warnings_of(api, "auth-method/corp", EXPIRING | {"Config": config})
-    assert warning.startswith("2 claims are mapped to list.g")
+async def test_login_settings_without_effect_are_refused_unless_stored(api, monkeypatch):
+    method = METHOD | {"Config": CONFIG | {"ListClaimMappings": {"groups": "g", "roles": "g"}}}
+    templated = {"BindType": "templated-policy", "BindName": "builtin/service"}
+    rule = RULE | templated | {"BindVars": {"Name": "web", "Namespace": "team"}}
+    assert await status(api, "PUT", "auth-method/corp", method) == 400
+    assert (
+        await status(api, "PUT", "auth-method/corp", METHOD | {"NamespaceRules": [{"BindNamespace": "a"}]})
+        == 400
+    )
+    assert await status(api, "PUT", "binding-rule", rule) == 400
+    with monkeypatch.context() as earlier_release:
+        for check in "check_claim_names", "check_bind_vars":
+            earlier_release.setattr(f"registry.api.acl.methods.{check}", lambda *_: None)
+        method = await api.told("PUT", "/v1/acl/auth-method/corp", method)
+        rule = await api.told("PUT", "/v1/acl/binding-rule", rule)
+    assert await status(api, "PUT", "auth-method/corp", method | {"NamespaceRules": []}) == 200
+    assert await status(api, "PUT", f"binding-rule/{rule['ID']}", rule) == 200
+
+
+@pytest.mark.parametrize("field", ["Namespace", "Partition"])
+async def test_another_tenant_is_refused_in_every_body(api, field):
+    def writes(tenant):
+        for kind, body in BODIES.items():
+            yield f"/v1/acl/{kind}", body | {field: tenant}
+        yield "/v1/txn", [{"KV": {"Verb": "set", "Key": "a", field: tenant}}]
+        yield "/v1/session/create", {"NodeChecks": [], field: tenant}
+        side = "SourceNS" if field == "Namespace" else "DestinationPartition"
+        yield "/v1/connect/intentions/exact?source=a&destination=b", {"Action": "allow", side: tenant}
+
+    for path, body in writes("team"):
+        code, text = await api.call("PUT", path, body)
+        assert (code, "would apply to the whole cluster" in text) == (400, True), path
+    for path, body in writes("default"):
+        await api.told("PUT", path, body)
 
 
 async def test_method_without_audiences_is_named_to_those_who_may_read_it(api):
-    audiences, namespace = await warnings_of(api, "auth-method/corp", EXPIRING | {"Namespace": "team"})
-    assert audiences.endswith("set BoundAudiences") and namespace.startswith("Namespace is ignored")
+    (audiences,) = await warnings_of(api, "auth-method/corp", EXPIRING)
+    assert audiences.endswith("set BoundAudiences")
     assert [it["Text"] for it in await api.told("GET", "/v1/mesh/ignored?logins")] == [audiences]
     nobody = (await api.told("PUT", "/v1/acl/token", {}))["SecretID"]
     assert await api.told("GET", "/v1/mesh/ignored?logins", None, nobody) == []

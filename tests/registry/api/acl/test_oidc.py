@@ -64,6 +64,14 @@ async def test_auth_url_has_scopes_and_acr_values_and_stores_nothing(site):
     assert (site.client.registry.log.view().index, len(site.provider.requests)) == (before, 1)
 
 
+async def test_id_token_must_have_a_requested_acr(site):
+    await site.update(OIDCACRValues=["mfa", "hwk"])
+    for site.provider.claims in {}, {"acr": "password"}:
+        assert "not one of the OIDCACRValues" in refusal(await site.sign_in())
+    site.provider.claims = {"acr": "hwk"}
+    assert (await site.sign_in())[0] == 200
+
+
 async def test_state_gives_one_token_even_with_a_fresh_code_after_logout(site):
     url = await site.auth_url()
     redirects = [site.provider.authorize(url) for _ in range(4)]
