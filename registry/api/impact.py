@@ -3,6 +3,7 @@
 The write itself returns the same warnings.
 """
 
+import math
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
@@ -85,32 +86,45 @@ def surviving_credentials(call: Call, peer: str, accessor_id: str = "") -> Itera
         yield f"credentials obtained with tokens from {peer} keep working: {shown}; to end them, {remedy}"
 
 
-def of_ca_settings(state: State, new: CaSettings, now_ms: int) -> Iterator[str]:
-    """Yields warnings if the `new` CA settings may let leaves expire, or end the external chain at once.
+def of_ca_settings(state: State, new: CaSettings) -> Iterator[str]:
+    """Yields a warning if the `new` CA settings let leaves expire in a short outage.
 
     Leaves are renewed within half of their lifetime, so an outage may last only for the other half.
     """
     old = read_authority(state).rows.settings
-    half_s = new.leaf_ttl_ms / 2000
-    ttl = format_duration(new.leaf_ttl_ms / 1000)
     if new.leaf_ttl_ms < SHORT_LEAF_TTL_MS and new.leaf_ttl_ms != old.leaf_ttl_ms:
         yield (
-            f"with LeafCertTTL {ttl}, certificates expire and calls fail once a sidecar cannot reach a "
-            f"leader for {format_duration(half_s)}; use 1h or more"
+            f"with LeafCertTTL {format_duration(new.leaf_ttl_ms / 1000)}, certificates expire and calls fail "
+            f"once a sidecar cannot reach a leader for {format_duration(new.leaf_ttl_ms / 2000)}; "
+            "use 1h or more"
         )
+
+
+def check_ca_settings(state: State, new: CaSettings, now_ms: int) -> None:
+    """Raises BadRequest if the `new` settings let leaves expire without an outage, or end the external chain.
+
+    Settings that allow as many renewals as the present ones always pass.
+    """
+    old = read_authority(state).rows.settings
+    ttl = format_duration(new.leaf_ttl_ms / 1000)
     holders = len(state[CREDENTIALS]) + len(state[MEMBERS])
-    if new != old and 0 < new.csr_per_s_max * half_s < holders:
-        yield (
+    if _renewals_in_time(new) < min(holders, _renewals_in_time(old)):
+        raise BadRequest(
             f"with LeafCertTTL {ttl}, renewals need more than CSRMaxPerSecond {new.csr_per_s_max}, so "
-            "certificates may expire and calls fail; raise either"
+            "certificates would expire and calls fail; raise either"
         )
     position = rotation_state(state)
     changed = replace(position, leaf_ttl_ms=new.leaf_ttl_ms)
     if position.has_external_chain and FALL_BACK.due_ms(changed) <= now_ms < FALL_BACK.due_ms(position):
-        yield (
-            f"with LeafCertTTL {ttl}, the CA's external chain ends too soon: a self-signed root replaces it "
-            "at once, and new leaves do not verify against the external root; renew the chain"
+        raise BadRequest(
+            f"with LeafCertTTL {ttl}, the CA's external chain ends too soon, and a self-signed root would "
+            "replace it at once; first renew the chain, or drop it with `weft ca rotate --self-signed`"
         )
+
+
+def _renewals_in_time(settings: CaSettings) -> float:
+    """How many leaves the CA may sign in half of their lifetime."""
+    return settings.csr_per_s_max * settings.leaf_ttl_ms / 2000 or math.inf
 
 
 def _format_names(
@@ -139,7 +153,7 @@ async def _get_leaf_ttl(call: Call) -> Reply:
     if ttl_ms < LEAF_TTL_MIN.total_seconds() * 1000:
         return call.json([])  # the write is refused
     settings = read_authority(state).rows.settings.with_leaf_ttl(ttl_ms)
-    return call.json(list(of_ca_settings(state, settings, call.parts.writer.now_ms())))
+    return call.json(list(of_ca_settings(state, settings)))
 
 
 ROUTES: tuple[Route, ...] = (

@@ -105,7 +105,8 @@ async def update_config(call: Call) -> Reply:
             "a rotation would drop the CA's external chain; renew it with `weft ca csr` and "
             "`weft ca install-chain`, or drop it with `weft ca rotate --self-signed`"
         )
-    texts = list(impact.of_ca_settings(state, settings, call.parts.writer.now_ms()))
+    impact.check_ca_settings(state, settings, call.parts.writer.now_ms())
+    texts = list(impact.of_ca_settings(state, settings))
     await call.parts.writer.propose(
         lambda stamp: configure_ca(stamp, settings, rotate=rotate, expected_index=expected)
     )

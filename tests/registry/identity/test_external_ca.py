@@ -221,15 +221,16 @@ async def test_no_leaf_outlives_the_chain():
         assert leaf.not_valid_after_utc == signed.not_valid_after_utc
 
 
-async def test_unrenewed_chain_lapses_and_a_late_renewal_installs():
+async def test_unrenewed_chain_lapses_and_a_late_renewal_installs(monkeypatch):
     async with running_registry(leaf_ttl=timedelta(hours=1)) as client:
         asked = await request(client)
         signed = COMPANY.sign(asked, life=DAY)
         await install(client, signed)
-        assert await client.get("/v1/impact/leaf-ttl/10h") == []
-        (warning,) = await client.get("/v1/impact/leaf-ttl/24h")
-        assert "a self-signed root replaces it at once" in warning
-        assert warning in await warnings_of(client, f"{CA}/configuration", {"Config": {"LeafCertTTL": "24h"}})
+        longer = {"Config": {"LeafCertTTL": "24h"}}
+        code, _, text = await client.call("PUT", f"{CA}/configuration", longer)
+        assert (code, b"a self-signed root would replace it at once" in text) == (400, True)
+        monkeypatch.setattr("registry.api.impact.check_ca_settings", lambda *_: None)  # in place of waiting
+        await client.put(f"{CA}/configuration", longer)
         await until(lambda: authority(client.registry).pending_key)
         assert (await status(client))["ExternalChain"] == "lapsed"
         gauges = {it["Name"]: it["Value"] for it in (await client.get("/v1/agent/metrics"))["Gauges"]}

@@ -338,8 +338,8 @@ async def test_deletions_say_what_they_cut_and_ask_only_on_a_terminal(pair, ada,
     assert not await writes(pair.peer, ada)
 
 
-async def test_leaf_lifetime_warns_if_renewals_exceed_the_signing_rate(pair, weft):
+async def test_leaf_lifetime_is_refused_if_renewals_exceed_the_signing_rate(pair, weft):
     for node in "abcdef":
         await pair.home.told("PUT", "/v1/catalog/register?credential", INSTANCE | {"Node": node})
     assert "renewals" not in await weft(pair.home, "ca set-config --leaf-ttl 10s")
-    assert "more than CSRMaxPerSecond 1," in await weft(pair.home, "ca set-config --csr-per-second 1")
+    assert "more than CSRMaxPerSecond 1," in await weft(pair.home, "ca set-config --csr-per-second 1", 1)
