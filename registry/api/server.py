@@ -6,7 +6,7 @@
 import asyncio
 import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import aclosing, nullcontext
+from contextlib import aclosing, nullcontext, suppress
 from functools import partial
 from typing import IO, cast
 
@@ -20,6 +20,7 @@ from weft.kernel.errors import PortTaken
 
 from ..acl.caller import Caller, PermissionDenied, ReadFilter
 from ..audit.errors import AuditUnavailable
+from ..catalog.tables.acl_tokens import ANONYMOUS_SECRET
 from ..errors import NoServers, NotReady
 from ..filter.expression import Row, compile_filter
 from ..identity.errors import TokenUnknown
@@ -49,7 +50,7 @@ from .http.to_leader import forward_to_leader, is_for_leader
 from .link import Links
 from .redirects import redirect
 from .routes import ROUTES, RouteTable
-from .ui.gate import BrowserGate
+from .ui.gate import BrowserGate, copy_headers
 
 log = structlog.get_logger(__name__)
 
@@ -155,6 +156,7 @@ class Api:
                 request = entered
             elif self._is_link_upgrade(request) and (ended := await self._links.accept(request)) is not None:
                 return ended
+            request = self._without_default_token(request)
             if moved := redirect(request.rel_url):
                 return await self._respond(request, moved)
             if self._fallback and not self._table.has_path(request.path):
@@ -164,6 +166,18 @@ class Api:
             if request.transport:
                 request.transport.abort()
             return web.Response()  # never sent; raising would make aiohttp log a traceback
+
+    def _without_default_token(self, request: web.BaseRequest) -> web.BaseRequest:
+        """Makes another machine's HTTPS request anonymous if it has no token. The default token is meant for
+        this machine's programs."""
+        if not (request.secure and self._parts.tokens.get("default")):
+            return request
+        if origin.is_local_request(request.remote or "", request.headers):
+            return request
+        headers = copy_headers(request)
+        with suppress(TokenUnknown):  # the request gets this error when it is served
+            headers["X-Consul-Token"] = extract_token("", request.headers) or ANONYMOUS_SECRET
+        return request.clone(headers=headers)
 
     def _is_link_upgrade(self, request: web.BaseRequest) -> bool:
         """Whether an agent is opening its WebSocket link to this server. A browser never gets here: its

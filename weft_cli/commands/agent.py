@@ -152,7 +152,7 @@ def _parse_servers(
     "--default-token-file",
     type=_FILE,
     metavar="FILE",
-    help="Token for requests that carry none.  [default: the anonymous token]",
+    help="Token for this machine's requests that carry none.  [default: the anonymous token]",
 )
 @click.option(
     "--definitions-token-file",

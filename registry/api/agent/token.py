@@ -39,7 +39,7 @@ def _require_explicit_write(call: Call) -> None:
 async def _check_default_token(call: Call, secret: str) -> None:
     """Only a caller with acl:write may set a default token that has acl:write. Raises PermissionDenied.
 
-    The default token applies to all requests without a token, including remote ones.
+    The default token applies to every local program's requests without a token.
     """
     try:
         meant = await caller_for_token(call.parts, secret)

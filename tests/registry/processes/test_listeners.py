@@ -18,12 +18,14 @@ from registry.agent_sync.server_client import Trust
 from registry.catalog.tables.checks import CHECKS
 from registry.identity.management import ManagementToken
 from registry.local_services.scripts import ScriptPolicy
-from registry.processes.agent import AgentProcess, AgentSettings
+from registry.processes.agent import AgentProcess, AgentSettings, HttpsSettings
 from registry.processes.server import Registry
 from registry.processes.settings import AclSettings, ListenerSettings, ServerSettings, SocketSettings
 from tests.support.control_plane.local_agent import joined_agent
+from tests.support.identity.pki import self_signed_pem
 from tests.support.processes import free_port
 from weft.kernel.errors import ConfigError, PortTaken
+from weft.kernel.files import write_private
 from weft_cli.program import run
 
 TOKEN = "0d6a1f0e-5b8c-4f4e-9d59-7f3c2b1a9e77"
@@ -75,6 +77,29 @@ def file() -> Iterator[Path]:
 
 
 both = pytest.mark.parametrize("role", ["server", "agent"])
+
+
+async def test_remote_https_client_gets_no_default_token(tmp_path: Path, monkeypatch) -> None:
+    files = tmp_path / "agent.pem", tmp_path / "agent-key.pem"
+    for path, pem in zip(files, self_signed_pem(), strict=True):
+        write_private(path, pem)
+    monkeypatch.setattr("registry.api.http.origin.is_loopback", lambda address: address == "127.0.0.1")
+
+    async def status(source: str, path: str, **headers: str) -> int:
+        connector = aiohttp.TCPConnector(ssl=False, local_addr=(source, 0))
+        async with (
+            aiohttp.ClientSession(connector=connector) as http,
+            http.get(f"https://{agent.https}{path}", headers=headers) as answer,
+        ):
+            return answer.status
+
+    async with process("agent", tmp_path, https=HttpsSettings(0, *files)) as agent:
+        await call(agent.http, "/v1/kv/a", 1)
+        for path in ("/v1/kv/a", "/v1/agent/self") * 3:  # a repeated read may be remembered
+            assert await status("127.0.0.1", path) == 200
+            assert await status("127.0.0.2", path) == 403
+        assert await status("127.0.0.2", "/v1/kv/a", Authorization=f"Bearer {TOKEN}") == 200
+        assert await status("127.0.0.2", f"/v1/kv/a?token={TOKEN}") == 200
 
 
 @both
