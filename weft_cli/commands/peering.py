@@ -20,6 +20,10 @@ from ..views.output import say, show, show_result, takes_format, warn_if_acl_fil
 ACTIVE_WAIT_S = 30.0  # how long `accept` waits for the first sync, which takes seconds in a large cluster
 NAMES_SHOWN_MAX = 20  # the most names in one list of the text output; `--format json` shows all
 
+_inherit_option = click.option(
+    "--inherit", is_flag=True, help="Apply the intentions and config entries of a deleted peer of this name."
+)
+
 
 @click.group()
 def command() -> None:
@@ -43,9 +47,10 @@ def command() -> None:
 @click.option(
     "--ttl", default="24h", show_default=True, metavar="DURATION", help="Lifetime of the token, 1s to 720h."
 )
+@_inherit_option
 @api_options
 @takes_format
-def invite(api: ApiClient, form: str, name: str, addresses: tuple[str, ...], ttl: str) -> None:
+def invite(api: ApiClient, form: str, name: str, addresses: tuple[str, ...], ttl: str, inherit: bool) -> None:
     """Print a token for the cluster that we will call NAME.
 
     \b
@@ -54,7 +59,7 @@ def invite(api: ApiClient, form: str, name: str, addresses: tuple[str, ...], ttl
     The token is a secret, and works once. A new token voids an unused one and leaves a running peering alone.
     """
     body = {"PeerName": name, "ServerExternalAddresses": addresses, "ExpirationTTL": ttl}
-    response: PeeringToken = api.call("POST", "/v1/peering/token", None, body)
+    response: PeeringToken = api.call("POST", "/v1/peering/token", _inherit_query(inherit), body)
     _print_warnings(response)
     show_result(form, response, response["PeeringToken"])
     if form != "json":
@@ -72,9 +77,12 @@ def invite(api: ApiClient, form: str, name: str, addresses: tuple[str, ...], ttl
     help="Dial this address instead of those in the token. May be repeated.",
 )
 @click.option("--yes", is_flag=True, help="On a terminal, do not ask before existing exports take effect.")
+@_inherit_option
 @api_options
 @takes_format
-def accept(api: ApiClient, form: str, file: str, name: str, addresses: tuple[str, ...], yes: bool) -> None:
+def accept(
+    api: ApiClient, form: str, file: str, name: str, addresses: tuple[str, ...], yes: bool, inherit: bool
+) -> None:
     """Join the cluster that made the token in FILE, and wait for the first sync.
 
     FILE may be `-` for standard input. Our servers dial the other cluster's servers.
@@ -88,17 +96,21 @@ def accept(api: ApiClient, form: str, file: str, name: str, addresses: tuple[str
         "ServerExternalAddresses": addresses,
     }
     try:
-        checked = api.call("POST", "/v1/peering/establish", {"dry-run": ""}, body)
+        checked = api.call("POST", "/v1/peering/establish", {"dry-run": ""} | _inherit_query(inherit), body)
     except ApiError as error:
         if not name and error.has_code(Code.INVALID_PEER_NAME):
             raise click.ClickException(f"{error.text} with --name") from None
         raise
     if _print_warnings(checked) and not yes and sys.stdin.isatty():
         click.confirm("Join anyway?", abort=True, err=True)
-    api.call("POST", "/v1/peering/establish", None, body)
+    api.call("POST", "/v1/peering/establish", _inherit_query(inherit), body)
     row = _await_active(api, str(body["PeerName"]))
     count = len(row["StreamStatus"]["ImportedServices"])
     show_result(form, row, f"Peered with {row['Name']}. Imported services: {count}.")
+
+
+def _inherit_query(inherit: bool) -> dict[str, str]:
+    return {"inherit": "true"} if inherit else {}
 
 
 def _file_label(file: str) -> str:

@@ -22,11 +22,14 @@ from ...catalog.tables.peerings import PEERINGS, Peering
 from ...catalog.tables.revocations import REVOCATIONS
 from ...catalog.tables.roots import active_root
 from ...catalog.tables.shared_roles import FORMER_EXPORTS, ROLE_EXPORTS, shares_roles
+from ...catalog.upgrade_gate import is_upgraded
+from ...errors import Conflict
 from ...local_services.fields import Fields
 from ...mesh.exports import export_problems, exported_names
 from ...peering import joining, limits
 from ...peering.admission import clock_problem
 from ...peering.dependencies import PeeringDeps
+from ...peering.leftovers import find_leftovers
 from ...peering.links import PeerState
 from ...peering.outbox import describe_subject
 from ...peering.session import Session
@@ -83,6 +86,7 @@ async def generate_token(call: Call) -> Reply:
     if not request.name:
         raise BadRequest("PeerName is required in the payload when generating a new peering token.")
     _check_renewal(call, request.name)
+    _check_leftovers(call, request.name)
     token = await joining.invite(parts, request.name, request.meta, request.addresses, request.ttl_s)
     body: answers.PeeringToken = {"PeeringToken": token.encode(), **_new_peering_warnings(call, request.name)}
     return call.json(body, {"Cache-Control": "no-store"})
@@ -96,6 +100,7 @@ async def establish(call: Call) -> Reply:
         if not value:
             raise BadRequest(f"{field} is required in the payload when establishing a peering.")
     _check_renewal(call, request.name)
+    _check_leftovers(call, request.name)
     token = parse_token(request.token)
     command = joining.prepare_accept(parts, request.name, request.meta, request.addresses, token)
     warned = _new_peering_warnings(call, request.name)
@@ -113,6 +118,20 @@ def _check_renewal(call: Call, peer: str) -> None:
         call.caller.require("acl", "", Access.WRITE)
 
 
+def _check_leftovers(call: Call, peer: str) -> None:
+    """Raises Conflict if a new peering would inherit from a deleted one, unless `?inherit` asks for that."""
+    if call.query.boolean("inherit") or not (leftovers := list(find_leftovers(call.parts.log.view(), peer))):
+        return
+    may = call.caller.may
+    more = f" and {len(leftovers) - 1} more" if leftovers[1:] else ""
+    may_see = _may_read_all(may, "") and may.allows_intention("*", Access.WRITE)
+    what = leftovers[0] + more if may_see else "intentions or config entries"
+    raise Conflict(
+        f"a new peer {peer} would inherit {what} from the deleted peering of that name; "
+        "use another name, or ask for that with --inherit (?inherit=true)"
+    )
+
+
 def _new_peering_warnings(call: Call, peer: str) -> answers.PeeringWarnings:
     state = call.parts.log.view()
     for line in export_warnings(state, peer):
@@ -124,8 +143,8 @@ def _new_peering_warnings(call: Call, peer: str) -> answers.PeeringWarnings:
 
 async def delete(call: Call) -> Reply:
     """Deletes a peering with its imports and roots. The peer then shows TERMINATED."""
-    command = DeletePeering(name=call.require_name(_NO_NAME))
     state = call.parts.log.view()
+    command = DeletePeering(name=call.require_name(_NO_NAME), remembers_name=is_upgraded(state))
     has_tokens = state[ROLE_EXPORTS].has_prefix((call.name,)) or (call.name,) in state[FORMER_EXPORTS]
     texts = offline_peer_warnings(state, [call.name] if has_tokens else [])
     texts += impact.of_peering_deletion(call, call.name)

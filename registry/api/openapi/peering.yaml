@@ -3,20 +3,24 @@ about: The links between clusters, and the services that cross them.
 
 parameters:
   dry-run: bool Only check this side, and warn.
+  inherit: bool Let a new peering inherit the intentions and config entries of a deleted one of that name.
   name: string The peering's name.
 
 operations:
   POST /v1/peering/token:
     summary: Create a peering token
     about: It works once, and voids an unused older token. Renewing a peering that shares roles also needs `acl:write`.
+    takes: inherit
     body: PeeringRequest
     200: PeeringToken
+    409: &leftovers text The peering would inherit from a deleted one.
   POST /v1/peering/establish:
     summary: Redeem a peering token
     about: Renewing a peering that shares roles also needs `acl:write`.
-    takes: dry-run
+    takes: dry-run inherit
     body: PeeringRequest
     200: PeeringWarnings
+    409: *leftovers
   GET /v1/peerings:
     summary: List peerings
     sees: &services the names of services with `service:read`

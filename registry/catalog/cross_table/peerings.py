@@ -27,7 +27,15 @@ from ..tables.imported_services import IMPORTED_SERVICES, ImportedService
 from ..tables.makers import MAKERS, peering_makers
 from ..tables.peer_gateways import PEER_GATEWAYS, PeerGateways
 from ..tables.peer_health import PEER_HEALTH, PeerHealth, health_of, put_health
-from ..tables.peer_links import DELETED_LINKS, PEER_LINKS, PEER_LINKS_BY_ID, PeerLink, link_if_current
+from ..tables.peer_links import (
+    DELETED_LINKS,
+    FORMER_PEERS,
+    PEER_LINKS,
+    PEER_LINKS_BY_ID,
+    FormerPeer,
+    PeerLink,
+    link_if_current,
+)
 from ..tables.peer_trust import PEER_TRUST, PeerTrust
 from ..tables.peerings import PEERINGS, Peering
 from ..tables.roots import ROOTS
@@ -293,6 +301,8 @@ def _apply_delete(draft: Draft, command: pb.DeletePeering) -> Steps:
     link = draft.state[PEER_LINKS].get((command.name,))
     if link is None:
         return ""
+    if command.remembers_name and link.peer_id:
+        draft.put(FORMER_PEERS, FormerPeer(link.name), force=True)
     yield from _delete_peering(draft, link.name)
     if link.may_connect:
         draft.put(DELETED_LINKS, replace(link, deleted_ms=draft.now_ms))
@@ -339,7 +349,7 @@ def reconcile_after_restore(draft: Draft, before: State, epoch: str) -> Generato
 def _preserve_peerings(draft: Draft, before: State) -> Generator[None, None, None]:
     """Copies the peering tables row by row, so that the triggers of other tables run."""
     tables: tuple[Any, ...] = (
-        *(PEERINGS, PEER_LINKS, DELETED_LINKS, PEER_HEALTH),
+        *(PEERINGS, PEER_LINKS, DELETED_LINKS, FORMER_PEERS, PEER_HEALTH),
         *(PEER_TRUST, PEER_GATEWAYS, IMPORTED_SERVICES, IMPORTED_ACL, *CONSENTS, FORMER_EXPORTS),
     )
     for table in tables:

@@ -73,6 +73,19 @@ DELETED_LINKS = Table(
 _EXPIRY = Expiry(DELETED_LINKS, DELETED_LINKS.index("deleted_ms", "id"), DELETED_TTL_MS)
 
 
+@dataclass(frozen=True, slots=True)
+class FormerPeer:
+    """The name of a deleted peering. `indexes.modify` tells when one of that name was last deleted."""
+
+    name: str
+    indexes: Indexes = NO_INDEXES
+
+
+FORMER_PEERS = Table(
+    Layout("former_peer", FormerPeer), place=120, key=("name",), watches=lambda _: (WATCH_PEER_LINKS,)
+)
+
+
 def link_if_current(state: State, fence: PeerFence) -> PeerLink | None:
     row = state[PEER_LINKS].get((fence.name,))
     return row if row and row.may_connect and row.fence == fence else None

@@ -184,5 +184,7 @@ async def test_deletion_reaches_peer_after_partition_and_new_token_repeers(east,
             state = client.registry.log.view()
             assert not established_peers(state)
             assert not {"peer_trust", "imported_service"} & snapshot.count_rows(snapshot.encode(state)).keys()
+        await ours.call("DELETE", "/v1/config/exported-services/default")
         await join(east, west)
+        await export(ours, name, "orders")
         await imported(theirs, deleter, "orders")

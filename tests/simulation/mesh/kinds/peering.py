@@ -80,11 +80,11 @@ class Border:
     def peer(self) -> bool:
         self.is_peered = None
         self._before(SERVICES, may_allow=True)
-        invited = self._inviter.run(KERNEL.draw, f"weft peering invite {self._dialler.name}")
+        invited = self._inviter.run(KERNEL.draw, f"weft peering invite {self._dialler.name} --inherit")
         if invited.exit_code:
             return False
         (host := self._dialler.shell(KERNEL.draw)).write("peer.token", invited.output)
-        accepted = host.run(f"weft peering accept peer.token --name {self._inviter.name}")
+        accepted = host.run(f"weft peering accept peer.token --name {self._inviter.name} --inherit")
         if accepted.exit_code and "joined, but" not in accepted.errors:
             return False
         self.is_peered = True

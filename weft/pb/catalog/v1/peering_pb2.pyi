@@ -242,15 +242,19 @@ class DeletePeering(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     NAME_FIELD_NUMBER: _builtins.int
+    REMEMBERS_NAME_FIELD_NUMBER: _builtins.int
     name: _builtins.str
+    remembers_name: _builtins.bool
+    """so that the next peering of this name inherits nothing by accident"""
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
+        remembers_name: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "remembers_name", b"remembers_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
