@@ -10,7 +10,7 @@ import click
 from weft.protocol.releases import THIS_RELEASE
 
 from ..client.api import ApiClient, ApiError, api_options
-from ..upgrade_checks import versions
+from ..upgrade_checks import access, versions
 from ..upgrade_checks.finding import Finding
 from ..views.output import say, show_json, takes_format
 
@@ -20,6 +20,9 @@ CHECKS: dict[str, Check] = {
     "agents": versions.check_agents,
     "proxies": versions.check_proxies,
     "peers": versions.check_peers,
+    "default tokens": access.check_default_tokens,
+    "intentions": access.check_intentions,
+    "auth methods": access.check_auth_methods,
 }
 
 

@@ -43,6 +43,8 @@ HEALTHY = {
     PROXIES: proxies({}),
     CHECKS: [check("", "passing"), check("web-1", "passing")],
     PEERINGS: [],
+    "/v1/connect/intentions": [],
+    "/v1/acl/auth-methods": [],
 }
 ABSENT = proxies({"State": "absent", "DataPlane": "", "Version": ""})
 
