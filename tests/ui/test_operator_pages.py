@@ -136,13 +136,6 @@ def test_a_key_is_created_and_deleted(server, tab):
     submit(tab, "Delete")
     expect(tab.locator("h1")).to_have_text("Keys")
     assert server.call("GET", "/v1/kv/app?keys")[0] == 404
-    server.ok("PUT", "/v1/txn", [{"KV": {"Verb": "set", "Key": name}} for name in ("/odd/one", "stays")])
-    visit(tab, "keys?prefix=/")
-    shows(tab, "odd/")
-    click(tab, "Delete folder")
-    submit(tab, "Delete")
-    shows(tab, "stays")
-    assert not any(name.startswith("/") for name in server.ok("GET", "/v1/kv/?keys"))
 
 
 def test_saving_key_preserves_bytes_and_flags_and_detects_conflict(server, tab):

@@ -208,3 +208,13 @@ def test_columns_of_overload_appear_only_with_such_calls(tab, dev, ui):
     tab.reload()
     expect(columns).to_have_text(["Queued", "Handed back", "Shed"])
     tab.unroute_all(behavior="wait")
+
+
+def test_deleting_the_folder_slash_keeps_the_other_keys(tab, dev, ui):
+    dev.ok("PUT", "/v1/txn", [{"KV": {"Verb": "set", "Key": key}} for key in ("/odd/one", "stays")])
+    visit(tab, ui + "keys?prefix=/")
+    expect(tab.get_by_role("link", name="odd/", exact=True)).to_be_visible()
+    tab.get_by_role("button", name="Delete folder").click()
+    tab.locator("dialog[open]").get_by_role("button", name="Delete", exact=True).click()
+    expect(tab.get_by_role("link", name="stays")).to_be_visible()
+    assert dev.ok("GET", "/v1/kv/?keys") == ["stays"]
