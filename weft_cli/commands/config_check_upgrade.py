@@ -10,7 +10,7 @@ import click
 from weft.protocol.releases import THIS_RELEASE
 
 from ..client.api import ApiClient, ApiError, api_options
-from ..upgrade_checks import entries, guards, open_ports, versions
+from ..upgrade_checks import access, entries, guards, open_ports, versions
 from ..upgrade_checks.finding import Finding
 from ..views.output import say, show_json, takes_format
 
@@ -29,6 +29,9 @@ CHECKS: dict[str, Check] = {
     "config entries": entries.check_entries,
     "folders": entries.check_folders,
     "registrations": entries.check_registrations,
+    "default tokens": access.check_default_tokens,
+    "intentions": access.check_intentions,
+    "auth methods": access.check_auth_methods,
 }
 
 

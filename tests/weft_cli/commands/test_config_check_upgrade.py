@@ -50,6 +50,8 @@ HEALTHY = {
     "/v1/mesh/entries": [],
     "/v1/mesh/changes": [],
     "/v1/catalog/services": {},
+    "/v1/connect/intentions": [],
+    "/v1/acl/auth-methods": [],
 }
 ABSENT = proxies({"State": "absent", "DataPlane": "", "Version": ""})
 
