@@ -41,13 +41,15 @@ CHECKS: dict[str, Check] = {
 def check_upgrade(api: ApiClient, form: str) -> None:
     """List what this release will treat differently.
 
-    Run it against the old servers before an upgrade, with a token that may read everything. It lists each
-    server, agent, proxy and peer that is too old to run beside this release. It exits with 1 if there is one,
-    or if it could not check everything. A line that begins with "note:" names what you must check yourself,
-    and does not change the exit code.
+    Run it against the old servers before an upgrade, with a token that may read everything. It exits with 1
+    if a process is too old, a `weft run` would not start again, a new registration would be refused, calls
+    would be denied or retried differently, or it could not check everything. A line that begins with "note:"
+    names what you must check yourself, and does not change the exit code.
     """
     findings = list(_run(api, "servers", versions.check_servers))
-    if not any(finding.kind == "server" for finding in findings):  # older servers may lack the other routes
+    if any(finding.kind == "server" for finding in findings):  # older servers may lack the other routes
+        findings.append(Finding("unchecked", "", "cannot check anything else until the servers are upgraded"))
+    else:
         findings += (finding for subject, check in CHECKS.items() for finding in _run(api, subject, check))
     if why := api.acl_filter_hint(is_empty=True):
         findings.append(Finding("unchecked", "", f"cannot check everything, because {why}"))
@@ -57,7 +59,7 @@ def check_upgrade(api: ApiClient, form: str) -> None:
     else:
         lines = [finding.text for finding in findings if finding.blocks]
         notes = [f"note: {finding.text}" for finding in findings if not finding.blocks]
-        say(*(lines or [f"Found nothing that {THIS_RELEASE} will treat differently."]), *notes)
+        say(*(lines or [f"Found nothing that stands in the way of {THIS_RELEASE}."]), *notes)
     if is_blocked:
         raise click.exceptions.Exit(1)
 

@@ -104,7 +104,7 @@ class _Diagnosis:
             return
         self._add(cluster.check_split_cluster(self._ours, self._others, remedies))
         if self._servers:
-            self._add(cluster.check_missing_servers(self._servers, self._ours, remedies))
+            self._add(cluster.check_missing_servers(self._servers, self._ours, remedies, self._too_old()))
         conditions = {server.name: server.condition for server in self._ours} or {
             "the registry": self._condition
         }
@@ -243,6 +243,14 @@ class _Diagnosis:
         except Unavailable as error:
             self._connect_error = str(error)
             self._is_absent = isinstance(error.__cause__, ConnectionRefusedError)
+
+    def _too_old(self) -> set[str]:
+        """Returns the hosts of the members that are refused, if a server lacks a leader that others have."""
+        if self._leader and not all(server.leader for server in self._ours):
+            with suppress(ApiError, Unavailable):
+                members = self._api.fresh_copy(QUERY_TIMEOUT_S).get("/v1/agent/members")
+                return {member["Addr"] for member in members if checks.refusal_of(member)}
+        return set()
 
     def _get_membership(self) -> Json:
         """Returns the response of /v1/agent/membership, or {} for an error status. Raises Unavailable.

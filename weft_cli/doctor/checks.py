@@ -50,18 +50,19 @@ def check_membership(node: str, rows: Iterable[Json], remedies: Remedies) -> Ite
     elif status is None:
         text = f"{node} has not joined, so servers do not know whether it is alive"
         yield note(text, *(remedies.join_agent(node) if remedies.server else ()))
-    elif refusal := _refusal(member):
+    elif refusal := refusal_of(member):
         yield problem(f"{refusal}; its instances {STILL_SERVING}", explains=[node])
     else:
         text = f"servers have lost contact with {node}, whose agent runs, but is cut off"
         yield problem(f"{text}; its instances {STILL_SERVING}", remedies.show_log(node), explains=[node])
 
 
-def _refusal(member: Json) -> str:
+def refusal_of(member: Json) -> str:
     """Returns the line with which the servers refuse a member of /v1/agent/members as too old, or ""."""
     tags = member.get("Tags", {})
-    is_refused = tags.get("role") == "node" and "build" in tags and is_too_old(tags["build"])
-    return too_old(f"agent {member['Name']}", tags["build"]) if is_refused else ""
+    kind = "agent" if tags.get("role") == "node" else "server"
+    is_refused = "build" in tags and is_too_old(tags["build"])
+    return too_old(f"{kind} {member['Name']}", tags["build"]) if is_refused else ""
 
 
 def check_lost_nodes(
@@ -75,7 +76,7 @@ def check_lost_nodes(
     nodes = [check["Node"] for check in checks if check["CheckID"] == AGENT_CHECK]
     agents = [member["Name"] for member in members if member.get("Tags", {}).get("role") == "node"]
     servers = {member["Name"] for member in members}.difference(agents)
-    refusals = {member["Name"]: refusal for member in members if (refusal := _refusal(member))}
+    refusals = {member["Name"]: refusal for member in members if (refusal := refusal_of(member))}
     if agents and set(agents) <= set(nodes) - refusals.keys() and remedies.address and remedies.has_units:
         # All agents are silent, as after a restore of the servers at new addresses. Suggest `weft join`,
         # which is harmless if the agent already knows the address.
@@ -191,7 +192,7 @@ def _proxy_finding(row: ProxyStatus, remedies: Remedies) -> Finding:
     node = _node_of(row)
     service = row["Service"]
     if row["State"] == "refused" and is_proxy_too_old(row["Version"], row.get("Features", ())):
-        return problem(f"the servers send no changes, because {row['Refused']}")
+        return problem(f"{row['Refused']}; until then it gets no changes")
     if row["State"] == "refused":
         return problem(
             f"the sidecar of {row['Instance']} cannot use a part of its configuration: {row['Refused']}; fix "

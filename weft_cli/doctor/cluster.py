@@ -1,6 +1,6 @@
 """Sans-IO. Compares the servers' reports of their cluster, clocks, logs and disks."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from enum import Enum, auto
@@ -294,8 +294,9 @@ def check_management_tokens(ours: Sequence[Server], remedies: Remedies) -> Itera
 
 
 def check_missing_servers(
-    servers: Sequence[Server], ours: Sequence[Server], remedies: Remedies
+    servers: Sequence[Server], ours: Sequence[Server], remedies: Remedies, too_old: Container[str] = ()
 ) -> Iterator[Finding]:
+    """`too_old` has the hosts of the servers that the others refuse. `check_lost_nodes` reports those."""
     voters = {host_of(voter) for member in ours if member.leader for voter in member.voters}
     away = [server for server in servers if server.reach is not Reachability.ANSWERS]
     if not voters:
@@ -321,7 +322,7 @@ def check_missing_servers(
         text = f"the cluster has {count}, and needs {VOTERS_MIN} to survive the loss of one"
         yield note(text, *remedies.add_server())
     for server in ours:
-        if not server.leader:
+        if not server.leader and server.host not in too_old:
             text = (
                 f"the server {server.name} runs, but has no contact with the leader; it may be cut off in "
                 "one direction or both, so open its ports to the other servers, and theirs to it"

@@ -9,6 +9,7 @@ from registry.agent_join.joining import Joiner
 from registry.catalog.tables.cluster_version import COMMAND_VERSION
 from registry.identity.join_text import JoinText
 from tests.e2e.agent.test_rejoin import ended, until
+from tests.e2e.agent.test_too_old import weft
 from tests.e2e.cluster.upgrading import (
     Sidecar,
     assert_replicas_are_equal,
@@ -136,5 +137,8 @@ def test_server_that_is_too_old_is_refused_by_todays_servers(tmp_path, arrival):
         upgraded[0].ok("PUT", "/v1/kv/after", b"1")
         assert [server.process.exit_code for server in upgraded] == [None] * len(upgraded)
         assert len(upgraded[0].ok("GET", "/v1/status/peers")) == 3
+        if arrival == "returns":
+            eventually(lambda: "too old" in weft(upgraded[0], "doctor")[1], "doctor names the cause")
+            assert "open its ports" not in weft(upgraded[0], "doctor")[1]
         straggler.kill()
         assert not any(b"before" in file.read_bytes() for file in (straggler.data / "log").iterdir())

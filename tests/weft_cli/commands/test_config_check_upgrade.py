@@ -73,7 +73,6 @@ def check_upgrade(monkeypatch, capsys):
 @pytest.mark.parametrize(
     ("changes", "line"),
     [
-        ({MEMBERS: [member("s1", "consul", "0.4.0")], NODES: None}, too_old("server s1", "0.4.0")),
         ({NODES: [node("vm1", "0.4.0.dev0")]}, too_old("agent vm1", "0.4.0.dev0")),
         ({NODES: [{"Node": "vm1", "Meta": {}}]}, too_old("agent vm1")),
         ({NODES: [*HEALTHY[NODES], node("unjoined", "0.3.0")]}, too_old("agent unjoined", "0.3.0")),
@@ -111,6 +110,12 @@ def test_ordinary_mesh_passes_with_a_note_on_what_it_cannot_tell(check_upgrade, 
     assert code == 0
     assert verdict.startswith("Found nothing")
     assert [line.startswith("note: ") and note in line for line in notes] == [True] * bool(note)
+
+
+def test_too_old_server_ends_the_check_and_says_so(check_upgrade):
+    code, (server, rest) = check_upgrade({MEMBERS: [member("s1", "consul", "0.4.0")], NODES: None})
+    assert (code, server) == (1, too_old("server s1", "0.4.0"))
+    assert rest.startswith("cannot check anything else")
 
 
 def test_json_lists_findings_and_notes(check_upgrade):

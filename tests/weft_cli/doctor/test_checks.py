@@ -76,6 +76,12 @@ def test_too_old_agents_are_named_as_such_and_not_as_cut_off() -> None:
     assert ["runs Weft 0.4.0, too old" in finding.text for finding in findings] == [True] * 3
 
 
+def test_too_old_server_is_named_as_such() -> None:
+    members = [{"Name": "s3", "Status": 4, "Tags": {"role": "consul", "build": "0.4.0"}}]
+    (finding,) = mesh.check_lost_nodes([check(Node="s3", CheckID="serfHealth")], members, HERE)
+    assert finding.text.startswith("server s3 runs Weft 0.4.0, too old")
+
+
 def test_rejoin_is_suggested_when_all_agents_are_unresponsive() -> None:
     assert silent("vm1", "vm2")[0][2:] == ["on vm1: weft join 10.0.0.1", "on vm2: weft join 10.0.0.1"]
 

@@ -127,6 +127,12 @@ def test_dead_server_gets_advice_to_start_or_replace_it() -> None:
     assert "join-token create --server" in replaced.remedy[0].command
 
 
+def test_too_old_server_is_not_taken_for_one_behind_a_firewall() -> None:
+    servers = [S1, S2, replace(S3, leader="")]
+    assert list(cluster.check_missing_servers(servers, servers, HERE))
+    assert not list(cluster.check_missing_servers(servers, servers, HERE, {S3.host}))
+
+
 def test_server_unreachable_only_from_this_machine_is_not_reported_as_problem() -> None:
     hidden = [replace(gone(it), is_alive=True) for it in (S1, S2, S3)]
     assert {it.level for it in cluster.check_missing_servers([S1, *hidden[1:]], [S1], HERE)} == {"note"}
