@@ -102,12 +102,16 @@ def loss_by_entries(entries: Iterable[tuple[str, str]]) -> Loss:
 def loss_by_deregistration(api: ApiClient, service_id: str) -> Loss:
     """Call it beforehand. Only for an instance whose proxy still runs, or with --require-enforced, must all
     proxies confirm the revocation. Otherwise one dead machine would fail each routine deregistration."""
-    is_running = True
-    if _outcome().is_required is None:
-        with suppress(WeftError):
-            answer: Enforcement = api.fresh_copy(LOOKUP_S).call("GET", ROUTE, {"deregistered": service_id})
-            is_running = answer.get("IsRunning", True)
-    return Loss(revocations=is_running, deregistered=service_id)
+    is_needed = _outcome().is_required is not None or may_proxy_run(api, service_id)
+    return Loss(revocations=is_needed, deregistered=service_id)
+
+
+def may_proxy_run(api: ApiClient, service_id: str) -> bool:
+    """Returns False only if the servers say that the instance's proxy has stopped."""
+    with suppress(WeftError):
+        answer: Enforcement = api.fresh_copy(LOOKUP_S).call("GET", ROUTE, {"deregistered": service_id})
+        return answer.get("IsRunning", True)
+    return True
 
 
 def warn_unenforced(api: ApiClient, text: str) -> None:

@@ -18,6 +18,7 @@ from ..client.enforcement import (
     confirm_enforced,
     enforced_option,
     loss_by_deregistration,
+    may_proxy_run,
     warn_remaining,
 )
 from ..options.basic import GroupedCommand
@@ -221,7 +222,9 @@ def _supervisor_warning(api: ApiClient, service_id: str) -> str:
         checks = api.get("/v1/agent/checks", filter=f"ServiceID == {orjson.dumps(service_id).decode()}") or {}
     except WeftError as error:  # the deregistration may still succeed
         return f"cannot tell whether `weft run` registers {service_id} again: {error}"
-    if any(check["Name"] == APPLICATION_CHECK for check in checks.values()):
+    if any(check["Name"] == APPLICATION_CHECK for check in checks.values()) and may_proxy_run(
+        api, service_id
+    ):
         return f"`weft run` registers {service_id} again if it still runs; stop it, or revoke its token"
     return ""
 

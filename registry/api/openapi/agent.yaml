@@ -31,15 +31,15 @@ operations:
     rights: '`service:write` on the service, on its sidecar `NAME-sidecar-proxy`, on one that it replaces, and on one that it is a proxy for'
     takes: replace-existing-checks credential
     body: ServiceDefinition
-    headers: X-Weft-Warnings
+    headers: X-Weft-Warnings X-Weft-Code
     200: text|Credential Empty, unless `credential` is set.
   PUT /v1/agent/service/deregister/{id}:
     summary: Deregister an instance
     rights: &service '`service:write` on the service'
-    headers: X-Weft-Warnings
+    headers: X-Weft-Warnings X-Weft-Code
     200: empty
     404: text
-  PUT /v1/agent/service/maintenance/{id}: {summary: Set an instance's maintenance mode, rights: *service, takes: enable! reason, headers: X-Weft-Warnings, 200: empty, 404: text}
+  PUT /v1/agent/service/maintenance/{id}: {summary: Set an instance's maintenance mode, rights: *service, takes: enable! reason, headers: X-Weft-Warnings X-Weft-Code, 200: empty, 404: text}
   GET /v1/agent/services: {summary: List this node's instances, sees: those with `service:read`, 200: map<Service> By id.}
   GET /v1/agent/service/{id}:
     summary: Read an instance
@@ -68,10 +68,10 @@ operations:
     summary: Register a check
     rights: &check '`service:write` for a check of a service, else `node:write`'
     body: CheckDefinition
-    headers: X-Weft-Warnings
+    headers: X-Weft-Warnings X-Weft-Code
     200: empty
     404: text The instance is unknown.
-  PUT /v1/agent/check/deregister/{id}: {summary: Deregister a check, rights: *check, headers: X-Weft-Warnings, 200: empty, 404: text}
+  PUT /v1/agent/check/deregister/{id}: {summary: Deregister a check, rights: *check, headers: X-Weft-Warnings X-Weft-Code, 200: empty, 404: text}
   GET /v1/agent/checks:
     summary: List this node's checks
     sees: checks with `node:read`, and those of a service also need `service:read`
@@ -80,7 +80,7 @@ operations:
   PUT /v1/agent/check/warn/{id}: {<<: *mark, summary: Mark a TTL check as warning}
   PUT /v1/agent/check/fail/{id}: {<<: *mark, summary: Mark a TTL check as critical}
   PUT /v1/agent/check/update/{id}: {<<: *mark, summary: Set a TTL check's status, takes: alive, body: CheckUpdate}
-  PUT /v1/agent/maintenance: {summary: Set this node's maintenance mode, takes: enable! reason, headers: X-Weft-Warnings, 200: empty}
+  PUT /v1/agent/maintenance: {summary: Set this node's maintenance mode, takes: enable! reason, headers: X-Weft-Warnings X-Weft-Code, 200: empty}
 
   GET /v1/agent/self: {summary: Read this process's configuration, 200: AgentSelf}
   GET /v1/agent/version: {summary: Read this process's version, 200: AgentVersion}

@@ -79,7 +79,7 @@ errors:
 headers:
   X-Consul-ContentHash: The value for the next `hash`.
   X-Consul-Index: The value for the next `index`.
-  X-Weft-Code: The error's code.
+  X-Weft-Code: The code of the error, or of a warning.
   X-Weft-Credential-Holders: The instances whose credentials this token issued, percent-encoded and separated by commas.
   X-Weft-Credentials: The number of credentials that this token issued.
   X-Weft-Facts: A JSON object with the names and numbers of the error.
