@@ -64,7 +64,7 @@ def get(api: ApiClient, form: str, key: str, encoded: bool, detailed: bool) -> N
 @command_alias(command, "write")
 @command.command()
 @click.argument("key")
-@click.argument("data", default="")
+@click.argument("data", required=False)
 @click.option("--base64", "encoded", is_flag=True, help="DATA is in base64.")
 @click.option(
     "--flags",
@@ -84,7 +84,7 @@ def put(
     api: ApiClient,
     form: str,
     key: str,
-    data: str,
+    data: str | None,
     encoded: bool,
     flags: int,
     cas: bool,
@@ -96,6 +96,8 @@ def put(
     """Set the value of KEY to DATA."""
     if (acquire or release) and not session:
         raise click.UsageError("--acquire and --release need --session")
+    if data is None and not (acquire or release) and _has_value(api, key):
+        raise click.ClickException(f"DATA is missing, and {key} has a value; to empty it, pass ''")
     query = {"flags": str(flags)} if flags else {}
     if cas:
         query["cas"] = str(modify_index)
@@ -103,9 +105,18 @@ def put(
         query["acquire"] = session
     if release:
         query["release"] = session
-    if not api.call("PUT", _path(key), query, raw=_read_value(data, encoded)):
+    if not api.call("PUT", _path(key), query, raw=_read_value(data or "", encoded)):
         raise click.ClickException(f"failed to write {key}: {_conflict_reason(cas, modify_index)}")
     show_result(form, {"Key": key}, f"Success! Data written to: {key}")
+
+
+def _has_value(api: ApiClient, key: str) -> bool:
+    try:
+        return bool(api.get(_path(key))[0]["Value"])
+    except ApiError as refusal:
+        if refusal.status != 404:
+            raise
+        return False
 
 
 def _conflict_reason(cas: bool, modify_index: int) -> str:

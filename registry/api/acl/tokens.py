@@ -203,6 +203,8 @@ async def update(call: Call) -> Reply:
         expires_ms=old.expires_ms,
         auth_method=old.auth_method,
     )
+    if GLOBAL_MANAGEMENT_ID in {*old.grants.policies} - {*row.grants.policies}:
+        _reject_if_configured(call, accessor)
     mode = Mode.ANY if accessor == ANONYMOUS_ACCESSOR else Mode.UPDATE
     await store(call, row, mode)
     return call.json(_render_token(call, accessor, _visible_secret(call, old)))
@@ -235,6 +237,7 @@ async def delete(call: Call) -> Reply:
     accessor = call.require_name("Missing token AccessorID")
     if accessor == ANONYMOUS_ACCESSOR:
         raise BadRequest("Delete operation not permitted on the anonymous token")
+    _reject_if_configured(call, accessor)
     revokes = call.query.flag("credentials")
     if revokes and call.query.text("credentials") != "revoke":
         raise BadRequest("Invalid credentials: the parameter must be ?credentials=revoke, or omitted")
@@ -255,6 +258,16 @@ async def delete(call: Call) -> Reply:
         await call.parts.writer.propose(lambda stamp: revoke_by_token(stamp, accessor))
     headers = holders.to_headers(names, count_without_token(latest_state(call)))
     return call.json(True, {**headers, **warning_header([lost] if lost else [])})
+
+
+def _reject_if_configured(call: Call, accessor: str) -> None:
+    """Raises Conflict for the token in the servers' file. It has all rights, whatever its row says."""
+    management = require_acls(call).management
+    if management and management.accessor_id == accessor:
+        raise Conflict(
+            "this token is in the servers' own file, so it would keep all its rights; replace it with: "
+            "weft operator rotate-management-token"
+        )
 
 
 def _require_token(call: Call, accessor: str) -> Token:

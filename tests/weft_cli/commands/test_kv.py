@@ -48,6 +48,16 @@ def test_keys_are_put_read_listed_exported_and_imported(weft: Weft, tmp_path: Pa
     assert weft("get", "again/app/b") == "two\n\n"
 
 
+def test_forgotten_data_empties_no_value(weft: Weft) -> None:
+    weft("put", "a")
+    weft("put", "a")
+    weft("put", "a", "1")
+    assert "DATA is missing" in weft("put", "a", code=1)
+    assert weft("get", "a") == "1\n"
+    weft("put", "a", "")
+    assert not weft("get", "a").strip()
+
+
 def test_only_the_flag_all_deletes_every_key(weft: Weft) -> None:
     weft("put", "a", "1")
     assert "use --all" in weft("delete", "--recurse", "", code=2)

@@ -89,8 +89,12 @@ async def test_the_only_login_stays(operator):
     assert await operator.status("POST", "logout") == 200
 
 
-async def test_a_configured_token_is_a_way():
+async def test_a_configured_token_cannot_seem_to_lose_its_rights():
     async with guarded_registry() as api:
-        own = await api.told("GET", "/v1/acl/token/self")
-        await api.told("DELETE", f"/v1/acl/token/{own['AccessorID']}")
-        await api.told("PUT", "/v1/acl/token", MANAGES)
+        other = await api.told("PUT", "/v1/acl/token", MANAGES)
+        operator = Operator(api.client, other["SecretID"])
+        own = f"token/{(await api.told('GET', '/v1/acl/token/self'))['AccessorID']}"
+        assert await operator.status("DELETE", own) == 409
+        assert await operator.status("PUT", own, {"Description": "no policies"}) == 409
+        assert await operator.status("PUT", own, MANAGES | {"Description": "harmless"}) == 200
+        assert await operator.status("DELETE", await operator.own_path()) == 200
