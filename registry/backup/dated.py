@@ -74,10 +74,15 @@ def keep_dated(snapshot: Path, created_ms: int) -> None:
         for copy in dated_copies(directory):
             if time in copy.path.name and filecmp.cmp(copy.path, snapshot, shallow=False):
                 return
-        taken = (int(match[1]) for path in directory.iterdir() if (match := _NAME.fullmatch(path.name)))
-        path = directory / f"backup-{max(taken, default=0) + 1:06}-{time}.snap"
-        with snapshot.open("rb") as source, atomic_write(path) as file:
+        with snapshot.open("rb") as source, atomic_write(next_path(directory, created_ms)) as file:
             shutil.copyfileobj(source, file)
+
+
+def next_path(directory: Path, created_ms: int) -> Path:
+    """Returns the name for a new copy. Raises EnvironmentProblem."""
+    with _using(directory):
+        taken = [int(match[1]) for path in directory.iterdir() if (match := _NAME.fullmatch(path.name))]
+    return directory / f"backup-{max(taken, default=0) + 1:06}-{_format_time(created_ms // 1000)}.snap"
 
 
 def delete_surplus(directory: Path) -> None:

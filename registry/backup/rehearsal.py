@@ -16,7 +16,7 @@ from ..errors import LogCorrupt
 from ..identity.authenticator import Authenticator
 from ..replica.limits import FREED_LEAVES, SNAPSHOT_SLICE_S
 from ..replica.slicing import run_in_slices
-from .revived import Secret, find_dropped_secrets, find_revived_secrets
+from .revived import Secret, find_dropped_secrets, find_lost_secrets, find_revived_secrets
 from .widening import find_widenings
 from .wider_rights import RightsComparison
 
@@ -27,6 +27,7 @@ class Effects(NamedTuple):
     widenings: list[str]
     revived: list[Secret]
     still_revoked: list[Secret]
+    lost: list[Secret]
     locks_out: bool
 
 
@@ -61,10 +62,11 @@ class Rehearsal(NamedTuple):
         locks_out = await run_in_slices(
             self._locks_out(before, after, rights), SNAPSHOT_SLICE_S, lasting=False
         )
-        still_revoked = await asyncio.to_thread(find_dropped_secrets, saved, after, now_ms)
+        still_revoked = await asyncio.to_thread(find_dropped_secrets, saved, before, after, now_ms)
+        lost = await asyncio.to_thread(find_lost_secrets, before, after, now_ms)
         revived = await asyncio.to_thread(find_revived_secrets, after, before, now_ms)
         leaves += saved.tree_leaves() + after.tree_leaves()
-        return Effects(widenings, revived, still_revoked, locks_out)
+        return Effects(widenings, revived, still_revoked, lost, locks_out)
 
     def _locks_out(
         self, before: State, after: State, rights: RightsComparison | None

@@ -26,6 +26,7 @@ from ..replica.port import Log
 from ..replica.slicing import run_in_slices
 from ..replica.writer import Entropy, Writer
 from .rehearsal import Effects, Rehearsal
+from .replaced import Copy, ReplacedStates
 from .restore_checks import (
     check_cluster,
     check_key,
@@ -52,8 +53,15 @@ class RestoreRequest(NamedTuple):
 
 class Restorer:
     def __init__(
-        self, replica: Log, writer: Writer, keyring: Keyring, entropy: Entropy, rehearsal: Rehearsal
+        self,
+        replica: Log,
+        writer: Writer,
+        keyring: Keyring,
+        entropy: Entropy,
+        rehearsal: Rehearsal,
+        replaced: ReplacedStates,
     ) -> None:
+        self._replaced = replaced
         self._rehearsal = rehearsal
         self._log = replica
         self._writer = writer
@@ -62,12 +70,14 @@ class Restorer:
 
     async def restore(
         self, records: Iterator[bytes], shared: ClusterSecrets, request: RestoreRequest
-    ) -> Effects | None:
+    ) -> tuple[Effects | None, Copy]:
         """Replaces the state with the snapshot's. `shared` is the content of this server's `servers.join`.
 
-        Returns what that did to access, or None if the snapshot is another cluster's. Raises RestoreRefused,
-        OperatorKeyMissing, OtherCluster, ArchiveInvalid, the errors of `Log.propose`, Conflict if another
-        restore has begun or the rules have changed, and InvalidCommand if the snapshot does not fit.
+        Returns what that did to access (None for another cluster's snapshot), and the replaced state's copy.
+
+        Raises RestoreRefused, OperatorKeyMissing, OtherCluster, ArchiveInvalid, the errors of `Log.propose`,
+        Conflict if another restore has begun or the rules have changed, and InvalidCommand if the snapshot
+        does not fit.
         """
         whole = await asyncio.to_thread(list, records)
         saved = await asyncio.to_thread(decode_secret_tables, whole)
@@ -81,6 +91,7 @@ class Restorer:
         terms = None
         if saved.cluster and saved.cluster == before.cluster:
             effects, terms = await self._check_access(before, whole, request)
+        copy = await self._replaced.keep(self._writer.now_ms())
         servers = self._live_server_ids()
         await self._propose_parts(whole, terms)
         await self._wait_for_servers(servers)
@@ -90,7 +101,7 @@ class Restorer:
             log.warning("snapshot restore reinstated revoked secrets", counts=dict(kinds))
         for key, tokens in undecryptable_tokens(saved, keyring).items():
             log.warning("operator key for restored tokens is missing", key=key, tokens=tokens)
-        return effects
+        return effects, copy
 
     async def _check_access(
         self, before: State, whole: list[bytes], request: RestoreRequest

@@ -1,4 +1,4 @@
-"""Sans-IO. The secrets of a snapshot that were revoked, replaced or used after it."""
+"""Sans-IO. The secrets that a restore brings back, leaves revoked, or ends."""
 
 from collections.abc import Iterator
 from typing import NamedTuple
@@ -29,10 +29,20 @@ def find_revived_secrets(saved: State, live: State, now_ms: int) -> list[Secret]
     return [*_revived_tokens(saved, live, now_ms), *_revived_credentials(saved, live, now_ms)]
 
 
-def find_dropped_secrets(saved: State, restored: State, now_ms: int) -> list[Secret]:
-    """Lists the secrets of a snapshot that its restore has left revoked, unless they were replaced."""
+def find_dropped_secrets(saved: State, before: State, restored: State, now_ms: int) -> list[Secret]:
+    """Lists the secrets of a snapshot that its restore has left revoked, and could bring back on request."""
     ended = find_revived_secrets(saved, restored, now_ms)
-    return [secret for secret in ended if not _is_replaced(restored, secret)]
+    rotated = before[SECRETS].revoked
+    return [secret for secret in ended if not (secret.name in rotated or _is_replaced(restored, secret))]
+
+
+def find_lost_secrets(before: State, restored: State, now_ms: int) -> list[Secret]:
+    """Lists the secrets that work until a restore, and not after it. A credential stands for its instance."""
+    return [
+        secret._replace(kind="instance") if secret.kind == "credential" else secret
+        for secret in find_revived_secrets(before, restored, now_ms)
+        if secret.name != before[SECRETS].accessor_id  # the servers put their own management token back
+    ]
 
 
 def _is_replaced(state: State, secret: Secret) -> bool:

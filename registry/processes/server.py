@@ -29,6 +29,7 @@ from ..api.http.handling import Dependencies, ServerDependencies
 from ..api.server import Api
 from ..audit.log import Audit, open_audit
 from ..backup.rehearsal import Rehearsal
+from ..backup.replaced import ReplacedStates
 from ..backup.restore import Restorer
 from ..backup.snapshot_saver import start_saver
 from ..catalog.state import State
@@ -469,6 +470,7 @@ class Registry:
         self._bind_agents(port)
         self.session_timers = SessionTimers(self.log, lambda: monotonic() - self.lag.total_lag_s())
         self.leaves = ServiceLeaves(self.log, self._writer, self.issuer, self._clock)
+        replaced = ReplacedStates(self.log, self.settings.data_dir)
         rehearsal = Rehearsal(self.authenticator, self.settings.default_allow)
         role = ServerDependencies(
             is_dev=self.settings.cluster is None,
@@ -488,7 +490,7 @@ class Registry:
             lag=self.lag,
             leases=port.leases,
             peer_links=self.peer_links,
-            restorer=Restorer(self.log, self._writer, keys.operator, os.urandom, rehearsal),
+            restorer=Restorer(self.log, self._writer, keys.operator, os.urandom, rehearsal, replaced),
             enroller=port.enroller,
             secrets=self.secrets.manager,
             cluster_info=port.cluster_info,

@@ -276,6 +276,9 @@ class Restored(TypedDict):
     Revived: Annotated[list[NamedSecret], "Those secrets. Each list has 10,000 items at most."]
     StillRevoked: Annotated[list[NamedSecret], "The snapshot's secrets that stay revoked."]
     Widened: Annotated[list[str], "The access that the restore has opened."]
+    Lost: Annotated[list[NamedSecret], "The tokens, join tokens, agents and instances that it did not keep."]
+    ReplacedFile: Annotated[str, "The snapshot of the replaced state, on `Server`. Empty if there is none."]
+    Server: Annotated[str, "The node name of the server that ran the restore."]
 
 
 class LastBackup(TypedDict):

@@ -1,5 +1,6 @@
 """`weft snapshot`: saves, inspects and restores the cluster's state."""
 
+import shlex
 from collections.abc import Iterator
 from pathlib import Path
 from typing import IO
@@ -16,6 +17,7 @@ from ..client.api import TRANSFER_TIMEOUT_S, ApiClient, ApiError, api_options
 from ..views.output import say, show, show_result, takes_format
 
 PATH = "/v1/snapshot"
+LOST_SHOWN = 10  # of each kind
 STALE_WARNING = (
     "warning: no leader has confirmed this state, so it may lack the newest writes; run: weft doctor"
 )
@@ -82,19 +84,29 @@ def save(api: ApiClient, form: str, file: Path, stale: bool) -> None:
 def restore(api: ApiClient, form: str, file: Path, **consents: bool) -> None:
     """Replace the cluster's state with the snapshot in FILE.
 
-    All changes since the snapshot are lost. But revoked secrets stay revoked, your own token stays, and the
-    servers refuse a snapshot that would widen access. New servers know of no revocation or denial. The
-    servers need the operator key (--ca-key-file or WEFT_CA_KEY) of the cluster that saved it.
+    All changes since the snapshot are undone, and a server keeps the replaced state as a file. Revoked
+    secrets stay revoked, your own token stays, and the servers refuse a snapshot that would widen access.
+    New servers know of no revocation or denial. The servers need the operator key (--ca-key-file or
+    WEFT_CA_KEY) of the cluster that saved it.
     """
     query = {"report": "", **{name.replace("_", "-"): "" for name, is_given in consents.items() if is_given}}
     with _open_snapshot(file) as content:
         archive = content.read()
     api = api.fresh_copy(TRANSFER_TIMEOUT_S)
     report: Restored | None = api.call("PUT", PATH, query, raw=archive)
-    show_result(form, {"File": str(file), **(report or {})}, f"Restored: {file}")
+    show_result(form, {"File": str(file), **(report or {})}, f"Restored: {file}", *_describe_way_back(report))
     api.print_warnings()
     for line in _describe_access(report):
         say(line, err=True)
+
+
+def _describe_way_back(report: Restored | None) -> Iterator[str]:
+    if report and (copy := report.get("ReplacedFile")):
+        flag = "--revive-secrets" if report["Known"] else "--replace-cluster"
+        yield f"The replaced state is saved on the server {report['Server']}. To return to it, run there:"
+        yield f"  weft snapshot restore {shlex.quote(copy)} {flag}"
+        if report["Known"]:
+            yield "If that brings back access, such as a newer allow, it also needs --accept-widening."
 
 
 def _describe_access(report: Restored | None) -> Iterator[str]:
@@ -118,6 +130,17 @@ def _describe_access(report: Restored | None) -> Iterator[str]:
     if revoked := report.get("StillRevoked"):
         yield "secrets of the snapshot that stay revoked, unless you restore with --revive-secrets:"
         yield from map(_describe_secret, revoked)
+    if lost := report.get("Lost"):
+        yield "removed by the restore (a `weft run` that has lost its token stops its application):"
+        yield from _describe_lost(lost)
+
+
+def _describe_lost(lost: list[NamedSecret]) -> Iterator[str]:
+    for kind in dict.fromkeys(secret["Kind"] for secret in lost):
+        of_kind = [secret for secret in lost if secret["Kind"] == kind]
+        yield from map(_describe_secret, of_kind[:LOST_SHOWN])
+        if hidden := of_kind[LOST_SHOWN:]:
+            yield f"  and {len(hidden)} more"
 
 
 def _describe_secret(secret: NamedSecret) -> str:

@@ -57,17 +57,23 @@ async def restore(call: Call) -> Reply:
         restorer = call.parts.server.restorer
         shared = call.parts.server.secrets.current()
         before = call.parts.log.view()
-        effects = await restorer.restore(archive.records(), shared, request)
-    headers = warning_header(list(restore_warnings(before, call.parts.log.view())))
+        effects, copy = await restorer.restore(archive.records(), shared, request)
+    warnings = list(restore_warnings(before, call.parts.log.view()))
+    if copy.problem:
+        warnings.append(f"the server has no copy of the replaced state: {copy.problem}")
+    headers = warning_header(warnings)
     if not report:
         return Reply(headers=headers)
-    widenings, revived, still_revoked, _ = effects or Effects([], [], [], locks_out=False)
+    widenings, revived, still_revoked, lost, _ = effects or Effects([], [], [], [], locks_out=False)
     answer = answers.Restored(
         Known=effects is not None,
         Count=len(revived),
         Revived=_render_secrets(revived),
         StillRevoked=_render_secrets(still_revoked),
         Widened=widenings[:LISTED_MAX],
+        Lost=_render_secrets(lost),
+        ReplacedFile=copy.file,
+        Server=call.parts.agent.node.name,
     )
     return call.json(answer, headers)
 

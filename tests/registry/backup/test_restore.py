@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import shlex
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -9,10 +10,15 @@ from typing import Any
 import pytest
 
 from ca import operator_key
+from registry.backup.dated import dated_copies
 from registry.backup.restore import Restorer
 from registry.backup.restore_checks import MADE_BY_INIT, decode_secret_tables, undecryptable_tokens
+from registry.backup.revived import find_dropped_secrets, find_lost_secrets
 from registry.catalog import snapshot
-from registry.catalog.tables.acl_tokens import bootstrap_acl
+from registry.catalog.cross_table.cluster_secrets import set_secrets
+from registry.catalog.state import State
+from registry.catalog.tables.acl_tokens import TOKENS, bootstrap_acl
+from registry.catalog.tables.cluster_secrets import SECRETS
 from registry.catalog.tables.cluster_version import PREVIOUS_VERSION
 from registry.catalog.tables.revocations import REVOCATIONS
 from registry.catalog.tables.services import SERVICES
@@ -27,6 +33,7 @@ from tests.support.control_plane.catalog import MemoryCatalog, stamp
 from tests.support.control_plane.registry import Client, running_registry
 from tests.support.waiting import until
 from weft.pb.catalog.v1.command_pb2 import Command
+from weft_cli.commands.snapshot import LOST_SHOWN
 from weft_cli.program import run
 
 SNAPSHOT = "/v1/snapshot"
@@ -253,6 +260,82 @@ async def test_revoked_secrets_are_listed_and_work_again_only_on_request(
 
 async def works(it: Guarded, token: dict[str, str]) -> bool:
     return (await it.call("GET", "/v1/acl/token/self", token=token["SecretID"]))[0] == 200
+
+
+async def test_restore_names_the_tokens_and_instances_that_it_removes(
+    new: Guarded, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    rules = 'service_prefix "" { policy = "write" }'
+    older = await new.token(rules)
+    archive = await archive_of(new.client)
+    newer = await new.token(rules, Description="pay")
+    for name, token in (("web", older), ("pay", newer)):
+        await new.told("PUT", f"{REGISTER}?credential", {"Name": name, "Port": 80}, token["SecretID"])
+    await restored_by_command(new, archive, tmp_path / "backup.snap")
+    heading, *named = capsys.readouterr().err.splitlines()
+    assert "stops its application" in heading
+    assert named == [f"  token {newer['AccessorID']} (pay)", "  instance dc1/n1/pay"]
+
+    for _ in range(LOST_SHOWN + 2):
+        await new.told("PUT", "/v1/acl/token", {})
+    await restored_by_command(new, archive, tmp_path / "backup.snap")
+    assert capsys.readouterr().err.splitlines()[1 + LOST_SHOWN :] == ["  and 2 more"]
+
+
+async def test_two_wrong_restores_are_taken_back_by_the_first_printed_command(
+    key_file: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async with guarded_registry(tmp_path / "data") as it:
+        await it.told("PUT", "/v1/config", intention("deny"))
+        archive = await archive_of(it.client)
+        await it.told("PUT", "/v1/kv/invoices/1", "paid")
+        await it.told("PUT", "/v1/config", intention("allow"))
+        token = await it.token('key_prefix "" { policy = "read" }')
+        await restored_by_command(it, archive, tmp_path / "backup.snap")
+        place, way_back, hint = capsys.readouterr().out.splitlines()[-3:]
+        assert "server n1" in place
+        assert "--accept-widening" in hint
+        await it.told("PUT", "/v1/kv/other", "key")
+        await restored_by_command(it, archive, tmp_path / "backup.snap")
+        assert not await works(it, token)
+
+        command = shlex.split(way_back)[1:]
+        assert (await asyncio.to_thread(Path(command[2]).stat)).st_mode & 0o777 == 0o600
+        command += ["--http-addr", it.client.registry.http, "--token", MANAGEMENT]
+        assert await asyncio.to_thread(run, command) == 1
+        assert await asyncio.to_thread(run, [*command, "--accept-widening"]) == 0
+        assert await it.told("GET", "/v1/kv/invoices/1", None, token["SecretID"])
+        assert await is_allowed(it)
+        assert len(dated_copies(tmp_path / "data/replaced")) == 3, "the refused restore made none"
+
+
+async def test_unused_cluster_keeps_no_copy_and_a_failed_copy_stops_no_restore(
+    saved: tuple[bytes, str, str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async with guarded_registry(tmp_path / "data") as it:
+        await restored_by_command(it, saved[0], tmp_path / "backup.snap")
+        assert "replaced state" not in "".join(capsys.readouterr())
+        await asyncio.to_thread((tmp_path / "data/replaced").touch, exist_ok=False)
+        await restored_by_command(it, saved[0], tmp_path / "backup.snap")
+        said = capsys.readouterr()
+        assert "no copy of the replaced state" in said.err
+        assert "is saved" not in said.out
+
+
+def test_rotated_management_token_is_neither_offered_back_nor_called_lost() -> None:
+    def with_own_token(number: int, *revoked: str) -> State:
+        world = MemoryCatalog.set_up()
+        world.do(bootstrap_acl(stamp(), acl_bootstrap(number)))
+        (token,) = (row for row in world.state[TOKENS].values() if row.grants.policies)
+        world.do(set_secrets(stamp(), world.state[SECRETS], b"", 0, token.accessor_id, revoked))
+        return world.state
+
+    saved = with_own_token(1)
+    before = with_own_token(2, saved[SECRETS].accessor_id)
+    restored = MemoryCatalog.set_up().state
+    assert find_dropped_secrets(saved, with_own_token(2), restored, 0), "a deleted one can come back"
+    assert find_dropped_secrets(saved, before, restored, 0) == []
+    assert find_lost_secrets(before, restored, 0) == []
 
 
 def intention(action: str) -> dict[str, object]:

@@ -4,6 +4,7 @@ import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 from registry.identity.management import ManagementToken
@@ -48,10 +49,10 @@ class Guarded:
 
 
 @asynccontextmanager
-async def guarded_registry(**settings: Any) -> AsyncIterator[Guarded]:
+async def guarded_registry(data_dir: Path | None = None, **settings: Any) -> AsyncIterator[Guarded]:
     """`settings` are of `AclSettings`."""
     acl = AclSettings(management=ManagementToken(MANAGEMENT), **settings)
-    async with running_registry(acl=acl) as client:
+    async with running_registry(acl=acl, data_dir=data_dir) as client:
         yield Guarded(client)
 
 
