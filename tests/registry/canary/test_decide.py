@@ -120,7 +120,11 @@ TABLE: dict[str, tuple[Any, Action, str]] = {
     "streams at 100 %": (case(FULL, calls(1000, open=45), past=POLLED), LAST, "good"),
     "streams, not compared": (case(canary(no_compare=True), calls(1000, open=30), FINE), ON, "good"),
     "slow but allowed": (case(canary(max_p99_ms=5000), calls(600, 0, 2, waiting=10), FINE), ON, "good"),
-    "retries hide failures": (case(HALF, FINE, FINE, own=calls(1300, 300)), HOLD, "in doubt, as only callers"),
+    "retries hide failures": (
+        case(HALF, FINE, FINE, own=calls(1300, 300)),
+        HOLD,
+        "in doubt, as only callers",
+    ),
     "a caller alone": (case(HALF, calls(1000, 300), FINE, own=FINE), HOLD, "in doubt, as only callers"),
     "in doubt for too long": (case(LIMITED, calls(1000, 300), FINE, 600, own=FINE), BACK, "did not pass"),
     "a fail-over hides it": (
