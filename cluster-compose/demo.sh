@@ -95,7 +95,7 @@ ada weft intention delete web@west orders --cluster east
 ada weft intention delete web@east orders --cluster west
 await_page "she has closed the way from east to west" '^403 ' $EAST/peer
 await_page "and the way back" '^403 ' $WEST/peer
-ada weft apply "$FILES/config/everywhere" --cluster east,west
+ada weft apply "$FILES/config/everywhere" --cluster east,west --accept drift # it reverts her deletions
 await_page "one command has opened the way again" '^200 .*west-v1' $EAST/peer
 await_page "and the way back" '^200 .*east-v1' $WEST/peer
 east weft acl token delete --subject ada

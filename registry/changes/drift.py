@@ -10,6 +10,7 @@ from ..catalog.state import State
 from ..catalog.tables.change_watches import CHANGE_WATCHES, Outcome
 from ..catalog.tables.changes import (
     APPLIED,
+    APPLIED_BY_ENTRY,
     CHANGES,
     REVISIONS,
     REVISIONS_BY_ENTRY,
@@ -23,6 +24,7 @@ from ..catalog.tables.intentions import INTENTIONS
 from ..config_entries.service_intentions import AUDIT, DefaultIntention, ServiceIntentions
 from ..discovery_chain.chain import EntryKey
 from ..measurements.flows import Steps
+from .losses import grants_of
 from .plan import Plan
 
 
@@ -55,8 +57,12 @@ def find_overwrites(plan: Plan, owner: str) -> Steps[Overwrites]:
             has_drifted = applied.digest != digest_of(edit.before)
         else:
             has_drifted = _is_foreign(state, edit, owner, change) or _drops_deny(plan, edit.key)
+        # An apply that only records a version has no number, so it may be newer than any removal.
+        is_adopted = applied is not None and not applied.number
         if has_drifted:
             found.drifts.append(Drift(edit.key, change))
+        elif not is_adopted and (removal := (yield from _reverted_removal(state, edit, revisions))):
+            found.drifts.append(Drift(edit.key, removal))
         elif edit.before and not applied:
             found.unrecorded.append(edit.key)
         yield
@@ -72,6 +78,21 @@ def _is_foreign(state: State, edit: Revision, owner: str, change: Change | None)
     is_by_hand = change is not None and change.cause != Cause.APPLY
     is_unowned = bool(edit.before) and not edit.owner_before
     return is_in_use and (is_by_hand or is_unowned) and not _is_audit_mode(state, edit.key)
+
+
+def _reverted_removal(state: State, edit: Revision, revisions: list[Revision]) -> Steps[Change | None]:
+    """Returns the change that took away what `edit` grants, if no folder has applied the entry since."""
+    added = grants_of(edit.kind, edit.after) - grants_of(edit.kind, edit.before)
+    last_applied = max((row.number for row in state[APPLIED_BY_ENTRY].prefix(edit.key)), default=0)
+    for revision in reversed(revisions) if added else ():
+        if change := _last_effective_change(state, [revision]):
+            is_prune = change.cause == Cause.APPLY and not revision.after  # it leaves no record of the apply
+            if is_prune or change.number <= last_applied:
+                break
+            if added & grants_of(edit.kind, revision.before):
+                return change
+        yield
+    return None
 
 
 def _drops_deny(plan: Plan, key: EntryKey) -> bool:

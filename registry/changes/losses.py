@@ -1,4 +1,4 @@
-"""Sans-IO. Tells whether the last write of a config entry may have taken access away.
+"""Sans-IO. Tells what a config entry grants, and whether its last write may have taken access away.
 
 In doubt it has. The history decides, so a repeated write gets the verdict of the one that it repeats.
 """
@@ -17,6 +17,7 @@ from ..discovery_chain.chain import EntryKey
 
 _LABELS = ("Kind", "Name", "Meta", "Description", "Status")
 _GRANTING_LISTS = ("Services", "Consumers", "Listeners", "Rules", "Hosts", "Hostnames", "Parents")
+_OPENING_VALUES = {"Action": ("audit",), "MutualTLSMode": ("permissive",), "DefaultAllow": (True,)}
 _GUARDS = ("ExtAuthz", "JWT")
 
 
@@ -26,6 +27,26 @@ def takes_access_away(state: State, key: EntryKey) -> bool:
         narrows(orjson.loads(before or b"{}"), orjson.loads(after or b"{}"))
         for before, after in _last_versions(state, key)
     )
+
+
+def grants_of(kind: str, version: bytes) -> set[object]:
+    """Returns a key for each caller, export, listener, route or switch by which this version gives access."""
+    entry = orjson.loads(version or b"{}")
+    if kind == "service-intentions":
+        return {source for source, rule in _rules_by_source(entry).items() if rule != "deny"}
+    if kind not in _NARROWS:
+        return set()
+    switches = {name for name, opening in _OPENING_VALUES.items() if entry.get(name) in opening}
+    return {*switches, *_listed_grants(entry)}
+
+
+def _listed_grants(value: Any) -> Iterator[tuple[object, ...]]:
+    for name in (*_GRANTING_LISTS, "Members", "Sources") if isinstance(value, dict) else ():
+        for item in value.get(name) or ():
+            matches = item.get("Matches") if isinstance(item, dict) else None  # a route's rule has no name
+            key = name, _name_of(item), orjson.dumps(matches)
+            yield key
+            yield from ((*key, *inner) for inner in _listed_grants(item))
 
 
 def _last_versions(state: State, key: EntryKey) -> Iterator[tuple[bytes, bytes]]:

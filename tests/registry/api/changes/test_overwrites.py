@@ -17,6 +17,17 @@ DENIALS = {
     "config write": ("PUT", "/v1/config", CLOSED),
     "editor": ("PUT", "/v1/mesh/apply", {"Entries": [json.dumps(CLOSED)]}),
 }
+REMOVALS = {
+    "intention": [("DELETE", EXACT + "web")],
+    "before another write": [("DELETE", EXACT + "web"), ("PUT", EXACT + "jobs", {"Action": "allow"})],
+    "entry": [("DELETE", "/v1/config/service-intentions/orders")],
+    "editor": [("PUT", "/v1/mesh/apply", {"Entries": [json.dumps(intentions(jobs="allow"))]})],
+}
+
+
+def exports(*peers):
+    services = [{"Name": "orders", "Consumers": [{"Peer": peer} for peer in peers]}]
+    return {"Kind": "exported-services", "Name": "default", "Services": services}
 
 
 async def refusal(shop, *entries, **options):
@@ -38,6 +49,48 @@ async def test_apply_erases_a_deny_only_if_it_accepts_drift(shop, route, applied
     await shop.told(*DENIALS[route])
     assert "--accept drift" in await refusal(shop, OPEN, **options)
     assert await shop.apply(OPEN, Accept=["drift"], **options)
+
+
+@pytest.mark.parametrize("removal", REMOVALS)
+@pytest.mark.parametrize(
+    ("first", "then"),
+    [(None, GIT), (GIT, {}), (GIT, {"Owner": "other"})],
+    ids=["first apply", "owner forgotten", "another owner"],
+)
+async def test_no_folder_brings_back_a_removed_caller(shop, removal, first, then):
+    await (shop.apply(OPEN, **first) if first else shop.told("PUT", "/v1/config", OPEN))
+    for write in REMOVALS[removal]:
+        await shop.told(*write)
+    text = await refusal(shop, intentions(web="allow", jobs="allow"), Accept=["takeover"], **then)
+    assert "--accept drift" in text
+    assert await shop.apply(OPEN, Accept=["takeover", "drift"], **then)
+
+
+@pytest.mark.parametrize(
+    ("wide", "narrow"),
+    [(exports("east", "west"), exports("east")), (exports("east"), None), (default("audit"), None)],
+)
+async def test_first_apply_does_not_bring_back_other_access(shop, wide, narrow):
+    await shop.told("PUT", "/v1/config", wide)
+    if narrow:
+        await shop.told("PUT", "/v1/config", narrow)
+    else:
+        await shop.told("DELETE", f"/v1/config/{wide['Kind']}/{wide['Name']}")
+    assert "overwrites change 2 " in await refusal(shop, wide, **GIT)
+
+
+@pytest.mark.parametrize("kept", [{}, {"stock": "allow"}], ids=["unchanged export", "edited export"])
+async def test_folder_that_has_kept_a_removal_may_allow_the_caller_later(shop, kept):
+    await shop.told("PUT", "/v1/config", intentions(web="allow", jobs="allow"))
+    await shop.told("DELETE", EXACT + "web")
+    await shop.apply(intentions(jobs="allow", **kept), **GIT)
+    assert await shop.apply(intentions(jobs="allow", web="allow"), **GIT)
+
+
+async def test_pruned_entry_may_move_to_another_folder(shop):
+    await shop.apply(OPEN, router(), **GIT)
+    await shop.apply(router(), Prune=True, **GIT)
+    assert await shop.apply(OPEN, Owner="other")
 
 
 async def test_prune_does_not_erase_a_later_deny(shop):
