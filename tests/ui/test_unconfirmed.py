@@ -26,3 +26,15 @@ def test_an_unconfirmed_deny_stays_on_every_page_until_it_is_confirmed(tab):
         places.clear()
         expect(tab.locator("#toasts")).to_contain_text("Saved x → y.")
         expect(tab.locator("#unconfirmed")).to_be_empty()
+
+
+def test_a_deny_that_is_outranked_names_who_may_still_call(tab):
+    with running_dev() as dev:
+        dev.intention("x", "y", "allow")
+        visit(tab, f"http://{dev.http}/ui/intentions")
+        tab.get_by_role("button", name="New intention").click()
+        tab.get_by_label("Caller", exact=True).fill("x")
+        tab.get_by_label("Destination", exact=True).fill("*")
+        tab.get_by_label("Action").select_option("deny")
+        tab.get_by_role("button", name="Save").click()
+        expect(tab.locator("#toasts")).to_have_text("Saved x → *, but x may still call y.")

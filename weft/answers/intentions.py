@@ -40,6 +40,10 @@ class IntentionCheck(TypedDict):
     Notes: NotRequired[Annotated[list[str], "What else decides about the call."]]
 
 
+class RemainingAccess(TypedDict):
+    Text: Annotated[str, "Names up to 8 allowed calls, and what allows them. It is empty if there is none."]
+
+
 class ConnectionDecision(TypedDict):
     Authorized: bool
     Reason: str

@@ -16,7 +16,7 @@ SIDECAR = "-sidecar-proxy"
 def warn_unknown_services(api: ApiClient, *names: str | None, only_near: bool = False) -> None:
     """Warns of each name that is not a registered service. Such a name is no error: a service may be
     registered later or exist only as a route. `only_near` limits the warnings to likely typos, for commands
-    that usually run before a service exists."""
+    that usually run before a service exists. The name of a sidecar gets a warning too."""
     own = [name for name in dict.fromkeys(names) if name and name != "*" and not split_qualified(name)[1]]
     if not own:
         return
@@ -27,7 +27,9 @@ def warn_unknown_services(api: ApiClient, *names: str | None, only_near: bool = 
         return
     hides = " that this token may read" if client.acl_filter_hint(is_empty=not existing) else ""
     for name in own:
-        if name not in existing and (did_you_mean(name, existing) or not only_near):
+        if (service := name.removesuffix(SIDECAR)) != name and service in existing:
+            say(f"warning: {name} is a sidecar, which goes by its service; did you mean {service}?", err=True)
+        elif name not in existing and (did_you_mean(name, existing) or not only_near):
             say(f"warning: no service {name} is registered{hides}{did_you_mean(name, existing)}", err=True)
 
 

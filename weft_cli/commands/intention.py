@@ -25,7 +25,7 @@ from ..options.changes import note_option, note_query
 from ..views.output import UNCHANGED, say, show, show_result, takes_format
 from . import intention_learn
 from .acl_update import new_description
-from .intention_outranked import fail_if_outranked
+from .intention_remaining import report_after_delete, report_after_deny
 
 EXACT = "/v1/connect/intentions/exact"
 MATCH = "/v1/connect/intentions/match"
@@ -114,7 +114,7 @@ def create(
     _warn_of_lost_permissions(old_rule, rule)
     _confirm_unless_allowed(api, source, destination, rule)
     if action == "deny":
-        fail_if_outranked(api, source, destination, ports)
+        report_after_deny(api, source, destination, ports)
 
 
 @command.command()
@@ -165,7 +165,7 @@ def update(
     if allow or deny:
         _confirm_unless_allowed(api, source, destination, rule)
     if deny:
-        fail_if_outranked(api, source, destination, ports)
+        report_after_deny(api, source, destination, ports)
 
 
 def _confirm_unless_allowed(api: ApiClient, source: str, destination: str, rule: _Rule) -> None:
@@ -248,6 +248,7 @@ def delete(api: ApiClient, form: str, source: str, destination: str, note: str) 
     show_result(form, document, f"Deleted: {source} => {destination}")
     if old["Action"] != "deny":
         confirm_enforced(api, _loss_at(destination))
+        report_after_delete(api, source, destination)
 
 
 def _requires_jwt(api: ApiClient, destination: str) -> bool:

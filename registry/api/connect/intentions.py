@@ -75,7 +75,7 @@ def list_all(reading: ReadRequest) -> ReadResult:
 
 
 def get_exact(reading: ReadRequest) -> ReadResult:
-    source, destination = _parse_endpoints(reading.query)
+    source, destination = parse_endpoints(reading.query)
     reading.caller.require_intention(destination, Access.READ)
     read = read_intention(reading.state, source, destination)
     if read.rows is None:
@@ -85,7 +85,7 @@ def get_exact(reading: ReadRequest) -> ReadResult:
 
 async def put_exact(call: Call) -> Reply:
     """Creates or replaces one intention. The query string names the pair, the body the action."""
-    source, destination = _parse_endpoints(call.query)
+    source, destination = parse_endpoints(call.query)
     call.caller.require_intention(destination, Access.WRITE)
     ports, row = call.parse_body(
         lambda fields: (fields.texts("Ports"), read_body(fields, source, destination))
@@ -109,7 +109,7 @@ def _check_denied_ports(row: Intention, ports: Sequence[str]) -> None:
 
 async def delete_exact(call: Call) -> Reply:
     """Deletes an intention by source and destination. A missing intention is not an error, as in Consul."""
-    source, destination = _parse_endpoints(call.query)
+    source, destination = parse_endpoints(call.query)
     call.caller.require_intention(destination, Access.WRITE)
     return call.json(True, await remove(call, source, destination))
 
@@ -146,7 +146,7 @@ async def _write(
 
 def check(reading: ReadRequest) -> ReadResult:
     """Checks whether intentions allow a call. `?guards` adds `Notes` on other settings that decide on it."""
-    source, destination = _parse_endpoints(reading.query)
+    source, destination = parse_endpoints(reading.query)
     reading.caller.require("service", destination, Access.READ)
     if split_source(source)[2]:
         raise BadRequest(f"Invalid source {source[:100]!r}: is a sameness group; check one of its members")
@@ -205,7 +205,7 @@ def match(reading: ReadRequest) -> ReadResult:
     return ReadResult(shown, index, tuple({key for read in reads.values() for key in read.keys}))
 
 
-def _parse_endpoints(query: Query) -> tuple[str, str]:
+def parse_endpoints(query: Query) -> tuple[str, str]:
     for name in ("source", "destination"):
         if not query.text(name):
             raise MissingParameter(name)

@@ -13,6 +13,7 @@ from . import (
     intention_preview,
     picture,
     proxies,
+    remaining_access,
     service,
     site_certificates,
     tap,
@@ -43,6 +44,7 @@ ROUTES: tuple[Route, ...] = (
     at_leader(get_route("/v1/mesh/picture", picture.get_picture, IN_HANDLER)),
     diagnostic(get_route("/v1/mesh/proxies", proxies.list_all, IN_HANDLER)),
     read("/v1/mesh/proxy/:service", view.get_proxy_config, IN_HANDLER),
+    at_leader(get_route("/v1/mesh/remaining-access", remaining_access.get_remaining_access, IN_HANDLER)),
     at_leader(get_route("/v1/mesh/service/:service", service.get_service_traffic, IN_HANDLER)),
     returns_secrets(get_route("/v1/mesh/tap/:service", tap.tap, IN_HANDLER)),
 )

@@ -8,6 +8,7 @@ parameters:
   guards: flag Add `Notes`, if the token may read the destination's intentions.
   id: string The intention's `ID`.
   name: string[] A service. Repeat it for several.
+  port: string[] Count only calls to this named port. Repeat it for several.
   source: string The calling service, `*`, `SERVICE@PEER` or `SERVICE@group:GROUP`.
   source-type: enum(consul) The only type.
   action: enum(allow,deny,delete) The change.
@@ -55,6 +56,13 @@ operations:
     sees: an edge with `service:read` on both services
     takes: source! destination! action!
     200: IntentionPreview
+  GET /v1/mesh/remaining-access:
+    summary: Name the calls that are still allowed
+    about: Ask after a deny, or after deleting an allow. A wildcard or a group covers each service that it matches.
+    rights: *read
+    sees: a call with `intention:read` on its destination
+    takes: source! destination! port
+    200: RemainingAccess
   GET /v1/mesh/learned-intentions:
     summary: Propose intentions from the calls of the last month
     rights: '`service:read` on all services, and `intention:read` on those that the answer names'

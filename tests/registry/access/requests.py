@@ -510,6 +510,7 @@ MESH = (
     get("/v1/mesh/picture?idle", "service:read ?"),
     get("/v1/mesh/picture?focus=~-svc", "service:read ?"),
     get("/v1/mesh/intention-preview?source=*&destination=~-svc&action=deny", "intention:read ~-svc"),
+    get("/v1/mesh/remaining-access?source=*&destination=~-svc", "intention:read ~-svc"),
     get("/v1/mesh/enforcement?service=~-svc", f"{SERVICE_READ} | intention:read ~-svc | {CLUSTER_WIDE}"),
     get("/v1/mesh/enforcement?revocations", f"service:write ? | intention:write ? | {CLUSTER_WIDE}"),
     get("/v1/mesh/enforcement?tokens", CLUSTER_WIDE),

@@ -7,6 +7,7 @@ import re
 import shlex
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -266,7 +267,7 @@ async def test_a_deny_for_all_destinations_names_the_allows_that_outrank_it(caps
 
         for words in "tool orders", "* open", "* shut", "--deny tool shut", "web billing", "tool@east abroad":
             assert await create(words) == (0, [])
-        assert await create("--deny tool *") == (1, ["open, orders"])
+        assert await create("--deny tool *") == (1, ["open (by * => open), orders"])
         assert await create("--deny * *") == (0, [])
         group = {"Kind": "sameness-group", "Name": "shops", "Members": [{"Peer": "east"}]}
         await client.put("/v1/config", group)
@@ -274,6 +275,53 @@ async def test_a_deny_for_all_destinations_names_the_allows_that_outrank_it(caps
         assert await create("--deny --on-port admin tool@group:shops abroad") == (1, ["abroad"])
         assert await create("--deny --on-port admin tool@east abroad") == (0, [])
         assert await create("--deny --on-port admin tool@group:shops abroad") == (0, [])
+
+
+async def test_a_delete_and_a_default_deny_name_who_may_still_call(capsys):
+    async with running_registry() as client:
+
+        async def said(words):
+            flags = ("--http-addr", client.registry.http)
+            assert await in_thread(run, ["intention", *words.split(), *flags]) == 0
+            return "".join(re.findall(r"\S+ may still call.*", capsys.readouterr().err))
+
+        async def delete_web():
+            await said("create web orders")
+            return (await said("delete web orders")).partition(";")[0]
+
+        for action, remaining in (
+            ("audit", "web may still call orders (by the default intention)"),
+            ("deny", ""),
+        ):
+            await client.put("/v1/config", {"Kind": "default-intention", "Name": "*", "Action": action})
+            assert await delete_web() == remaining
+        await said("create * orders")
+        assert await delete_web() == "web may still call orders (by * => orders)"
+        for pair in "jobs orders", "web@east orders", "tool *":
+            await said(f"create {pair}")
+        assert await said("create --deny --replace * orders") == "jobs may still call orders"
+        assert await said("create --deny * *") == "jobs may still call orders; tool may still call *"
+        callers = [{"Name": f"caller-{number}", "Action": "allow"} for number in range(10)]
+        await client.put("/v1/config", {"Kind": "service-intentions", "Name": "stock", "Sources": callers})
+        assert (await said("create --deny * stock")).endswith("caller-7 may still call stock; and 2 more")
+
+
+def test_a_deny_that_may_be_outranked_is_not_confirmed_without_an_answer(fake, capsys):
+    fake.answers(True)
+    fake.answers([], "/v1/catalog/services")
+    fake.answers(ENFORCED, "/v1/mesh/enforcement")
+    fake.answers(b"no", "/v1/mesh/remaining-access", status=404)
+    with patch("weft_cli.commands.intention._find_intention", return_value=None):
+        assert run(["intention", "create", "--deny", "web", "*"]) == 6
+    assert "cannot tell whether another intention outranks" in capsys.readouterr().err
+
+
+async def test_an_intention_for_a_sidecar_suggests_its_service(capsys):
+    async with running_registry() as client:
+        await client.credential(ORDERS)
+        words = ["intention", "create", "--deny", "web", "orders-sidecar-proxy"]
+        assert await in_thread(run, [*words, "--http-addr", client.registry.http]) == 0
+        assert "did you mean orders?" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(("check", "code"), [(APPLICATION_CHECK, 1), ("another check", 0)])

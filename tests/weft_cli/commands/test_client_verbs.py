@@ -174,7 +174,9 @@ def test_intention_commands_mention_l7_permissions_and_jwt_requirements(dev: Dev
     assert "the ports are not checked" in warnings("update", "--deny", "--on-port", "admn", "a")
     preview = "/v1/mesh/intention-preview?source=b&destination=safe&action=delete"
     assert "removes the deny of b => safe" in dev.ok("GET", preview)["Notes"][0]
-    assert warnings("delete", "a") == "warning: this removes the deny of a => safe for a → safe:admn\n"
+    lost, remaining = warnings("delete", "a").splitlines()
+    assert lost == "warning: this removes the deny of a => safe for a → safe:admn"
+    assert remaining.endswith("run: weft intention create --deny --replace a safe")
     assert "JWT" not in warnings("delete", "b")
     assert "still subject to the JWT requirement (sso)" in warnings("check", "b")
     assert run(["config", "delete", "service-intentions", "safe", "--http-addr", dev.http]) == 0

@@ -6,7 +6,7 @@ import { count, messageOf } from "./format.js";
 import { button, notice, toast } from "./widgets.js";
 
 /** @typedef {{service?: string[], entry?: string[], tokens?: boolean}} Loss The query of `mesh/enforcement`. */
-/** @typedef {{id: string, done: string, loss: Loss}} Pending */
+/** @typedef {{id: string, done: string, loss: Loss, remaining?: string}} Pending */
 /** @typedef {{Kind: string, Name: string, Reason: string, Remedy?: string}} Place */
 
 // One origin may serve several clusters, each under its own path.
@@ -22,9 +22,10 @@ const reports = new Map();
  * Call it after a write that may take access away. It shows `done` as a success once that is confirmed.
  * @param {string} done Such as "Saved web → orders".
  * @param {Loss} loss
+ * @param {string} [remaining] Access that the write has left. It turns the success into a warning.
  */
-export function announce(done, loss) {
-  const change = { id: `${Date.now()} ${Math.random()}`, done, loss };
+export function announce(done, loss, remaining) {
+  const change = { id: `${Date.now()} ${Math.random()}`, done, loss, remaining };
   store([...stored(), change]);
   watch(change);
 }
@@ -61,7 +62,8 @@ async function watch(change) {
     const report = await ask(change);
     if (!report.lines.length) {
       forget(change);
-      toast(`${change.done}.`);
+      if (change.remaining) toast(`${change.done}, but ${change.remaining}.`, "warn");
+      else toast(`${change.done}.`);
       break;
     }
     reports.set(change.id, report);

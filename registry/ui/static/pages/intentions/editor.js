@@ -181,10 +181,22 @@ async function save(pair, old, { action, permissions, description }) {
   const loss = { service: [pair.destination] };
   if (action === "delete") {
     await send("DELETE", EXACT, { query: pair });
-    return old?.Action === "deny" ? toast(`Deleted ${name}.`) : announce(`Deleted ${name}`, loss);
+    if (old?.Action === "deny") return toast(`Deleted ${name}.`);
+    return announce(`Deleted ${name}`, loss, await remainingAccess(pair));
   }
   const decision = action === "permissions" ? { Permissions: JSON.parse(permissions) } : { Action: action };
   await send("PUT", EXACT, { query: pair, json: { ...decision, Description: description, Meta: old?.Meta } });
   if (action === "allow") toast(`Saved ${name}.`);
-  else announce(`Saved ${name}`, loss);
+  else announce(`Saved ${name}`, loss, action === "deny" ? await remainingAccess(pair) : "");
+}
+
+/**
+ * @param {Pair} pair
+ * @returns {Promise<string>} Who may still call, or "" if nobody may.
+ */
+function remainingAccess(pair) {
+  return get("mesh/remaining-access", pair).then(
+    (answer) => answer.Text,
+    (error) => `other intentions may still allow these calls (${messageOf(error)})`,
+  );
 }
