@@ -106,8 +106,9 @@ def rules(*, denies: bool) -> list[dict[str, Any]]:
     return [
         *(
             {"Kind": "service-intentions", "Name": it, "Sources": sources}
-            for it in ("orders", "billing", "web", "named")
+            for it in ("orders", "billing", "web")
         ),
+        {"Kind": "service-intentions", "Name": "named", "Sources": [{"Name": "*", "Action": "allow"}]},
         {"Kind": "ingress-gateway", "Name": "gateway", "Listeners": [listener]},
     ]
 
