@@ -255,7 +255,9 @@ class Feed:
         }
         identity.on_signing_root(svid, bundles.get(proxy.trust_domain, pb.TrustBundle()).signing_key_id)
         identity.on_peer_age_limits(svid, bundles)
-        secrets = build_secrets(svid.chain_pem, svid.key_pem, bundles.values(), proxy.trust_domain)
+        secrets = build_secrets(
+            svid.chain_pem, svid.key_pem, bundles.values(), proxy.trust_domain, self._generation
+        )
         self.config = Config(self._prober.mark_stale(view), secrets, self._generation)
         self._wake_clients()
 

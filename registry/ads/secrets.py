@@ -5,15 +5,14 @@ from collections.abc import Iterable
 from ca.bundle import chain_to_pem
 from weft.pb.mesh.v1.mesh_pb2 import TrustBundle
 from weft.pb.vendor.envoy.v3 import tls_pb2 as pb
-from weft.pb.vendor.envoy.v3.cluster_pb2 import Cluster
 from weft.pb.vendor.envoy.v3.core_pb2 import DataSource
 
 from ..xds.contract import OWN_ROOTS_SECRET
-from ..xds.names import LEAF_SECRET, ROOTS_SECRET, roots_secret
+from ..xds.names import LEAF_SECRET, ROOTS_SECRET, caller_leaf_secret, roots_secret
 
 
 def build_secrets(
-    chain_pem: bytes, key_pem: bytes, bundles: Iterable[TrustBundle], own: str
+    chain_pem: bytes, key_pem: bytes, bundles: Iterable[TrustBundle], own: str, generation: str
 ) -> dict[str, bytes]:
     """Returns the proxy's serialised SDS secrets by name. `own` is the proxy's trust domain."""
     roots = {
@@ -24,6 +23,7 @@ def build_secrets(
     )
     secrets = [
         pb.Secret(name=LEAF_SECRET, tls_certificate=leaf),
+        pb.Secret(name=caller_leaf_secret(generation), tls_certificate=leaf),
         _spiffe_validator_secret(roots),
         *(_roots_secret(roots_secret(domain), pem) for domain, pem in roots.items()),
     ]
@@ -33,16 +33,7 @@ def build_secrets(
 
 
 def is_mesh_secret(name: str) -> bool:
-    return name in (LEAF_SECRET, ROOTS_SECRET, OWN_ROOTS_SECRET) or name.startswith(roots_secret(""))
-
-
-def with_generation(clusters: dict[str, bytes], generation: str) -> dict[str, bytes]:
-    """Adds the credential's generation to each cluster, so that Envoy reconnects after a revocation. A new
-    leaf certificate alone would not close Envoy's connections. Appending bytes works because protobuf merges
-    concatenated messages."""
-    stamp = Cluster()
-    stamp.metadata.filter_metadata["weft"]["generation"] = generation
-    return {name: cluster + stamp.SerializeToString() for name, cluster in clusters.items()}
+    return name.partition("/")[0] in (LEAF_SECRET, ROOTS_SECRET, OWN_ROOTS_SECRET)
 
 
 def _roots_secret(name: str, roots: DataSource) -> pb.Secret:

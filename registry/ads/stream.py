@@ -14,13 +14,11 @@ from weft.protocol.ports import without_port
 from ..xds import fallback
 from ..xds.compile import Compiled, compile_xds
 from ..xds.contract import REFUSAL_REMEDY
-from ..xds.names import CLUSTER, LISTENER, PUBLIC_LISTENER, ROUTE, SECRET
-from ..xds.planes import Plane
+from ..xds.names import LISTENER, PUBLIC_LISTENER, ROUTE, SECRET, caller_leaf_secret
 from . import wire
 from .feed import Client, Config, Feed
 from .protocol import Discovery
 from .quota import Quota
-from .secrets import with_generation
 
 log = structlog.get_logger(__name__)
 
@@ -146,7 +144,12 @@ class Stream:
         now_ms = int(self._clock.wall() * 1000)
         view = fallback.simplify_config(config.view.values(), self._step)
         compiled = compile_xds(
-            view, plane, now_unix_ms=now_ms, listeners=self._listeners, previous=self._compiled
+            view,
+            plane,
+            now_unix_ms=now_ms,
+            listeners=self._listeners,
+            previous=self._compiled,
+            leaf_secret=caller_leaf_secret(config.generation),
         )
         gaps = tuple(map(str, compiled.gaps))
         for gap in sorted(set(gaps).difference(self._client.gaps)):
@@ -155,9 +158,7 @@ class Stream:
                 log.warning("data plane does not support a setting", instance=key, gap=gap)
         self._client.gaps = gaps
         self._compiled = compiled
-        if plane is not Plane.ENVOY:
-            return compiled.resources
-        return compiled.resources | {CLUSTER: with_generation(compiled.resources[CLUSTER], config.generation)}
+        return compiled.resources
 
     def _update_client_status(self) -> None:
         client = self._client

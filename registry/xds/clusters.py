@@ -155,7 +155,7 @@ def _envoy_cluster(
         ),
         upstream_connection_options=keep_alives.tcp_keepalive(third_s, max(1, third_s // 5), 10),
         upstream_bind_config=keep_alives.tcp_user_timeout(silence_ms),
-        transport_socket=tls.envoy_client(target),
+        transport_socket=tls.envoy_client(target, context.leaf_secret),
         health_checks=[_health_check(target)] if target.HasField("health_check") else [],
         ignore_health_on_host_removal=True,
     )
@@ -169,7 +169,7 @@ def _envoy_cluster(
         cluster.outlier_detection.base_ejection_time.FromMilliseconds(PEER_EJECTION_MS)
     others = {host.tls_match_name: host for host in hosts if host.tls_match_name != target.spiffe_id}
     for name, host in sorted(others.items()):
-        socket = tls.envoy_client(host.target, names_host=bool(host.endpoint.sni))
+        socket = tls.envoy_client(host.target, context.leaf_secret, names_host=bool(host.endpoint.sni))
         cluster.transport_socket_matches.add(name=name, match=host.tls_match, transport_socket=socket)
     slow_start = Cluster.SlowStartConfig(slow_start_window=duration(target.slow_start_ms))
     if cluster.lb_policy == Cluster.LEAST_REQUEST:

@@ -11,7 +11,7 @@ from .clusters import target_resources
 from .context import Context, Gap
 from .envoy import envoy_resources
 from .messages import pack_any
-from .names import CLUSTER, ENDPOINTS, EXTENSION, LISTENER, ROUTE
+from .names import CLUSTER, ENDPOINTS, EXTENSION, LEAF_SECRET, LISTENER, ROUTE
 from .planes import Plane
 from .proxyless import grpc_resources
 from .staging import STAGE_MS, Resources, interim_resources
@@ -41,10 +41,11 @@ def compile_xds(
     now_unix_ms: int,
     listeners: Iterable[str] = (),
     previous: Compiled | None = None,
+    leaf_secret: str = LEAF_SECRET,
 ) -> Compiled:
     """Compiles a proxy's mesh resources (`view`) to xDS resources. Raises UnsupportedProxy for a gateway.
     `listeners` are the names that gRPC asks for. `previous` is the last result for the same client."""
-    context = Context(view, plane)
+    context = Context(view, plane, leaf_secret)
     proxy = context.proxy
     telemetry = context.proxy.telemetry
     context.warn_ignored(

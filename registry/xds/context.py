@@ -29,13 +29,14 @@ class Context:
     Raises UnsupportedProxy for a gateway.
     """
 
-    def __init__(self, view: Iterable[pb.Resource], plane: Plane) -> None:
+    def __init__(self, view: Iterable[pb.Resource], plane: Plane, leaf_secret: str) -> None:
         resources = {resource.name: resource for resource in sorted(view, key=lambda resource: resource.name)}
 
         def of_kind(*kinds: str) -> list[pb.Resource]:
             return [resource for resource in resources.values() if resource.WhichOneof("body") in kinds]
 
         self.plane = plane
+        self.leaf_secret = leaf_secret  # for calls to other services
         self.is_envoy = plane is Plane.ENVOY
         self.proxy = resources["proxy"].proxy
         if of_kind(*_GATEWAYS):

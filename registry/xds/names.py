@@ -25,5 +25,14 @@ ENVOY_RUNTIME = {"re2.max_program_size.error_level": 1 << 20}
 """Envoy's bootstrap must set this. By default, Envoy refuses all but the shortest regular expressions."""
 
 
+def caller_leaf_secret(generation: str) -> str:
+    """Names the leaf of Envoy's clusters, by the generation of the proxy's credential.
+
+    A new leaf alone would close no connection that has a revoked one. A new name makes Envoy replace each
+    cluster, and not use it before it has the new leaf.
+    """
+    return f"{LEAF_SECRET}/{generation}"
+
+
 def roots_secret(trust_domain: str) -> str:
     return f"{ROOTS_SECRET}/{trust_domain}"

@@ -20,7 +20,7 @@ _FILES = tls_pb2.CertificateProviderPluginInstance(instance_name=CERTIFICATE_PRO
 
 def envoy_server(alpn: Iterable[str]) -> TransportSocket:
     """Returns Envoy's inbound TLS settings. Session resumption is off: it would admit an expired leaf."""
-    common = _envoy_common(alpn)
+    common = _envoy_common(alpn, LEAF_SECRET)
     common.validation_context_sds_secret_config.CopyFrom(_sds_config(ROOTS_SECRET))
     context = tls_pb2.DownstreamTlsContext(
         common_tls_context=common,
@@ -31,11 +31,11 @@ def envoy_server(alpn: Iterable[str]) -> TransportSocket:
     return _transport_socket(context)
 
 
-def envoy_client(target: pb.Target, *, names_host: bool = False) -> TransportSocket:
+def envoy_client(target: pb.Target, leaf_secret: str, *, names_host: bool = False) -> TransportSocket:
     """Returns Envoy's TLS settings for calls to `target`. They accept only the target's identity, signed by
     its own trust domain, so that no other CA can forge it. With `names_host`, the SNI is the `hostname` of
     each endpoint."""
-    common = _envoy_common([port_to_alpn(split_port(target.id)[1])])
+    common = _envoy_common([port_to_alpn(split_port(target.id)[1])], leaf_secret)
     validation = common.combined_validation_context
     validation.validation_context_sds_secret_config.CopyFrom(_sds_config(roots_secret(target.trust_domain)))
     identity = StringMatcher(exact=target.spiffe_id)
@@ -57,12 +57,12 @@ def grpc_client(targets: Iterable[pb.Target]) -> TransportSocket:
     return _transport_socket(tls_pb2.UpstreamTlsContext(common_tls_context=common))
 
 
-def _envoy_common(alpn: Iterable[str]) -> tls_pb2.CommonTlsContext:
+def _envoy_common(alpn: Iterable[str], leaf_secret: str) -> tls_pb2.CommonTlsContext:
     return tls_pb2.CommonTlsContext(
         tls_params=tls_pb2.TlsParameters(
             tls_minimum_protocol_version=_VERSION, tls_maximum_protocol_version=_VERSION
         ),
-        tls_certificate_sds_secret_configs=[_sds_config(LEAF_SECRET)],
+        tls_certificate_sds_secret_configs=[_sds_config(leaf_secret)],
         alpn_protocols=alpn,
     )
 

@@ -1,5 +1,7 @@
 """Who gets a stream, for how long, and with which secrets."""
 
+import re
+
 import pytest
 
 from ca.bundle import chain_to_pem
@@ -7,7 +9,7 @@ from registry.ads import service, stream
 from registry.ads.credentials import FOLDER, CredentialStore
 from registry.ads.secrets import build_secrets
 from registry.xds.contract import PROXY_KEY
-from registry.xds.names import LISTENER, PUBLIC_LISTENER, ROUTE, SECRET
+from registry.xds.names import CLUSTER, LISTENER, PUBLIC_LISTENER, ROUTE, SECRET
 from tests.registry.ads.streams import connected, ending, next_leaf
 from tests.support.control_plane.acl_registry import MANAGEMENT
 from tests.support.control_plane.catalog import add_server
@@ -48,6 +50,23 @@ async def test_bad_input_ends_stream_with_one_line_hint(site, token, secret, nod
 async def test_proxy_id_in_metadata_overrides_node_id(site):
     async with connected(site, MANAGEMENT, (PROXY_KEY, "orders-sidecar-proxy")) as call:
         assert spiffe_id(await next_leaf(call)).service == "orders"
+
+
+async def test_clusters_name_a_leaf_that_only_this_credential_has(site):
+    """Or a call between the new clusters and the new leaf would keep a connection with the revoked one."""
+    proxy = {"Upstreams": [{"DestinationName": "orders", "LocalBindPort": 9191}]}
+    web = {"Name": "web", "Port": 8080, "Connect": {"SidecarService": {"Proxy": proxy}}}
+    await site.told("PUT", "/v1/agent/service/register", web)
+    async with connected(site, MANAGEMENT) as call:
+        leaves = await call.read()
+        await call.write(DiscoveryRequest(type_url=CLUSTER))
+        clusters = b"".join(it.value for it in (await call.read()).resources)
+        (name,) = set(re.findall(rb"leaf/[0-9a-f]{16}", clusters))
+        await call.write(
+            DiscoveryRequest(type_url=SECRET, resource_names=[name], response_nonce=leaves.nonce)
+        )
+        named, general = (Secret.FromString(it.resources[0].value) for it in (await call.read(), leaves))
+        assert named.tls_certificate == general.tls_certificate
 
 
 async def test_token_deletion_closes_only_xds_streams_using_that_token(site, token, monkeypatch):
@@ -165,7 +184,7 @@ def test_each_root_is_trusted_only_for_its_trust_domain():
     bundles = [TrustBundle(trust_domain=name, roots_der=[der]) for name, der in roots.items()]
     made = {
         name: Secret.FromString(it).validation_context
-        for name, it in build_secrets(b"", b"", bundles, "east").items()
+        for name, it in build_secrets(b"", b"", bundles, "east", "1").items()
     }
     pems = {name: chain_to_pem([der]) for name, der in roots.items()}
     config = SPIFFECertValidatorConfig.FromString(made["roots"].custom_validator_config.typed_config.value)

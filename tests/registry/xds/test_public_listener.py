@@ -60,7 +60,9 @@ def _static_resources(port, app_port):
     bundles = [pb.TrustBundle(trust_domain=it.name, roots_der=[it.root_der]) for it in (EAST, WEST)]
     yield wire_field(1, listener.SerializeToString())
     yield from (wire_field(2, it) for it in resources[CLUSTER].values())
-    yield from (wire_field(3, it) for it in build_secrets(leaf.chain_pem, leaf.key_pem, bundles, "").values())
+    yield from (
+        wire_field(3, it) for it in build_secrets(leaf.chain_pem, leaf.key_pem, bundles, "", "1").values()
+    )
 
 
 @asynccontextmanager

@@ -70,7 +70,7 @@ def _bootstrap(port, app_port):
     check = pb.ExtAuthz(vouched_headers=["x-user", "from"])
     view = pb.Resource(name="proxy"), pb.Resource(name="intentions", intentions={"all_ext_authz": [check]})
     (script,) = Lua.FromString(
-        tunnel_filter_config(Context(view, Plane.ENVOY)).typed_config.value
+        tunnel_filter_config(Context(view, Plane.ENVOY, "leaf")).typed_config.value
     ).source_codes.values()
     action = {"cluster": "app", "upgrade_configs": [{"upgrade_type": "CONNECT", "connect_config": {}}]}
     host = {"name": "app", "domains": ["*"], "routes": [{"match": {"connect_matcher": {}}, "route": action}]}
