@@ -49,6 +49,9 @@ REFUSED = {
     "weft doctor": "fix what is marked above",
     "weft acl token delete --subject ada": "nothing of ada was found",
     "weft ca install-chain": "cannot be read",  # company_ca/test_commands.py has a CA that signs
+    "weft backup verify /var/backups/weft/backup-0": "cannot be read",
+    "weft snapshot restore /var/backups/weft/backup-0": "cannot be read",
+    "weft snapshot restore /var/lib/weft-server/replaced/": "cannot be read",
     "weft join-token delete 0123456789abcdef": "there was no join token",
     "weft operator remove-agent vm-9": "no agent had joined",
     "weft operator raft remove-peer": "was not found",
@@ -140,6 +143,8 @@ def test_documented_example_commands_run_as_expected(place: Path) -> None:
         if line == "weft intention create --deny web orders":  # a page has allowed this pair
             assert typed("weft intention delete web orders")[0] == 0
         code, said = typed(here)
+        if "--credential" in line and not code:  # its sidecar never starts, so it would confirm nothing
+            assert typed(f"weft services deregister {said.split()[1]}")[0] == 0
         refused = next((text for begin, text in REFUSED.items() if line.startswith(begin)), "")
         if bool(code) != bool(refused) or refused not in said:
             surprises.append(f"{line}\n{said}")

@@ -48,6 +48,7 @@ EXEMPT = {  # patterns for "role field"
     r".* (.*VirtualPort|Peering.PeerThroughMeshGateways)|terminating-gateway Bind.*": "for other proxies",
     r"(envoy|grpc) TransparentProxy.DialedDirectly": "for DNS and transparent callers",
     r".* AllowEnablingPermissiveMutualTLS": "for the servers",
+    r"envoy Routes.Destination.RetryOnConnectFailure": "what Weft makes Envoy do anyway",
     r".* PrivateKey": "added after the compiler",
     r"grpc .*(Protocol|QueryParam.*)": "its calls are gRPC, which has no query",
     r"grpc (.*MeshGateway.Mode|FailoverPolicy.Mode|Services.Name)": "a gap says that it reaches no peer",

@@ -129,7 +129,7 @@ def test_polling_stops_in_hidden_tab_and_after_navigation(tab, ui):
 def test_offline_page_shows_stale_banner_and_recovers(tab, ui):
     visit(tab, ui + "mesh?idle=true")
     tab.context.set_offline(True)
-    expect(tab.get_by_role("alert")).to_contain_text("Not updated since")
+    expect(tab.locator("#banner")).to_contain_text("Not updated since")
     assert 0 < tab.locator(".box").count() <= 80
     tab.context.set_offline(False)
     expect(tab.locator("#banner")).to_be_empty()

@@ -90,7 +90,13 @@ async def test_caller_cannot_make_forged_headers_pass_envoy(machine):
 
 def start_pair(machine, service, port):
     """Returns the port at which a caller reaches the one instance, as a TCP stream."""
-    machine.add(service, port=port).start_envoy()
+    instance = machine.add(service, port=port)
+    instance.definition["Ports"] = [
+        {"Name": "main", "Port": instance.definition.pop("Port"), "Default": True},
+        {"Name": "admin", "Port": free_port()},
+    ]
+    instance.register()
+    instance.start_envoy()
     machine.intention(f"web{service}", service, "allow")
     start_caller(machine, f"web{service}", [upstream_to(service, "instance", own := free_port())], "weft")
     return own
@@ -138,7 +144,7 @@ async def test_other_protocols_pass_and_a_caller_gains_nothing_by_waiting(machin
             keys = {"Local": {"JWKS": base64.b64encode(jwks("p256").encode()).decode()}}
             put(machine, "jwt-provider", "idp", JSONWebKeySet=keys, Forwarding={"HeaderName": "x-claims"})
             guarded = {"Port": "admin", "Action": "allow", "JWT": {"Providers": [{"Name": "idp"}]}}
-            permissions = [guarded | {"HTTP": {"PathPrefix": "/"}}, {"Port": "*", "Action": "allow"}]
+            permissions = [guarded | {"HTTP": {"PathPrefix": "/admin"}}, {"Port": "*", "Action": "allow"}]
             put(
                 machine,
                 "service-intentions",

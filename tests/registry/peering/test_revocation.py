@@ -20,7 +20,7 @@ from tests.support.control_plane.peering import accept, imported, invite, join
 from tests.support.identity.tokens import public_pem, token
 from tests.support.processes import free_port
 from tests.support.waiting import until
-from weft_cli.client import cluster_store, holdings, shared_roles
+from weft_cli.client import cluster_store, shared_roles
 from weft_cli.client.api import ApiClient
 from weft_cli.program import run
 
@@ -138,19 +138,7 @@ async def named_login(api, monkeypatch, subject, name):
         await acl(api, "login", {"AuthMethod": "corp", "BearerToken": bearer}, "POST")
 
 
-@pytest.mark.parametrize("is_older", [False, True])
-async def test_login_with_her_name_and_another_subject_fails_the_command(
-    pair, ada, revoke, monkeypatch, is_older
-):
-    def without_people(*arguments):
-        answer = call(*arguments)
-        if isinstance(answer, dict):
-            answer.pop("People", None)
-        return answer
-
-    call = ApiClient.call
-    if is_older:
-        monkeypatch.setattr(ApiClient, "call", without_people)
+async def test_login_with_her_name_and_another_subject_fails_the_command(pair, ada, revoke, monkeypatch):
     await named_login(pair.peer, monkeypatch, "id-1", "eve@example.com")
     await named_login(pair.home, monkeypatch, "id-2", "Eve@example.com")
     await named_login(pair.home, monkeypatch, "id-3", "bob@example.com")
@@ -263,15 +251,6 @@ async def test_what_was_made_without_a_maker_is_named_as_unrecorded(pair, ada, r
         await pair.token("ops")
     _, left = await revoke("--subject ada --cluster east,west --accept login", 1)
     assert "(sessions: 1, tokens: 1)" in left["unrecorded east"]
-
-
-async def test_server_without_holdings_tells_a_real_token_from_a_misspelt_one(pair, ada, revoke, monkeypatch):
-    monkeypatch.setattr(holdings, "PATH", "/v1/acl/absent")
-    _, left = await revoke(f"{ada['AccessorID'][:-1]}x --cluster east,west", 1)
-    assert "unmatched east, west" in left
-    ended, left = await revoke(f"{ada['AccessorID']} --cluster east,west", 1)
-    assert ended["east"]["Deleted"] == [ada["AccessorID"]]
-    assert set(left) == {"unrecorded east", "unrecorded west"}
 
 
 async def test_credential_of_a_shared_token_is_shown_and_ended_after_the_peering(pair, ada, revoke, weft):

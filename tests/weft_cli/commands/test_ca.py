@@ -25,13 +25,13 @@ def test_ca_commands_list_configure_and_rotate_roots(capsys: pytest.CaptureFixtu
             told = capsys.readouterr()
             return told.out + told.err
 
-        assert "72h" in weft("config")
+        assert "72h" in weft("get-config")
         changed = json.loads(
-            weft("config", "--leaf-ttl", "24h", "--csr-per-second", "50", "--format", "json")
+            weft("set-config", "--leaf-ttl", "24h", "--csr-per-second", "50", "--format", "json")
         )
         assert changed["Config"]["LeafCertTTL"] == "24h"
         assert changed["Config"]["CSRMaxPerSecond"] == 50
-        assert "LeafCertTTL 1s" in weft("config", "--leaf-ttl", "1s", code=1)
+        assert "LeafCertTTL 1s" in weft("set-config", "--leaf-ttl", "1s", code=1)
         told = weft("rotate")
         assert re.search(r"Active root: ([0-9a-f]{2}:){19}", told)
         assert "is trusted until" in told
