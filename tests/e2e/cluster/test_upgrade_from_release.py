@@ -100,6 +100,7 @@ def mesh(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[MeshToUpgra
             sidecar.register(registry)
         sidecars = [orders, web, stock]
         ingress = Gateway(at_east, tmp_path, "ingress", agent)
+        stack.callback(ingress.kill)
         mesh_gateways = [
             Gateway(at_east, tmp_path, "mesh", agent),
             Gateway(at_west, peer_folder, "mesh", west),

@@ -2,11 +2,13 @@
 
 import io
 import json
+import os
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -169,6 +171,13 @@ class Gateway:
         eventually(lambda: len(self.registry.ok("GET", passing)) == 2, "both replicas are healthy")
         assert old.stop(2 * DRAINED_S) == 0, old.said()
         self.processes.forget(old)
+
+    def kill(self) -> None:
+        """Also ends the successor of a reload, which is no child of the test."""
+        for command in Path("/proc").glob("[0-9]*/cmdline"):
+            with suppress(OSError):
+                if bytes(self._link) in command.read_bytes():
+                    os.kill(int(command.parent.name), signal.SIGKILL)
 
     @property
     def _name(self) -> str:
