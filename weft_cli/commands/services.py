@@ -222,9 +222,8 @@ def _supervisor_warning(api: ApiClient, service_id: str) -> str:
         checks = api.get("/v1/agent/checks", filter=f"ServiceID == {orjson.dumps(service_id).decode()}") or {}
     except WeftError as error:  # the deregistration may still succeed
         return f"cannot tell whether `weft run` registers {service_id} again: {error}"
-    if any(check["Name"] == APPLICATION_CHECK for check in checks.values()) and may_proxy_run(
-        api, service_id
-    ):
+    is_supervised = any(check["Name"] == APPLICATION_CHECK for check in checks.values())
+    if is_supervised and may_proxy_run(api, service_id):
         return f"`weft run` registers {service_id} again if it still runs; stop it, or revoke its token"
     return ""
 

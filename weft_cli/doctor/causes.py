@@ -245,11 +245,12 @@ class _Diagnosis:
             self._is_absent = isinstance(error.__cause__, ConnectionRefusedError)
 
     def _too_old(self) -> set[str]:
-        """Returns the hosts of the members that are refused, if a server lacks a leader that others have."""
+        """Returns the hosts of the servers that are refused, if one lacks a leader that others have."""
         if self._leader and not all(server.leader for server in self._ours):
             with suppress(ApiError, Unavailable):
                 members = self._api.fresh_copy(QUERY_TIMEOUT_S).get("/v1/agent/members")
-                return {member["Addr"] for member in members if checks.refusal_of(member)}
+                servers = (member for member in members if member["Tags"]["role"] == "consul")
+                return {server["Addr"] for server in servers if checks.refusal_of(server)}
         return set()
 
     def _get_membership(self) -> Json:

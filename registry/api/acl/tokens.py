@@ -203,7 +203,7 @@ async def update(call: Call) -> Reply:
         expires_ms=old.expires_ms,
         auth_method=old.auth_method,
     )
-    if GLOBAL_MANAGEMENT_ID in {*old.grants.policies} - {*row.grants.policies}:
+    if GLOBAL_MANAGEMENT_ID in old.grants.policies and GLOBAL_MANAGEMENT_ID not in row.grants.policies:
         _reject_if_configured(call, accessor)
     mode = Mode.ANY if accessor == ANONYMOUS_ACCESSOR else Mode.UPDATE
     await store(call, row, mode)
