@@ -88,6 +88,12 @@ class Login(Person):
     BindingRules: Annotated[list[str], "The ids of the rules that matched."]
 
 
+class Runs(TypedDict):
+    Node: str
+    Services: Annotated[list[str], "Its entries of the machine's list."]
+    Instances: Annotated[dict[str, str], "The entry of each single instance, by id."]
+
+
 class Token(Grants):
     AccessorID: Annotated[str, "The public id, a UUID. The server makes one by default."]
     SecretID: Annotated[
@@ -102,6 +108,7 @@ class Token(Grants):
     CreateTime: Annotated[Time, "Read-only."]
     AuthMethod: NotRequired[Annotated[str, "Read-only. The auth method of the login that made it."]]
     Login: NotRequired[Annotated[Login, "Read-only. What the login has verified."]]
+    Runs: NotRequired[Annotated[Runs, "Read-only. What a machine's local secret may run."]]
     Ended: NotRequired[
         Annotated[bool, "Read-only. The token is gone, but credentials that it issued still work."]
     ]
@@ -207,6 +214,9 @@ class HeldToken(TypedDict):
     Ended: NotRequired[Annotated[bool, "The token is gone."]]
     ReadsSecrets: Annotated[bool, "It has `acl:write`."]
     Credentials: Annotated[list[str], "Instance keys, and `service/NAME` for a service's certificate."]
+    Adopted: NotRequired[
+        Annotated[list[str], "The instances that it has registered, but that belong to their machines."]
+    ]
     Sessions: Annotated[list[str], "Their ids."]
 
 

@@ -1,6 +1,6 @@
 """An agent's views of its own service instances."""
 
-from typing import Literal, NotRequired, TypedDict
+from typing import Annotated, Literal, NotRequired, TypedDict
 
 from .catalog import HealthCheck, Service
 
@@ -21,3 +21,8 @@ class LocalHealth(TypedDict):
     AggregatedStatus: AggregatedStatus
     Service: Service | None
     Checks: list[HealthCheck]
+
+
+class LocalMachine(TypedDict):
+    Node: str
+    KeyFile: Annotated[str, "Whoever can read this file can make local secrets. Empty without a disk."]

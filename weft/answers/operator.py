@@ -177,6 +177,7 @@ class JoinToken(TypedDict):
     Node: str
     NodePrefix: str
     Description: str
+    Services: Annotated[list[str], "The list that a machine gets by joining."]
     RedeemedBy: Annotated[str, "The node that has used it."]
     Reusable: bool
     Server: bool
@@ -296,3 +297,17 @@ class Secrets(TypedDict):
 
 
 INLINE = (CaSettings, Load, KnownServer, RaftServer, SerfHealth, Root, NamedSecret, Chained)
+
+
+class Machine(TypedDict):
+    """An agent that has joined or a server, with the services that it may run."""
+
+    Node: str
+    Server: bool
+    Services: Annotated[list[str], "Names of services, and `KIND/NAME` for gateways."]
+    ModifyIndex: int
+
+
+class MachineChange(Machine):
+    Changed: bool
+    Revoked: Annotated[list[str], "The keys of the instances that were deregistered."]

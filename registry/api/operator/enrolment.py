@@ -92,6 +92,7 @@ def render_token(row: JoinToken) -> answers.JoinToken:
         "Node": "" if row.prefix else row.node,
         "NodePrefix": row.node if row.prefix else "",
         "Description": row.description,
+        "Services": [],
         "CreateTime": rfc3339_ms(row.created_ms),
         "ExpirationTime": rfc3339_ms(row.expires_ms),
         "RedeemedBy": row.redeemed_by,

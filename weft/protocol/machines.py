@@ -1,0 +1,40 @@
+"""Sans-IO. The entries of a machine's list, and the local secrets by which its programs use them.
+
+An entry is the name of a service, such as `orders`, or a gateway's kind and name, such as
+`mesh-gateway/edge`.
+"""
+
+import hmac
+
+KEY_FILE = "machine.key"
+"""The file in the data directory of an agent or a server from which the local secrets are derived."""
+
+GATEWAY_KINDS = ("mesh-gateway", "ingress-gateway", "api-gateway", "terminating-gateway")
+LOCAL_PREFIX = "weft-local:"
+_CODE_CHARS = 32  # 128 bits
+
+
+def gateway_entry(kind: str, name: str) -> str:
+    return f"{kind}/{name}"
+
+
+def split_entry(entry: str) -> tuple[str, str]:
+    """Returns the gateway's kind, or "" for a service, and the name."""
+    kind, slash, name = entry.partition("/")
+    return (kind, name) if slash and kind in GATEWAY_KINDS else ("", entry)
+
+
+def keyed_code(key: str, purpose: str, text: str) -> str:
+    """A code of `text` that only a holder of `key` can compute, and that is of no use for another purpose."""
+    return hmac.digest(key.encode(), f"weft {purpose} 1\0{text}".encode(), "sha256").hex()[:_CODE_CHARS]
+
+
+def local_secret(key: str, entry: str) -> str:
+    """The token with which a program runs `entry`. It works only at the agent or server that has `key`."""
+    return f"{LOCAL_PREFIX}{entry}:{keyed_code(key, 'local secret', entry)}"
+
+
+def entry_of_secret(key: str, secret: str) -> str:
+    """Returns the entry of a local secret that was derived from `key`, or "" for any other text."""
+    entry = secret.removeprefix(LOCAL_PREFIX).rpartition(":")[0]
+    return entry if hmac.compare_digest(local_secret(key, entry).encode(), secret.encode()) else ""
