@@ -9,6 +9,7 @@ from weft.kernel.errors import UsageError
 
 from .access import PLAIN, Access
 from .authorizer import ALLOW_ALL, Authorizer
+from .runs import Runs
 
 T = TypeVar("T")
 _IMPLICIT = " The anonymous token is used implicitly when a request does not specify a token."
@@ -32,6 +33,7 @@ class Caller:
     accessor_id: str = ""
     is_anonymous: bool = False
     holder: str = ""
+    runs: Runs | None = None  # set if the caller acts by a machine's right
 
     def require(self, resource: str, label: str, access: Access) -> None:
         """Raises PermissionDenied unless the caller has `access` to the `resource` named `label`."""
@@ -59,6 +61,8 @@ class Caller:
         who = "anonymous token" if self.is_anonymous else f"token with AccessorID '{self.accessor_id}'"
         on = f' on "{label[:256]}"' if label else ""
         dot, hint = (".", _IMPLICIT) if self.is_anonymous else ("", "")
+        if self.runs and self.runs.explanation:
+            dot, hint = ":", f" {self.runs.explanation}"
         error = PermissionDenied(f"Permission denied: {who} lacks permission '{permission}'{on}{dot}{hint}")
         return error.with_code(Code.PERMISSION_DENIED, **({"name": label[:NAME_CHARS_MAX]} if label else {}))
 

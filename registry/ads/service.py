@@ -12,12 +12,14 @@ import structlog
 from google.protobuf.message import DecodeError
 
 from weft.kernel.aio import Tasks, run_until_first
+from weft.kernel.errors import WeftError
 from weft.pb.mesh.v1.mesh_pb2 import Open
 from weft.pb.vendor.envoy.v3.load_stats_pb2 import LoadStatsRequest, LoadStatsResponse
 from weft.protocol.ports import with_port
 
 from ..acl.access import Access
 from ..acl.caller import Caller, DeniedByDownPolicy, PermissionDenied
+from ..api.agent.machine import record_if_missing
 from ..api.http.current_caller import caller_for_token
 from ..api.http.handling import Dependencies
 from ..catalog.tables.services import CONNECT_PROXY, SERVICES
@@ -25,6 +27,7 @@ from ..errors import Conflict, NotFound
 from ..identity.errors import TokenUnknown
 from ..identity.management import extract_token
 from ..limits.rate import RateLimit
+from ..local_services.permission import may_run, require_identity
 from ..push.session import ProtocolViolation
 from ..rpc.respond import to_grpc_status
 from ..xds.contract import DENIAL_REMEDY, PROXY_KEY, TOKEN_KEY
@@ -171,10 +174,13 @@ class Service:
             caller = await self._authenticate(token)
         except (PermissionDenied, TokenUnknown):
             return self._unauthorized
-        names = {row.connects_to for row in self._parts.agent.services() if row.kind == CONNECT_PROXY}
-        own = (
-            self._service_quota(name) for name in names if caller.may.allows("service", name, Access.WRITE)
-        )
+        names = {
+            row.connects_to
+            for row in self._parts.agent.services()
+            if row.kind == CONNECT_PROXY
+            and (may_run(caller, row) or caller.may.allows("service", row.connects_to, Access.WRITE))
+        }
+        own = map(self._service_quota, names)
         return min(own, key=lambda quota: quota.streams, default=self._unauthorized)
 
     def _service_quota(self, service: str) -> Quota:
@@ -186,8 +192,10 @@ class Service:
         # Try to catch up with the leader. If that fails, the last known rights apply, as on an agent.
         if self._parts.is_server:
             await self._parts.server.admission.catch_up()
-        secret = extract_token(token, {}) or self._parts.tokens.get("default")
-        return await caller_for_token(self._parts, secret)
+        return await caller_for_token(self._parts, await self._parts.machine.resolve(self._secret(token)))
+
+    def _secret(self, token: str) -> str:
+        return extract_token(token, {}) or self._parts.tokens.get("default")
 
     async def _authorized_feed(self, proxy_id: str, token: str) -> Feed:
         """Returns the proxy's feed, if the token may use it. Raises NotFound, PermissionDenied, NoServers."""
@@ -202,9 +210,11 @@ class Service:
                     f"{subject} is not a sidecar of this node: register its service on this node with "
                     "Connect.SidecarService, and set the sidecar's id as node.id"
                 )
-            caller.require_hiding_name("service", row.connects_to, Access.WRITE)
+            require_identity(caller, row)
         except (PermissionDenied, TokenUnknown) as error:
             raise PermissionDenied(f"{subject}: {str(error).rstrip('.')}; {DENIAL_REMEDY}") from error
+        with suppress(WeftError):  # the stream's next check tries again
+            await record_if_missing(parts, caller, self._secret(token), row.id, is_local=True)
         self._credentials.accessor_ids[row.instance_key] = caller.accessor_id
         key = row.instance_key, row.connects_to
         if key not in self._feeds:

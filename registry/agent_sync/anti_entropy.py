@@ -13,11 +13,12 @@ from urllib.parse import quote, urlencode
 
 import structlog
 
-from weft.answers.catalog import NodeServices
+from weft.answers.catalog import NodeServices, Service
 from weft.kernel.aio import Tasks
 from weft.kernel.backoff import exponential_delay, with_jitter
 from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
+from weft.protocol.holders import REGISTRANT_HEADER
 
 from ..catalog.servers import SERVER_SERVICE
 from ..catalog.tables.checks import NODE_ALIVE_ID, PASSING
@@ -33,8 +34,10 @@ from .plan import (
     Step,
     apply_steps,
     deregister_conflicts,
+    deregister_untrue,
     plan,
-    plan_sync_failure_checks,
+    plan_health_alone,
+    plan_records,
 )
 from .server_client import ServerClient, ServerResponse
 from .tokens import TokenStore
@@ -85,7 +88,10 @@ class AntiEntropy:
         clock: Clock,
         intervals: SyncIntervals,
         ownership: Callable[[], NodeOwnership] = lambda: NodeOwnership.OWN,
+        registrant_query: Callable[[str], dict[str, str]] = lambda _: {},
     ) -> None:
+        """`registrant_query` returns the parameters by which the servers record who registered a service."""
+        self._registrant_query = registrant_query
         self._ownership = ownership
         self._is_name_taken = False  # at the last full sync, another machine had the node's name
         self._woken = asyncio.Event()
@@ -106,6 +112,9 @@ class AntiEntropy:
         self._synced_index = 0
         self._pass_ended = asyncio.Event()
         self._refused: set[str] = set()
+        self._offered: set[str] = set()  # the services whose tokens were sent since the last full sync
+        self._recorded: set[str] = set()  # those whose tokens the servers have recorded in this sync
+        tokens.on_new_token = self._on_new_token
 
     async def run(self) -> None:
         while True:
@@ -174,6 +183,16 @@ class AntiEntropy:
         self._requested += 1
         self._woken.set()
 
+    def _on_new_token(self) -> None:
+        self._offered.clear()
+        self._woken.set()
+
+    async def request_credential(self, service: Service) -> ServerResponse:
+        """Asks a server for a new credential of a local instance. Raises NoServers, OutcomeUnknown."""
+        query = urlencode({"credential": "", **self._registrant_query(service["ID"])})
+        tokens = self._tokens.tokens_for_sync(service["ID"])
+        return await self._request("PUT", f"{REGISTER}?{query}", tokens, register_body(self.node, service))
+
     async def wait_synced(self) -> None:
         """Waits until the servers have accepted or refused all registrations.
 
@@ -211,12 +230,30 @@ class AntiEntropy:
         ):
             self._remote = await self._fetch_remote_state()
             self._full_sync_at = now + self._intervals.full_sync_delay_s()
+            self._offered.clear()
             await self._adopt_tags(self._remote)
         refused = await self._converge()
         removals = [removal for step in refused for removal in deregister_conflicts(step, self._remote)]
         if await self._send_steps(removals):
             refused = await self._converge()
-        await self._send_steps(plan_sync_failure_checks(refused, self._remote))
+        health = plan_health_alone(refused, self._remote)
+        accepted = await self._send_steps(health)
+        await self._send_steps(
+            deregister_untrue((step for step in health if step not in accepted), self._remote)
+        )
+        await self._record_tokens()
+
+    async def _record_tokens(self) -> None:
+        """Tells the servers of the tokens that they have not recorded, as after an upgrade or a new token."""
+        assert self._remote is not None
+        if self._tokens.joined_token:
+            local = self._view.render(self._local.view(), self.node)
+            ids = [
+                key for key in local.services if not (key in self._offered or self._tokens.is_recorded(key))
+            ]
+            await self._send_steps(plan_records(ids, local, self._remote))
+        self._tokens.mark_recorded(self._recorded & self._offered)
+        self._recorded.clear()
 
     async def _converge(self) -> list[Register]:
         """Sends the writes that make the catalog match the local state. Returns the refused registrations."""
@@ -263,14 +300,16 @@ class AntiEntropy:
         return response
 
     async def _request(
-        self, method: str, target: str, token: str | None = None, payload: object = None
+        self, method: str, target: str, tokens: Sequence[str] = (), payload: object = None
     ) -> ServerResponse:
-        secrets = self._tokens.node_tokens if token is None else [token]
-        for secret in secrets:
+        """Tries each of `tokens`, or else of the node's. If all are refused, returns the first refusal."""
+        refusals = []
+        for secret in tokens or self._tokens.node_tokens:
             response = await self._servers.request(method, target, secret, payload)
             if response.status != 403:
-                break
-        return response
+                return response
+            refusals.append(response)
+        return refusals[0]
 
     def _check_name(self, remote: NodeState) -> None:
         """Raises NodeNameTaken if the node belongs to a server, or to another live machine."""
@@ -305,8 +344,12 @@ class AntiEntropy:
 
         Raises ServerRefused for 429 and 5xx, which may pass. Also raises NoServers, OutcomeUnknown.
         """
-        path, payload, token = self._build_request(step)
-        response = await self._request("PUT", path, token, payload)
+        path, payload, tokens = self._build_request(step)
+        offered = [step.owner] if isinstance(step, Register) and step.service else []
+        self._offered.update(offered)
+        response = await self._request("PUT", path, tokens, payload)
+        if REGISTRANT_HEADER in response.headers:
+            self._recorded.update(offered)
         what = _describe_step(step)
         if response.status == 200:
             self._refused.discard(what)
@@ -319,24 +362,25 @@ class AntiEntropy:
             log.warning("server rejected a local registration", error=str(refusal))
         return None
 
-    def _build_request(self, step: Step) -> tuple[str, dict[str, object], str | None]:
-        """Returns the path, body and token of the HTTP request for `step`. None is the node's token."""
+    def _build_request(self, step: Step) -> tuple[str, dict[str, object], list[str]]:
+        """Returns the path, body and tokens of the HTTP request for `step`. Without any, it is the node's."""
         match step:
             case RegisterNode():
-                return REGISTER, register_body(self.node), None
+                return REGISTER, register_body(self.node), []
             case Register(owner, service, checks):
-                token = self._tokens.token_for_service(owner) if owner and not step.by_node else None
+                tokens = self._tokens.tokens_for_sync(owner) if owner else []
                 # The catalog suspends the credential of an instance that was deregistered behind our back.
-                digest = self._tokens.credential_digest(owner) if service and not step.by_node else ""
+                digest = self._tokens.credential_digest(owner) if service else ""
                 query = {"resume": digest} if digest else {}
+                query |= self._registrant_query(owner) if service else {}
                 # Servers ignore a code in the body, where Consul's clients repeat what they have read.
                 if any("Code" in check for check in checks):
                     query["codes"] = ",".join(check.get("Code", "") for check in checks)
                 path = f"{REGISTER}?{urlencode(query)}" if query else REGISTER
-                return path, register_body(self.node, service, checks), token
+                return path, register_body(self.node, service, checks), tokens
             case Deregister(service_id, check_id):
                 ids = {"ServiceID": service_id, "CheckID": check_id}
-                return "/v1/catalog/deregister?revoke", {"Node": self.node.name, **ids}, None
+                return "/v1/catalog/deregister?revoke", {"Node": self.node.name, **ids}, []
 
 
 REGISTER = "/v1/catalog/register"
@@ -346,7 +390,7 @@ def _describe_step(step: Step) -> str:
     match step:
         case RegisterNode():
             return "the node"
-        case Register(owner, by_node=True):
+        case Register(owner, None) if owner:
             return f"the health of service {owner}"
         case Register(owner):
             return f"service {owner}" if owner else "checks of the node"

@@ -19,6 +19,7 @@ from weft.kernel.errors import WeftError
 from ..acl.authorizer import DEFAULT_ALLOW, Authorizer
 from ..acl.caller import UNRESTRICTED, Caller, DeniedByDownPolicy
 from ..acl.rules import Rules, parse_rules
+from ..acl.runs import Runs
 from ..acl.templates import node_identity, service_identity, templated_policy
 from ..catalog.state import State
 from ..catalog.tables.acl_roles import Grants, NodeIdentity, ServiceIdentity
@@ -155,11 +156,17 @@ class RemoteCallers:
         if response.status != 200:
             return None
         document = response.json()
-        may = Authorizer(parse_token_rules(document, self._datacenter), default_allow=self.default_allow)
+        runs = _parse_runs(document)
+        rules = parse_token_rules(document, self._datacenter)
+        may = runs.reads if runs else Authorizer(rules, default_allow=self.default_allow)
         accessor = str(document["AccessorID"])
         fingerprint = hashlib.sha256(response.body + b"%d" % self.default_allow).hexdigest()
-        caller = Caller(may, accessor, accessor == ANONYMOUS_ACCESSOR, _holder(document))
+        caller = Caller(may, accessor, accessor == ANONYMOUS_ACCESSOR, _holder(document), runs)
         return CachedToken(caller, fingerprint, _parse_expiry(document), *times)
+
+    def assume(self, secret: str, caller: Caller) -> None:
+        """Gives a token that is not cached these rights, until a server answers."""
+        self._cache.setdefault(secret, CachedToken(caller, UNVERIFIED, NEVER, -NEVER, -NEVER))
 
     def get_cached(self, secret: str) -> CachedToken:
         """Returns the cached token. Raises TokenUnknown, or in an outage NoServers or PermissionDenied."""
@@ -209,6 +216,14 @@ def _holder(document: dict[str, Any]) -> str:
         login_name=login.get("Name", ""),
     )
     return token.display_name
+
+
+def _parse_runs(document: dict[str, Any]) -> Runs | None:
+    if not (runs := document.get("Runs")):
+        return None
+    return Runs(
+        runs["Node"], frozenset(runs["Services"]), runs["Instances"], runs["ReadsCatalog"], runs["Entry"]
+    )
 
 
 def _parse_expiry(document: dict[str, Any]) -> float:

@@ -9,6 +9,7 @@ servers     the servers that such an agent has learned
 membership.json, place.json  see `registry.agent_join`
 services/   registrations (`store`)
 tokens.json the tokens that registered them (`tokens`)
+machine.key from which local secrets are derived (`registry.identity.machine_access`)
 audit.log*  see `registry.audit`
 xds-*       the xDS port, and the credentials of xDS proxies (`registry.ads`)
 """

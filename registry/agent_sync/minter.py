@@ -9,31 +9,23 @@ from ..catalog.render import render_service
 from ..catalog.tables.services import SERVICES, split_instance_key
 from ..errors import Conflict, NoServers, NotFound
 from ..replica.port import Log
-from .anti_entropy import REGISTER, AntiEntropy
+from .anti_entropy import AntiEntropy
 from .errors import ServerRefused
-from .local_view import register_body
-from .server_client import ServerClient
-from .tokens import TokenStore
 
 SYNC_TIMEOUT_S = 10.0
 
 
 class RemoteMinter:
-    """Requests each credential with the token that registered the service. `refusal` returns the error text
-    for an agent that may not write its node."""
+    """`refusal` returns the error text for an agent that may not write its node."""
 
     def __init__(
         self,
         local: Log,
-        servers: ServerClient,
-        tokens: TokenStore,
         sync: AntiEntropy,
         refusal: Callable[[], str] = str,
     ) -> None:
         self._local = local
         self._refusal = refusal
-        self._servers = servers
-        self._tokens = tokens
         self._sync = sync
 
     async def mint(self, instance_key: str, accessor_id: str = "") -> Credential:
@@ -51,12 +43,7 @@ class RemoteMinter:
         service = self._local.view()[SERVICES].get((self._sync.node.name, service_id))
         if service is None:
             raise NotFound(f"service {service_id} is no longer registered on this node: register it again")
-        response = await self._servers.request(
-            "PUT",
-            f"{REGISTER}?credential",
-            self._tokens.token_for_service(service_id),
-            register_body(self._sync.node, render_service(service)),
-        )
+        response = await self._sync.request_credential(render_service(service))
         if response.status != 200:
             raise ServerRefused(
                 f"failed to get a credential for {service_id}", response.status, response.body

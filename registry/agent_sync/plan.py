@@ -6,12 +6,11 @@ indexes, and fields that this version does not know, or the agent would resend t
 
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import cast
 
 from weft.answers.catalog import HealthCheck, Node, Service
 from weft.protocol.check_outputs import code_of_check
 
-from ..catalog.tables.checks import CRITICAL, PASSING, SYNC_REFUSED, WARNING
+from ..catalog.tables.checks import PASSING
 from ..catalog.tables.virtual_addresses import VIRTUAL_TAG
 
 NODE_FIELDS = ("ID", "Address", "Datacenter", "TaggedAddresses", "Meta")
@@ -51,7 +50,6 @@ class Register:
     owner: str
     service: Service | None
     checks: tuple[HealthCheck, ...]
-    by_node: bool = False  # use the agent's token, not the service's
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,10 +80,7 @@ def plan(
     steps += [
         Deregister(check_id=key)
         for key, row in remote.checks.items()
-        if key not in local.checks
-        and key not in not_ours
-        and row["ServiceID"] not in gone
-        and not key.startswith(SYNC_REFUSED)
+        if key not in local.checks and key not in not_ours and row["ServiceID"] not in gone
     ]
     return steps + _plan_registrations(local, remote, new_tags)
 
@@ -99,31 +94,33 @@ def deregister_conflicts(refused: Register, remote: NodeState) -> list[Deregiste
     return _deregister_moved_checks(refused, remote)
 
 
-def plan_sync_failure_checks(refused: Iterable[Register], remote: NodeState) -> list[Step]:
-    """Gives each instance a failing check for as long as the servers refuse a change of its health."""
-    statuses: dict[str, set[str]] = {}
-    for row in (row for step in refused if step.owner in remote.services for row in step.checks):
-        there = known["Status"] if (known := remote.checks.get(row["CheckID"])) else PASSING
-        if row["Status"] != there:
-            statuses.setdefault(row["ServiceID"], set()).update((row["Status"], there))
-    steps: list[Step] = [
-        Deregister(check_id=key)
-        for key, row in remote.checks.items()
-        if key.startswith(SYNC_REFUSED) and row["ServiceID"] not in statuses
+def plan_health_alone(refused: Iterable[Register], remote: NodeState) -> list[Register]:
+    """Returns the checks of refused registrations whose instances are in the catalog, without the service."""
+    return [
+        Register(step.owner, None, step.checks)
+        for step in refused
+        if step.owner in remote.services and step.checks
     ]
-    for owner, seen in statuses.items():
-        report = {
-            "CheckID": SYNC_REFUSED + owner,
-            "Name": "Agent sync",
-            "ServiceID": owner,
-            "Status": CRITICAL if CRITICAL in seen else WARNING,
-            "Output": "its health has changed, but its token has ended or lacks service:write; "
-            "register it again with a valid token",
-        }
-        if not fields_equal(report, remote.checks.get(report["CheckID"]), ("Status",)):
-            row = cast(HealthCheck, report)  # the servers fill in the other fields
-            steps.append(Register(owner, None, (row,), by_node=True))
-    return steps
+
+
+def deregister_untrue(refused: Iterable[Register], remote: NodeState) -> list[Deregister]:
+    """Removes each instance whose change of health the servers refuse, because its row would mislead."""
+    owners = {
+        step.owner: None
+        for step in refused
+        for row in step.checks
+        if row["Status"] != (known["Status"] if (known := remote.checks.get(row["CheckID"])) else PASSING)
+    }
+    return [Deregister(service_id=owner) for owner in owners]
+
+
+def plan_records(service_ids: Iterable[str], local: NodeState, remote: NodeState) -> list[Register]:
+    """Registers unchanged services again, so that the servers learn which tokens have registered them."""
+    return [
+        Register(key, _with_catalog_tags(local.services[key], there), ())
+        for key in service_ids
+        if (there := remote.services.get(key))
+    ]
 
 
 def _service_names(service: Service) -> tuple[str, str]:
@@ -162,11 +159,14 @@ def _checks_equal(here: HealthCheck, there: HealthCheck | None) -> bool:
 
 
 def _service_to_send(here: Service, there: Service | None) -> Service | None:
-    """Returns the service to send, or None if the catalog is up to date. With EnableTagOverride, the
-    catalog's tags win, as in Consul."""
-    if there and here.get("EnableTagOverride"):
-        here = {**here, "Tags": there["Tags"]}
+    """Returns the service to send, or None if the catalog is up to date."""
+    here = _with_catalog_tags(here, there)
     return None if fields_equal(here, _strip_virtual_address(there), SERVICE_FIELDS) else here
+
+
+def _with_catalog_tags(here: Service, there: Service | None) -> Service:
+    """With EnableTagOverride, the catalog's tags win, as in Consul."""
+    return {**here, "Tags": there["Tags"]} if there and here.get("EnableTagOverride") else here
 
 
 def _strip_virtual_address(there: Service | None) -> Service | None:

@@ -8,6 +8,7 @@ from weft.kernel.errors import WeftError
 from ..catalog.tables.checks import Check
 from ..local_services import alias
 from ..local_services.status import CheckResult
+from .agent_access import AgentAccess
 from .server_client import ServerClient
 from .tokens import TokenStore
 
@@ -16,22 +17,22 @@ class RemoteAlias:
     """Reads an alias check's target from the servers, with the token that registered the check. A check from
     a config file uses the agent's own token."""
 
-    def __init__(self, servers: ServerClient, tokens: TokenStore) -> None:
+    def __init__(self, servers: ServerClient, tokens: TokenStore, access: AgentAccess) -> None:
+        self._access = access
         self._servers = servers
         self._tokens = tokens
 
     async def evaluate(self, check: Check) -> CheckResult | None:
         """Evaluates an alias check. Returns None if no server answers, so the check keeps its status."""
         node = quote(check.definition.alias_node, safe="")
-        token = (
-            next(filter(None, self._tokens.tokens_for_check(check)), "")
-            if check.registered_by
-            else self._tokens.agent_token
-        )
+        tokens = self._access.tokens_for_check(check) if check.registered_by else [self._tokens.agent_token]
         try:
-            listing = await self._servers.request("GET", f"/v1/catalog/node/{node}", token)
-            checks = await self._servers.request("GET", f"/v1/health/node/{node}", token)
-            if 403 in (listing.status, checks.status):  # the token is gone
+            for token in list(filter(None, tokens)) or [""]:
+                listing = await self._servers.request("GET", f"/v1/catalog/node/{node}", token)
+                checks = await self._servers.request("GET", f"/v1/health/node/{node}", token)
+                if 403 not in (listing.status, checks.status):
+                    break
+            else:  # the token is gone
                 return evaluate_alias(check, None, [])
             if (listing.status, checks.status) != (200, 200):
                 return None

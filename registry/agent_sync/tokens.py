@@ -1,9 +1,10 @@
 """Stores the agent's tokens, and the token that registered each service, in a file of mode 0600.
 
-As in Consul, each service syncs with its own token, so the agent's token need not write every service.
+As in Consul, each service syncs with its own token. If the servers refuse that, an agent that has joined asks
+by its machine's right.
 """
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 
 import orjson
@@ -11,23 +12,28 @@ import orjson
 from weft.kernel.errors import ConfigError, DataDirProblem
 from weft.kernel.files import read_private
 from weft.kernel.saver import saver_of
+from weft.protocol.machines import SIDECAR_SUFFIX
 
 from ..acl.secrets import is_placeholder
 from ..catalog.tables.checks import Check
 from ..identity.agent_tokens import AgentTokens, key_for_check
 from ..local_services.definition_files import FileService
-from ..local_services.sidecar_service import SUFFIX
+from ..local_services.sidecar_service import sidecar_id
 
 FILE = "tokens.json"
 FILE_BYTES_MAX = 16 * 1024 * 1024  # 5 times the size of 10,000 services with 256-character tokens
-_CREDENTIAL = "credential\0"  # begins the key of a credential's digest
+# What is saved about a service beside its token, by the beginning of the key.
+_CREDENTIAL = "credential\0"  # the digest of its credential
+_ELSEWHERE = "elsewhere\0"  # it was registered from another machine
+_RECORDED = "recorded\0"  # the servers have recorded its token
+_YES = "yes"
 
 
 class TokenStore(AgentTokens):
     """The agent's ACL tokens, saved on disk. Tokens from the command line override saved ones. `alive`
     returns the registered services' ids. `joined` returns the token that the agent got on joining, or ""."""
 
-    __slots__ = ("_alive", "_file", "_joined", "_services")
+    __slots__ = ("_alive", "_file", "_joined", "_services", "on_new_token")
 
     def __init__(
         self,
@@ -48,6 +54,7 @@ class TokenStore(AgentTokens):
         super().__init__({**kinds, **configured})
         self._alive = alive
         self._joined = joined
+        self.on_new_token: Callable[[], None] = lambda: None  # called when a service's token changes
 
     async def set(self, name: str, secret: str) -> bool:
         is_valid = await super().set(name, secret)
@@ -55,8 +62,30 @@ class TokenStore(AgentTokens):
             self._save()
         return is_valid
 
-    async def save_service_token(self, service_id: str, secret: str) -> None:
-        self._set_service_tokens({service_id: secret})
+    async def save_service_token(self, service_id: str, secret: str, *, is_local: bool = True) -> None:
+        self._set_service_tokens(self._registrant_changes(service_id, secret, is_local=is_local))
+
+    def _registrant_changes(self, service_id: str, secret: str, *, is_local: bool) -> dict[str, str]:
+        wanted = {service_id: secret, _ELSEWHERE + service_id: "" if is_local else _YES}
+        if all(self._services.get(key, "") == value for key, value in wanted.items()):
+            return {}
+        self.on_new_token()
+        return wanted | {_RECORDED + service_id: "", _RECORDED + sidecar_id(service_id): ""}
+
+    def is_from_elsewhere(self, service_id: str) -> bool:
+        own_id = service_id if self._services.get(service_id) else service_id.removesuffix(SIDECAR_SUFFIX)
+        return bool(self._services.get(_ELSEWHERE + own_id))
+
+    def has_registered(self, secret: str, service_id: str) -> bool:
+        """Whether the service was registered from this machine, with this token."""
+        return self.token_for_service(service_id) == secret and not self.is_from_elsewhere(service_id)
+
+    def is_recorded(self, service_id: str) -> bool:
+        return _RECORDED + service_id in self._services
+
+    def mark_recorded(self, service_ids: Iterable[str], *, is_recorded: bool = True) -> None:
+        """Notes whether the servers know which tokens have registered these services."""
+        self._set_service_tokens({_RECORDED + key: _YES if is_recorded else "" for key in service_ids})
 
     async def prune(self) -> None:
         if self._services and not self._services.keys() <= set(self._needed_keys()):
@@ -66,9 +95,12 @@ class TokenStore(AgentTokens):
         """Saves the token of each service from a config file. A service without a token gets the
         `config_file_service_registration` token."""
         others = self.get("config_file_service_registration")
-        self._set_service_tokens(
-            {definition.spec.service.id: definition.token or others for definition in defined}
-        )
+        changes = dict[str, str]()
+        for definition in defined:
+            changes |= self._registrant_changes(
+                definition.spec.service.id, definition.token or others, is_local=True
+            )
+        self._set_service_tokens(changes)
 
     async def save_credential_digest(self, service_id: str, digest: str) -> None:
         """Saves the hex digest of the service's credential, until the service goes."""
@@ -78,7 +110,7 @@ class TokenStore(AgentTokens):
         return self._services.get(_CREDENTIAL + service_id, "")
 
     def _needed_keys(self) -> Collection[str]:
-        return {prefix + key for key in self._alive() for prefix in ("", _CREDENTIAL)}
+        return {prefix + key for key in self._alive() for prefix in ("", _CREDENTIAL, _ELSEWHERE, _RECORDED)}
 
     def _set_service_tokens(self, secrets: Mapping[str, str]) -> None:
         new = {key: secret for key, secret in secrets.items() if self._services.get(key, "") != secret}
@@ -87,7 +119,7 @@ class TokenStore(AgentTokens):
             self._save()
 
     def token_for_service(self, service_id: str) -> str:
-        for candidate_id in (service_id, service_id.removesuffix(SUFFIX)):
+        for candidate_id in (service_id, service_id.removesuffix(SIDECAR_SUFFIX)):
             if secret := self._services.get(candidate_id):
                 return secret
         return self.get("default")
@@ -95,6 +127,14 @@ class TokenStore(AgentTokens):
     def tokens_for_check(self, check: Check) -> tuple[str, ...]:
         secrets = (self._services.get(key_for_check(check.id), ""), self.token_for_service(check.service_id))
         return tuple(dict.fromkeys(secrets))
+
+    def tokens_for_sync(self, service_id: str) -> list[str]:
+        """The tokens to try for a service's writes: its own, and the one that the agent got on joining."""
+        return [self.token_for_service(service_id), *filter(None, [self._joined()])]
+
+    @property
+    def joined_token(self) -> str:
+        return self._joined()
 
     @property
     def agent_token(self) -> str:

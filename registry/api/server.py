@@ -40,6 +40,7 @@ from .http.audit import AuditContext
 from .http.body import buffer_request, iter_body, read_body
 from .http.errors import BadRequest, BodyTooLarge, Forbidden
 from .http.handling import Call, CallHandler, Dependencies, match_all
+from .http.machine_token import with_machine_token
 from .http.query import Consistency, Query
 from .http.read_barrier import catch_up
 from .http.reads import ParsedRead, Reads, mark_filtered, query_meta
@@ -156,7 +157,7 @@ class Api:
                 request = entered
             elif self._is_link_upgrade(request) and (ended := await self._links.accept(request)) is not None:
                 return ended
-            request = self._without_default_token(request)
+            request = await with_machine_token(self._parts.machine, self._without_default_token(request))
             if moved := redirect(request.rel_url):
                 return await self._respond(request, moved)
             if self._fallback and not self._table.has_path(request.path):

@@ -10,6 +10,7 @@ from ..catalog.tables.acl_tokens import TOKENS
 from ..catalog.tables.cluster_secrets import SECRETS
 from ..catalog.tables.credentials import CREDENTIALS
 from ..catalog.tables.join_tokens import JOIN_TOKENS
+from ..catalog.tables.machines import MACHINES, entries_of
 from ..catalog.tables.members import MEMBERS
 
 
@@ -70,6 +71,9 @@ def _revived_credentials(saved: State, live: State, now_ms: int) -> Iterator[Sec
     for member in saved[MEMBERS].values():
         if not has_member(live, member):
             yield Secret("agent", member.node)
+    for machine in saved[MACHINES].values():
+        for entry in sorted(set(machine.entries).difference(entries_of(live, machine.node))):
+            yield Secret("listed service", f"{entry} on {machine.node}")
     for credential in saved[CREDENTIALS].values():
         if not has_credential(live, credential):
             yield Secret("credential", credential.instance_key)

@@ -41,7 +41,7 @@ class AgentTokens:
         self._secrets[kind] = secret
         return True
 
-    async def save_service_token(self, service_id: str, secret: str) -> None:
+    async def save_service_token(self, service_id: str, secret: str, *, is_local: bool = True) -> None:
         """Saves, on an agent, the ACL token that registered a service. Does nothing on a server."""
 
     async def save_credential_digest(self, service_id: str, digest: str) -> None:

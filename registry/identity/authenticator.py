@@ -13,7 +13,7 @@ from ..acl.authorizer import Authorizer
 from ..acl.browser_sessions import BrowserSession, SessionCipher, split_session_token
 from ..acl.caller import UNRESTRICTED, Caller
 from ..acl.rules import parse_rules
-from ..acl.secrets import SecretBox, is_placeholder
+from ..acl.secrets import SecretBox, derive_key, is_placeholder
 from ..acl.templates import BUILT_IN, GLOBAL_MANAGEMENT_ID
 from ..catalog.state import State
 from ..catalog.tables.acl_auth_methods import OIDC, AuthMethod
@@ -22,15 +22,18 @@ from ..catalog.tables.acl_policies import POLICIES
 from ..catalog.tables.acl_roles import ROLES, Grants
 from ..catalog.tables.acl_tokens import TOKENS, TOKENS_BY_CODE, Token, get_token
 from ..catalog.tables.imported_acl import TOKEN, get_imported
+from ..catalog.tables.members import MEMBERS
 from ..catalog.tables.ui_sessions import SignOut, is_signed_out
 from .client_secrets import seal_client_secret
 from .errors import TokenUnknown
 from .imported_tokens import find_imported, imported_caller
 from .login_rules import parse_jwt_config, validate_binding_rule
+from .machine_tokens import caller_of, is_signed, parse_claim
 from .management import ManagementToken, derive_accessor
 from .oidc_config import parse_oidc_config
 from .resolve import CACHED_MAX, TokenResolver
 
+_MACHINE_PURPOSE = b"weft machine 1"
 _MANAGEMENT_HOLDER = "Initial Management Token"
 _MANAGEMENT = Authorizer([parse_rules(BUILT_IN[0].rules)], default_allow=False)
 
@@ -140,11 +143,29 @@ class Authenticator:
         )
         if resolved is None and not is_placeholder(secret) and (imported := find_imported(state, secret)):
             return imported_caller(state, imported, self._now_ms())
+        if resolved is None and (machine := self._machine_caller(state, secret)):
+            return machine
         if resolved is None or resolved.token.accessor_id in self._secrets.revoked():
             raise TokenUnknown("ACL not found")
         token = resolved.token
         caller = Caller(resolved.may, token.accessor_id, resolved.is_anonymous, token.display_name)
         return self._cache_caller(secret, caller, token.expires_ms)
+
+    def _machine_caller(self, state: State, token: str) -> Caller | None:
+        claim = parse_claim(token)
+        is_valid = claim and is_signed(token, claim, self.shared_secrets(state, claim.node))
+        return caller_of(state, claim) if claim and is_valid else None
+
+    def shared_secrets(self, state: State, node: str) -> list[str]:
+        """The secrets with which a machine signs. An agent has its token, and a server the operator keys."""
+        if state.cluster is None:
+            return []
+        if member := state[MEMBERS].get((node,)):
+            token = state[TOKENS].get((member.accessor_id,))
+            with suppress(KeyUnusable):
+                return [self.secret_box(state).open(token.secret, token.accessor_id)] if token else []
+            return []
+        return [derive_key(key, state.cluster.id, _MACHINE_PURPOSE).hex() for key in self._keyring.keys]
 
     def _cache_caller(self, secret: str, caller: Caller, expires_ms: int = 0) -> Caller:
         self._cache[secret] = caller, expires_ms

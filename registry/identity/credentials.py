@@ -16,7 +16,8 @@ from weft.kernel.errors import ConfigError
 from ..catalog.state import State
 from ..catalog.tables.credentials import CredentialRecord, mint_credential, read_credential, revoke_credential
 from ..catalog.tables.holders import login_of
-from ..catalog.tables.services import get_instance
+from ..catalog.tables.registrants import owns_access
+from ..catalog.tables.services import get_instance, split_instance_key
 from ..catalog.tables.suspended_credentials import get_suspended
 from ..replica.writer import Entropy, Writer
 from .errors import TokenUnknown, Unauthenticated
@@ -52,7 +53,8 @@ class Credentials:
             lambda stamp: mint_credential(stamp, instance_key, digest, accessor_id, login)
         )
         state = self._writer.view()
-        if not self._has_token(state, accessor_id):  # the token was deleted during the write
+        is_owned = owns_access(state, *split_instance_key(instance_key)[1:])
+        if not (is_owned or self._has_token(state, accessor_id)):  # the token was deleted during the write
             raise TokenUnknown("ACL not found")
         addresses = self._addresses(state)[:ADDRESSES_MAX]
         trust_domain = state.cluster.trust_domain if state.cluster else ""

@@ -82,11 +82,20 @@ class Enroller:
         self._entropy = entropy
 
     async def create_token(
-        self, node: str, ttl_ms: int, *, prefix: bool = False, description: str = "", reusable: bool = False
+        self,
+        node: str,
+        ttl_ms: int,
+        *,
+        prefix: bool = False,
+        description: str = "",
+        reusable: bool = False,
+        services: tuple[str, ...] = (),
     ) -> tuple[JoinToken, JoinText]:
         """A new join token; its text is shown once. Raises InvalidCommand, and what Log.propose raises."""
         expires_ms = self._writer.now_ms() + ttl_ms
-        draft = JoinToken("", b"", node, prefix, description, expires_ms, reusable=reusable)
+        draft = JoinToken(
+            "", b"", node, prefix, description, expires_ms, reusable=reusable, services=services
+        )
         row, text = join_secrets.generate_token(
             self._log.view(), self._keyring, draft, self._roots_pem(), self._entropy
         )

@@ -5,9 +5,14 @@ from collections.abc import Iterable
 from ..acl.access import Access
 from ..acl.caller import Caller
 from ..catalog.state import State
-from ..catalog.tables.checks import CHECKS, PASSING, SYNC_REFUSED, Check
+from ..catalog.tables.checks import CHECKS, Check
 from ..catalog.tables.services import SERVICES, Service
-from .permission import require_check_write, require_service_change, require_service_write
+from .permission import (
+    require_check_write,
+    require_health_write,
+    require_service_change,
+    require_service_write,
+)
 
 
 def authorize_register(
@@ -22,8 +27,6 @@ def authorize_register(
             require_service_change(caller, taken)
         authorised.add((service.node, service.id))
     for check in checks:
-        if _is_sync_failure_check(check) and caller.may.allows("node", check.node, Access.WRITE):
-            continue
         if (check.node, check.service_id) not in authorised:
             _authorize_new_check(caller, state, check)
         if old := state[CHECKS].get((check.node, check.id)):
@@ -32,14 +35,6 @@ def authorize_register(
 
 def _authorize_new_check(caller: Caller, state: State, check: Check) -> None:
     if service := state[SERVICES].get((check.node, check.service_id)):
-        caller.require_hiding_name("service", service.name, Access.WRITE)
+        require_health_write(caller, service.node, service.id, service.name)
     else:
         caller.require("node", check.node, Access.WRITE)
-
-
-def _is_sync_failure_check(check: Check) -> bool:
-    """Whether this is the failing check that an agent adds to an instance whose health it cannot sync.
-
-    node:write may deregister any instance of its node, so it may also mark one as unhealthy.
-    """
-    return check.id == SYNC_REFUSED + check.service_id and check.status != PASSING and not check.type

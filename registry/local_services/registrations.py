@@ -11,6 +11,7 @@ from dataclasses import replace
 from functools import partial
 
 from weft.kernel.limits import SIDECAR_PORTS
+from weft.pb.catalog.v1.command_pb2 import Registrant
 from weft.protocol.supervised import DRAIN_REASON, SUPERVISOR_CHECKS
 
 from ..acl.access import Access
@@ -102,6 +103,7 @@ class LocalServices:
         replace_checks: bool = False,
         is_from_here: bool = False,
         is_plain: bool = False,
+        registrant: Registrant | None = None,
     ) -> str:
         """Registers a service and its sidecar atomically. Existing checks keep their status.
 
@@ -112,16 +114,22 @@ class LocalServices:
         spec = parse_service(definition, self.home, caller)
         registrar = Registrar(caller, is_from_here, is_plain)
         if spec.sidecar is None:
-            await self._propose([spec], registrar, replace_checks)
+            await self._propose([spec], registrar, replace_checks, registrant)
         else:
             # A port counts as taken only after the write, so two registrations must not choose at once.
             async with self._choosing_port:
                 port = self._choose_sidecar_port(spec)
                 proxy = expand_sidecar(spec, port, self.node.address, is_from_here=is_from_here)
-                await self._propose([spec, proxy], registrar, replace_checks)
+                await self._propose([spec, proxy], registrar, replace_checks, registrant)
         return spec.service.instance_key
 
-    async def _propose(self, specs: list[ServiceSpec], registrar: Registrar, replace_checks: bool) -> None:
+    async def _propose(
+        self,
+        specs: list[ServiceSpec],
+        registrar: Registrar,
+        replace_checks: bool,
+        registrant: Registrant | None,
+    ) -> None:
         view = self._view()
         rows = [spec.service for spec in specs]
         new_checks = [check for spec in specs for check in spec.checks]
@@ -132,8 +140,15 @@ class LocalServices:
         checks = [self._preserve_status(view, check) for check in registrar.restrict(new_checks, rows, view)]
         replaced = [row.id for row in rows] if replace_checks else []
         await self._writer.propose(
-            lambda stamp: register(stamp, self.node, rows, checks, replace_checks_of=replaced)
+            lambda stamp: register(
+                stamp, self.node, rows, checks, replace_checks_of=replaced, registrant=registrant
+            )
         )
+
+    async def record_registrant(self, service_id: str, registrant: Registrant) -> None:
+        """Records who has registered an instance and its sidecar. Raises what Log.propose raises."""
+        registrant.service_ids.extend((service_id, sidecar_id(service_id)))
+        await self._writer.propose(lambda stamp: register(stamp, self.node, registrant=registrant))
 
     async def register_from_files(
         self, services: Sequence[ServiceSpec], checks: Sequence[CheckSpec], tags: DefinedTags | None = None

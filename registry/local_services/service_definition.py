@@ -49,7 +49,8 @@ def parse_service(body: bytes, home: NodeRef, caller: Caller = UNRESTRICTED) -> 
     raw = decode_object(body)
     if not (name := _parse_name(Fields(raw))):
         raise InvalidDefinition("Missing service name")
-    caller.require("service", name, Access.WRITE)  # authorise before the costly parsing
+    if caller.runs is None:  # or else the right depends on the instance's id and kind
+        caller.require("service", name, Access.WRITE)  # authorise before the costly parsing
     return read_strict(raw, "", lambda fields: read_service(fields, home))
 
 

@@ -4,6 +4,7 @@ import ipaddress
 from dataclasses import replace
 
 from weft.kernel.addresses import join_host_port
+from weft.protocol.machines import SIDECAR_SUFFIX
 
 from ..catalog.listen_address import listener_address
 from ..catalog.tables.checks import CRITICAL, Check, CheckDefinition
@@ -12,7 +13,6 @@ from ..errors import InvalidCommand
 from .errors import InvalidDefinition
 from .service_definition import ServiceSpec
 
-SUFFIX = "-sidecar-proxy"
 LOOPBACK = "127.0.0.1"
 LISTEN_CHECK_NAME = "Connect Sidecar Listening"
 LISTEN_CHECK_INTERVAL_MS = 1_000
@@ -21,7 +21,7 @@ reaches a new sidecar sooner, and avoids a dead one sooner."""
 
 
 def sidecar_id(service_id: str) -> str:
-    return service_id + SUFFIX
+    return service_id + SIDECAR_SUFFIX
 
 
 def expand_sidecar(
@@ -42,7 +42,7 @@ def expand_sidecar(
     row = replace(
         service,
         id=sidecar_id(application.id),
-        name=service.name or application.name + SUFFIX,
+        name=service.name or application.name + SIDECAR_SUFFIX,
         kind=CONNECT_PROXY,
         port=port,
         tags=service.tags or application.tags,

@@ -39,6 +39,7 @@ from ..agent_join.member import Member, MemberDependencies
 from ..agent_join.membership_state import State
 from ..agent_join.recovery import JoinTokenSource
 from ..agent_join.startup import join_cluster, load_membership
+from ..agent_sync.agent_access import AgentAccess
 from ..agent_sync.alias_permissions import AliasPermissions
 from ..agent_sync.anti_entropy import AntiEntropy, NodeOwnership, SyncIntervals
 from ..agent_sync.cache import Cache
@@ -160,6 +161,7 @@ class AgentProcess:
         self.definitions: DefinitionFiles
         self._callers: RemoteCallers
         self._tokens: TokenStore
+        self._access: AgentAccess
         self._audit: Audit
         self.listeners = Listeners(settings.listeners, settings.ui)
         self.http = ""  # host:port
@@ -214,11 +216,14 @@ class AgentProcess:
         self._callers = RemoteCallers(servers, node.datacenter, self._clock, settings.down_policy)
         self._closers.append(self._callers.close)
         pace = SyncIntervals(settings.sync_interval_s, self._random)
-        sync = self._sync = AntiEntropy(log, node, servers, tokens, self._clock, pace, self._node_ownership)
-        rights = AliasPermissions(self._callers, tokens)
-        elsewhere = RemoteAlias(servers, tokens).evaluate
+        access = self._access = AgentAccess(node.name, home.path, self._callers, tokens, agent.services)
+        sync = self._sync = AntiEntropy(
+            log, node, servers, tokens, self._clock, pace, self._node_ownership, access.registrant_query
+        )
+        rights = AliasPermissions(self._callers, access.tokens_for_check)
+        elsewhere = RemoteAlias(servers, tokens, access).evaluate
         runner = self._build_check_runner(log, home.path, rights, elsewhere)
-        minter = RemoteMinter(log, servers, tokens, sync, self._refusal_message)
+        minter = RemoteMinter(log, sync, self._refusal_message)
         paths = settings.definitions
         remember = tokens.save_file_tokens
         self.definitions = DefinitionFiles(paths, agent, runner, home.path, remember)
@@ -360,6 +365,7 @@ class AgentProcess:
 
     def _on_new_branch(self) -> None:
         self.servers.check_again()
+        self._tokens.mark_recorded((row.id for row in self.agent.services()), is_recorded=False)
         self._sync.request_full_sync()
         if self.member:
             self.member.keepalive.reconnect()
@@ -449,6 +455,7 @@ class AgentProcess:
             default_allow=False,
             role=self._callers,
             tokens=tokens,
+            machine=self._access,
             audit=self._audit,
             definitions=self.definitions,
             shutdown_requested=self.leaving,

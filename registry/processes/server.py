@@ -59,6 +59,7 @@ from ..identity.key_sets import KeySets
 from ..identity.oidc_providers import OidcProviders
 from ..identity.provider_checks import ProviderChecks
 from ..identity.rotation import Rotation
+from ..identity.server_access import ServerAccess
 from ..identity.server_proof import ServerProof
 from ..identity.server_tls import ServerTls
 from ..identity.service_leaves import ServiceLeaves
@@ -387,7 +388,8 @@ class Registry:
         prober = Prober(self.settings.scripts)
         last_run = LastRun(self.settings.data_dir, self._clock)
         self.tasks.spawn_loop(last_run.run, "time of the last run")
-        rights = permission_lookup(self.log.view, self._token_owner)
+        access = ServerAccess(node.name, self.settings.data_dir, self.log.view, self.authenticator)
+        rights = permission_lookup(self.log.view, access.rights_of)
         runner = CheckRunner(
             self.log,
             agent,
@@ -454,7 +456,7 @@ class Registry:
             lambda state: grpc_addresses(state, self.grpc),
             self._token_owner,
         )
-        registration = Registration(agent, runner, credentials, self.log, self.authenticator)
+        registration = Registration(agent, runner, credentials, self.log, self.authenticator, access)
         gate = Interceptor(self.audit, self.limits, lambda: lineage_of(self.log.view()))
         rivals = Rivals(self.log.view, lambda: self.grpc, monotonic)
         if to_leader:
@@ -476,6 +478,7 @@ class Registry:
             is_dev=self.settings.cluster is None,
             tls=self.identity,
             admission=admission,
+            access=access,
             leaves=self.leaves,
             external_ca=ExternalCa(self.log, self._writer, self.rotation, keys.operator, os.urandom),
             certificate_keys=certificate_keys,
@@ -518,6 +521,7 @@ class Registry:
             random=draw,
             entropy=os.urandom,
             default_allow=self.settings.default_allow,
+            machine=access,
             audit=self.audit,
             limits=self.limits,
             shutdown_requested=self.leaving,

@@ -13,6 +13,7 @@ from ..acl.caller import Caller
 from ..api.http.origin import is_local_request
 from ..identity.authenticator import Authenticator, resolve_caller
 from ..identity.credentials import Credentials
+from ..identity.machine_access import MachineAccess
 from ..identity.management import METADATA_KEY
 from ..local_services.permission import require_service_change
 from ..local_services.registrations import LocalServices
@@ -34,8 +35,10 @@ class Registration(registration_pb2_grpc.RegistrationServicer):
         runner: CheckRunner,
         credentials: Credentials,
         replica: Log,
-        authenticator: Authenticator | None = None,
+        authenticator: Authenticator | None,
+        machine: MachineAccess,
     ) -> None:
+        self._machine = machine
         self._log = replica
         self._authenticator = authenticator
         self._agent = agent
@@ -47,11 +50,9 @@ class Registration(registration_pb2_grpc.RegistrationServicer):
 
         Catches up with the leader first. Raises TokenUnknown, NotReady.
         """
-        token = dict(context.invocation_metadata() or ()).get(METADATA_KEY, "")
         await self._log.read_index()
-        caller = resolve_caller(
-            self._authenticator, self._log.view(), token if isinstance(token, str) else ""
-        )
+        token = await self._machine.resolve(_token(context)) if _is_local_caller(context) else _token(context)
+        caller = resolve_caller(self._authenticator, self._log.view(), token)
         if trail := AUDIT_TRAIL.get():
             trail.record_caller(caller)
         return caller
@@ -60,7 +61,10 @@ class Registration(registration_pb2_grpc.RegistrationServicer):
         try:
             caller = await self._authenticate(context)
             is_here = _is_local_caller(context)
-            key = await self._agent.register(request.definition_json, caller, is_from_here=is_here)
+            registrant = self._machine.own_registrant(caller, _token(context), is_local=is_here)
+            key = await self._agent.register(
+                request.definition_json, caller, is_from_here=is_here, registrant=registrant
+            )
             self._runner.sync()
             credential = await self._credentials.mint(key, caller.accessor_id)
         except Exception as error:
@@ -92,6 +96,11 @@ class Registration(registration_pb2_grpc.RegistrationServicer):
         except Exception as error:
             await abort(context, error)
         return pb.RevokeCredentialResponse()
+
+
+def _token(context: Context) -> str:
+    token = dict(context.invocation_metadata() or ()).get(METADATA_KEY, "")
+    return token if isinstance(token, str) else ""
 
 
 def _is_local_caller(context: Context) -> bool:

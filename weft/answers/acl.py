@@ -90,8 +90,10 @@ class Login(Person):
 
 class Runs(TypedDict):
     Node: str
-    Services: Annotated[list[str], "Its entries of the machine's list."]
-    Instances: Annotated[dict[str, str], "The entry of each single instance, by id."]
+    Entry: Annotated[str, "The service or gateway that the secret was made for."]
+    Services: Annotated[list[str], "That entry, if the machine's list has it."]
+    Instances: Annotated[dict[str, str], "For agents. The entry of each instance that an ended token keeps."]
+    ReadsCatalog: bool
 
 
 class Token(Grants):

@@ -11,6 +11,7 @@ from urllib.parse import quote, unquote
 COUNT = "X-Weft-Credentials"
 NAMES = "X-Weft-Credential-Holders"
 UNLINKED = "X-Weft-Unlinked-Credentials"
+REGISTRANT_HEADER = "X-Weft-Registrant"  # tells an agent that the servers have recorded an instance's token
 NAMES_BYTES_MAX = 2048  # a reverse proxy may allow only 4 KiB for all headers
 
 

@@ -10,6 +10,7 @@ KEY_FILE = "machine.key"
 """The file in the data directory of an agent or a server from which the local secrets are derived."""
 
 GATEWAY_KINDS = ("mesh-gateway", "ingress-gateway", "api-gateway", "terminating-gateway")
+SIDECAR_SUFFIX = "-sidecar-proxy"  # an entry covers the service's sidecar too
 LOCAL_PREFIX = "weft-local:"
 _CODE_CHARS = 32  # 128 bits
 

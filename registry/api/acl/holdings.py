@@ -17,7 +17,7 @@ from ...acl.secrets import HIDDEN
 from ...catalog.state import State
 from ...catalog.tables import makers
 from ...catalog.tables.acl_tokens import TOKENS, Login
-from ...catalog.tables.holders import obtained_by_token
+from ...catalog.tables.holders import adopted_from_token, obtained_by_token
 from ...catalog.tables.imported_acl import TOKEN, get_imported
 from ...catalog.tables.join_tokens import JOIN_TOKENS
 from ...catalog.tables.peer_health import health_of
@@ -38,6 +38,7 @@ class _Standing(TypedDict, total=False):
     Home: str
     Blocked: bool
     Ended: bool
+    Adopted: list[str]
 
 
 async def read(call: Call) -> Reply:
@@ -116,6 +117,8 @@ def _render_token(call: Call, state: State, accessor: str, login: Login | None) 
         standing["Blocked"] = is_blocked(state, own_id)
     if not (caller or (accessor,) in state[TOKENS] or get_imported(state, TOKEN, accessor)):
         standing["Ended"] = True
+    if adopted := adopted_from_token(state, accessor):
+        standing["Adopted"] = [_visible(call, name) for name in adopted]
     return {
         "AccessorID": accessor,
         **standing,

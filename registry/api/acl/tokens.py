@@ -24,6 +24,7 @@ from ...catalog.tables.acl_tokens import (
 )
 from ...catalog.tables.holders import count_without_token, obtained_by_token, orphaned_logins, revoke_by_token
 from ...catalog.tables.imported_acl import TOKEN, Imported, get_imported
+from ...catalog.tables.registrants import bound_to_token, release_instances
 from ...catalog.tables.shared_roles import is_blocked
 from ...errors import Conflict
 from ...identity.authenticator import Authenticator
@@ -47,6 +48,8 @@ from .context import (
 
 SECRET_CHARS_MIN = 8  # a shorter secret is easy to guess; a UUID has 36
 _CLONE = "/clone"
+_REVOKE = "revoke"
+_KEEP = "keep"
 
 
 async def bootstrap(call: Call) -> Reply:
@@ -164,6 +167,8 @@ async def read_self(call: Call) -> Reply:
     """
     authenticator = require_acls(call)
     state = call.parts.log.view()
+    if call.caller.runs:
+        return call.json(views.render_machine_token(call.caller, call.caller.runs, state))
     secret = client_secret(call)
     if not secret or authenticator.session(secret):
         secret = ANONYMOUS_SECRET if call.caller.is_anonymous else HIDDEN
@@ -229,33 +234,35 @@ def _parse_description(fields: Fields) -> str:
 
 
 async def delete(call: Call) -> Reply:
-    """Deletes a token. Response headers list the instances whose credentials were issued with this token.
+    """Deletes a token, and revokes what it has obtained, even if it has ended already.
 
-    `?credentials=revoke` also revokes those credentials, even if the token is already deleted.
+    With `?credentials=keep`, nothing else ends. Either way, response headers list what it had obtained.
     """
     require_acls(call)
     accessor = call.require_name("Missing token AccessorID")
     if accessor == ANONYMOUS_ACCESSOR:
         raise BadRequest("Delete operation not permitted on the anonymous token")
     _reject_if_configured(call, accessor)
-    revokes = call.query.flag("credentials")
-    if revokes and call.query.text("credentials") != "revoke":
-        raise BadRequest("Invalid credentials: the parameter must be ?credentials=revoke, or omitted")
+    choice = call.query.text("credentials") if call.query.flag("credentials") else _REVOKE
+    if choice not in (_REVOKE, _KEEP):
+        raise BadRequest(f"Invalid credentials: the parameter must be {_REVOKE} or {_KEEP}")
+    revokes = choice == _REVOKE
     state = latest_state(call)
     shared = get_imported(state, TOKEN, accessor)
     if shared and not (revokes and is_blocked(state, shared.id)):
         imported.reject_if_imported(state, accessor)
     lost = unrecorded_leaves(state, accessor, call.parts.writer.now_ms()) if revokes else ""
+    names = obtained_by_token(state, accessor)
     if get_token(state, accessor):
+        if not revokes and bound_to_token(state, accessor):
+            await call.parts.writer.propose(lambda stamp: release_instances(stamp, accessor))
         await remove(call, token=accessor)
-    elif not (revokes and obtained_by_token(latest_state(call), accessor)):
-        unlinked = count_without_token(latest_state(call))
-        more = f", nor a credential issued with it. Credentials without a recorded token: {unlinked}"
-        more += f"; {lost}" if lost else ""
-        raise NotFound("Cannot find token to delete" + (more if revokes else ""))
-    names = obtained_by_token(latest_state(call), accessor)
-    if revokes and names:
+    elif not (revokes and names):
+        raise NotFound("Cannot find token to delete" + (f"; {lost}" if lost else ""))
+    left = obtained_by_token(latest_state(call), accessor)  # with what it has obtained meanwhile
+    if revokes and left:
         await call.parts.writer.propose(lambda stamp: revoke_by_token(stamp, accessor))
+    names = list(dict.fromkeys((*names, *left)))
     headers = holders.to_headers(names, count_without_token(latest_state(call)))
     return call.json(True, {**headers, **warning_header([lost] if lost else [])})
 

@@ -11,6 +11,9 @@ from weft.answers import omit_empty
 from weft.kernel.durations import format_duration
 from weft.kernel.timestamps import rfc3339_ms
 
+from ...acl.caller import Caller
+from ...acl.runs import Runs
+from ...acl.secrets import HIDDEN
 from ...acl.templates import TEMPLATES, Template
 from ...catalog.state import State
 from ...catalog.tables.acl_auth_methods import AuthMethod
@@ -54,6 +57,19 @@ def render_token(row: Token, state: State, secret: str) -> answers.Token:
         del shown["Login"]
     omit_empty(shown, "AuthMethod", "ExpirationTime", "SharedWith")
     shown["Hash"] = _hash(shown)
+    return shown
+
+
+def render_machine_token(caller: Caller, runs: Runs, state: State) -> answers.Token:
+    """Shows a caller that acts by a machine's right. It has no row, and its secret is the machine's."""
+    shown = render_token(Token(caller.accessor_id, description=caller.holder), state, HIDDEN)
+    shown["Runs"] = {
+        "Node": runs.node,
+        "Entry": runs.wanted,
+        "Services": sorted(runs.entries),
+        "Instances": dict(runs.instances),
+        "ReadsCatalog": runs.reads_catalog,
+    }
     return shown
 
 

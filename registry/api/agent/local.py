@@ -24,12 +24,14 @@ from ...local_services.sidecar_service import sidecar_id
 from ...xds.contract import ENVOY_VERSIONS
 from ..catalog.coordinate import render_coord
 from ..http import can_read
+from ..http.current_caller import secret_of
 from ..http.errors import BadRequest
 from ..http.handling import Call, CallHandler
 from ..http.origin import is_plain_http
 from ..http.respond import JSON_TYPE, Reply
 from ..operator.servers import own_member
 from .debug_config import debug_config
+from .machine import record_if_missing
 
 
 async def get_self(call: Call) -> Reply:
@@ -109,10 +111,12 @@ async def register_service(call: Call) -> Reply:
         replace_checks=replace,
         is_from_here=call.is_local,
         is_plain=is_plain_http(call.headers),
+        registrant=call.parts.machine.own_registrant(call.caller, secret_of(call), is_local=call.is_local),
     )
     _, _, service_id = split_instance_key(key)
-    secret = extract_token(call.query.text("token"), call.headers)
-    await call.parts.tokens.save_service_token(service_id, secret)
+    if not (call.caller.runs and call.caller.runs.is_ended_token):  # its own secret is saved already
+        secret = extract_token(call.query.text("token"), call.headers)
+        await call.parts.tokens.save_service_token(service_id, secret, is_local=call.is_local)
     call.parts.runner.sync()
     rows = (
         call.parts.log.view()[SERVICES].get((call.parts.agent.node.name, instance_id))
@@ -199,7 +203,11 @@ def _parse_check_update(fields: Fields) -> tuple[str, str]:
 
 async def _report_status(call: Call, status: str, output: str) -> None:
     check_id = call.require_name("Missing check ID")
-    require_check_write(call.caller, call.parts.agent.check(check_id))
+    check = call.parts.agent.check(check_id)
+    require_check_write(call.caller, check)
+    await record_if_missing(
+        call.parts, call.caller, secret_of(call), check.service_id, is_local=call.is_local
+    )
     try:
         await call.parts.runner.update_ttl(check_id, status, output, is_alive=call.query.boolean("alive"))
     except RowNotFound:

@@ -15,6 +15,7 @@ from ...acl.caller import Caller
 from ...catalog.render import render_agent_service
 from ...catalog.tables.nodes import watch_node
 from ...local_services.errors import UnknownService
+from ...local_services.permission import require_identity
 from ..http.blocking import JITTER_DIVISOR, wait_for_change
 from ..http.errors import NotFound
 from ..http.handling import Call
@@ -51,7 +52,7 @@ def _render_service(call: Call, caller: Caller, name: str) -> LocalService:
     shown = cast(LocalService, render_agent_service(row))  # its hash comes last
     # Adds the xDS port, because a service's token may not read it from `/v1/agent/self`.
     if call.query.flag("xds"):
-        caller.require("service", row.connects_to or row.name, Access.WRITE)
+        require_identity(caller, row)
         shown["xDS"] = {"Node": row.node, "Port": call.parts.xds_port()}
     shown["ContentHash"] = content_hash(shown)
     return shown

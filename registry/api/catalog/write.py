@@ -4,9 +4,11 @@ from contextlib import suppress
 from dataclasses import replace
 
 from weft.kernel import codes
-from weft.pb.catalog.v1.command_pb2 import Command
+from weft.pb.catalog.v1.command_pb2 import Command, Registrant
 from weft.protocol.check_outputs import code_to_store
+from weft.protocol.holders import REGISTRANT_HEADER
 
+from ...acl.caller import Caller
 from ...catalog.command import Stamp
 from ...catalog.cross_table import registrations
 from ...catalog.cross_table.registrations import (
@@ -19,11 +21,14 @@ from ...catalog.limits import CHECKS_PER_COMMAND_MAX
 from ...catalog.servers import is_server_node
 from ...catalog.state import State
 from ...catalog.tables.checks import Check
+from ...catalog.tables.machines import machine_accessor
 from ...catalog.tables.members import MEMBERS
 from ...catalog.tables.nodes import NODES, Node
+from ...catalog.tables.registrants import REGISTRANTS, owns_access
 from ...catalog.tables.services import Service
 from ...catalog.tables.suspended_credentials import get_suspended
 from ...errors import NotFound as RowNotFound
+from ...identity.machine_tokens import with_agent_rights
 from ...local_services.authorization import authorize_register
 from ...local_services.fields import Fields, decode_object
 from ...local_services.registrar import Registrar
@@ -53,23 +58,50 @@ async def register(call: Call) -> Reply:
     state = call.parts.log.view()
     row = _node_to_register(row, state, skip=skip)
     checks = _with_codes(call, checks)
-    permission.require_node_write(call.caller, state, row)
-    authorize_register(call.caller, state, services, checks)
+    caller = with_agent_rights(state, call.caller, row.name, (service.id for service in services))
+    permission.require_node_write(caller, state, row)
+    authorize_register(caller, state, services, checks)
     if (services or checks) and is_server_node(state, row.name):
         row = state[NODES].get((row.name,)) or row  # ignore the client's version of a server's node
     check_node(state, row)
     check_rows(state, row.address, services, checks)
     bound = Registrar(call.caller, call.is_local).restrict(checks, services, state)
     digest = _resumed_digest(call, state, services[0]) if services else b""
+    registrant = _registrant(call, caller, state, row.name) if services else None
     await call.parts.writer.propose(
-        lambda stamp: registrations.register(stamp, row, services, bound, resumed_digest=digest)
+        lambda stamp: registrations.register(
+            stamp, row, services, bound, resumed_digest=digest, registrant=registrant
+        )
     )
     if (row.name,) in state[MEMBERS]:
         await _undo_if_agent_was_removed(call, row.name)
     if not wants_credential:
-        return call.json(True)
-    credential = await call.parts.credentials.mint(services[0].instance_key, call.caller.accessor_id)
+        return call.json(True, {REGISTRANT_HEADER: registrant.accessor_id} if registrant else None)
+    accessor_id = _obtained_by(caller, state, services[0])
+    credential = await call.parts.credentials.mint(services[0].instance_key, accessor_id)
     return Reply(200, credential.to_json(), JSON_TYPE, {"Cache-Control": "no-store"})
+
+
+def _registrant(call: Call, caller: Caller, state: State, node: str) -> Registrant | None:
+    """Describes the caller if an agent passes its registration on, or if it asks for a credential.
+
+    Other rows of the catalog are data, which stay whatever becomes of their writer's token.
+    """
+    access = call.parts.server.access
+    proof, _, code = call.query.text("registrant").partition(".")
+    if code and access.is_vouched(node, proof, code):
+        return access.registrant(caller, proof)
+    if call.query.flag("credential"):  # an agent removes by itself what it has not registered
+        return access.registrant(caller, "", may_end=(node,) not in state[MEMBERS])
+    return None
+
+
+def _obtained_by(caller: Caller, state: State, service: Service) -> str:
+    """The accessor id to record with a credential. An agent asks on behalf of the instance's registrant."""
+    if not (caller.runs and caller.runs.is_agent):
+        return caller.accessor_id
+    row = state[REGISTRANTS].get((service.node, service.id))
+    return row.accessor_id if row else machine_accessor(service.node, service.entry)
 
 
 async def _undo_if_agent_was_removed(call: Call, node: str) -> None:
@@ -99,7 +131,7 @@ def _with_codes(call: Call, checks: list[Check]) -> list[Check]:
 def _resumed_digest(call: Call, state: State, service: Service) -> bytes:
     """Returns the digest in `?resume` if it names a suspended credential of this instance, or else b"".
 
-    The token that obtained the credential must still exist.
+    The instance must own its access, or the token that obtained the credential must still exist.
     """
     try:
         row = get_suspended(state, service.instance_key, bytes.fromhex(call.query.text("resume")))
@@ -108,7 +140,8 @@ def _resumed_digest(call: Call, state: State, service: Service) -> bytes:
     if row is None:
         return b""
     acl = call.parts.server.authenticator
-    return row.digest if acl is None or acl.by_accessor(state, row.accessor_id) else b""
+    has_token = acl is None or acl.by_accessor(state, row.accessor_id)
+    return row.digest if has_token or owns_access(state, service.node, service.id) else b""
 
 
 def _parse_registration(fields: Fields, datacenter: str) -> Registration:

@@ -37,8 +37,15 @@ def may_access_any(may: Authorizer, kind: str, access: Access = Access.WRITE) ->
 def require_access(caller: Caller, kind: str, name: str, access: Access) -> None:
     if kind in INTENTION_KINDS:
         caller.require_intention(name, access)
-    elif not _is_proxy_defaults_read(caller.may, kind, access):
+    elif not (
+        _is_proxy_defaults_read(caller.may, kind, access) or _is_read_by_instance(caller, kind, access)
+    ):
         caller.require(*_acl_resource(kind, name), access)
+
+
+def _is_read_by_instance(caller: Caller, kind: str, access: Access) -> bool:
+    runs_any = caller.runs is not None and bool(caller.runs.entries or caller.runs.instances)
+    return runs_any and kind == ProxyDefaults.KIND and access is Access.READ
 
 
 def require_write(caller: Caller, entry: Entry) -> None:

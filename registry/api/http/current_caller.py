@@ -18,8 +18,11 @@ async def caller_for_token(parts: Dependencies, secret: str) -> Caller:
 
 async def refresh_caller(call: Call) -> Caller:
     """Resolves the call's token, or else the default token. Raises as `caller_for_token`."""
-    secret = extract_token(call.query.text("token"), call.headers) or call.parts.tokens.get("default")
-    return await caller_for_token(call.parts, secret)
+    return await caller_for_token(call.parts, secret_of(call))
+
+
+def secret_of(call: Call) -> str:
+    return extract_token(call.query.text("token"), call.headers) or call.parts.tokens.get("default")
 
 
 async def is_still_allowed(call: Call, allowed: Callable[[Caller], bool]) -> bool:

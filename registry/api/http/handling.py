@@ -25,6 +25,7 @@ from ...filter.expression import Row
 from ...identity.admission import Admission, Authenticate
 from ...identity.agent_tokens import AgentTokens
 from ...identity.authenticator import Authenticator, Callers, RemoteTokenLookup
+from ...identity.machine_access import MachineAccess
 from ...identity.server_tls import ServerTls
 from ...identity.service_leaves import ServiceLeaves
 from ...limits.guard import Limits
@@ -58,6 +59,7 @@ if TYPE_CHECKING:  # an agent does not load these
     from ...identity.key_sets import KeySets
     from ...identity.oidc_providers import OidcProviders
     from ...identity.provider_checks import ProviderChecks
+    from ...identity.server_access import ServerAccess
     from ...observe.injections import Injections
     from ...observe.seen_calls import SeenCalls
     from ...push.pusher import Pusher
@@ -79,6 +81,7 @@ class ServerDependencies:
 
     tls: ServerTls
     admission: Admission
+    access: "ServerAccess"
     leaves: ServiceLeaves
     external_ca: "ExternalCa"
     certificate_keys: "CertificateKeys"
@@ -131,6 +134,7 @@ class Dependencies:
     listeners: Callable[[], Mapping[str, str]] = dict  # HOST:PORT of "http", "https" and "dns"
     shutdown_requested: asyncio.Event = field(default_factory=asyncio.Event)  # set to stop the process
     tokens: AgentTokens = field(default_factory=AgentTokens)  # this agent's own tokens
+    machine: MachineAccess = field(default_factory=MachineAccess)
     audit: Audit = field(default_factory=NullAudit)
     limits: Limits = field(default_factory=lambda: Limits(LimitSettings(), time.monotonic))
     callers: Callers | None = field(init=False)  # None if ACLs are off: every local client may do everything

@@ -7,7 +7,7 @@ parameters:
   authmethod: string Only those of this auth method.
   bindingrule: string Only tokens from the binding rule with this id.
   cas: uint64 Write only if this is the `ModifyIndex`. Otherwise the answer is 409.
-  credentials: enum(revoke) Also revoke the credentials that the token issued, even if it is already deleted.
+  credentials: enum(revoke,keep) `revoke`, the default, also ends the instances and credentials that the token has obtained, even if it has ended already.
   ended: bool Also list the ended tokens of logins whose credentials still work.
   expanded: flag Add the token's policies and roles in full.
   id: string The object's `ID`.
@@ -64,6 +64,7 @@ operations:
     200: Token The copy, with new ids.
   DELETE /v1/acl/token/{accessor}:
     summary: Delete a token
+    about: It revokes what the token has obtained, but for the instances that belong to their machines.
     takes: cas credentials
     headers: X-Weft-Credentials X-Weft-Credential-Holders X-Weft-Unlinked-Credentials X-Weft-Warnings X-Weft-Peers
     200: bool

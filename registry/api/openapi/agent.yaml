@@ -90,6 +90,10 @@ operations:
     sees: those with `node:read`
     takes: wan
     200: AgentMember[]
+  GET /v1/agent/machine:
+    summary: Find this machine's key
+    rights: none, but the call must come from this machine
+    200: LocalMachine
   GET /v1/agent/membership:
     summary: Read an agent's membership
     about: Only an agent serves it. It works while no server answers.

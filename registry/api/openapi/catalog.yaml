@@ -7,6 +7,7 @@ parameters:
   credential: flag Also create the instance's credential. It cannot be read again.
   gateway: string The gateway's service name.
   id: string The query's `ID`.
+  registrant: string For agents. It proves that the instance was registered at its agent, and says from where.
   resume: string For agents. The digest of the instance's suspended credential, which then works again.
   revoke: flag End the credentials for good. Otherwise, the node's agent may resume them.
   id.or-name: string The query's `ID` or `Name`.
@@ -24,7 +25,8 @@ operations:
     about: It writes the catalog directly, and nothing runs these checks.
     rights: '`node:write` if the node or one of its own checks changes, and `service:write` on each service that it
       writes, replaces or is a proxy for'
-    takes: codes credential resume
+    takes: codes credential registrant resume
+    headers: X-Weft-Registrant
     body: CatalogRegistration
     200: bool|Credential
     404: text A check names an unknown instance.

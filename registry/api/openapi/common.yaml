@@ -80,12 +80,13 @@ headers:
   X-Consul-ContentHash: The value for the next `hash`.
   X-Consul-Index: The value for the next `index`.
   X-Weft-Code: The code of the error, or of a warning.
-  X-Weft-Credential-Holders: The instances whose credentials this token issued, percent-encoded and separated by commas.
-  X-Weft-Credentials: The number of credentials that this token issued.
+  X-Weft-Credential-Holders: The instances that this token has registered or given a credential, percent-encoded and separated by commas.
+  X-Weft-Credentials: The number of those instances.
   X-Weft-Facts: A JSON object with the names and numbers of the error.
   X-Weft-Peers: The peers that may hold the old rights, separated by commas.
   X-Weft-Peer-Age: With `peer`, the milliseconds since the peer confirmed these rows.
   X-Weft-Dev: Is `true` if the server is `weft dev`.
   X-Weft-Registry-Addresses: The servers' gRPC addresses, separated by commas.
+  X-Weft-Registrant: For agents. The accessor id that is recorded with the instance.
   X-Weft-Unlinked-Credentials: The number of credentials without a recorded token.
   X-Weft-Warnings: A JSON list of warnings.

@@ -59,6 +59,15 @@ operations:
   GET /v1/operator/agents:
     summary: List the agents that have joined
     200: JoinedAgent[]
+  GET /v1/operator/machines:
+    summary: List the services that each machine may run
+    200: Machine[]
+  PUT /v1/operator/machine/{node}:
+    summary: Change the services that a machine may run
+    about: Taking one off deregisters its instances on that node, and revokes their certificates.
+    body: MachineRequest
+    200: MachineChange
+    404: text The node is neither an agent that has joined nor a server.
   DELETE /v1/operator/agent/{node}:
     summary: Remove an agent
     about: Its certificates, its token and its node go with it.
@@ -140,9 +149,13 @@ bodies:
     Node: string The node that may join.
     NodePrefix: string In place of `Node`, the prefix of its name.
     Reusable: bool It admits any number of agents.
-    Server: bool It admits one server, and excludes the three fields above.
+    Services: string[] What the machine may run. Names of services, and `KIND/NAME` for gateways.
+    Server: bool It admits one server, and excludes the four fields above.
     ExpirationTTL: duration 1h by default.
     Description: string
+  MachineRequest:
+    Add: string[] Names of services, and `KIND/NAME` for gateways, such as `mesh-gateway/mesh-gateway`.
+    Remove: string[]
   CaChain:
     Certificates!: string PEM, in any order. The signed certificate, and all above it. The root may be missing if an intermediate CA has signed.
   VerifiedBackup: {ClusterID!: string, Index!: int}

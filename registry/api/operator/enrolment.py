@@ -21,7 +21,7 @@ from ..http.handling import Call, ReadRequest, ReadResult
 from ..http.permission import ACL_READ, ACL_WRITE, IN_HANDLER, OPEN, OPERATOR_READ, OPERATOR_WRITE
 from ..http.respond import JSON_TYPE, Reply
 from ..http.route import Route, read, write
-from . import cluster_secrets
+from . import cluster_secrets, machines
 
 log = structlog.get_logger(__name__)
 
@@ -44,6 +44,7 @@ async def create(call: Call) -> Reply:
         prefix=not wanted.node,
         description=wanted.description,
         reusable=wanted.reusable,
+        services=wanted.services,
     )
     return call.json(answers.JoinToken({"Token": str(text), **render_token(row)}))
 
@@ -55,6 +56,7 @@ class _TokenRequest(NamedTuple):
     description: str
     reusable: bool
     is_for_server: bool
+    services: tuple[str, ...]
 
 
 def _parse_request(fields: Fields) -> _TokenRequest:
@@ -64,10 +66,13 @@ def _parse_request(fields: Fields) -> _TokenRequest:
     is_for_server = fields.boolean("Server")
     if is_for_server and (node or prefix or reusable):
         raise BadRequest("Server: a server join token cannot have Node, NodePrefix or Reusable")
+    services = machines.parse_entries(fields, "Services")
+    if is_for_server and services:
+        raise BadRequest("Services: give a server its list once it has joined, with weft machine add")
     if not is_for_server and bool(node) == bool(prefix) and not (reusable and not node):
         raise BadRequest("Exactly one of Node and NodePrefix must be set, to select which nodes may join")
     ttl_s = fields.duration_s("ExpirationTTL") if fields.has("ExpirationTTL") else TTL_S_DEFAULT
-    return _TokenRequest(node, prefix, ttl_s, fields.text("Description"), reusable, is_for_server)
+    return _TokenRequest(node, prefix, ttl_s, fields.text("Description"), reusable, is_for_server, services)
 
 
 def list_tokens(reading: ReadRequest) -> ReadResult:
@@ -92,7 +97,7 @@ def render_token(row: JoinToken) -> answers.JoinToken:
         "Node": "" if row.prefix else row.node,
         "NodePrefix": row.node if row.prefix else "",
         "Description": row.description,
-        "Services": [],
+        "Services": list(row.services),
         "CreateTime": rfc3339_ms(row.created_ms),
         "ExpirationTime": rfc3339_ms(row.expires_ms),
         "RedeemedBy": row.redeemed_by,
@@ -163,6 +168,7 @@ async def join(call: Call) -> Reply:
 
 ROUTES: tuple[Route, ...] = (
     *cluster_secrets.ROUTES,
+    *machines.ROUTES,
     write("PUT", "/v1/join", join, OPEN),
     write("PUT", "/v1/join-token", create, ACL_WRITE),
     write("DELETE", "/v1/join-token/:id", delete, ACL_WRITE),

@@ -21,6 +21,7 @@ from ..tables.checks import (
     require_check,
 )
 from ..tables.nodes import NODES, Node, node_from_pb, node_to_pb, put_node
+from ..tables.registrants import record_registrant
 from ..tables.services import SERVICES, Service, put_service, service_from_pb, service_to_pb
 from ..tables.suspended_credentials import SUSPENDED, end_suspension, suspend_credentials
 
@@ -33,6 +34,7 @@ def register(
     *,
     replace_checks_of: Iterable[str] = (),
     resumed_digest: bytes = b"",
+    registrant: command_pb2.Registrant | None = None,
 ) -> Command:
     """Registers a node with services and checks, all or nothing. Unchanged rows keep their modify index."""
     command = new_command(stamp)
@@ -43,8 +45,11 @@ def register(
             checks=[check_to_pb(_without_tags(row)) for row in checks],
             replace_checks_of=list(replace_checks_of),
             resumed_digest=resumed_digest,
+            registrant=registrant,
         )
     )
+    if registrant:
+        command.register.registrant.service_ids.extend(row.id for row in command.register.services)
     return command
 
 
@@ -108,6 +113,8 @@ def _apply_register(draft: Draft, command: command_pb2.Register) -> str:
         put_service(draft, node, service)
         if draft.state[SUSPENDED]:
             end_suspension(draft, service, command.resumed_digest)
+    if command.HasField("registrant"):
+        record_registrant(draft, node.name, command.registrant)
     checks = [check_from_pb(row) for row in command.checks]
     _drop_replaced_checks(draft, node.name, set(command.replace_checks_of), {row.id for row in checks})
     for check in checks:

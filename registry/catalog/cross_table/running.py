@@ -18,8 +18,10 @@ from ..tables.credentials import CREDENTIALS, CredentialRecord, delete_credentia
 from ..tables.imported_acl import TOKEN, get_imported
 from ..tables.join_tokens import JOIN_TOKENS
 from ..tables.leaves import LEAVES, leaves_of
+from ..tables.machines import entries_of, give_list
 from ..tables.members import MEMBERS, Member, agent_leaf_key, delete_member
 from ..tables.nodes import NODES
+from ..tables.registrants import REGISTRANTS, belongs_to_machine
 from ..tables.removed_agents import REMOVED_AGENTS
 from ..tables.roots import ROOTS, active_root
 from ..tables.services import SERVICES, SERVICES_BY_CONNECT, Service, get_instance
@@ -68,11 +70,19 @@ def _would_issue(saved: State, before: State, credential: CredentialRecord, serv
         if kept is None or kept.joined_ms != member.joined_ms:
             return False
     accessor_id = credential.accessor_id
+    if belongs_to_machine(before, service.node, service.id) and service.entry in entries_of(
+        saved, service.node
+    ):
+        return True
     if not accessor_id or get_imported(saved, TOKEN, accessor_id):  # without access control, there is none
         return True
     then = get_token(saved, accessor_id)
     now = get_token(before, accessor_id)
-    return then is not None and now is not None and then.grants == now.grants
+    if now is None:
+        registrant = before[REGISTRANTS].get((service.node, service.id))
+        is_known = then is not None or saved[REGISTRANTS].get((service.node, service.id)) == registrant
+        return is_known and registrant is not None and bool(registrant.proof)
+    return then is not None and then.grants == now.grants
 
 
 def _keep_agent(draft: Draft, before: State, member: Member) -> None:
@@ -86,6 +96,8 @@ def _keep_agent(draft: Draft, before: State, member: Member) -> None:
         if token := before[TOKENS].get((member.accessor_id,)):
             draft.put(TOKENS, token)
         draft.put(MEMBERS, member)
+        granted = set(used.services if used else ()).intersection(entries_of(before, member.node))
+        give_list(draft, member.node, granted, keeps_own=bool(member.key_digest))
     else:
         draft.put(MEMBERS, replace(member, accessor_id=known.accessor_id))
     _keep_leaves(draft, before, agent_leaf_key(member.node))
@@ -106,6 +118,8 @@ def _keep_instance(draft: Draft, before: State, credential: CredentialRecord, se
     _keep_node(draft, before, service.node)
     for row in _application_and_proxies(before, service):
         draft.put(SERVICES, row)
+        if registrant := before[REGISTRANTS].get((row.node, row.id)):
+            draft.put(REGISTRANTS, registrant)
         _keep_checks(draft, before, row.node, row.id)
     draft.put(CREDENTIALS, credential)
     _keep_leaves(draft, before, key)

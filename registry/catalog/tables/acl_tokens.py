@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
 from weft.pb.catalog.v1 import acl_pb2
-from weft.pb.catalog.v1.command_pb2 import Command, MintCredential, RecordLeafHolder
+from weft.pb.catalog.v1.command_pb2 import Command, MintCredential, RecordLeafHolder, Registrant
 
 from ...acl import limits
 from ...acl.secrets import HMAC_BYTES, SEALED_BYTES_MAX, SealedSecret
@@ -233,7 +233,7 @@ def login_to_pb(login: Login | None) -> acl_pb2.AclLogin | None:
 
 
 def login_from_pb(
-    message: acl_pb2.AclToken | acl_pb2.AclMaker | MintCredential | RecordLeafHolder,
+    message: acl_pb2.AclToken | acl_pb2.AclMaker | MintCredential | RecordLeafHolder | Registrant,
 ) -> Login | None:
     login = message.login
     return (

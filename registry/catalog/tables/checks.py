@@ -29,7 +29,6 @@ NODE_ALIVE_NAME = "Serf Health Status"
 NODE_ALIVE_OUTPUT = "Agent alive and reachable"
 NODE_MAINTENANCE = "_node_maintenance"
 SERVICE_MAINTENANCE = "_service_maintenance:"  # a prefix; the service's id is appended
-SYNC_REFUSED = "_sync_refused:"  # plus a service id; stands in for checks that its agent may not update
 """Consul's ids for the checks that put a node or an instance into maintenance."""
 
 OUTPUT_CHARS_MAX = 4096

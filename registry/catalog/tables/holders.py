@@ -1,10 +1,11 @@
-"""Tracks the credentials and leaf keys that each token has obtained, because they outlive the token."""
+"""Finds and revokes what a token has obtained: instances, credentials and the keys of leaves."""
 
-from collections.abc import Generator
+from collections.abc import Collection, Generator
 from dataclasses import dataclass
 
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
+from weft.protocol.machines import SIDECAR_SUFFIX
 
 from ..columns import SERIAL, Layout
 from ..command import Stamp, handles, new_command
@@ -15,7 +16,13 @@ from .acl_tokens import Login, get_token, login_from_pb, login_to_pb
 from .credentials import CREDENTIALS, CREDENTIALS_BY_ACCESSOR, delete_credential
 from .imported_acl import TOKEN, get_imported
 from .leaves import LEAVES, LeafRecord, revoke_leaf, serial_bytes, service_leaf_key
+from .members import MEMBERS_BY_ACCESSOR
+from .registrants import REGISTRANTS, REGISTRANTS_BY_ACCESSOR, belongs_to_machine, end_instance
+from .services import SERVICES, instance_key, split_instance_key
 from .suspended_credentials import SUSPENDED, SUSPENDED_BY_ACCESSOR
+
+Place = tuple[str, str]
+"""The node and the id of an instance."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,10 +45,40 @@ _EXPIRY = Expiry(
 
 
 def obtained_by_token(state: State, accessor_id: str) -> list[str]:
-    """Lists what the token obtained: instance keys for credentials, then `service/<name>` for leaves."""
-    instances = [row.instance_key for row in state[CREDENTIALS_BY_ACCESSOR].prefix((accessor_id,))]
-    instances += [row.instance_key for row in state[SUSPENDED_BY_ACCESSOR].prefix((accessor_id,))]
-    return instances + sorted({row.instance_key for row in _leaves_of_token(state, accessor_id)})
+    """Lists what the token's revocation ends: instance keys, then `service/<name>` for leaves."""
+    instances = {*_registered_by(state, accessor_id), *_credentials_of(state, accessor_id)}
+    leaves = {row.instance_key for row in _leaves_of_token(state, accessor_id)}
+    return instance_names(state, instances) + sorted(leaves)
+
+
+def adopted_from_token(state: State, accessor_id: str) -> list[str]:
+    """Lists the instances that the token has registered, but that belong to their machines."""
+    places = ((row.node, row.service_id) for row in state[REGISTRANTS_BY_ACCESSOR].prefix((accessor_id,)))
+    return instance_names(state, {place for place in places if belongs_to_machine(state, *place)})
+
+
+def instance_names(state: State, places: Collection[Place]) -> list[str]:
+    """The sorted instance keys. A service's key stands for its sidecar too."""
+    sidecars = {(node, service_id + SIDECAR_SUFFIX) for node, service_id in places}
+    return sorted(instance_key(state.datacenter, *place) for place in places if place not in sidecars)
+
+
+def _registered_by(state: State, accessor_id: str) -> list[Place]:
+    """What belongs to a machine counts as obtained by its agent's token, and by no other."""
+    rows = state[REGISTRANTS_BY_ACCESSOR].prefix((accessor_id,))
+    places = [(row.node, row.service_id) for row in rows]
+    places = [place for place in places if not belongs_to_machine(state, *place)]
+    for member in state[MEMBERS_BY_ACCESSOR].prefix((accessor_id,)):
+        running = ((member.node, service.id) for service in state[SERVICES].prefix((member.node,)))
+        places += [place for place in running if belongs_to_machine(state, *place)]
+    return places
+
+
+def _credentials_of(state: State, accessor_id: str) -> list[Place]:
+    keys = [row.instance_key for row in state[CREDENTIALS_BY_ACCESSOR].prefix((accessor_id,))]
+    keys += [row.instance_key for row in state[SUSPENDED_BY_ACCESSOR].prefix((accessor_id,))]
+    places = (split_instance_key(key)[1:] for key in keys)
+    return [place for place in places if not belongs_to_machine(state, *place)]
 
 
 def login_of(state: State, accessor_id: str) -> Login | None:
@@ -52,15 +89,13 @@ def login_of(state: State, accessor_id: str) -> Login | None:
 
 
 def all_holders(state: State) -> dict[str, Login | None]:
-    """Maps the accessor id of each token that obtained a credential or leaf certificate to its login.
-
-    It covers the credentials and certificates that are still recorded, including suspended credentials.
-    """
+    """Maps the accessor id of each token that has obtained something that remains to its login."""
     leaves = (
         holder for holder in state[LEAF_HOLDERS].values() if (holder.leaf_key, holder.serial) in state[LEAVES]
     )
     found: dict[str, Login | None] = {}
-    for rows in state[CREDENTIALS_BY_ACCESSOR].values(), state[SUSPENDED_BY_ACCESSOR].values(), leaves:
+    credentials = state[CREDENTIALS_BY_ACCESSOR].values(), state[SUSPENDED_BY_ACCESSOR].values()
+    for rows in *credentials, state[REGISTRANTS].values(), leaves:
         for row in rows:
             found[row.accessor_id] = row.login or found.get(row.accessor_id)
     return found
@@ -71,7 +106,9 @@ def orphaned_logins(state: State) -> dict[str, Login]:
     return {
         accessor: login
         for accessor, login in all_holders(state).items()
-        if login and not (get_token(state, accessor) or get_imported(state, TOKEN, accessor))
+        if login
+        and not (get_token(state, accessor) or get_imported(state, TOKEN, accessor))
+        and obtained_by_token(state, accessor)
     }
 
 
@@ -101,7 +138,7 @@ def record_leaf_holder(
 
 
 def revoke_by_token(stamp: Stamp, accessor_id: str) -> Command:
-    """Revokes the credentials and leaves that `obtained_by_token` lists. The instances stay registered."""
+    """Revokes what `obtained_by_token` lists. An instance that another token has registered stays."""
     command = new_command(stamp)
     command.revoke_by_token.accessor_id = accessor_id
     return command
@@ -120,13 +157,25 @@ def _apply_record_leaf_holder(draft: Draft, command: command_pb2.RecordLeafHolde
 @handles("revoke_by_token")
 def _apply_revoke_by_token(draft: Draft, command: command_pb2.RevokeByToken) -> Generator[None, None, str]:
     before = draft.state
-    for credential in before[CREDENTIALS_BY_ACCESSOR].prefix((command.accessor_id,)):
-        delete_credential(draft, credential.instance_key)
+    for place in _registered_by(before, command.accessor_id):
+        revoke_instance(draft, *place)
         yield
-    for suspended in before[SUSPENDED_BY_ACCESSOR].prefix((command.accessor_id,)):
-        draft.delete(SUSPENDED, suspended)
+    for place in _credentials_of(before, command.accessor_id):
+        _revoke_credential(draft, *place)
         yield
     for leaf in _leaves_of_token(before, command.accessor_id):
         revoke_leaf(draft, leaf)
         yield
     return ""
+
+
+def revoke_instance(draft: Draft, node: str, service_id: str) -> None:
+    """Ends an instance, also one that is away, so that its machine cannot bring it back."""
+    end_instance(draft, node, service_id)
+    _revoke_credential(draft, node, service_id)
+
+
+def _revoke_credential(draft: Draft, node: str, service_id: str) -> None:
+    key = instance_key(draft.state.datacenter, node, service_id)
+    delete_credential(draft, key)
+    draft.delete_key(SUSPENDED, key)

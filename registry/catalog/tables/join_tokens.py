@@ -54,6 +54,7 @@ class JoinToken:
     key_digest: bytes = b""
     reusable: bool = False
     coded_by: str = ""
+    services: tuple[str, ...] = ()  # the list of a machine that joins
     indexes: Indexes = NO_INDEXES
 
     @property
@@ -88,7 +89,7 @@ def create_join_token(stamp: Stamp, row: JoinToken) -> Command:
 
 
 def keyed_token_to_pb(row: JoinToken) -> secrets_pb2.CreateKeyedJoinToken:
-    token = enrolment_pb2.JoinToken(**{name: getattr(row, name) for name in _FIELDS})
+    token = enrolment_pb2.JoinToken(services=row.services, **{name: getattr(row, name) for name in _FIELDS})
     return secrets_pb2.CreateKeyedJoinToken(token=token, coded_by=row.coded_by)
 
 
@@ -108,7 +109,7 @@ def _apply_create_join_token(draft: Draft, command: enrolment_pb2.CreateJoinToke
 def put_join_token(draft: Draft, token: enrolment_pb2.JoinToken, coded_by: str) -> str:
     """Validates and stores a new join token, and returns its id. Raises Conflict, InvalidCommand."""
     fields = {name: getattr(token, name) for name in _FIELDS}
-    row = JoinToken(**fields, created_ms=draft.now_ms, coded_by=coded_by)
+    row = JoinToken(**fields, created_ms=draft.now_ms, coded_by=coded_by, services=tuple(token.services))
     _validate(row, draft.now_ms)
     if (row.id,) in draft.state[JOIN_TOKENS]:
         raise Conflict(f"join token {row.id} exists already")

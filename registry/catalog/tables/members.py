@@ -22,6 +22,7 @@ from ..table import Table
 from .acl_tokens import TOKENS, Token, put_token, token_from_pb, token_to_pb
 from .join_tokens import JOIN_TOKENS, JoinToken
 from .leaves import LEAVES, LeafRecord, leaves_of, put_leaf, serial_bytes
+from .machines import give_list
 from .nodes import NODES
 from .removed_agents import REMOVED_AGENTS, record_removal
 from .services import SERVICES
@@ -57,6 +58,11 @@ class Member:
     is_dead: bool = False
     indexes: Indexes = NO_INDEXES
 
+    def replaces(self, old: "Member | None") -> bool:
+        """Whether a new machine has joined under the name, and not the one that had it before."""
+        has_joined = old is None or old.joined_ms != self.joined_ms
+        return has_joined and not self.key_digest  # only an agent that returns has a key digest
+
 
 WATCH_MEMBERS: WatchKey = ("members",)
 MEMBERS = Table(
@@ -65,6 +71,7 @@ MEMBERS = Table(
     key=("node",),
     watches=lambda _: (WATCH_MEMBERS,),
 )
+MEMBERS_BY_ACCESSOR = MEMBERS.index("accessor_id", "node", where="accessor_id")
 
 
 def agent_leaf_key(node: str) -> str:
@@ -194,6 +201,8 @@ def admit_agent(
     joined = Member(command.node, row.id, accessor_id, draft.now_ms, key_digest=digest)
     draft.put(MEMBERS, replace(joined, is_ephemeral=command.is_ephemeral))
     draft.delete_key(REMOVED_AGENTS, command.node)
+    keeps_own = is_returning and not is_unused_node_token(row, command.node)
+    give_list(draft, command.node, row.services, keeps_own=keeps_own)
     put_leaf(draft, agent_leaf_key(command.node), command.leaf)
     return JOINED
 

@@ -12,6 +12,7 @@ import msgspec
 from weft.kernel.addresses import is_ip
 from weft.pb.catalog.v1 import state_pb2
 from weft.protocol.instance_names import ID_HINT, is_nameable, with_instance
+from weft.protocol.machines import SIDECAR_SUFFIX, gateway_entry
 from weft.protocol.peers import qualified
 from weft.protocol.ports import with_port
 from weft.protocol.transparent import TRANSPARENT
@@ -148,6 +149,15 @@ class Service:
     @property
     def is_gateway(self) -> bool:
         return self.kind in GATEWAY_KINDS
+
+    @property
+    def entry(self) -> str:
+        """What a machine's list must name to run the instance. No list can hold a text with a space."""
+        if self.is_gateway:
+            return gateway_entry(self.kind, self.name)
+        service = self.connects_to or self.name
+        is_usual = self.name in (service, service + SIDECAR_SUFFIX) and "/" not in service
+        return service if is_usual else f"{self.name} for {service}"
 
     @property
     def is_transparent(self) -> bool:

@@ -15,12 +15,13 @@ from ..state import State
 from ..table import Expiry, Table
 from .acl_tokens import Login
 from .credentials import CREDENTIALS, CredentialRecord
+from .machines import AWAY_MS
 from .members import MEMBERS, Member
+from .registrants import keep_for_return
 from .removed_agents import REMOVED_AGENTS, RemovedAgent
 from .services import Service, split_instance_key
 
 TTL_MS = 24 * 60 * 60 * 1000  # an agent that runs returns within minutes
-REAPED_TTL_MS = 30 * 24 * 60 * 60 * 1000  # a machine that is off or suspended may stay away for weeks
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +59,7 @@ SUSPENDED_BY_ACCESSOR = SUSPENDED.index("accessor_id", "instance_key", where="ac
 _REAPED_BY_NODE = SUSPENDED.index("node", "instance_key", where="is_reaped")
 _BY_TIME = ("suspended_ms", "instance_key")
 _EXPIRY = Expiry(SUSPENDED, SUSPENDED.index(*_BY_TIME, where="needs_member"), TTL_MS)
-_REAPED_EXPIRY = Expiry(SUSPENDED, SUSPENDED.index(*_BY_TIME, where="is_reaped"), REAPED_TTL_MS)
+_REAPED_EXPIRY = Expiry(SUSPENDED, SUSPENDED.index(*_BY_TIME, where="is_reaped"), AWAY_MS)
 
 
 def get_suspended(state: State, key: str, digest: bytes) -> SuspendedCredential | None:
@@ -80,6 +81,8 @@ def suspend_credentials(draft: Draft, services: Iterable[Service], *, is_reaped:
     for service in services:
         member = draft.state[MEMBERS].get((service.node,))
         credential = draft.state[CREDENTIALS].get((service.instance_key,))
+        if member:
+            keep_for_return(draft, service)
         if member and credential:
             since = (member.joined_ms, draft.now_ms)
             row = SuspendedCredential(
@@ -101,8 +104,7 @@ def _delete_on_removal(draft: Draft, _old: RemovedAgent | None, removal: Removed
 
 @on_put(MEMBERS)
 def _delete_on_replacement(draft: Draft, old: Member | None, member: Member) -> None:
-    has_joined = old is None or old.joined_ms != member.joined_ms
-    if has_joined and not member.key_digest:  # only an agent that returns has a key digest
+    if member.replaces(old):
         _delete_reaped(draft, member.node)
 
 

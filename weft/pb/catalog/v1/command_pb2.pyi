@@ -79,6 +79,8 @@ class Command(_message.Message):
     RECORD_AGENT_LEAF_FIELD_NUMBER: _builtins.int
     REPORT_AGENTS_FIELD_NUMBER: _builtins.int
     REMOVE_AGENT_FIELD_NUMBER: _builtins.int
+    CHANGE_MACHINE_FIELD_NUMBER: _builtins.int
+    RELEASE_INSTANCES_FIELD_NUMBER: _builtins.int
     MOVE_CANARY_FIELD_NUMBER: _builtins.int
     START_EXPERIMENT_FIELD_NUMBER: _builtins.int
     END_EXPERIMENTS_FIELD_NUMBER: _builtins.int
@@ -195,6 +197,10 @@ class Command(_message.Message):
     @_builtins.property
     def remove_agent(self) -> _enrolment_pb2.RemoveAgent: ...
     @_builtins.property
+    def change_machine(self) -> _enrolment_pb2.ChangeMachine: ...
+    @_builtins.property
+    def release_instances(self) -> Global___ReleaseInstances: ...
+    @_builtins.property
     def move_canary(self) -> Global___MoveCanary: ...
     @_builtins.property
     def start_experiment(self) -> _experiment_pb2.StartExperiment: ...
@@ -301,6 +307,8 @@ class Command(_message.Message):
         record_agent_leaf: _enrolment_pb2.RecordAgentLeaf | None = ...,
         report_agents: _enrolment_pb2.ReportAgents | None = ...,
         remove_agent: _enrolment_pb2.RemoveAgent | None = ...,
+        change_machine: _enrolment_pb2.ChangeMachine | None = ...,
+        release_instances: Global___ReleaseInstances | None = ...,
         move_canary: Global___MoveCanary | None = ...,
         start_experiment: _experiment_pb2.StartExperiment | None = ...,
         end_experiments: _experiment_pb2.EndExperiments | None = ...,
@@ -333,11 +341,11 @@ class Command(_message.Message):
         set_pending_key: Global___SetPendingKey | None = ...,
         switch_root: Global___SwitchRoot | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["accept_peer", b"accept_peer", "activate_root", b"activate_root", "apply_entries", b"apply_entries", "author", b"author", "body", b"body", "bootstrap_acl", b"bootstrap_acl", "change_kv", b"change_kv", "change_secrets", b"change_secrets", "configure_autopilot", b"configure_autopilot", "configure_ca", b"configure_ca", "create_join_token", b"create_join_token", "create_session", b"create_session", "delete_acl", b"delete_acl", "delete_config_entry", b"delete_config_entry", "delete_intention", b"delete_intention", "delete_join_token", b"delete_join_token", "delete_peering", b"delete_peering", "delete_query", b"delete_query", "deregister", b"deregister", "end_experiments", b"end_experiments", "end_session", b"end_session", "end_ui_session", b"end_ui_session", "end_watch", b"end_watch", "expire", b"expire", "fire_event", b"fire_event", "forget_peering", b"forget_peering", "give_addresses", b"give_addresses", "import_from_peer", b"import_from_peer", "init_cluster", b"init_cluster", "invite_peer", b"invite_peer", "maker", b"maker", "mint_credential", b"mint_credential", "move_canary", b"move_canary", "note_backup", b"note_backup", "note_calls", b"note_calls", "note_token_addresses", b"note_token_addresses", "record_agent_leaf", b"record_agent_leaf", "record_leaf", b"record_leaf", "record_leaf_holder", b"record_leaf_holder", "record_service_leaf", b"record_service_leaf", "redate_root", b"redate_root", "redeem_join_token", b"redeem_join_token", "redeem_peering_token", b"redeem_peering_token", "register", b"register", "remove_agent", b"remove_agent", "renew_leaked", b"renew_leaked", "report_agents", b"report_agents", "reseal_key", b"reseal_key", "reseal_retired_key", b"reseal_retired_key", "reseal_tokens", b"reseal_tokens", "restore", b"restore", "retire_roots", b"retire_roots", "revoke_by_token", b"revoke_by_token", "revoke_credential", b"revoke_credential", "seat_agent", b"seat_agent", "set_acl", b"set_acl", "set_acme_order", b"set_acme_order", "set_config_entry", b"set_config_entry", "set_coordinate", b"set_coordinate", "set_intention", b"set_intention", "set_pending_key", b"set_pending_key", "set_query", b"set_query", "set_roots", b"set_roots", "set_spare_key", b"set_spare_key", "settle_time", b"settle_time", "share_roles", b"share_roles", "start_experiment", b"start_experiment", "switch_root", b"switch_root", "txn", b"txn", "update_check", b"update_check", "update_peer_link", b"update_peer_link"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["accept_peer", b"accept_peer", "activate_root", b"activate_root", "apply_entries", b"apply_entries", "author", b"author", "body", b"body", "bootstrap_acl", b"bootstrap_acl", "change_kv", b"change_kv", "change_machine", b"change_machine", "change_secrets", b"change_secrets", "configure_autopilot", b"configure_autopilot", "configure_ca", b"configure_ca", "create_join_token", b"create_join_token", "create_session", b"create_session", "delete_acl", b"delete_acl", "delete_config_entry", b"delete_config_entry", "delete_intention", b"delete_intention", "delete_join_token", b"delete_join_token", "delete_peering", b"delete_peering", "delete_query", b"delete_query", "deregister", b"deregister", "end_experiments", b"end_experiments", "end_session", b"end_session", "end_ui_session", b"end_ui_session", "end_watch", b"end_watch", "expire", b"expire", "fire_event", b"fire_event", "forget_peering", b"forget_peering", "give_addresses", b"give_addresses", "import_from_peer", b"import_from_peer", "init_cluster", b"init_cluster", "invite_peer", b"invite_peer", "maker", b"maker", "mint_credential", b"mint_credential", "move_canary", b"move_canary", "note_backup", b"note_backup", "note_calls", b"note_calls", "note_token_addresses", b"note_token_addresses", "record_agent_leaf", b"record_agent_leaf", "record_leaf", b"record_leaf", "record_leaf_holder", b"record_leaf_holder", "record_service_leaf", b"record_service_leaf", "redate_root", b"redate_root", "redeem_join_token", b"redeem_join_token", "redeem_peering_token", b"redeem_peering_token", "register", b"register", "release_instances", b"release_instances", "remove_agent", b"remove_agent", "renew_leaked", b"renew_leaked", "report_agents", b"report_agents", "reseal_key", b"reseal_key", "reseal_retired_key", b"reseal_retired_key", "reseal_tokens", b"reseal_tokens", "restore", b"restore", "retire_roots", b"retire_roots", "revoke_by_token", b"revoke_by_token", "revoke_credential", b"revoke_credential", "seat_agent", b"seat_agent", "set_acl", b"set_acl", "set_acme_order", b"set_acme_order", "set_config_entry", b"set_config_entry", "set_coordinate", b"set_coordinate", "set_intention", b"set_intention", "set_pending_key", b"set_pending_key", "set_query", b"set_query", "set_roots", b"set_roots", "set_spare_key", b"set_spare_key", "settle_time", b"settle_time", "share_roles", b"share_roles", "start_experiment", b"start_experiment", "switch_root", b"switch_root", "txn", b"txn", "update_check", b"update_check", "update_peer_link", b"update_peer_link"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_peer", b"accept_peer", "activate_root", b"activate_root", "apply_entries", b"apply_entries", "author", b"author", "body", b"body", "bootstrap_acl", b"bootstrap_acl", "change_kv", b"change_kv", "change_secrets", b"change_secrets", "configure_autopilot", b"configure_autopilot", "configure_ca", b"configure_ca", "create_join_token", b"create_join_token", "create_session", b"create_session", "delete_acl", b"delete_acl", "delete_config_entry", b"delete_config_entry", "delete_intention", b"delete_intention", "delete_join_token", b"delete_join_token", "delete_peering", b"delete_peering", "delete_query", b"delete_query", "deregister", b"deregister", "end_experiments", b"end_experiments", "end_session", b"end_session", "end_ui_session", b"end_ui_session", "end_watch", b"end_watch", "expire", b"expire", "fire_event", b"fire_event", "forget_peering", b"forget_peering", "give_addresses", b"give_addresses", "import_from_peer", b"import_from_peer", "init_cluster", b"init_cluster", "invite_peer", b"invite_peer", "maker", b"maker", "mint_credential", b"mint_credential", "move_canary", b"move_canary", "note_backup", b"note_backup", "note_calls", b"note_calls", "note_token_addresses", b"note_token_addresses", "record_agent_leaf", b"record_agent_leaf", "record_leaf", b"record_leaf", "record_leaf_holder", b"record_leaf_holder", "record_service_leaf", b"record_service_leaf", "redate_root", b"redate_root", "redeem_join_token", b"redeem_join_token", "redeem_peering_token", b"redeem_peering_token", "register", b"register", "remove_agent", b"remove_agent", "renew_leaked", b"renew_leaked", "report_agents", b"report_agents", "request_id", b"request_id", "reseal_key", b"reseal_key", "reseal_retired_key", b"reseal_retired_key", "reseal_tokens", b"reseal_tokens", "restore", b"restore", "retire_roots", b"retire_roots", "revoke_by_token", b"revoke_by_token", "revoke_credential", b"revoke_credential", "seat_agent", b"seat_agent", "set_acl", b"set_acl", "set_acme_order", b"set_acme_order", "set_config_entry", b"set_config_entry", "set_coordinate", b"set_coordinate", "set_intention", b"set_intention", "set_pending_key", b"set_pending_key", "set_query", b"set_query", "set_roots", b"set_roots", "set_spare_key", b"set_spare_key", "settle_time", b"settle_time", "share_roles", b"share_roles", "start_experiment", b"start_experiment", "switch_root", b"switch_root", "time_ms", b"time_ms", "txn", b"txn", "update_check", b"update_check", "update_peer_link", b"update_peer_link", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_peer", b"accept_peer", "activate_root", b"activate_root", "apply_entries", b"apply_entries", "author", b"author", "body", b"body", "bootstrap_acl", b"bootstrap_acl", "change_kv", b"change_kv", "change_machine", b"change_machine", "change_secrets", b"change_secrets", "configure_autopilot", b"configure_autopilot", "configure_ca", b"configure_ca", "create_join_token", b"create_join_token", "create_session", b"create_session", "delete_acl", b"delete_acl", "delete_config_entry", b"delete_config_entry", "delete_intention", b"delete_intention", "delete_join_token", b"delete_join_token", "delete_peering", b"delete_peering", "delete_query", b"delete_query", "deregister", b"deregister", "end_experiments", b"end_experiments", "end_session", b"end_session", "end_ui_session", b"end_ui_session", "end_watch", b"end_watch", "expire", b"expire", "fire_event", b"fire_event", "forget_peering", b"forget_peering", "give_addresses", b"give_addresses", "import_from_peer", b"import_from_peer", "init_cluster", b"init_cluster", "invite_peer", b"invite_peer", "maker", b"maker", "mint_credential", b"mint_credential", "move_canary", b"move_canary", "note_backup", b"note_backup", "note_calls", b"note_calls", "note_token_addresses", b"note_token_addresses", "record_agent_leaf", b"record_agent_leaf", "record_leaf", b"record_leaf", "record_leaf_holder", b"record_leaf_holder", "record_service_leaf", b"record_service_leaf", "redate_root", b"redate_root", "redeem_join_token", b"redeem_join_token", "redeem_peering_token", b"redeem_peering_token", "register", b"register", "release_instances", b"release_instances", "remove_agent", b"remove_agent", "renew_leaked", b"renew_leaked", "report_agents", b"report_agents", "request_id", b"request_id", "reseal_key", b"reseal_key", "reseal_retired_key", b"reseal_retired_key", "reseal_tokens", b"reseal_tokens", "restore", b"restore", "retire_roots", b"retire_roots", "revoke_by_token", b"revoke_by_token", "revoke_credential", b"revoke_credential", "seat_agent", b"seat_agent", "set_acl", b"set_acl", "set_acme_order", b"set_acme_order", "set_config_entry", b"set_config_entry", "set_coordinate", b"set_coordinate", "set_intention", b"set_intention", "set_pending_key", b"set_pending_key", "set_query", b"set_query", "set_roots", b"set_roots", "set_spare_key", b"set_spare_key", "settle_time", b"settle_time", "share_roles", b"share_roles", "start_experiment", b"start_experiment", "switch_root", b"switch_root", "time_ms", b"time_ms", "txn", b"txn", "update_check", b"update_check", "update_peer_link", b"update_peer_link", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_body: _TypeAlias = _typing.Literal["init_cluster", "register", "deregister", "update_check", "set_intention", "delete_intention", "mint_credential", "revoke_credential", "record_leaf", "set_roots", "expire", "configure_ca", "activate_root", "retire_roots", "reseal_key", "record_service_leaf", "configure_autopilot", "restore", "set_config_entry", "delete_config_entry", "set_acl", "delete_acl", "bootstrap_acl", "change_kv", "create_session", "end_session", "txn", "fire_event", "set_coordinate", "set_query", "delete_query", "create_join_token", "delete_join_token", "redeem_join_token", "record_agent_leaf", "report_agents", "remove_agent", "move_canary", "start_experiment", "end_experiments", "give_addresses", "invite_peer", "redeem_peering_token", "accept_peer", "delete_peering", "forget_peering", "update_peer_link", "import_from_peer", "reseal_tokens", "record_leaf_holder", "revoke_by_token", "end_ui_session", "note_backup", "settle_time", "redate_root", "change_secrets", "seat_agent", "set_acme_order", "note_token_addresses", "apply_entries", "end_watch", "note_calls", "reseal_retired_key", "share_roles", "set_spare_key", "renew_leaked", "set_pending_key", "switch_root"]  # noqa: Y015
+    _WhichOneofReturnType_body: _TypeAlias = _typing.Literal["init_cluster", "register", "deregister", "update_check", "set_intention", "delete_intention", "mint_credential", "revoke_credential", "record_leaf", "set_roots", "expire", "configure_ca", "activate_root", "retire_roots", "reseal_key", "record_service_leaf", "configure_autopilot", "restore", "set_config_entry", "delete_config_entry", "set_acl", "delete_acl", "bootstrap_acl", "change_kv", "create_session", "end_session", "txn", "fire_event", "set_coordinate", "set_query", "delete_query", "create_join_token", "delete_join_token", "redeem_join_token", "record_agent_leaf", "report_agents", "remove_agent", "change_machine", "release_instances", "move_canary", "start_experiment", "end_experiments", "give_addresses", "invite_peer", "redeem_peering_token", "accept_peer", "delete_peering", "forget_peering", "update_peer_link", "import_from_peer", "reseal_tokens", "record_leaf_holder", "revoke_by_token", "end_ui_session", "note_backup", "settle_time", "redate_root", "change_secrets", "seat_agent", "set_acme_order", "note_token_addresses", "apply_entries", "end_watch", "note_calls", "reseal_retired_key", "share_roles", "set_spare_key", "renew_leaked", "set_pending_key", "switch_root"]  # noqa: Y015
     _WhichOneofArgType_body: _TypeAlias = _typing.Literal["body", b"body"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_body) -> _WhichOneofReturnType_body | None: ...
 
@@ -376,6 +384,7 @@ class Register(_message.Message):
     CHECKS_FIELD_NUMBER: _builtins.int
     REPLACE_CHECKS_OF_FIELD_NUMBER: _builtins.int
     RESUMED_DIGEST_FIELD_NUMBER: _builtins.int
+    REGISTRANT_FIELD_NUMBER: _builtins.int
     resumed_digest: _builtins.bytes
     """The digest of a suspended credential, which works again."""
     @_builtins.property
@@ -388,6 +397,8 @@ class Register(_message.Message):
     def replace_checks_of(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """For these service ids, checks that are not in `checks` are removed."""
 
+    @_builtins.property
+    def registrant(self) -> Global___Registrant: ...
     def __init__(
         self,
         *,
@@ -396,14 +407,81 @@ class Register(_message.Message):
         checks: _abc.Iterable[_state_pb2.Check] | None = ...,
         replace_checks_of: _abc.Iterable[_builtins.str] | None = ...,
         resumed_digest: _builtins.bytes = ...,
+        registrant: Global___Registrant | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["node", b"node"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["node", b"node", "registrant", b"registrant"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["checks", b"checks", "node", b"node", "replace_checks_of", b"replace_checks_of", "resumed_digest", b"resumed_digest", "services", b"services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checks", b"checks", "node", b"node", "registrant", b"registrant", "replace_checks_of", b"replace_checks_of", "resumed_digest", b"resumed_digest", "services", b"services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Register: _TypeAlias = Register  # noqa: Y015
+
+@_typing.final
+class Registrant(_message.Message):
+    """The token that registers instances of a node."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_IDS_FIELD_NUMBER: _builtins.int
+    ACCESSOR_ID_FIELD_NUMBER: _builtins.int
+    LOGIN_FIELD_NUMBER: _builtins.int
+    PROOF_FIELD_NUMBER: _builtins.int
+    ENDS_WITH_TOKEN_FIELD_NUMBER: _builtins.int
+    READS_CATALOG_FIELD_NUMBER: _builtins.int
+    NEEDS_TOKEN_FIELD_NUMBER: _builtins.int
+    accessor_id: _builtins.str
+    proof: _builtins.str
+    """by which the node recognises the token's secret; empty if it is used elsewhere"""
+    ends_with_token: _builtins.bool
+    reads_catalog: _builtins.bool
+    needs_token: _builtins.bool
+    """the command is refused if the token has gone"""
+    @_builtins.property
+    def service_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def login(self) -> _acl_pb2.AclLogin:
+        """of that token"""
+
+    def __init__(
+        self,
+        *,
+        service_ids: _abc.Iterable[_builtins.str] | None = ...,
+        accessor_id: _builtins.str = ...,
+        login: _acl_pb2.AclLogin | None = ...,
+        proof: _builtins.str = ...,
+        ends_with_token: _builtins.bool = ...,
+        reads_catalog: _builtins.bool = ...,
+        needs_token: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["login", b"login"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accessor_id", b"accessor_id", "ends_with_token", b"ends_with_token", "login", b"login", "needs_token", b"needs_token", "proof", b"proof", "reads_catalog", b"reads_catalog", "service_ids", b"service_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Registrant: _TypeAlias = Registrant  # noqa: Y015
+
+@_typing.final
+class ReleaseInstances(_message.Message):
+    """From now on, no instance ends with this token."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ACCESSOR_ID_FIELD_NUMBER: _builtins.int
+    accessor_id: _builtins.str
+    def __init__(
+        self,
+        *,
+        accessor_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accessor_id", b"accessor_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReleaseInstances: _TypeAlias = ReleaseInstances  # noqa: Y015
 
 @_typing.final
 class Deregister(_message.Message):

@@ -37,6 +37,7 @@ class JoinToken(_message.Message):
     REDEEMED_BY_FIELD_NUMBER: _builtins.int
     KEY_DIGEST_FIELD_NUMBER: _builtins.int
     REUSABLE_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
     INDEXES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """16 hexadecimal digits"""
@@ -53,6 +54,10 @@ class JoinToken(_message.Message):
     key_digest: _builtins.bytes
     reusable: _builtins.bool
     @_builtins.property
+    def services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the list of a machine that joins"""
+
+    @_builtins.property
     def indexes(self) -> _state_pb2.Indexes: ...
     def __init__(
         self,
@@ -67,11 +72,12 @@ class JoinToken(_message.Message):
         redeemed_by: _builtins.str = ...,
         key_digest: _builtins.bytes = ...,
         reusable: _builtins.bool = ...,
+        services: _abc.Iterable[_builtins.str] | None = ...,
         indexes: _state_pb2.Indexes | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["indexes", b"indexes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "description", b"description", "expires_ms", b"expires_ms", "id", b"id", "indexes", b"indexes", "key_digest", b"key_digest", "node", b"node", "prefix", b"prefix", "redeemed_by", b"redeemed_by", "reusable", b"reusable", "secret_code", b"secret_code"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "description", b"description", "expires_ms", b"expires_ms", "id", b"id", "indexes", b"indexes", "key_digest", b"key_digest", "node", b"node", "prefix", b"prefix", "redeemed_by", b"redeemed_by", "reusable", b"reusable", "secret_code", b"secret_code", "services", b"services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -391,3 +397,34 @@ class RemoveAgent(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RemoveAgent: _TypeAlias = RemoveAgent  # noqa: Y015
+
+@_typing.final
+class ChangeMachine(_message.Message):
+    """Changes the list of what a machine may run. Value: "changed", or ""."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_FIELD_NUMBER: _builtins.int
+    ADD_FIELD_NUMBER: _builtins.int
+    REMOVE_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
+    @_builtins.property
+    def add(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def remove(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """their instances on the node are deregistered"""
+
+    def __init__(
+        self,
+        *,
+        node: _builtins.str = ...,
+        add: _abc.Iterable[_builtins.str] | None = ...,
+        remove: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["add", b"add", "node", b"node", "remove", b"remove"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ChangeMachine: _TypeAlias = ChangeMachine  # noqa: Y015

@@ -1,0 +1,38 @@
+"""`/v1/agent/machine`, and the record of who has registered a server's own instances."""
+
+from weft.answers.agent import LocalMachine
+
+from ...acl.caller import Caller
+from ...catalog.tables.credentials import CREDENTIALS
+from ...catalog.tables.registrants import REGISTRANTS
+from ..http.errors import Forbidden
+from ..http.handling import Call, Dependencies
+from ..http.respond import Reply
+
+
+async def get_machine(call: Call) -> Reply:
+    """Says where the machine's key is. The file's mode decides who can make local secrets."""
+    if not call.is_local:
+        raise Forbidden("/v1/agent/machine is available only from this machine")
+    shown: LocalMachine = {
+        "Node": call.parts.agent.node.name,
+        "KeyFile": str(call.parts.machine.key_file or ""),
+    }
+    return call.json(shown)
+
+
+async def record_if_missing(
+    parts: Dependencies, caller: Caller, secret: str, service_id: str, *, is_local: bool
+) -> None:
+    """Records the registrant of a server's instance that has none, as after an upgrade or a restore.
+
+    That is the token which has obtained its credential. Raises what Log.propose raises.
+    """
+    state = parts.log.view()
+    credential = state[CREDENTIALS].get((parts.agent.instance_key(service_id),))
+    if credential is None or credential.accessor_id != caller.accessor_id:
+        return
+    if (parts.agent.node.name, service_id) in state[REGISTRANTS]:
+        return
+    if registrant := parts.machine.own_registrant(caller, secret, is_local=is_local):
+        await parts.agent.record_registrant(parts.agent.service(service_id).application_id, registrant)

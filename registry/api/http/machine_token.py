@@ -1,0 +1,35 @@
+"""Gives a local request the machine token that its secret stands for, before anything reads the secret."""
+
+from aiohttp import web
+
+from ...identity.errors import TokenUnknown
+from ...identity.machine_access import MachineAccess
+from ...identity.management import extract_token
+from ..ui.gate import copy_headers
+from . import origin
+
+_OWN_PATHS = ("/v1/agent/service", "/v1/agent/check", "/v1/agent/health/")
+_LOOKUPS = ("/v1/health/", "/v1/catalog/service", "/v1/discovery-chain/", "/v1/config/proxy-defaults/")
+_OF_INSTANCES = (*_OWN_PATHS, *_LOOKUPS)
+"""Where an ended token keeps its instances. Everywhere else it is unknown."""
+
+
+async def with_machine_token(machine: MachineAccess, request: web.BaseRequest) -> web.BaseRequest:
+    """A local secret also works at the plain HTTP listener, which serves this machine's containers."""
+    url = request.rel_url
+    try:
+        secret = extract_token(url.query.get("token", ""), request.headers)
+    except TokenUnknown:  # the request gets this error when it is served
+        return request
+    token = machine.resolve_local_secret(secret)
+    keeps_instances = bool(secret) and url.path.startswith(_OF_INSTANCES)
+    if token == secret and not keeps_instances:
+        return request
+    is_local = origin.is_local_request(request.remote or "", request.headers)
+    if is_local and keeps_instances:
+        token = await machine.resolve(token, may_wait=url.path.startswith(_OWN_PATHS))
+    if token == secret or (request.secure and not is_local):
+        return request
+    headers = copy_headers(request)
+    headers["X-Consul-Token"] = token
+    return request.clone(headers=headers, rel_url=url.without_query_params("token"))

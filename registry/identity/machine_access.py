@@ -1,0 +1,65 @@
+"""What an agent or a server grants to the programs of its own machine, by the key in its data directory."""
+
+import os
+from pathlib import Path
+
+from weft.kernel.files import read_token
+from weft.kernel.saver import saver_of
+from weft.pb.catalog.v1.command_pb2 import Registrant
+from weft.protocol.machines import KEY_FILE, LOCAL_PREFIX, entry_of_secret, keyed_code
+
+from ..acl.caller import Caller
+from .machine_tokens import ENTRY, PROOF, Claim
+
+KEY_BYTES = 32
+
+
+class MachineAccess:
+    """Turns local secrets, and ended tokens that have registered instances here, into machine tokens.
+
+    This class shares no secret with the servers, and so changes no token. Agents and servers extend it.
+    """
+
+    def __init__(self, node: str = "", data_dir: Path | None = None) -> None:
+        """Reads the machine's key, or makes it. Raises ConfigError."""
+        self.node = node
+        self.key_file = data_dir.absolute() / KEY_FILE if data_dir else None
+        if self.key_file and self.key_file.exists():
+            self._key = read_token(self.key_file)
+            return
+        self._key = os.urandom(KEY_BYTES).hex()
+        if data_dir:  # in the background, because a full disk must not stop the start
+            saver_of(data_dir).save(data_dir / KEY_FILE, f"{self._key}\n".encode())
+
+    def shared_secret(self) -> str:
+        """The secret that the servers know this machine by, or "" if there is none."""
+        return ""
+
+    async def has_ended(self, secret: str, *, may_wait: bool) -> bool:
+        """Whether the token no longer works, and has registered an instance here. With `may_wait`, an agent
+        asks the servers."""
+        return False
+
+    def own_registrant(self, caller: Caller, secret: str, *, is_local: bool) -> Registrant | None:
+        """Describes the caller of a registration here, for a server's log. An agent reports it later."""
+        return None
+
+    def proof(self, secret: str) -> str:
+        return keyed_code(self._key, "proof", secret)
+
+    def token_for_instances(self, secret: str) -> str:
+        """The machine token for the instances that `secret` has registered here."""
+        return Claim(self.node, PROOF, self.proof(secret)).token(self.shared_secret())
+
+    def resolve_local_secret(self, secret: str) -> str:
+        """Returns the machine token for a local secret, and any other secret as it is."""
+        entry = entry_of_secret(self._key, secret) if secret.startswith(LOCAL_PREFIX) else ""
+        shared = self.shared_secret() if entry else ""
+        return Claim(self.node, ENTRY, entry).token(shared) if shared else secret
+
+    async def resolve(self, secret: str, *, may_wait: bool = True) -> str:
+        """Returns the token with which a program of this machine keeps its instances."""
+        secret = self.resolve_local_secret(secret)
+        if secret and await self.has_ended(secret, may_wait=may_wait) and self.shared_secret():
+            return self.token_for_instances(secret)
+        return secret

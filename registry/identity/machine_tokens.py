@@ -1,0 +1,82 @@
+"""Sans-IO. The tokens by which a machine acts for one of its programs, and the rights that servers give them.
+
+Only its own machine can check a local secret, or recognise a token that has ended. It then passes the request
+on with a *machine token*: its node and what the program may claim, signed with the secret that the machine
+shares with the servers. The servers store no such token, and judge each use by their present state.
+"""
+
+import hmac
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import NamedTuple
+
+from weft.protocol.machines import keyed_code
+
+from ..acl.caller import Caller
+from ..acl.runs import Runs
+from ..catalog.state import State
+from ..catalog.tables.machines import entries_of, machine_accessor
+from ..catalog.tables.members import MEMBERS
+from ..catalog.tables.registrants import REGISTRANTS, REGISTRANTS_BY_PROOF, Registrant
+
+PREFIX = "weft-machine"
+ENTRY = "entry"
+PROOF = "proof"
+_PARTS = 5
+
+
+class Claim(NamedTuple):
+    """A program on `node` has the local secret of an ENTRY, or the secret behind a registrant's PROOF."""
+
+    node: str
+    kind: str
+    subject: str
+
+    def token(self, shared_secret: str) -> str:
+        text = ":".join((PREFIX, *self))
+        return f"{text}:{keyed_code(shared_secret, 'machine token', text)}"
+
+
+def parse_claim(token: str) -> Claim | None:
+    """Returns what a machine token claims, without verifying it, or None for any other text."""
+    parts = token.split(":", _PARTS)
+    return Claim(*parts[1:-1]) if len(parts) == _PARTS and parts[0] == PREFIX else None
+
+
+def is_signed(token: str, claim: Claim, shared_secrets: Iterable[str]) -> bool:
+    return any(hmac.compare_digest(claim.token(secret).encode(), token.encode()) for secret in shared_secrets)
+
+
+def vouch(shared_secret: str, proof: str) -> str:
+    """The code by which an agent says that a registration came through it. It is no token."""
+    return keyed_code(shared_secret, "registrant", proof)
+
+
+def caller_of(state: State, claim: Claim) -> Caller | None:
+    """Returns the rights of a verified claim, or None if the token that it stands for keeps no instance."""
+    node = claim.node
+    if claim.kind == ENTRY:
+        entries = frozenset((claim.subject,)).intersection(entries_of(state, node))
+        runs = Runs(node, entries, reads_catalog=bool(entries), wanted=claim.subject)
+        holder = f"{claim.subject} on {node}"
+        return Caller(runs.reads, machine_accessor(node, claim.subject), holder=holder, runs=runs)
+    return ended_caller(list(state[REGISTRANTS_BY_PROOF].prefix((node, claim.subject))))
+
+
+def ended_caller(rows: list[Registrant]) -> Caller | None:
+    """Returns the rights of an ended token on one node, from the rows of the instances that it registered."""
+    if not rows:
+        return None
+    instances = {row.service_id: row.entry for row in rows}
+    runs = Runs(rows[0].node, instances=instances, reads_catalog=all(row.reads_catalog for row in rows))
+    return Caller(runs.reads, rows[0].accessor_id, holder=f"an ended token on {runs.node}", runs=runs)
+
+
+def with_agent_rights(state: State, caller: Caller, node: str, service_ids: Iterable[str]) -> Caller:
+    """If the caller is the agent of `node`, adds its list, and the instances that own their access."""
+    member = state[MEMBERS].get((node,))
+    if member is None or not member.accessor_id or member.accessor_id != caller.accessor_id:
+        return caller
+    rows = (state[REGISTRANTS].get((node, service_id)) for service_id in service_ids)
+    instances = {row.service_id: row.entry for row in rows if row and row.proof}
+    return replace(caller, runs=Runs(node, frozenset(entries_of(state, node)), instances, is_agent=True))
