@@ -368,7 +368,7 @@ class AntiEntropy:
             case RegisterNode():
                 return REGISTER, register_body(self.node), []
             case Register(owner, service, checks):
-                tokens = self._tokens.tokens_for_sync(owner) if owner else []
+                tokens = self._tokens.tokens_for_sync(owner, is_only_health=not service) if owner else []
                 # The catalog suspends the credential of an instance that was deregistered behind our back.
                 digest = self._tokens.credential_digest(owner) if service else ""
                 query = {"resume": digest} if digest else {}

@@ -128,9 +128,14 @@ class TokenStore(AgentTokens):
         secrets = (self._services.get(key_for_check(check.id), ""), self.token_for_service(check.service_id))
         return tuple(dict.fromkeys(secrets))
 
-    def tokens_for_sync(self, service_id: str) -> list[str]:
-        """The tokens to try for a service's writes: its own, and the one that the agent got on joining."""
-        return [self.token_for_service(service_id), *filter(None, [self._joined()])]
+    def tokens_for_sync(self, service_id: str, *, is_only_health: bool = False) -> list[str]:
+        """The tokens to try for a service's writes: its own, and then the one that the agent got on joining.
+
+        The machine's right does not register what came from elsewhere.
+        """
+        own = self.token_for_service(service_id)
+        is_by_machine = is_only_health or not self.is_from_elsewhere(service_id)
+        return [own, self._joined()] if is_by_machine and self._joined() else [own]
 
     @property
     def joined_token(self) -> str:

@@ -366,7 +366,7 @@ def unlisted() -> list[str]:
     """Routes of Consul's paths that no group names; ours (`/`, the document, `/v1/mesh`) are not Consul's."""
     ours = {"/", "/v1/internal/dns", "/v1/openapi.json", "/v1/operator/raft/transfer-leader"}
     ours |= {route.path for route in ROUTES if route.path.startswith(("/v1/mesh/", "/v1/impact/"))}
-    ours |= {"/v1/agent/metrics/sidecar", "/v1/agent/condition", "/v1/operator/backup"}
+    ours |= {"/v1/agent/metrics/sidecar", "/v1/agent/condition", "/v1/agent/machine", "/v1/operator/backup"}
     ours |= {route.path for route in ROUTES if route.path.startswith(("/v1/internal/ui/", "/v1/ui-session"))}
     ours |= {"/v1/connect/ca/chain", "/v1/connect/ca/csr"}
     ours |= {own_route.path for own_route in (*enrolment.ROUTES, *rejoining.ROUTES)}

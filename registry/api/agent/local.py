@@ -114,9 +114,10 @@ async def register_service(call: Call) -> Reply:
         registrant=call.parts.machine.own_registrant(call.caller, secret_of(call), is_local=call.is_local),
     )
     _, _, service_id = split_instance_key(key)
-    if not (call.caller.runs and call.caller.runs.is_ended_token):  # its own secret is saved already
+    runs = call.caller.runs
+    if not (runs and runs.is_ended_token):  # its own secret is saved already
         secret = extract_token(call.query.text("token"), call.headers)
-        await call.parts.tokens.save_service_token(service_id, secret, is_local=call.is_local)
+        await call.parts.tokens.save_service_token(service_id, secret, is_local=call.is_local or bool(runs))
     call.parts.runner.sync()
     rows = (
         call.parts.log.view()[SERVICES].get((call.parts.agent.node.name, instance_id))

@@ -171,7 +171,7 @@ operations:
   GET /v1/acl/replication: {summary: Read the state of ACL replication, about: It is always off., 200: Replication}
 
 bodies:
-  Link ServiceIdentity NodeIdentity TemplatedPolicy Grants Login Policy Role AuthMethod BindingRule: {}
+  Link ServiceIdentity NodeIdentity TemplatedPolicy Grants Login Runs Policy Role AuthMethod BindingRule: {}
   Token: &token
     ExpirationTTL: duration Only in a request that creates the token, in place of `ExpirationTime`.
   BootstrapToken: {<<: *token, ID!: ~}

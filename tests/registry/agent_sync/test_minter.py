@@ -53,4 +53,4 @@ async def test_credential_minting_fails_if_service_is_deregistered_during_sync(
     sync = Overtaken(log, NODE, servers, tokens, SystemClock(), SyncIntervals(60.0, lambda: 0.5))
     await agent.register(b'{"Name": "web"}', UNRESTRICTED)
     with pytest.raises(NotFound, match="web is no longer registered on this node"):
-        await RemoteMinter(log, servers, tokens, sync).mint("dc1/n1/web")
+        await RemoteMinter(log, sync).mint("dc1/n1/web")

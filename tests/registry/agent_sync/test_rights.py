@@ -6,8 +6,6 @@ from registry.processes.settings import AclSettings
 from tests.registry.agent_sync.relayed_agent import site
 from tests.support.waiting import until
 from weft.telemetry.logs import without_secrets
-from weft_cli.doctor.checks import check_health
-from weft_cli.doctor.remedies import Remedies
 
 
 async def test_tokenless_request_via_agent_does_not_use_server_default_token(tmp_path):
@@ -32,7 +30,7 @@ async def test_check_output_and_log_redact_url_password(tmp_path):
         assert f"http://[redacted]@{it.server.registry.http}/v1/status/leader?password=[redacted]&a=b" in text
 
 
-async def test_check_failure_syncs_even_after_service_token_is_gone(tmp_path):
+async def test_agent_that_has_not_joined_removes_an_instance_whose_health_it_may_not_report(tmp_path):
     async with site(tmp_path, acl=AclSettings()) as it:
 
         async def ask(to, *request, token=it.management):
@@ -59,11 +57,6 @@ async def test_check_failure_syncs_even_after_service_token_is_gone(tmp_path):
         await ask(it.server, "DELETE", f"/v1/acl/token/{team['AccessorID']}")
         assert await serves_after("check/pass/service:shop?note=new")
         assert not await serves_after("check/fail/service:shop")
-        critical = await ask(it.server, "GET", "/v1/health/state/critical")
-        (finding,) = check_health(critical, (), Remedies(here="a1"))
-        assert "shop on a1" in finding.text and "token has ended" in finding.text
-        assert await serves_after("check/pass/service:shop")
-        assert not await serves_after("service/maintenance/shop?enable=true")
+        assert not await ask(it.server, "GET", "/v1/catalog/service/shop")
         await ask(it.agent, *register)
-        await serves_after("check/pass/service:shop")
-        assert await serves_after("service/maintenance/shop?enable=false")
+        assert await serves_after("check/pass/service:shop")

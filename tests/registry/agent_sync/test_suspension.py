@@ -122,8 +122,7 @@ async def test_credential_of_deleted_token_is_not_resumed(server, agent):
     credential = await deploy(agent, token["SecretID"])
     await agent.told("PUT", REGISTER, WEB)  # with another token
     await sync(agent)
-    await server.told("DELETE", f"/v1/acl/token/{token['AccessorID']}")
-    assert is_accepted(server, credential)
     await server.told(*DEREGISTER)
+    await server.told("DELETE", f"/v1/acl/token/{token['AccessorID']}")
     await sync(agent)
     assert not is_accepted(server, credential)

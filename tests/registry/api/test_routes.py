@@ -44,6 +44,7 @@ OPEN = {
     "/v1/acl/oidc/device-token",  # the provider's ID token is the proof
     "/v1/acl/replication",
     "/v1/agent/connect/ca/roots",
+    "/v1/agent/machine",  # a path, for this machine alone; the file's mode guards the key
     "/v1/catalog/datacenters",
     "/v1/connect/ca/roots",
     "/v1/internal/ui/oidc-auth-methods",  # the names on the sign-in form's buttons

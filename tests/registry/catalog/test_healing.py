@@ -29,12 +29,13 @@ from registry.catalog.tables.holders import obtained_by_token, revoke_by_token
 from registry.catalog.tables.join_tokens import JOIN_TOKENS, JoinToken, create_join_token, delete_join_token
 from registry.catalog.tables.last_restore import LAST_RESTORE, lineage_of, with_recovery
 from registry.catalog.tables.leaves import leaves_of
+from registry.catalog.tables.machines import AWAY_MS
 from registry.catalog.tables.makers import add_maker
 from registry.catalog.tables.members import MEMBERS, agent_leaf_key, redeem_join_token, remove_agent
 from registry.catalog.tables.removed_agents import REMOVED_AGENTS
 from registry.catalog.tables.revocations import REVOCATIONS
 from registry.catalog.tables.services import SERVICES
-from registry.catalog.tables.suspended_credentials import REAPED_TTL_MS, TTL_MS
+from registry.catalog.tables.suspended_credentials import TTL_MS
 from registry.identity.holdings import count_unrecorded, made_by_token
 from tests.support.control_plane import token_rows
 from tests.support.control_plane.catalog import (
@@ -201,7 +202,7 @@ def test_credential_works_again_when_its_machine_returns_after_a_week(deployed):
         lambda it: it.do(remove_agent(stamp(), "vm")),
         join_again,
         lambda it: it.do(revoke_by_token(stamp(), accessor(1))),
-        lambda it: it.do(expire(stamp(2 * FAR_MS + REAPED_TTL_MS + 2000))),
+        lambda it: it.do(expire(stamp(2 * FAR_MS + AWAY_MS + 2000))),
     ],
     ids=["removed", "replaced", "token revoked", "expired"],
 )

@@ -82,7 +82,9 @@ async def test_server_runs_alias_check_with_registration_token_until_token_is_de
         for name in ("open", "hidden"):
             await register(client, management, "service", {"Name": name, "Check": passing})
         secret = token["SecretID"]
-        await register(client, secret, "service", {"Name": "web", "Connect": {"SidecarService": {"Port": 1}}})
+        web = {"Name": "web", "Connect": {"SidecarService": {"Port": 1}}}
+        await register(client, secret, "service", web)
+        await register(client, management, "service", web)  # or else it would end with the token
         for name in ("open", "hidden", "web"):
             row = {"Name": f"of-{name}", "ServiceID": "web", "AliasService": name, "Status": "warning"}
             await register(client, secret, "check", row)
@@ -118,7 +120,7 @@ class Callers:
 async def test_agent_runs_alias_check_with_stored_registration_token(tmp_path: Path) -> None:
     kept = TokenStore(tmp_path, {"default": "default"}, lambda: ("web", key_for_check("b")))
     callers: Any = Callers()
-    rights = AliasPermissions(callers, kept)
+    rights = AliasPermissions(callers, kept.tokens_for_check)
     row = follows("open")
     assert await rights(replace(row, registered_by="")) is ALLOW_ALL, "of files, and of before"
     assert await rights(row) is DENY_ALL, "the agent's own token is another one"

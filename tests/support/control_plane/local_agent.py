@@ -24,7 +24,7 @@ async def joined_agent(
 ) -> AsyncIterator[AgentProcess]:
     """The servers know its node by then. With the same folder again, it is the same agent after a restart."""
     token = ""
-    if has_lease and (node,) not in server.log.view()[MEMBERS]:
+    if has_lease and "join_token" not in settings and (node,) not in server.log.view()[MEMBERS]:
         _, text = await server._agents_port.enroller.create_token(
             node, 60_000
         )  # ACLs may await their bootstrap
@@ -37,11 +37,10 @@ async def joined_agent(
         "client_address": "127.0.0.1",
         "http_port": 0,
         "dns": None,
+        "join_token": token,
         "sync_interval_s": 3600.0,
     }
-    agent = await AgentProcess.start(
-        AgentSettings(folder, node_name=node, join_token=token, **usual | settings)
-    )
+    agent = await AgentProcess.start(AgentSettings(folder, node_name=node, **usual | settings))
     try:
         async with asyncio.timeout(TIMEOUT_S):
             while has_lease and not _is_alive(server, node):

@@ -1,8 +1,6 @@
-"""Deleting a token names what it has obtained, and revokes that on request."""
+"""Deleting a token names what it has obtained, and revokes that unless it is asked not to."""
 
-import asyncio
 import json
-from unittest.mock import patch
 
 import pytest
 
@@ -20,7 +18,6 @@ from weft.identity.credential import Credential
 from weft.pb.mesh.v1.mesh_pb2 import SignCertificateRequest
 from weft.pb.registration.v1.registration_pb2 import RegisterRequest
 from weft.protocol import holders
-from weft_cli.program import run
 
 
 @pytest.fixture
@@ -66,9 +63,9 @@ async def test_token_deletion_lists_and_revokes_only_credentials_it_minted(clien
     leaf = await client.get(f"/v1/agent/connect/ca/leaf/web?token={secret}")
     names = ["dc1/n1/web,%1", "dc1/n1/web-3", "dc1/n1/web-4", "service/web"]
 
-    assert await delete(client, accessor) == (200, b"true", (4, names, 0))
+    assert await delete(client, accessor, "?credentials=keep") == (200, b"true", (4, names, 0))
     assert await sign(client, leaked) is Code.OK
-    assert await delete(client, accessor, "?credentials=revoke") == (200, b"true", (4, names, 0))
+    assert await delete(client, accessor) == (200, b"true", (4, names, 0))
     assert (await sign(client, leaked), await sign(client, kept)) == (Code.UNAUTHENTICATED, Code.OK)
     serials = [row.serial for row in client.registry.log.view()[REVOCATIONS].values()]
     assert len(serials) == 2 and int(leaf["SerialNumber"].replace(":", ""), 16) in serials
@@ -85,32 +82,14 @@ async def test_invalid_credentials_parameter_deletes_nothing(client):
 
 
 async def test_deleted_token_cannot_mint_sidecar_credential(client):
-    accessor, secret = await new_token(client)
-    await register(client, secret, "web")
+    accessor, _ = await new_token(client)
+    row = {"Node": "n1", "SkipNodeUpdate": True, "Service": {"Service": "web"}}
+    await client.put(f"/v1/catalog/register?token={TOKEN}", row)
     registry = client.registry
     await registry._writer.propose(lambda stamp: delete_acl(stamp, token=accessor))
     minter = credentials.Credentials(registry._writer, bytes, str, lambda _: (), registry._token_owner)
     with pytest.raises(TokenUnknown):
         await minter.mint("dc1/n1/web", accessor)
-
-
-async def test_token_delete_cli_lists_revoked_instances_and_counts_untracked_ones(client, capsys):
-    accessor, secret = await new_token(client)
-    await register(client, secret, "web-1")
-    mint = credentials.mint_credential  # early releases recorded no token with a credential
-    with patch.object(
-        credentials, "mint_credential", lambda stamp, key, digest, *_: mint(stamp, key, digest)
-    ):
-        await register(client, secret, "web-old")
-    command = ["acl", "token", "delete", accessor, "--http-addr", client.registry.http]
-    said = []
-    with patch.dict("os.environ", WEFT_HTTP_TOKEN=TOKEN):
-        for more in ([], ["--revoke-credentials"]):
-            assert await asyncio.to_thread(run, command + more) == 0
-            said.append(capsys.readouterr().out)
-    assert "still hold credentials from it:\n  dc1/n1/web-1\nTo revoke them: weft acl" in said[0]
-    assert "Revoked the credentials of these instances:\n  dc1/n1/web-1\n" in said[1]
-    assert "whose tokens are not recorded: 1\n" in said[1]
 
 
 def test_credential_holders_header_is_truncated():

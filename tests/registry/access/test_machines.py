@@ -1,0 +1,382 @@
+"""A machine runs the services on its list, and an instance owns its access: at an agent and at a server."""
+
+import json
+import time
+from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import pytest
+
+from registry.catalog.cross_table import liveness
+from registry.catalog.cross_table.acl import delete_acl
+from registry.catalog.tables.checks import CHECKS
+from registry.catalog.tables.members import MEMBERS
+from registry.catalog.tables.registrants import REGISTRANTS
+from registry.catalog.tables.services import SERVICES
+from registry.errors import NoServers
+from registry.identity import server_access
+from registry.identity.credentials import authenticate
+from registry.identity.errors import Unauthenticated
+from tests.support.control_plane.acl_registry import MANAGEMENT, Guarded, guarded_registry
+from tests.support.control_plane.local_agent import joined_agent, quick_leases
+from tests.support.waiting import until
+from weft.identity.credential import Credential
+from weft.kernel.files import read_token
+from weft.protocol.machines import local_secret
+
+REGISTER = "/v1/agent/service/register"
+WEB = {"Name": "web", "Port": 80, "Check": {"TTL": "1h"}, "Connect": {"SidecarService": {}}}
+ELSEWHERE = {"X_Forwarded_For": "192.0.2.1"}
+at_agent = pytest.mark.parametrize("site", ["agent"], indirect=True)
+at_server = pytest.mark.parametrize("site", ["server"], indirect=True)
+
+
+@dataclass
+class Site:
+    """A server, and the machine under test, which is that server or an agent."""
+
+    server: Guarded
+    machine: Guarded
+    node: str
+    folder: Path
+    agents: AsyncExitStack
+
+    @property
+    def state(self):
+        return self.server.client.registry.log.view()
+
+    async def start_agent(self, node="vm1", **settings):
+        await self.agents.aclose()
+        joining = joined_agent(self.server.client.registry, self.folder / "agent", node, **settings)
+        self.machine = Guarded(
+            replace(self.server.client, registry=await self.agents.enter_async_context(joining))
+        )
+        self.node = node
+
+    async def sync(self):
+        if self.machine is not self.server:
+            self.machine.client.registry._sync.request_full_sync()
+            await self.machine.client.registry._sync.wait_synced()
+
+    async def change(self, **lists):
+        return await self.server.told("PUT", f"/v1/operator/machine/{self.node}", lists)
+
+    async def secret(self, entry):
+        file = Path((await self.machine.told("GET", "/v1/agent/machine", token=""))["KeyFile"])
+        await until(file.exists)
+        return local_secret(read_token(file), entry)
+
+    async def person(self):
+        return await self.server.told("PUT", "/v1/acl/token", {"ServiceIdentities": [{"ServiceName": "web"}]})
+
+    async def deploy(self, token, **headers):
+        request = ("PUT", f"{REGISTER}?credential", WEB)
+        status, _, body = await self.machine.client.call(*request, X_Consul_Token=token, **headers)
+        assert status == 200, body
+        return Credential.from_json(body)
+
+    async def end(self, token):
+        """As a logout or an expiry does."""
+        writer = self.server.client.registry._writer
+        await writer.propose(lambda stamp: delete_acl(stamp, token=token["AccessorID"]))
+        await self.forget_tokens()
+
+    async def delete(self, token, query=""):
+        await self.server.told("DELETE", f"/v1/acl/token/{token['AccessorID']}{query}")
+        await self.forget_tokens()
+
+    async def forget_tokens(self):
+        if self.machine is not self.server:
+            self.machine.client.registry._callers._cache.clear()
+
+    async def reports(self, token, verb="pass"):
+        """Whether a report of health with this token reaches the catalog."""
+        await self.machine.call("PUT", f"/v1/agent/check/{verb}/service:web?note={time.time()}", token=token)
+        await self.sync()
+        check = self.state[CHECKS].get((self.node, "service:web"))
+        return bool(check) and check.status == {"pass": "passing", "warn": "warning"}[verb]
+
+    def accepts(self, credential):
+        with suppress(Unauthenticated):
+            return bool(authenticate(self.state, credential.metadata()[1]))
+        return False
+
+    def instances(self):
+        return {row.id for row in self.state[SERVICES].prefix((self.node,))} - {"consul"}
+
+
+@pytest.fixture(params=["agent", "server"])
+async def site(request, tmp_path):
+    with quick_leases():
+        async with guarded_registry(tmp_path / "server") as server, AsyncExitStack() as agents:
+            found = Site(server, server, server.client.registry.node, tmp_path, agents)
+            if request.param == "agent":
+                await found.start_agent()
+            yield found
+
+
+async def test_local_secret_runs_its_service_only_while_the_list_names_it(site):
+    secret = await site.secret("web")
+    status, text = await site.machine.call("PUT", REGISTER, WEB, secret)
+    assert (status, text.endswith(f"weft machine add {site.node} web")) == (403, True)
+
+    assert (await site.change(Add=["web"]))["Changed"]
+    assert not (await site.change(Add=["web"]))["Changed"]
+    await site.forget_tokens()
+    credential = await site.deploy(secret)
+    assert site.accepts(credential) and await site.reports(secret)
+    assert await site.machine.told("GET", "/v1/health/service/consul", token=secret)
+    own = await site.machine.told("GET", f"/v1/acl/token/self?token={secret}", token="")
+    assert (own["SecretID"], own["Runs"]["Services"]) == ("<hidden>", ["web"])
+
+    assert (await site.change(Remove=["web"]))["Revoked"] == [f"dc1/{site.node}/web"]
+    await site.forget_tokens()
+    assert not (site.accepts(credential) or await site.reports(secret) or site.instances())
+
+
+async def test_local_secret_gives_no_other_identity_and_changes_no_rule(site):
+    await site.change(Add=["web", "orders"])
+    await site.server.told("PUT", "/v1/catalog/register", {"Node": "other", "Address": "192.0.2.9"})
+    secret = await site.secret("web")
+    proxy = {"Kind": "connect-proxy", "Port": 1}
+    refused = [
+        ("PUT", REGISTER, {"Name": "orders"}),
+        ("PUT", REGISTER, {"Name": "web", "Kind": "mesh-gateway", "Port": 1}),
+        ("PUT", REGISTER, {"Name": "web", "Kind": "ingress-gateway"}),
+        ("PUT", REGISTER, {"Name": "web", **proxy, "Proxy": {"DestinationServiceName": "orders"}}),
+        ("PUT", REGISTER, {"Name": "orders", **proxy, "Proxy": {"DestinationServiceName": "web"}}),
+        (
+            "PUT",
+            "/v1/catalog/register",
+            {"Node": "other", "SkipNodeUpdate": True, "Service": {"Service": "web"}},
+        ),
+        ("PUT", "/v1/catalog/deregister", {"Node": site.node}),
+        ("PUT", "/v1/agent/maintenance?enable=true"),
+        ("GET", "/v1/agent/connect/ca/leaf/web"),
+        ("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "web"}),
+        ("DELETE", "/v1/config/service-defaults/web"),
+        ("PUT", "/v1/connect/intentions/exact?source=a&destination=web", {"Action": "allow"}),
+        ("PUT", "/v1/mesh/canary/abort/web"),
+        ("PUT", f"/v1/operator/machine/{site.node}", {"Add": ["billing"]}),
+    ]
+    for request in refused:
+        assert (await site.machine.call(*request, token=secret))[0] == 403, request
+    for token in ("", secret.replace(":web:", ":orders:"), local_secret("another machine's key", "web")):
+        assert (await site.machine.call("PUT", REGISTER, {"Name": "orders"}, token))[0] == 403
+        assert (await site.machine.call("PUT", REGISTER, {"Name": "web"}, token))[0] == 403
+
+
+async def test_gateway_needs_its_kind_on_the_list(site):
+    await site.change(Add=["mesh-gateway/edge"])
+    secret = await site.secret("mesh-gateway/edge")
+    gateway = {"Name": "edge", "Kind": "mesh-gateway", "Port": 8443}
+    await site.machine.told("PUT", f"{REGISTER}?credential", gateway, secret)
+    for other in ({"Name": "edge"}, gateway | {"Kind": "ingress-gateway"}, {"Name": "mesh-gateway/edge"}):
+        assert (await site.machine.call("PUT", REGISTER, other | {"ID": "x"}, secret))[0] == 403, other
+
+
+@pytest.mark.parametrize("entry", ["consul", "a b", "*", "", "door/edge", "mesh-gateway/"])
+@at_server
+async def test_list_takes_only_names(site, entry):
+    assert (await site.server.call("PUT", f"/v1/operator/machine/{site.node}", {"Add": [entry]}))[0] == 400
+    assert (await site.server.call("PUT", "/v1/join-token", {"Node": "a", "Services": [entry]}))[0] == 400
+
+
+@at_server
+async def test_join_token_gives_its_list_to_a_new_machine_and_not_to_one_that_returns(site, monkeypatch):
+    async def lists():
+        return {
+            row["Node"]: row["Services"] for row in await site.server.told("GET", "/v1/operator/machines")
+        }
+
+    async def is_reaped():
+        gone = liveness.reap_report(site.state[MEMBERS].get(("vm1",)), suspends_credentials=True)
+        await site.server.client.registry._writer.propose(lambda stamp: liveness.report_agents(stamp, [gone]))
+        return not len(site.state[MEMBERS])
+
+    wish = {"NodePrefix": "vm", "Reusable": True, "Services": ["web", "orders"]}
+    token = (await site.server.told("PUT", "/v1/join-token", wish))["Token"]
+    await site.start_agent(join_token=token)
+    assert await lists() == {"n1": [], "vm1": ["orders", "web"]}
+    secret = await site.secret("web")
+    await site.change(Remove=["orders"])
+
+    await site.agents.aclose()
+    with monkeypatch.context() as patch:
+        patch.setattr(liveness, "has_valid_certificate", lambda *_: False)
+        await until(is_reaped)
+    await site.start_agent(join_token=token)
+    assert (await lists())["vm1"] == ["web"]
+    assert site.accepts(await site.deploy(secret))
+
+    await site.server.told("DELETE", "/v1/operator/agent/vm1")
+    assert await lists() == {"n1": []}
+    assert (await site.server.call("PUT", "/v1/operator/machine/vm1", {"Add": ["web"]}))[0] == 404
+
+
+async def test_ended_token_keeps_its_instance_and_nothing_else(site):
+    token = await site.person()
+    secret = token["SecretID"]
+    credential = await site.deploy(secret)
+    await site.end(token)
+    assert site.accepts(credential) and await site.reports(secret) and await site.reports(secret, "warn")
+    assert await site.machine.told("GET", "/v1/health/service/web", token=secret)
+    assert site.accepts(await site.deploy(secret))
+
+    for request in (
+        ("PUT", REGISTER, WEB | {"ID": "web-2"}),
+        ("PUT", REGISTER, {"ID": "web", "Name": "orders"}),
+        ("GET", "/v1/agent/connect/ca/leaf/web"),
+        ("GET", "/v1/acl/token/self"),
+        ("GET", "/v1/catalog/services"),
+    ):
+        assert (await site.machine.call(*request, token=secret))[0] == 403, request
+    remote = await site.machine.client.call("PUT", REGISTER, WEB, X_Consul_Token=secret, **ELSEWHERE)
+    assert remote[0] == 403
+
+    await site.machine.told("PUT", "/v1/agent/service/deregister/web", token=secret)
+    await site.sync()
+    await site.forget_tokens()
+    assert (await site.machine.call("PUT", REGISTER, WEB, secret))[0] == 403
+    assert not len(site.state[REGISTRANTS])
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+async def test_deletion_revokes_also_after_the_token_has_ended(site, has_ended):
+    token = await site.person()
+    credential = await site.deploy(token["SecretID"])
+    if has_ended:
+        await site.end(token)
+        credential = await site.deploy(token["SecretID"])
+    await site.delete(token)
+    assert not (site.accepts(credential) or await site.reports(token["SecretID"]) or site.instances())
+
+
+async def test_instance_from_elsewhere_ends_with_its_token_even_if_it_is_listed(site):
+    await site.change(Add=["web"])
+    token = await site.person()
+    credential = await site.deploy(token["SecretID"], **ELSEWHERE)
+    await site.end(token)
+    assert not (site.accepts(credential) or site.instances())
+    await site.sync()
+    assert not site.instances()
+
+
+async def test_deletion_that_keeps_ends_no_instance(site):
+    token = await site.person()
+    credential = await site.deploy(token["SecretID"], **ELSEWHERE)
+    await site.delete(token, "?credentials=keep")
+    await site.sync()
+    assert site.accepts(credential)
+
+
+async def test_listed_instance_belongs_to_its_machine(site):
+    token = await site.person()
+    credential = await site.deploy(token["SecretID"])
+    await site.change(Add=["web"])
+    (held,) = (await site.server.told("GET", f"/v1/acl/holdings?accessor={token['AccessorID']}"))["Tokens"]
+    assert (held["Credentials"], held["Adopted"]) == ([], [f"dc1/{site.node}/web"])
+    await site.delete(token)
+    assert site.accepts(credential) and await site.reports(token["SecretID"])
+
+    await site.machine.told("PUT", REGISTER, WEB, await site.secret("web"))
+    await site.sync()
+    await site.forget_tokens()
+    assert site.accepts(credential)
+    assert not await site.reports(token["SecretID"], "warn")
+
+
+async def test_instance_from_before_the_upgrade_gets_its_registrant(site, monkeypatch):
+    token = await site.person()
+    with monkeypatch.context() as patch:
+        patch.setattr(server_access, "is_upgraded", lambda _: False)
+        await site.deploy(token["SecretID"])
+        await site.sync()
+    assert await site.reports(token["SecretID"])
+    await site.end(token)
+    assert await site.reports(token["SecretID"], "warn")
+
+
+@at_agent
+async def test_instance_returns_after_its_agent_and_its_token_have_gone(site):
+    token = await site.person()
+    credential = await site.deploy(token["SecretID"])
+    await site.agents.aclose()
+    await site.server.told("DELETE", f"/v1/acl/token/{token['AccessorID']}?credentials=keep")
+    await site.server.told("PUT", "/v1/catalog/deregister", {"Node": "vm1"})
+    await site.start_agent()
+    assert await site.reports(token["SecretID"])
+    assert site.accepts(credential)
+
+
+@at_agent
+async def test_instance_reports_in_an_outage_with_a_token_that_its_agent_cannot_check(site, monkeypatch):
+    async def no_answer(*_):
+        raise NoServers("No known Consul servers")
+
+    token, other = await site.person(), await site.person()
+    await site.deploy(token["SecretID"])
+    await site.forget_tokens()
+    monkeypatch.setattr(site.machine.client.registry.servers, "request", no_answer)
+    statuses = [
+        (await site.machine.call("PUT", "/v1/agent/check/pass/service:web", token=row["SecretID"]))[0]
+        for row in (token, other)
+    ]
+    assert statuses[0] == 200 and statuses[1] >= 500
+
+
+@at_agent
+async def test_token_of_an_agent_runs_its_list_and_no_other_service(site):
+    await site.change(Add=["web"])
+    await site.server.told("PUT", "/v1/catalog/register", {"Node": "other", "Address": "192.0.2.9"})
+    secret = site.machine.client.registry._tokens.joined_token
+
+    async def status(node, service):
+        body = {"Node": node, "SkipNodeUpdate": True, "Service": {"Service": service}}
+        return (await site.server.call("PUT", "/v1/catalog/register?credential", body, secret))[0]
+
+    assert [await status("vm1", "web"), await status("vm1", "orders"), await status("other", "web")] == [
+        200,
+        403,
+        403,
+    ]
+
+
+@at_agent
+async def test_nobody_but_the_agent_says_that_an_instance_is_local(site):
+    await site.change(Add=["web"])
+    token = await site.person()
+    body = {"Node": "vm1", "SkipNodeUpdate": True, "Service": {"Service": "web"}}
+    path = "/v1/catalog/register?credential&registrant=a.b"
+    credential = Credential.from_json(
+        json.dumps(await site.server.told("PUT", path, body, token["SecretID"]))
+    )
+    await site.delete(token)
+    assert not site.accepts(credential)
+
+
+@at_server
+async def test_plain_row_of_the_catalog_outlives_its_writers_token(site):
+    token = await site.server.token('node "db" { policy = "write" } service "db" { policy = "write" }')
+    body = {"Node": "db", "Address": "192.0.2.9", "Service": {"Service": "db"}}
+    await site.server.told("PUT", "/v1/catalog/register", body, token["SecretID"])
+    await site.delete(token)
+    assert ("db", "db") in site.state[SERVICES]
+
+
+async def test_restore_brings_back_neither_a_listed_service_nor_a_deleted_tokens_instance(site):
+    await site.change(Add=["orders", "billing"])
+    token = await site.person()
+    await site.deploy(token["SecretID"])
+    await site.sync()
+    _, _, archive = await site.server.client.call("GET", "/v1/snapshot", X_Consul_Token=MANAGEMENT)
+    await site.change(Remove=["orders"])
+    await site.delete(token)
+    secret = await site.secret("billing")
+    answer = await site.machine.told("PUT", f"{REGISTER}?credential", {"Name": "billing"}, secret)
+
+    await site.server.told("PUT", "/v1/snapshot", archive)
+    assert (await site.change())["Services"] == ["billing"]
+    assert site.instances() == {"billing"} and site.accepts(Credential.from_json(json.dumps(answer)))
+    assert not await site.reports(token["SecretID"])
