@@ -28,6 +28,7 @@ from weft.protocol.machines import local_secret
 REGISTER = "/v1/agent/service/register"
 WEB = {"Name": "web", "Port": 80, "Check": {"TTL": "1h"}, "Connect": {"SidecarService": {}}}
 ELSEWHERE = {"X_Forwarded_For": "192.0.2.1"}
+pytestmark = pytest.mark.invariant("machine")
 at_agent = pytest.mark.parametrize("site", ["agent"], indirect=True)
 at_server = pytest.mark.parametrize("site", ["server"], indirect=True)
 
