@@ -98,7 +98,7 @@ def _jwt(protocol: Protocol, users: int) -> Feature:
     key = ec.generate_private_key(ec.SECP256R1())
     keys = json.dumps({"keys": [ECAlgorithm.to_jwk(key.public_key(), as_dict=True)]})
     local = {"Local": {"JWKS": base64.b64encode(keys.encode()).decode()}}
-    provider = _entry("jwt-provider", Issuer="bench", JSONWebKeySet=local)
+    provider = _entry("jwt-provider", Issuer="bench", Audiences=["*"], JSONWebKeySet=local)
     claims = {"iss": "bench", "exp": datetime.now(UTC) + timedelta(hours=1)}
     signer = jwt.PyJWK(ECAlgorithm.to_jwk(key, as_dict=True))
     tokens = [jwt.encode(claims | {"sub": f"user-{user}"}, signer, "ES256") for user in range(users)]

@@ -1,6 +1,7 @@
-Kind   = "jwt-provider"
-Name   = "sso"
-Issuer = "https://sso.example.com"
+Kind      = "jwt-provider"
+Name      = "sso"
+Issuer    = "https://sso.example.com"
+Audiences = ["orders"]
 JSONWebKeySet {
   Remote { URI = "https://sso.example.com/keys", CacheDuration = "10m" }
 }

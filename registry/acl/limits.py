@@ -18,6 +18,9 @@ TOKEN_TTL_MS_MIN = 60 * 1000
 TOKEN_TTL_MS_MAX = 24 * 60 * 60 * 1000
 """Consul's limits for tokens that expire (`acl_token_min_expiration_ttl` and `_max_`)."""
 
+LOGIN_TTL_MS_DEFAULT = 8 * 60 * 60 * 1000
+"""A working day, so that a person signs in once a day."""
+
 CONFIG_BYTES_MAX = 64 * 1024
 """The size limit of an auth method's configuration, which holds only a few keys and claim mappings."""
 

@@ -25,6 +25,7 @@ from ..errors import Conflict, InvalidCommand, TransactionRefused
 from . import rules
 from .cross_table.history import add_change, add_revisions, record_change
 from .cross_table.lasting_revocations import keep_revocations
+from .cross_table.login_tokens import end_tokens_with_rule
 from .cross_table.peerings import reconcile_after_restore
 from .cross_table.running import keep_running
 from .cross_table.txn import BY_ID
@@ -72,6 +73,7 @@ class Since(IntEnum):
     NAMESAKES_REFUSED = RESTORES_KEEP_REVOCATIONS = 46
     REVISED_VERDICTS = 48
     RESTORES_KEEP_SECRETS_REVOKED = 50
+    TOKENS_END_WITH_RULES = 50
 
 
 def run_as_then(draft: Draft, before: State, command: Command) -> Steps:
@@ -270,9 +272,11 @@ def _delete_blocks_with_peering(draft: Draft, peering: Peering) -> None:
 
 @cache
 def relations_as_then(version: int) -> Relations:
-    """Returns today's triggers, and those that ran at this version."""
+    """Returns the triggers that ran at this version."""
     ended = (
         (Since.JWT_WITHOUT_SOURCES, _delete_jwt_with_last_intention),
         (Since.LASTING_BLOCKS, _delete_blocks_with_peering),
     )
-    return Relations([*TRIGGERS, *(trigger for since, trigger in ended if version < since)], WATCHES)
+    later = (end_tokens_with_rule,) if version < Since.TOKENS_END_WITH_RULES else ()
+    kept = (trigger for trigger in TRIGGERS if trigger not in later)
+    return Relations([*kept, *(trigger for since, trigger in ended if version < since)], WATCHES)

@@ -11,13 +11,16 @@ from functools import cache
 from importlib.resources import files
 from typing import Any
 
+import orjson
 from google.protobuf.message import Message
 
 from weft.pb.catalog.v1.command_pb2 import Command
+from weft.protocol.audiences import ANY_AUDIENCE, is_any_audience
 from weft.protocol.releases import PREVIOUS_RELEASE, THIS_RELEASE
 
 from ..config_entries.errors import InvalidEntry
 from ..config_entries.kinds import decode_entry
+from ..config_entries.mesh_wide import JwtProvider
 from ..config_entries.routing import Subset
 from ..config_entries.schema import non_defaults
 from ..config_entries.service_intentions import decode_permissions
@@ -35,6 +38,8 @@ SELECTOR = "Filter"
 
 Term = tuple[str, str]
 """What has the term, and its name, such as ("Check", "code") or ("mesh.Peering", "MaxLeafAge")."""
+
+ANY_AUDIENCE_TERM = "Audiences", ANY_AUDIENCE
 
 
 def is_upgraded(state: State) -> bool:
@@ -70,6 +75,8 @@ def previous_terms() -> frozenset[Term]:
 def terms_of(command: Command) -> Iterator[Term]:
     """Yields the terms that the command uses."""
     yield from _terms_of_message(command)
+    if any(_binds_any_audience(method.config_json) for method in command.set_acl.auth_methods):
+        yield ANY_AUDIENCE_TERM
     canary = command.move_canary
     writes = (write.body for write in command.apply_entries.writes)
     with suppress(InvalidEntry):  # every server refuses the command for it
@@ -79,6 +86,11 @@ def terms_of(command: Command) -> Iterator[Term]:
             yield from _terms_of_object(entry.kind, entry)
         for permission in decode_permissions(command.set_intention.intention.permissions_json):
             yield from _terms_of_object("service-intentions.Sources.Permissions", permission)
+
+
+def _binds_any_audience(config_json: bytes) -> bool:
+    settings = orjson.loads(config_json or b"{}").items()
+    return any(key.lower() == "boundaudiences" and is_any_audience(value or ()) for key, value in settings)
 
 
 def _terms_of_message(message: Message) -> Iterator[Term]:
@@ -101,6 +113,8 @@ def _terms_of_object(owner: str, value: Any) -> Iterator[Term]:
                 yield from _terms_of_object(f"{owner}.{spec.name}", item)
             elif spec.choices:
                 yield f"{owner}.{spec.name}", item
+    if isinstance(value, JwtProvider) and is_any_audience(value.audiences):
+        yield ANY_AUDIENCE_TERM
     if isinstance(value, Subset):
         for comparison in comparisons(value.filter):
             yield from _terms_of_selector(SELECTOR, HEALTH_ENTRY, comparison.selector)

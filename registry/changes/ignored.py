@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
 from weft.formats.json_fields import canonical_key
+from weft.protocol.audiences import audience_fault
 from weft.protocol.ports import ANY_PORT
 from weft.proxy_rules.filters import authorizer_headers
 
@@ -35,7 +36,7 @@ from ..config_entries.ingress_gateways import (
 )
 from ..config_entries.ingress_parts import Backend
 from ..config_entries.ingress_routes import PREFIX, HttpRoute, HttpRule
-from ..config_entries.mesh_wide import Mesh
+from ..config_entries.mesh_wide import JwtProvider, Mesh
 from ..config_entries.own_cluster import self_references
 from ..config_entries.routing import RouteDestination, ServiceResolver, ServiceRoute
 from ..config_entries.schema import non_defaults, walk_objects
@@ -123,6 +124,8 @@ def ignored_settings(state: State, entry: Entry, may_read: Callable[[str], bool]
                 "AllowEnablingPermissiveMutualTLS",
                 f"does not close {service}; make its MutualTLSMode strict",
             )
+    if isinstance(entry, JwtProvider) and (fault := audience_fault(entry.audiences)):
+        yield Flaw("Audiences", fault)
     if isinstance(entry, ProxyDefaults):
         is_valid = parse_defaults(entry.config) is not NO_CONFIG
         read = {

@@ -8,6 +8,8 @@ from ipaddress import ip_address
 from typing import Annotated, ClassVar
 from urllib.parse import urlsplit
 
+from weft.protocol.audiences import required_audiences
+
 from . import checks
 from .affects import (
     AT_ENTRANCE,
@@ -66,8 +68,13 @@ def _guards_entrance(guard: Weakened) -> Affects:
     return replace(AT_ENTRANCE, guards=guard)
 
 
+def _adds_audience(old: tuple[str, ...], new: tuple[str, ...]) -> bool:
+    before = set(required_audiences(old))
+    return bool(before) and not set() < set(required_audiences(new)) <= before
+
+
 _ISSUER = _guards_entrance(Weakened(lambda old, new: old not in ("", new), _MORE_TOKENS))
-_AUDIENCES = _guards_entrance(Weakened(lambda old, new: old and not set() < {*new} <= {*old}, _MORE_TOKENS))
+_AUDIENCES = _guards_entrance(Weakened(_adds_audience, _MORE_TOKENS))
 _CLOCK_SKEW = _guards_entrance(Weakened(lambda old, new: new > old, _MORE_TOKENS))
 _KEYS = _guards_entrance(Weakened(lambda old, new: new != old, _MORE_TOKENS, is_evident=True))
 _FORWARDING = _guards_entrance(
@@ -322,7 +329,8 @@ class JwtProvider(Entry):
         "Issuer", "The required `iss` claim; any by default.", maximum=1024
     )
     audiences: Annotated[tuple[str, ...], _AUDIENCES] = texts(
-        "Audiences", "The `aud` claim must contain one of these; any by default."
+        "Audiences",
+        'The `aud` claim must contain one of these. A new provider needs it; `["*"]` accepts any.',
     )
     keys: Annotated[JsonWebKeySet | None, _KEYS] = nested(
         "JSONWebKeySet", JsonWebKeySet, "The keys that verify tokens."

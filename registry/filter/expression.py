@@ -36,7 +36,7 @@ def compile_filter(text: str, fields: Struct) -> Filter:
     if not text.strip():
         return Filter(text, lambda row: True)
     selectors = (_resolve_alias(comparison, fields).selector for comparison in comparisons(text))
-    return Filter(text, _compile_tree(parse(text), fields), frozenset().union(*selectors))
+    return Filter(text, compile_tree(parse(text), fields), frozenset().union(*selectors))
 
 
 def comparisons(text: str) -> Iterator[Comparison]:
@@ -52,12 +52,13 @@ def comparisons(text: str) -> Iterator[Comparison]:
             yield tree
 
 
-def _compile_tree(tree: Tree, fields: Struct) -> _Test:
+def compile_tree(tree: Tree, fields: Struct) -> _Test:
+    """Compiles a parsed expression. Raises InvalidFilter."""
     if isinstance(tree, Negation):
-        inner = _compile_tree(tree.inner, fields)
+        inner = compile_tree(tree.inner, fields)
         return lambda row: not inner(row)
     if isinstance(tree, Junction):
-        tests = tuple(_compile_tree(part, fields) for part in tree.parts)
+        tests = tuple(compile_tree(part, fields) for part in tree.parts)
         return _any_of(tests) if tree.is_or else _all_of(tests)
     return _compile_selector(_resolve_alias(tree, fields), fields, 0)
 

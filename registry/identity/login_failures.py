@@ -62,7 +62,8 @@ def _failure(rule: BindingRule, bearer: Bearer, config: JwtConfig, state: State)
     if names := names_read(rule) & bearer.withheld:
         return f"reads {_listed(sorted(names))}, which the provider left out"
     if not matching_rules([rule], bearer):
-        return "does not match"
+        missing = _listed(sorted(names_read(rule) & bearer.missing))
+        return f"does not match without a claim for {missing}" if missing else "does not match"
     try:
         grants = rule_grants([rule], bearer, state, "")
     except (LoginRefused, InvalidCommand):

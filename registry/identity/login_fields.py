@@ -1,15 +1,41 @@
-"""Sans-IO. Refuses the settings of auth methods and binding rules that would have no effect.
+"""Sans-IO. Refuses the settings of auth methods and binding rules that have no effect or admit too much.
 
 What the stored row has already stays welcome, so that it can be written again.
 """
 
 from collections import Counter
 from contextlib import suppress
+from dataclasses import replace
 
-from ..catalog.tables.acl_auth_methods import AuthMethod
+from weft.protocol.audiences import audience_fault
+
+from ..acl.limits import LOGIN_TTL_MS_DEFAULT
+from ..catalog.tables.acl_auth_methods import OIDC, AuthMethod
 from ..catalog.tables.acl_binding_rules import BindingRule
 from ..errors import InvalidCommand
 from .login_rules import mapped_names, parse_jwt_config
+
+
+def check_audiences(method: AuthMethod, old: AuthMethod | None) -> None:
+    """Raises InvalidCommand unless the method names its audiences, or asks for any."""
+    audiences = parse_jwt_config(method).audiences
+    if method.type == OIDC and not audiences:  # its client id is the audience
+        return
+    with suppress(InvalidCommand):  # another version has stored it
+        if old and parse_jwt_config(old).audiences == audiences:
+            return
+    if fault := audience_fault(audiences):
+        raise InvalidCommand(f"Config.BoundAudiences: {fault}")
+
+
+def with_default_ttl(method: AuthMethod, old: AuthMethod | None) -> AuthMethod:
+    """Returns the row for a method that was written without MaxTokenTTL.
+
+    The tokens of the type jwt never expire, as in Consul, because Nomad renews none.
+    """
+    if method.type != OIDC or (old and not old.max_token_ttl_ms):
+        return replace(method, has_default_ttl=False)
+    return replace(method, max_token_ttl_ms=LOGIN_TTL_MS_DEFAULT, has_default_ttl=True)
 
 
 def check_claim_names(method: AuthMethod, old: AuthMethod | None) -> None:

@@ -6,7 +6,7 @@ and never "none". The configuration uses the names of Consul's auth method "jwt"
 
 import re
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import orjson
@@ -24,8 +24,11 @@ from weft.identity.jose import (
 from weft.kernel.durations import InvalidDuration, check_unitless, parse_duration_s
 from weft.kernel.errors import UsageError
 from weft.kernel.escape import printable
+from weft.protocol.audiences import required_audiences
 
+from ..acl.access import Grant
 from ..acl.key_set import KEYS_MAX, RemoteKeys, parse_remote_keys, read_pem
+from ..acl.rules import parse_rules
 from ..acl.templates import validate_identity_name
 from ..catalog.state import State
 from ..catalog.tables.acl_auth_methods import JWT, OIDC, AuthMethod
@@ -35,7 +38,9 @@ from ..catalog.tables.acl_roles import Grants, NodeIdentity, ServiceIdentity, Te
 from ..errors import InvalidCommand
 from ..filter.errors import InvalidFilter, StrayCharacter
 from ..filter.expression import comparisons, compile_filter
-from ..filter.fields import IN, TEXT_MAP, TEXTS, MapOf, struct
+from ..filter.fields import IN
+from .login_selectors import CLAIMS, compile_selector
+from .resolve import policy_texts
 
 TOKEN_BYTES_MAX = 64 * 1024  # a token has 1-2 KiB, and about 50 bytes more for each group
 MAPPINGS_MAX = 64
@@ -64,7 +69,6 @@ _OIDC_FIELDS = (
     *("OIDCACRValues", "AllowedRedirectURIs", "VerboseOIDCLogging"),
 )
 _SPELLINGS = {name.lower(): name for name in (*_COMMON_FIELDS, *_JWT_FIELDS, *_OIDC_FIELDS)}
-_SELECTED = struct(value=TEXT_MAP, list=MapOf(TEXTS))
 _PLACEHOLDER = re.compile(r"\$\{\s*value\.([A-Za-z0-9_]{1,64})\s*\}")
 
 
@@ -87,7 +91,7 @@ class JwtConfig:
 
     keys: tuple[PublicKey, ...]
     algorithms: tuple[str, ...]
-    audiences: frozenset[str]
+    audiences: tuple[str, ...]  # as written
     issuer: str
     claims: Mapping[str, str]  # maps a claim's name or JSON pointer to its key in `Bearer.value`
     list_claims: Mapping[str, str]
@@ -107,6 +111,7 @@ class Bearer:
     subject: str = ""
     name: str = ""
     withheld: frozenset[str] = frozenset()  # names such as `list.groups` whose claims were too large to send
+    missing: frozenset[str] = frozenset()  # the mapped names whose claims the JWT lacks
 
 
 def parse_jwt_config(row: AuthMethod) -> JwtConfig:
@@ -119,7 +124,7 @@ def parse_jwt_config(row: AuthMethod) -> JwtConfig:
     return JwtConfig(
         keys=keys,
         algorithms=_parse_algorithms(get_strings(config, "JWTSupportedAlgs", len(ALGORITHMS))),
-        audiences=frozenset(get_strings(config, "BoundAudiences", KEYS_MAX)),
+        audiences=tuple(get_strings(config, "BoundAudiences", KEYS_MAX)),
         issuer=get_string(config, "BoundIssuer") or (remote.url if remote and remote.discovered else ""),
         claims=_parse_mappings(config, "ClaimMappings"),
         list_claims=_parse_mappings(config, "ListClaimMappings"),
@@ -245,7 +250,8 @@ def verify_claims(token: str, config: JwtConfig, now_s: float) -> dict[str, Any]
     if config.issuer and claims.get("iss") != config.issuer:
         raise LoginRefused("the bearer token is from another issuer")
     audiences = set(_claim_to_strings(claims.get("aud"), "aud"))
-    if config.audiences and not config.audiences & audiences:
+    required = required_audiences(config.audiences)
+    if required and audiences.isdisjoint(required):
         raise LoginRefused("the bearer token is for another audience")
     return claims
 
@@ -263,6 +269,7 @@ def map_claims(claims: Mapping[str, Any], config: JwtConfig, *, name: str = "") 
         _sanitize_claim(claims.get("sub")),
         name,
         _withheld_names(claims, config),
+        frozenset(mapped_names(config)).difference(_qualified_names(values, lists)),
     )
 
 
@@ -382,7 +389,7 @@ def _claim_to_strings(value: Any, which: str) -> tuple[str, ...]:
 def validate_binding_rule(row: BindingRule) -> None:
     """Raises InvalidCommand if the selector or the bind name is invalid."""
     try:
-        compile_filter(row.selector, _SELECTED)
+        compile_filter(row.selector, CLAIMS)
     except InvalidFilter as error:
         hint = '; write a value in double quotes, as in "/ops" in list.groups'
         hint = hint if isinstance(error, StrayCharacter) else ""
@@ -426,17 +433,17 @@ def names_read(rule: BindingRule) -> set[str]:
 def unmapped_names(rule: BindingRule, config: JwtConfig) -> set[str]:
     """Returns the claim names that the rule reads, but that the auth method does not map.
 
-    A negated selector on such a name would match every login.
+    A test for the absence of such a name would match every login.
     """
     return names_read(rule).difference(mapped_names(config))
 
 
 def matching_rules(rules: Iterable[BindingRule], bearer: Bearer) -> list[BindingRule]:
     """Returns the rules whose selectors match. A rule that reads a withheld claim never does, because a
-    negated selector would take that claim for empty."""
-    claims = {"value": bearer.value, "list": bearer.list}
+    test of presence would take that claim for absent."""
+    claims = {"value": bearer.value, "list": bearer.list, "missing": bearer.missing}
     decidable = (rule for rule in rules if bearer.withheld.isdisjoint(names_read(rule)))
-    return [rule for rule in decidable if compile_filter(rule.selector, _SELECTED)(claims)]
+    return [rule for rule in decidable if compile_selector(rule.selector)(claims)]
 
 
 def apply_binding_rules(
@@ -444,6 +451,7 @@ def apply_binding_rules(
 ) -> Grants:
     """Returns the grants of the binding rules that match `bearer`. Raises LoginRefused if there are none."""
     if grants := rule_grants(rules, bearer, state, datacenter):
+        _require_denials(rules, bearer, state, datacenter)
         return grants
     read = {name for rule in rules for name in names_read(rule)}
     present = _qualified_names(bearer.value, (name for name, values in bearer.list.items() if values))
@@ -455,6 +463,30 @@ def apply_binding_rules(
             "let the provider send only the values that the rules need"
         )
     raise LoginRefused(f"no binding rule grants permissions to this bearer token{hint}")
+
+
+def _require_denials(rules: Collection[BindingRule], bearer: Bearer, state: State, datacenter: str) -> None:
+    """Raises LoginRefused if a rule that binds a deny fails only for a missing claim.
+
+    Such a login would otherwise get more rights than one whose claim is empty.
+    """
+    as_empty = replace(bearer, missing=frozenset())
+    for rule in matching_rules(rules, as_empty) if bearer.missing else ():
+        if rule.bind_type not in ("policy", "role") or matching_rules([rule], bearer):
+            continue
+        grants = rule_grants([rule], as_empty, state, datacenter)
+        if grants and any(map(_has_deny, policy_texts(state, grants, datacenter))):
+            names = ", ".join(sorted(names_read(rule) & bearer.missing))
+            raise LoginRefused(
+                f"the bearer token has no claim for {names}, by which binding rule {rule.id} denies; "
+                "let the provider send it, or test it with `is empty` in that rule"
+            )
+
+
+def _has_deny(policy_text: str) -> bool:
+    rules = parse_rules(policy_text)
+    is_in_labelled = any(Grant.DENY in (rule.grant, rule.intentions) for rule in rules.labelled)
+    return is_in_labelled or any(grant is Grant.DENY for _, grant in rules.plain)
 
 
 def rule_grants(rules: Iterable[BindingRule], bearer: Bearer, state: State, datacenter: str) -> Grants | None:

@@ -1,13 +1,17 @@
 """Sans-IO. Finds auth methods that admit too much, and binding rules that match nobody or grant nothing."""
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 
+from weft.protocol.audiences import NAME_AUDIENCES
+
+from ..catalog.cross_table.login_tokens import has_lost_rule
 from ..catalog.state import State
 from ..catalog.tables.acl_auth_methods import OIDC, AuthMethod
 from ..catalog.tables.acl_binding_rules import BINDING_RULES, BindingRule
 from ..catalog.tables.acl_policies import policy_by_name
 from ..catalog.tables.acl_roles import role_by_name
+from ..catalog.tables.acl_tokens import TOKENS
 from ..errors import InvalidCommand
 from .login_rules import (
     JwtConfig,
@@ -39,7 +43,7 @@ def login_warnings(state: State, method: AuthMethod, only: BindingRule | None = 
     if not method.max_token_ttl_ms and only is None:
         yield "a login's token never expires, even if the provider disables the account; set --max-token-ttl"
     if not (oidc or config.audiences) and only is None:
-        yield "a JWT that the provider has issued for any other application logs in too; set BoundAudiences"
+        yield f"BoundAudiences: {NAME_AUDIENCES}"
     counts = Counter(mapped_names(config))
     for name, count in counts.items():
         if count > 1 and only is None:
@@ -67,6 +71,20 @@ def login_warnings(state: State, method: AuthMethod, only: BindingRule | None = 
             f"binding rule {rule.id} grants nothing: the {rule.bind_type} {rule.bind_name!r} does not exist; "
             f"create it, or correct BindName{_count_others(dangling)}"
         )
+
+
+def outliving_tokens(state: State) -> Generator[None, None, dict[str, str]]:
+    """Returns a warning for each auth method with tokens whose rule was deleted by an earlier release."""
+    accessors: dict[str, list[str]] = {}
+    for token in state[TOKENS].values():
+        if has_lost_rule(state, token):
+            accessors.setdefault(token.auth_method, []).append(token.accessor_id)
+        yield
+    return {
+        method: f"token {first} has outlived its binding rule; run: weft acl token delete {first}"
+        + (f" (more such tokens: {len(others)})" if others else "")
+        for method, (first, *others) in accessors.items()
+    }
 
 
 def _count_others(rules: Sequence[BindingRule]) -> str:

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.protocol.audiences import required_audiences
 from weft.protocol.peers import qualified, split_qualified
 from weft.protocol.ports import ANY_PORT
 
@@ -345,7 +346,10 @@ def required_jwt_providers(state: State, service: str) -> list[str]:
 
 def jwt_provider_to_pb(entry: JwtProvider) -> pb.JwtProvider:
     provider = pb.JwtProvider(
-        name=entry.name, issuer=entry.issuer, audiences=entry.audiences, clock_skew_s=entry.clock_skew_s
+        name=entry.name,
+        issuer=entry.issuer,
+        audiences=required_audiences(entry.audiences),
+        clock_skew_s=entry.clock_skew_s,
     )
     if entry.forwarding:
         provider.forward_header = entry.forwarding.header.lower()

@@ -81,7 +81,13 @@ FILES = {
     "company.json": guides.file("sign-in", "company.json"),
     **dict.fromkeys(
         ("corp.json", "ci.json"),
-        json.dumps({"JWTValidationPubKeys": [_KEY.decode()], "ClaimMappings": {"name": "name"}}),
+        json.dumps(
+            {
+                "BoundAudiences": ["weft"],
+                "JWTValidationPubKeys": [_KEY.decode()],
+                "ClaimMappings": {"name": "name"},
+            }
+        ),
     ),
 }
 EXAMPLES = [

@@ -83,6 +83,7 @@ def test_login_grants_permissions_of_binding_rule(site: ServerAndVm) -> None:
         serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
     )
     method = {
+        "BoundAudiences": ["*"],
         "JWTValidationPubKeys": [public.decode()],
         "JWTSupportedAlgs": ["ES256"],
         "ClaimMappings": {"team": "team"},

@@ -71,6 +71,11 @@ async def weft(tmp_path, command_output):
         (intentions(web="deny"), intentions(jobs="allow"), "removes the deny of web => orders"),
         (default("deny"), default("audit"), "removes the default deny for * → *"),
         (PROVIDER | {"Audiences": ["a"]}, PROVIDER | {"Audiences": ["a", "b"]}, "with its new Audiences"),
+        (
+            PROVIDER | {"Audiences": ["a"]},
+            PROVIDER | {"Audiences": ["*"], "Meta": {"a": "b"}},
+            "with its new Audiences",
+        ),
         (PROVIDER | {"Forwarding": {"HeaderName": "x-a"}}, PROVIDER | {"Forwarding": None}, "their own x-a"),
         (MESH, MESH | {"HTTP": {"Incoming": {"RequestNormalization": RAW_PATHS}}}, "/a/../admin"),
         (route(rule(), rule("/admin", **JWT)), route(rule()), "(idp) for edge:9080/admin, edge:9443/admin"),

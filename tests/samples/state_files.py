@@ -31,7 +31,11 @@ DEFINITION = {
         "connect": {"sidecar_service": {"port": 21001}},
     }
 }
-JWT_METHOD = {"JWTValidationPubKeys": [public_pem("p256")], "JWTSupportedAlgs": ["ES256"]}
+JWT_METHOD = {
+    "BoundAudiences": ["weft"],
+    "JWTValidationPubKeys": [public_pem("p256")],
+    "JWTSupportedAlgs": ["ES256"],
+}
 # Runs `weft enable` with the release's own stand-in for systemd, and with argv[1] in place of /etc.
 ENABLE = """
 import pathlib, pytest, sys

@@ -102,6 +102,7 @@ def test_a_user_signs_in_edits_and_signs_out(site, tab, way):
 
 def test_expired_session_prompts_sign_in_and_jwt_login_works(site, tab):
     config = {
+        "BoundAudiences": ["*"],
         "JWTValidationPubKeys": [tokens.public_pem("p256")],
         "BoundIssuer": "idp",
         "JWTSupportedAlgs": ["ES256"],

@@ -85,7 +85,9 @@ class Login(Person):
     Name: NotRequired[
         Annotated[str, "What an OIDC provider calls the person. Only `Subject` identifies them."]
     ]
-    BindingRules: Annotated[list[str], "The ids of the rules that matched."]
+    BindingRules: Annotated[
+        list[str], "The ids of the rules that granted the token. It ends with any of them."
+    ]
 
 
 class Token(Grants):
@@ -142,13 +144,23 @@ class AuthMethod(TypedDict):
     Type: Annotated[str, "`jwt` or `oidc`."]
     DisplayName: str
     Description: str
-    MaxTokenTTL: Annotated[Duration, "The life of its tokens. `0s` means no end."]
+    MaxTokenTTL: NotRequired[
+        Annotated[
+            Duration,
+            "The life of its tokens. `0s` means no end, and is the default for `jwt`. For `oidc` the default "
+            "is 8 hours, but an update leaves a stored `0s`.",
+        ]
+    ]
+    DefaultTokenTTL: NotRequired[
+        Annotated[Duration, "Only in the answer, in place of a `MaxTokenTTL` that the server has chosen."]
+    ]
     TokenLocality: Annotated[str, "`local`, the default, or `global`. Only global tokens work at peers."]
     Config: NotRequired[
         Annotated[
             Json,
-            "For `jwt`, give `JWTValidationPubKeys`, `JWKSURL` or `OIDCDiscoveryURL`. The other keys are "
-            "`JWKSCACert`, `OIDCDiscoveryCACert`, `JWTSupportedAlgs`, `BoundIssuer`, `BoundAudiences`, "
+            "For `jwt`, give `JWTValidationPubKeys`, `JWKSURL` or `OIDCDiscoveryURL`, and `BoundAudiences`, "
+            'where `["*"]` means any. The other keys are '
+            "`JWKSCACert`, `OIDCDiscoveryCACert`, `JWTSupportedAlgs`, `BoundIssuer`, "
             "`ClaimMappings`, `ListClaimMappings`, `ExpirationLeeway`, `NotBeforeLeeway` and "
             "`ClockSkewLeeway`. For `oidc`, give `OIDCDiscoveryURL`, `OIDCClientID`, `OIDCClientSecret` and "
             "`AllowedRedirectURIs`. Its other keys are `OIDCDiscoveryCACert`, `OIDCScopes`, `OIDCACRValues`, "
@@ -165,7 +177,11 @@ class BindingRule(TypedDict):
     ID: _ServerId
     AuthMethod: Annotated[str, "It cannot change."]
     Description: str
-    Selector: Annotated[str, "A filter on the claims in `value` and `list`. Empty matches every login."]
+    Selector: Annotated[
+        str,
+        "A filter on the claims in `value` and `list`. Empty matches every login. A missing claim fails each "
+        "test of its value, also a negated one.",
+    ]
     BindType: Annotated[str, Schema("BindType")]
     BindName: Annotated[str, "What the token gets. It may hold a claim, as in `${value.team}`."]
     BindVars: NotRequired[Annotated[dict[str, str], "The variables of a templated policy."]]

@@ -18,6 +18,8 @@ from ..views.output import show, show_result, show_text, takes_format
 from .acl_update import delete_by_name, fetch_by_name, grant_options, new_description, new_name, update
 
 CONFIG_BYTES_MAX = 64 * 1024  # the registry's limit
+_TTL_DEFAULT = "8h"  # the registry's default for the type oidc
+_TTL_HELP = "The lifetime of a login's token. With 0 it never expires, as Nomad needs."
 _BIND_TYPES = click.Choice(["service", "node", "role", "policy", "templated-policy"])
 _locality_option = click.option(
     "--token-locality",
@@ -122,7 +124,7 @@ People who sign in at an OpenID Connect provider:
   {"OIDCDiscoveryURL": "https://idp.example", "OIDCClientID": "weft", "OIDCClientSecret": "SECRET",
    "AllowedRedirectURIs": ["http://localhost:8550/oidc/callback"], "ClaimMappings": {"sub": "name"}}
   END
-  weft acl auth-method create corp --type oidc --config company.json --max-token-ttl 8h
+  weft acl auth-method create corp --type oidc --config company.json
   weft acl binding-rule create --method corp --bind-type role --bind-name ops --selector 'value.name == "ada"'
 
 \b
@@ -150,7 +152,7 @@ def auth_method() -> None:
     help="The method's settings as JSON; - is standard input.",
 )
 @click.option(
-    "--max-token-ttl", "ttl", default="", metavar="DURATION", help="Maximum lifetime of a login's token."
+    "--max-token-ttl", "ttl", default=_TTL_DEFAULT, show_default=True, metavar="DURATION", help=_TTL_HELP
 )
 @_locality_option
 @_display_name_option
@@ -168,7 +170,10 @@ def method_create(
     display_name: str | None,
     description: str,
 ) -> None:
-    """Create the auth method NAME."""
+    """Create the auth method NAME.
+
+    The type jwt needs BoundAudiences: the aud claim of the JWTs that are meant for Weft, or ["*"] for any.
+    """
     body: Json = {"Name": name, "Type": kind, "Description": description, "Config": _read_config(config)}
     if ttl:
         body["MaxTokenTTL"] = ttl
@@ -206,7 +211,7 @@ def method_read(api: ApiClient, form: str, name: str) -> None:
 @auth_method.command("update")
 @click.argument("name")
 @click.option("--config", metavar="FILE", help="Replace all settings by this JSON; - is standard input.")
-@click.option("--max-token-ttl", "ttl", metavar="DURATION", help="Maximum lifetime of a login's token.")
+@click.option("--max-token-ttl", "ttl", metavar="DURATION", help=_TTL_HELP)
 @_locality_option
 @_display_name_option
 @new_description
@@ -327,12 +332,16 @@ def rule_update(api: ApiClient, form: str, rule_id: str, **params: str | None) -
 
 @binding_rule.command("delete")
 @click.argument("rule_id", metavar="ID")
+@enforced_option
 @api_options
 @takes_format
 def rule_delete(api: ApiClient, form: str, rule_id: str) -> None:
-    """Delete a binding rule. Its tokens stay valid, and the command lists them."""
+    """Delete a binding rule. The tokens to which it has granted something end."""
     api.write("DELETE", f"/v1/acl/binding-rule/{rule_id}")
     show_result(form, {"ID": rule_id}, f"Deleted: binding rule {rule_id}")
+    peers = affected_peers(api)
+    confirm_enforced(api, Loss(tokens=True))
+    confirm_revocation(api, peers)
 
 
 def _show_role(form: str, row: Role) -> None:

@@ -10,7 +10,7 @@ import click
 from weft.protocol.releases import THIS_RELEASE
 
 from ..client.api import ApiClient, ApiError, api_options
-from ..upgrade_checks import access, entries, guards, open_ports, versions
+from ..upgrade_checks import access, entries, guards, logins, open_ports, versions
 from ..upgrade_checks.finding import Finding
 from ..views.output import say, show_json, takes_format
 
@@ -32,6 +32,8 @@ CHECKS: dict[str, Check] = {
     "default tokens": access.check_default_tokens,
     "intentions": access.check_intentions,
     "auth methods": access.check_auth_methods,
+    "logins": logins.check_logins,
+    "JWT providers": logins.check_providers,
 }
 
 
@@ -43,8 +45,9 @@ def check_upgrade(api: ApiClient, form: str) -> None:
 
     Run it against the old servers before an upgrade, with a token that may read everything. It exits with 1
     if a process is too old, a `weft run` would not start again, a new registration would be refused, calls
-    would be denied or retried differently, or it could not check everything. A line that begins with "note:"
-    names what you must check yourself, and does not change the exit code.
+    would be denied or retried differently, logins would be judged differently, or it could not check
+    everything. A line that begins with "note:" names what you must check yourself, and does not change the
+    exit code.
     """
     findings = list(_run(api, "servers", versions.check_servers))
     if any(finding.kind == "server" for finding in findings):  # older servers may lack the other routes

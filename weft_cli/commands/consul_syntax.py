@@ -16,11 +16,12 @@ _BOOLEANS = dict.fromkeys(("1", "t", "true"), True) | dict.fromkeys(("0", "f", "
 @dataclass(frozen=True, slots=True)
 class CommandMapping:
     """How one Consul command maps to Weft's. `words` is the name of Weft's command, if it differs. `ignored`
-    lists the switches that Weft ignores."""
+    lists the switches that Weft ignores. `defaults` are the options that give Consul's default."""
 
     words: str = ""
     renamed: Mapping[str, str] = field(default_factory=dict)
     ignored: tuple[str, ...] = ()
+    defaults: tuple[str, ...] = ()
 
 
 _SAME = CommandMapping()
@@ -28,7 +29,8 @@ _META = ("meta",)  # Consul's -meta only adds Raft indexes to the output
 _BY_NAME = {"name": ARGUMENT}
 _BY_ID = {"id": ARGUMENT, "accessor-id": ARGUMENT}
 COMMANDS: dict[str, CommandMapping] = {
-    "acl auth-method create": CommandMapping(renamed=_BY_NAME, ignored=_META),
+    # Nomad's guides create their method so, and Nomad never renews a token.
+    "acl auth-method create": CommandMapping(renamed=_BY_NAME, ignored=_META, defaults=("--max-token-ttl=",)),
     "acl auth-method delete": CommandMapping(renamed=_BY_NAME),
     "acl binding-rule delete": CommandMapping(renamed=_BY_ID),
     "acl role create": CommandMapping(renamed=_BY_NAME | {"policy-name": "policy"}, ignored=_META),
@@ -115,7 +117,7 @@ def translate_arguments(
     from the environment."""
     spelling = COMMANDS[name]
     rest = list(words)
-    options = []
+    options = list(spelling.defaults)
     arguments = []
     datacenter = ""
     for flag, value in _parse_flags(rest, spelling, switches):

@@ -22,6 +22,7 @@ from registry.mesh.validation import chain_errors, check_nested_objects, trusted
 from weft.answers import Json
 from weft.formats.json_fields import canonical_key
 from weft.kernel.errors import WeftError
+from weft.protocol.audiences import ANY_AUDIENCE, is_any_audience
 
 from .envoy_compat import adapt
 from .external import KIND as EXTERNAL
@@ -91,6 +92,7 @@ def finalize_plan(plan: Plan) -> Plan:
         except InvalidEntry as error:
             _reject_entry(plan, key, error)
     _limit_gateways(plan)
+    _name_audiences(plan)
     _require_providers(plan)
     _require_groups(plan)
     while broken := list(_broken_chains(plan)):
@@ -250,6 +252,18 @@ def _limit_gateways(plan: Plan) -> None:
             _reject_entry(plan, key, error)
         else:
             loads |= grown
+
+
+def _name_audiences(plan: Plan) -> None:
+    """In Consul and Istio, a provider without audiences accepts any. A registry must be told so."""
+    for key, entry in plan.items.items():
+        if key.kind != "jwt-provider":
+            continue
+        if is_any_audience(entry.get("Audiences", ())):
+            plan.note_sources(Level.WIDER, key, f"In Weft, the audience * of {key} means any. Name another.")
+        elif not entry.get("Audiences"):
+            entry["Audiences"] = [ANY_AUDIENCE]
+            plan.note_sources(Level.TODO, key, f"{key} takes the JWTs of every application. Set Audiences.")
 
 
 def _require_providers(plan: Plan) -> None:

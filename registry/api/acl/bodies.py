@@ -1,5 +1,6 @@
 """Parses the bodies of ACL requests. A client may send back the JSON that a read returned."""
 
+import math
 import uuid
 from collections.abc import Iterable
 from contextlib import suppress
@@ -123,7 +124,10 @@ def parse_role(fields: Fields, state: State) -> Role:
 
 
 def parse_auth_method(fields: Fields) -> AuthMethod:
-    ignore_read_only(fields)
+    """`has_default_ttl` tells that the body has no MaxTokenTTL."""
+    ignore_read_only(fields, (*_READ_ONLY, "DefaultTokenTTL"))
+    ttl_s = fields.duration_s("MaxTokenTTL", math.inf)
+    has_default_ttl = ttl_s == math.inf
     config = orjson.dumps(normalize_config(fields.mapping("Config")), option=orjson.OPT_SORT_KEYS)
     if len(config) > CONFIG_BYTES_MAX:
         raise BadRequest(f"Config: is over {CONFIG_BYTES_MAX} bytes")
@@ -137,9 +141,10 @@ def parse_auth_method(fields: Fields) -> AuthMethod:
         type=fields.text("Type"),
         display_name=fields.text("DisplayName"),
         description=fields.text("Description"),
-        max_token_ttl_ms=round(fields.duration_s("MaxTokenTTL") * 1000),
+        max_token_ttl_ms=0 if has_default_ttl else round(ttl_s * 1000),
         token_locality=fields.text("TokenLocality"),
         config_json=config,
+        has_default_ttl=has_default_ttl,
     )
 
 

@@ -9,6 +9,7 @@ from weft.protocol.peers import split_qualified
 from ...acl.access import Access
 from ...catalog.acl_rules import Mode
 from ...catalog.cross_table.acl import delete_acl, set_acl
+from ...catalog.cross_table.login_tokens import has_lost_rule
 from ...catalog.state import State
 from ...catalog.tables.acl_auth_methods import AUTH_METHODS, OIDC, AuthMethod
 from ...catalog.tables.acl_binding_rules import BINDING_RULES, BindingRule
@@ -88,7 +89,9 @@ async def create_token(
     secret = generate_id(call)
     ttl_ms = min(filter(None, (method.max_token_ttl_ms, ttl_ms_max)), default=0)
     box = require_acls(call).secret_box(call.parts.log.view())
-    matched = tuple(rule.id for rule in login_rules.matching_rules(rules, bearer))
+    granting = (
+        rule for rule in rules if login_rules.rule_grants([rule], bearer, state, call.parts.datacenter)
+    )
     row = Token(
         accessor,
         box.seal(secret, accessor, call.parts.entropy(NONCE_BYTES)),
@@ -97,13 +100,16 @@ async def create_token(
         local=not method.is_global,
         auth_method=method.name,
         expires_ms=now_ms + ttl_ms if ttl_ms else 0,
-        login=Login(bearer.issuer, bearer.subject, matched),
+        login=Login(bearer.issuer, bearer.subject, tuple(rule.id for rule in granting)),
         login_name=bearer.name,
     )
     await call.parts.writer.propose(lambda stamp: set_acl(stamp, [row], Mode.CREATE, sign_in=sign_in))
     written = get_token(latest_state(call), accessor)
     if written is None:  # deleted concurrently
         raise not_found_error("token")
+    if has_lost_rule(latest_state(call), written):  # the deletion came first in the log, and missed the token
+        await call.parts.writer.propose(lambda stamp: delete_acl(stamp, token=accessor))
+        raise Forbidden("Permission denied: a binding rule has just been deleted; log in again")
     return written, secret
 
 

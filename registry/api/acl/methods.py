@@ -1,16 +1,15 @@
 """`/v1/acl/auth-method*` and `/v1/acl/binding-rule*`."""
 
-from collections.abc import Iterator
 from dataclasses import replace
-
-from weft.kernel.timestamps import rfc3339_ms
-from weft.protocol.warning_header import warning_header
+from functools import partial
 
 from ...catalog.acl_rules import Mode
+from ...catalog.cross_table.acl import delete_acl
+from ...catalog.cross_table.login_tokens import tokens_of_rule
 from ...catalog.tables.acl_auth_methods import AUTH_METHODS, AuthMethod
 from ...catalog.tables.acl_binding_rules import BINDING_RULES, BindingRule
-from ...catalog.tables.acl_tokens import TOKENS
-from ...identity.login_fields import check_bind_vars, check_claim_names
+from ...catalog.upgrade_gate import is_upgraded
+from ...identity.login_fields import check_audiences, check_bind_vars, check_claim_names, with_default_ttl
 from ...identity.login_warnings import login_warnings
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call
@@ -69,6 +68,11 @@ def _method_reply(call: Call, name: str) -> Reply:
 async def _set_method(call: Call, row: AuthMethod, old: AuthMethod | None) -> Reply:
     row = require_acls(call).prepare_method(latest_state(call), row, old)
     check_claim_names(row, old)
+    check_audiences(row, old)
+    if row.has_default_ttl:
+        row = with_default_ttl(row, old)
+    if not is_upgraded(latest_state(call)):  # 0.5.0 lacks the field, but obeys the lifetime
+        row = replace(row, has_default_ttl=False)
     await store(call, row, Mode.UPDATE if old else Mode.CREATE)
     reply = _method_reply(call, row.name)
     failures = await call.parts.server.provider_checks.warnings([row])
@@ -112,29 +116,15 @@ async def update_rule(call: Call) -> Reply:
 
 
 async def delete_rule(call: Call) -> Reply:
-    """Deletes a binding rule. The header X-Weft-Warnings names its tokens, which stay valid."""
+    """Deletes a binding rule. The tokens that it has granted end."""
     require_acls(call)
     rule = latest_state(call)[BINDING_RULES].get((call.require_name("Missing binding rule ID"),))
     if rule is None:
         raise NotFound("Cannot find binding rule to delete")
     await remove(call, binding_rule=rule.id)
-    warnings = list(_live_token_warnings(call, rule))
-    return call.json(True, warning_header(warnings, f"see /v1/acl/tokens?bindingrule={rule.id}"))
-
-
-def _live_token_warnings(call: Call, rule: BindingRule) -> Iterator[str]:
-    """Yields a warning for each unexpired token that a login obtained through the binding rule.
-
-    Tokens from older versions record no binding rules, so they match by auth method.
-    """
-    now_ms = call.parts.writer.now_ms()
-    for token in latest_state(call)[TOKENS].values():
-        is_bound = (
-            rule.id in token.login.binding_rules if token.login else token.auth_method == rule.auth_method
-        )
-        if is_bound and not 0 < token.expires_ms <= now_ms:
-            until = rfc3339_ms(token.expires_ms) if token.expires_ms else "it is deleted"
-            yield f"token {token.accessor_id} ({token.display_name}) stays valid until {until}"
+    for token in tokens_of_rule(latest_state(call), rule):  # the command leaves them beside a server of 0.5.0
+        await call.parts.writer.propose(partial(delete_acl, token=token.accessor_id))
+    return call.json(True)
 
 
 def _rule_reply(call: Call, rule_id: str) -> Reply:

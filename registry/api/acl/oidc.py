@@ -173,7 +173,7 @@ async def _verified_claims(
     try:
         userinfo = await call.parts.server.oidc.userinfo(config.provider, access_token)
     except ProviderFailed:
-        if login_rules.lacks_mapped_claim(claims, config.jwt):  # a negated selector would match without it
+        if login_rules.lacks_mapped_claim(claims, config.jwt):  # a test for its absence would match
             raise
         return claims
     return claims if userinfo is None else oidc_messages.merge_userinfo(claims, userinfo)

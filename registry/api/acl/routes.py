@@ -4,7 +4,7 @@ from ..http.permission import ACL_READ, ACL_WRITE, IN_HANDLER, OPEN
 from ..http.route import Route, at_leader, diagnostic, get_route, sign_in_step, with_meta, write
 from . import holdings, login, methods, oidc, policies, roles, sharing, templates, tokens
 from .blocking import blocking_route
-from .warnings import method_peers, policy_peers, role_peers, token_peers, with_warnings
+from .warnings import method_peers, policy_peers, role_peers, rule_peers, token_peers, with_warnings
 
 ROUTES: tuple[Route, ...] = (
     blocking_route("/v1/acl/auth-methods", methods.list_methods, ACL_READ),
@@ -18,7 +18,7 @@ ROUTES: tuple[Route, ...] = (
     write("PUT", "/v1/acl/binding-rule", methods.create_rule, ACL_WRITE),
     blocking_route("/v1/acl/binding-rule/:id", methods.read_rule, ACL_READ),
     write("PUT", "/v1/acl/binding-rule/:id", methods.update_rule, ACL_WRITE),
-    write("DELETE", "/v1/acl/binding-rule/:id", methods.delete_rule, ACL_WRITE),
+    write("DELETE", "/v1/acl/binding-rule/:id", with_warnings(methods.delete_rule, rule_peers), ACL_WRITE),
     at_leader(write("PUT", "/v1/acl/bootstrap", tokens.bootstrap, OPEN)),
     write("PUT", "/v1/acl/block/:accessor", sharing.block_token, ACL_WRITE),
     write("DELETE", "/v1/acl/block/:accessor", sharing.unblock_token, ACL_WRITE),

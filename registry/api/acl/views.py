@@ -130,17 +130,24 @@ def render_role(row: Role, state: State) -> answers.Role:
 
 
 def render_auth_method(row: AuthMethod) -> answers.AuthMethod:
-    return {
+    ttl = format_duration(row.max_token_ttl_ms / 1000) if row.max_token_ttl_ms else "0s"
+    shown: answers.AuthMethod = {
         "Name": row.name,
         "Type": row.type,
         "DisplayName": row.display_name,
         "Description": row.description,
-        "MaxTokenTTL": format_duration(row.max_token_ttl_ms / 1000) if row.max_token_ttl_ms else "0s",
+        "MaxTokenTTL": ttl,
+        "DefaultTokenTTL": ttl,
         "TokenLocality": row.token_locality,
         "Config": orjson.loads(row.config_json or b"{}"),
         "CreateIndex": row.indexes.create,
         "ModifyIndex": row.indexes.modify,
     }
+    if row.has_default_ttl:
+        del shown["MaxTokenTTL"]
+    else:
+        del shown["DefaultTokenTTL"]
+    return shown
 
 
 def render_method_stub(row: AuthMethod) -> answers.AuthMethod:

@@ -9,7 +9,9 @@ from msgspec.structs import replace
 from weft.protocol.peers import HOLDING_PEERS
 from weft.protocol.warning_header import WARNINGS, warning_header
 
+from ...catalog.cross_table.login_tokens import tokens_of_rule
 from ...catalog.state import State
+from ...catalog.tables.acl_binding_rules import BINDING_RULES
 from ...catalog.tables.acl_roles import ROLES
 from ...catalog.tables.acl_tokens import TOKENS, Token, get_token
 from ...catalog.tables.peer_health import health_of
@@ -61,6 +63,12 @@ def token_peers(state: State, call: Call) -> set[str]:
 
 def method_peers(state: State, call: Call) -> set[str]:
     tokens = (token for token in state[TOKENS].values() if token.auth_method == call.name)
+    return {peer for token in tokens for peer in _peers_with_token(state, token)}
+
+
+def rule_peers(state: State, call: Call) -> set[str]:
+    rule = state[BINDING_RULES].get((call.name,))
+    tokens = tokens_of_rule(state, rule) if rule else ()
     return {peer for token in tokens for peer in _peers_with_token(state, token)}
 
 

@@ -23,7 +23,7 @@ from ...config_entries.service_intentions import INTENTION_KINDS, ServiceIntenti
 from ...config_entries.shadows import find_shadowed_rules
 from ...discovery_chain.chain import EntryKey
 from ...errors import NotFound
-from ...identity.login_warnings import login_warnings
+from ...identity.login_warnings import login_warnings, outliving_tokens
 from ...intentions.entry import list_entries
 from ...measurements.flows import Steps
 from ...mesh.compile import ProxyCompiler, Settings
@@ -127,6 +127,8 @@ def _find_login_warnings(state: State, failures: dict[str, str]) -> Steps[list[a
         key = "auth-method", method.name
         rows += (warnings.PlanWarning(key, "", text).document for text in login_warnings(state, method))
         yield
+    for name, text in (yield from outliving_tokens(state)).items():
+        rows.append(warnings.PlanWarning(("auth-method", name), "", text).document)
     return rows
 
 

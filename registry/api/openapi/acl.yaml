@@ -145,9 +145,9 @@ operations:
   PUT /v1/acl/binding-rule/{id}: {summary: Update a binding rule, takes: cas, body: BindingRule, headers: X-Weft-Warnings, 200: BindingRule, 404: text, 409: text}
   DELETE /v1/acl/binding-rule/{id}:
     summary: Delete a binding rule
-    about: Its tokens stay valid, and the warnings name them.
+    about: The tokens to which it has granted something end, as if they had expired.
     takes: cas
-    headers: X-Weft-Warnings
+    headers: X-Weft-Warnings X-Weft-Peers
     200: bool
     404: text
     409: text

@@ -28,6 +28,7 @@ class AuthMethod:
     token_locality: str = ""  # "", "local" or "global"
     config_json: bytes = b""
     client_secret: SealedSecret = _NO_SECRET  # only of the type oidc
+    has_default_ttl: bool = False  # OpenTofu plans a change for ever if a value that it omitted reads back
     indexes: Indexes = NO_INDEXES
 
     @property
@@ -66,6 +67,7 @@ def auth_method_to_pb(row: AuthMethod) -> acl_pb2.AclAuthMethod:
         secret_sealed_by=row.client_secret.sealed_by,
         secret_nonce=row.client_secret.nonce,
         secret_ciphertext=row.client_secret.ciphertext,
+        has_default_ttl=row.has_default_ttl,
         create_index=row.indexes.create,
         modify_index=row.indexes.modify,
     )
@@ -81,5 +83,6 @@ def auth_method_from_pb(row: acl_pb2.AclAuthMethod) -> AuthMethod:
         token_locality=row.token_locality,
         config_json=row.config_json,
         client_secret=SealedSecret(b"", row.secret_sealed_by, row.secret_nonce, row.secret_ciphertext),
+        has_default_ttl=row.has_default_ttl,
         indexes=Indexes(row.create_index, row.modify_index),
     )

@@ -33,7 +33,7 @@ _NO_SECRET = SealedSecret()
 
 
 class Login(NamedTuple):
-    """The verified `iss` and `sub` of a JWT, and the ids of the binding rules that it matched."""
+    """The verified `iss` and `sub` of a JWT, and the ids of the binding rules that granted its token."""
 
     issuer: str
     subject: str

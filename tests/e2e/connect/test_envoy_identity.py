@@ -142,7 +142,14 @@ async def test_other_protocols_pass_and_a_caller_gains_nothing_by_waiting(machin
 
             # A provider's payload header is reserved even at a port that asks for no JWT.
             keys = {"Local": {"JWKS": base64.b64encode(jwks("p256").encode()).decode()}}
-            put(machine, "jwt-provider", "idp", JSONWebKeySet=keys, Forwarding={"HeaderName": "x-claims"})
+            put(
+                machine,
+                "jwt-provider",
+                "idp",
+                Audiences=["*"],
+                JSONWebKeySet=keys,
+                Forwarding={"HeaderName": "x-claims"},
+            )
             guarded = {"Port": "admin", "Action": "allow", "JWT": {"Providers": [{"Name": "idp"}]}}
             permissions = [guarded | {"HTTP": {"PathPrefix": "/admin"}}, {"Port": "*", "Action": "allow"}]
             put(

@@ -532,7 +532,7 @@ def intention_on_query(mesh):
 )
 def intention_with_token(mesh):
     keys = {"Local": {"JWKS": base64.b64encode(jwks("p256").encode()).decode()}}
-    mesh.entry("jwt-provider", "idp", Issuer="idp", JSONWebKeySet=keys)
+    mesh.entry("jwt-provider", "idp", Audiences=["*"], Issuer="idp", JSONWebKeySet=keys)
     provider = {"Name": "idp", "VerifyClaims": [{"Path": ["roles"], "Value": "staff"}]}
     mesh.intend({"Name": "web", "Action": "allow"}, JWT={"Providers": [provider]})
     staff = {"roles": ["staff"]}

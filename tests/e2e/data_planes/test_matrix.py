@@ -187,7 +187,7 @@ def test_envoy_header_matching_is_never_more_permissive_than_weft_sidecar(mesh, 
 
 
 def test_envoy_and_weft_sidecar_test_claims_alike(mesh):
-    mesh.entry("jwt-provider", "idp", JSONWebKeySet=PROVIDER["JSONWebKeySet"])
+    mesh.entry("jwt-provider", "idp", Audiences=["*"], JSONWebKeySet=PROVIDER["JSONWebKeySet"])
     requests = {("/", *bearing(scope=it).items()): json.dumps(it) for it in CLAIM_VALUES}
     for (test, passing), allows in itertools.product(CLAIM_TESTS, (True, False)):
         match = {"HTTP": {"PathPrefix": "/"}, "JWT": requires(test)}
@@ -231,7 +231,9 @@ def test_whitespace_around_header_value_does_not_bypass_deny(mesh, tmp_path, pla
 @pytest.mark.parametrize("plane", PROXIES)
 def test_forged_identity_headers_never_reach_application(mesh, tmp_path, plane):
     keys = {"Local": {"JWKS": base64.b64encode(jwks("p256").encode()).decode()}}
-    mesh.entry("jwt-provider", "idp", JSONWebKeySet=keys, Forwarding={"HeaderName": "x-claims"})
+    mesh.entry(
+        "jwt-provider", "idp", Audiences=["*"], JSONWebKeySet=keys, Forwarding={"HeaderName": "x-claims"}
+    )
     guarded = {**allow({"HTTP": {"PathExact": "/admin"}}), "JWT": {"Providers": [{"Name": "idp"}]}}
     mesh.entry(
         "service-intentions", f"mirror-{plane}", Sources=[{"Name": "web", "Permissions": [guarded, allow()]}]
@@ -266,6 +268,7 @@ def test_permission_requires_jwt_from_either_provider_despite_broader_allow(mesh
             "jwt-provider",
             name,
             Issuer="idp",
+            Audiences=["*"],
             JSONWebKeySet={"Local": {"JWKS": base64.b64encode(jwks(name).encode()).decode()}},
         )
     either = {"JWT": {"Providers": [{"Name": "p256"}, {"Name": "other"}]}}

@@ -91,7 +91,11 @@ class Clusters:
 def clusters(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("WEFT_LOGIN_FILE", str(tmp_path / "login.json"))
-    config = {"JWTValidationPubKeys": [public_pem("p256")], "JWTSupportedAlgs": ["ES256"]}
+    config = {
+        "BoundAudiences": ["*"],
+        "JWTValidationPubKeys": [public_pem("p256")],
+        "JWTSupportedAlgs": ["ES256"],
+    }
     (tmp_path / "corp.json").write_text(json.dumps(config))
     (tmp_path / "ada.jwt").write_text(token({"sub": "ada", "iat": int(time.time())}))
     with Processes(tmp_path) as processes:

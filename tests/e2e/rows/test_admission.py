@@ -157,6 +157,7 @@ async def test_jwt_is_required_and_not_forwarded(shop: Shop) -> None:
     keys = base64.b64encode(jwks("p256", "ed25519").encode()).decode()
     provider: Entry = {
         "Kind": "jwt-provider",
+        "Audiences": ["*"],
         "Name": "idp",
         "Issuer": "idp",
         "JSONWebKeySet": {"Local": {"JWKS": keys}},
@@ -302,6 +303,7 @@ async def test_remote_jwks_is_refetched_after_key_rotation(shop: Shop) -> None:
     await web.TCPSite(runner, "127.0.0.1", 0).start()
     provider: Entry = {
         "Kind": "jwt-provider",
+        "Audiences": ["*"],
         "Name": "idp",
         "Issuer": "idp",
         "JSONWebKeySet": {"Remote": {"URI": f"http://127.0.0.1:{runner.addresses[0][1]}/keys"}},

@@ -52,6 +52,19 @@ resource "consul_acl_auth_method" "it" {
   })
 }
 
+# The servers give its tokens a lifetime, which must not show as a change in the next plan.
+resource "consul_acl_auth_method" "people" {
+  name = "people"
+  type = "oidc"
+  config_json = jsonencode({
+    OIDCDiscoveryURL    = "https://localhost:1"
+    OIDCClientID        = "weft"
+    OIDCClientSecret    = "secret"
+    AllowedRedirectURIs = ["http://localhost:8550/oidc/callback"]
+  })
+  lifecycle { ignore_changes = [config_json, config] } # the secret never reads back
+}
+
 resource "consul_acl_binding_rule" "it" {
   auth_method = consul_acl_auth_method.it.name
   selector    = "value.name == \"${var.word}\""

@@ -27,7 +27,7 @@
         name: idp
         type: jwt
         max_token_ttl: 30m30s
-        config: { jwt_validation_pubkeys: ["{{ key }}"], claim_mappings: { sub: name } }
+        config: { jwt_validation_pubkeys: ["{{ key }}"], bound_audiences: [weft], claim_mappings: { sub: name } }
     - name: binding rule
       community.general.consul_binding_rule: { <<: *at, name: all, auth_method: idp, bind_type: role, bind_name: orders }
     - name: key

@@ -198,7 +198,13 @@ def test_sidecar_fetches_keys_through_the_proxy(site, mesh):
     write(
         mesh,
         {"Kind": "service-defaults", "Name": "reports", "Protocol": "http"},
-        {"Kind": "jwt-provider", "Name": "sso", "Issuer": f"https://{SIDECAR_KEYS}", "JSONWebKeySet": keys},
+        {
+            "Kind": "jwt-provider",
+            "Name": "sso",
+            "Audiences": ["*"],
+            "Issuer": f"https://{SIDECAR_KEYS}",
+            "JSONWebKeySet": keys,
+        },
         {
             "Kind": "service-intentions",
             "Name": "reports",

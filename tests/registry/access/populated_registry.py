@@ -295,7 +295,11 @@ async def _acl(world: PopulatedRegistry, colour: str) -> None:
     kinds = ("policy", "role", "method", "rule", "token", "join")
     world.words |= {f"{colour}-{kind}": "acl:read" for kind in kinds}
     world.words[f"secret-{colour}-token"] = "acl:write"
-    config = {"JWTValidationPubKeys": [world.ids["key"]], "BoundIssuer": f"{colour}-method"}
+    config = {
+        "BoundAudiences": ["*"],
+        "JWTValidationPubKeys": [world.ids["key"]],
+        "BoundIssuer": f"{colour}-method",
+    }
     bodies: dict[str, dict[str, Any]] = {
         "policy": {"Name": f"{colour}-policy", "Rules": f'key "{colour}-policy" {{ policy = "read" }}'},
         "role": {"Name": f"{colour}-role", "Policies": [{"Name": f"{colour}-policy"}]},
@@ -326,7 +330,12 @@ async def _mesh(world: PopulatedRegistry, colour: str, number: int, sidecars: Ex
         await world.write("PUT", "/v1/config", entry | {"Name": service})
         world.ids.setdefault(f"{colour}-change", str(world.state[HISTORY_HEAD].last))
     keys = _base64(jwks("p256"))
-    provider = {"Kind": "jwt-provider", "Name": f"{colour}-idp", "JSONWebKeySet": {"Local": {"JWKS": keys}}}
+    provider = {
+        "Kind": "jwt-provider",
+        "Name": f"{colour}-idp",
+        "Audiences": ["*"],
+        "JSONWebKeySet": {"Local": {"JWKS": keys}},
+    }
     await world.write("PUT", "/v1/config", provider)
     other = "jade-svc" if colour == "amber" else "amber-svc"
     experiment = {"Name": f"{colour}-exp", "Service": service, "Duration": "30m", "Fault": {"Reset": True}}

@@ -86,7 +86,10 @@ NODE_WRITE, KEY_WRITE = "node:write ~-node", "key:write ~-key/one"
 HOME_READ, HOME_WRITE = f"agent:read {HOME}", f"agent:write {HOME}"
 HOME_TOKENS = f"agent:=write {HOME} | acl:write"
 PAIR = "source=~-caller&destination=~-svc"
-METHOD = {"Type": "jwt", "Config": {"JWTValidationPubKeys": ["<key>"], "BoundIssuer": "new"}}
+METHOD = {
+    "Type": "jwt",
+    "Config": {"BoundAudiences": ["*"], "JWTValidationPubKeys": ["<key>"], "BoundIssuer": "new"},
+}
 RULE = {"BindType": "service", "BindName": "new"}
 QUERY = {"Service": {"Service": "~-svc"}}
 FAULT = {"Duration": "5m", "Fault": {"Reset": True}}

@@ -165,7 +165,12 @@ def test_prepared_query_accepts_rfc2782_srv_name():
 async def test_utf16_jwks_is_rejected(client):
     def provider(encoding):
         text = base64.encodebytes(jwks("p256").encode(encoding))
-        return {"Kind": "jwt-provider", "Name": "a", "JSONWebKeySet": {"Local": {"JWKS": text.decode()}}}
+        return {
+            "Kind": "jwt-provider",
+            "Name": "a",
+            "Audiences": ["*"],
+            "JSONWebKeySet": {"Local": {"JWKS": text.decode()}},
+        }
 
     await client.put("/v1/config", provider("utf-8-sig"))
     said = await refusal(client, "PUT", "/v1/config", provider("utf-16"))

@@ -129,6 +129,15 @@ def test_deleting_policy_keeps_its_tokens() -> None:
     assert get_token(world.state, accessor(1)) is not None
 
 
+def test_deleting_rule_ends_the_tokens_that_record_no_rules_and_are_newer() -> None:
+    world = MemoryCatalog.set_up()
+    put(world, AuthMethod("m", "jwt"), AuthMethod("n", "jwt"), token(1, auth_method="m"))
+    put(world, BindingRule(B1, "m", "service", "x"))
+    put(world, token(2, auth_method="m"), token(3, auth_method="n"))
+    world.do(delete_acl(stamp(), binding_rule=B1))
+    assert [row.accessor_id for row in world.state[TOKENS].values()] == [accessor(1), accessor(3)]
+
+
 def test_deleting_auth_method_deletes_its_rules_and_tokens() -> None:
     world = MemoryCatalog.set_up()
     put(world, AuthMethod("m", "jwt"), AuthMethod("n", "jwt"))

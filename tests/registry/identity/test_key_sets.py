@@ -197,6 +197,7 @@ async def log_in(client: Client, bearer: str) -> tuple[int, bytes]:
 async def with_method(client: Client, config: dict[str, Any]) -> None:
     management = await bootstrap(client)
     config = {"JWTSupportedAlgs": ["ES256"], "ClaimMappings": {"sub": "name"}} | config
+    config["BoundAudiences"] = ["*"]
     await make(client, management, "/v1/acl/auth-method", {"Name": "idp", "Type": "jwt", "Config": config})
     rule = {"AuthMethod": "idp", "BindType": "service", "BindName": "${value.name}"}
     await make(client, management, "/v1/acl/binding-rule", rule)

@@ -1,6 +1,7 @@
 """registry.identity.login_rules: which bearers are believed, and what they get."""
 
 import json
+from dataclasses import replace
 from typing import Any
 
 import jwt
@@ -26,6 +27,7 @@ from registry.identity.login_rules import (
     validate_binding_rule,
     verify_claims,
 )
+from registry.identity.login_selectors import needed_claims
 from tests.support.control_plane.acl import with_rows
 from tests.support.identity.tokens import encode_jwt
 
@@ -246,13 +248,23 @@ def test_ed25519_and_eddsa_are_both_accepted(name):
 @pytest.mark.parametrize(
     ("selector", "matched"),
     [
-        ("contractors not in list.groups", "staff none lacking"),
+        ("contractors not in list.groups", "staff none"),
+        ("not contractors in list.groups", "staff none"),
+        ("not (not (contractors not in list.groups))", "staff none"),
+        ("not (contractors in list.groups or value.sub == bob)", "staff none"),
+        ("not (contractors in list.groups and value.sub == bob)", "staff contractor none lacking"),
+        ("contractors not in list.groups or value.sub == web", "staff contractor none lacking"),
+        ("contractors not in list.groups or list.groups is empty", "staff none lacking"),
         ("contractors not in list.groups and list.groups is not empty", "staff"),
-        ("value.team != temp", "staff none lacking"),
+        ("value.team != temp", "staff none"),
+        ('value["team"] not matches "^t"', "staff none"),
+        ("value.team not contains emp", "staff none"),
+        ("value.team != temp or team not in value", "staff none lacking"),
+        ("value.team is empty", "none lacking"),
         ("team not in value", "lacking"),
     ],
 )
-def test_missing_claim_is_empty_as_in_consul(selector, matched):
+def test_missing_claim_fails_a_test_of_its_value_but_not_of_its_presence(selector, matched):
     mappings = {"ClaimMappings": {"sub": "sub", "team": "team"}, "ListClaimMappings": {"groups": "groups"}}
     people = {
         "staff": {"groups": ["staff"], "team": "a"},
@@ -263,6 +275,25 @@ def test_missing_claim_is_empty_as_in_consul(selector, matched):
     rules = [BindingRule("r", "m", "service", "web", selector=selector)]
     found = [name for name, it in people.items() if matching_rules(rules, proven(signed(**it), **mappings))]
     assert found == matched.split()
+    as_empty = replace(proven(signed(), **mappings), missing=frozenset())
+    has_changed = bool(matching_rules(rules, as_empty)) != ("lacking" in found)
+    assert has_changed <= bool(needed_claims(selector))
+
+
+@pytest.mark.parametrize(
+    ("selector", "names"),
+    [
+        ("", []),
+        ('"nomad_service" not in value', []),
+        ("ops in list.groups and not value.team != a", []),
+        ("value.team != a and not (b in list.groups)", ["list.groups", "value.team"]),
+        ("value.team != a and team in value", []),
+        ("b not in list.groups and list.groups is not empty", []),
+        ("value.sub == a and (b not in list.groups or list.groups is empty)", []),
+    ],
+)
+def test_needed_claims_are_those_whose_absence_changes_the_result(selector, names):
+    assert needed_claims(selector) == names
 
 
 def test_missing_claim_does_not_hide_another_of_the_same_name():

@@ -63,7 +63,11 @@ class Pair:
 
 async def login_at(pair, **method):
     if not await acl(pair.home, "auth-methods", method="GET"):
-        config = {"JWTValidationPubKeys": [public_pem("p256")], "JWTSupportedAlgs": ["ES256"]}
+        config = {
+            "BoundAudiences": ["*"],
+            "JWTValidationPubKeys": [public_pem("p256")],
+            "JWTSupportedAlgs": ["ES256"],
+        }
         await acl(pair.home, "auth-method", {"Name": "corp", "Type": "jwt", "Config": config, **method})
         await acl(pair.home, "binding-rule", {"AuthMethod": "corp", "BindType": "role", "BindName": "ops"})
     bearer = token({"sub": "ada", "iat": state(pair.home).time_ms // 1000})

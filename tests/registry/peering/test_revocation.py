@@ -128,7 +128,11 @@ async def test_one_cluster_is_not_reported_as_the_whole(pair, ada, revoke):
 async def named_login(api, monkeypatch, subject, name):
     """Logs in with a name, as a sign-in at an OIDC provider does."""
     if not await acl(api, "auth-methods", method="GET"):
-        config = {"JWTValidationPubKeys": [public_pem("p256")], "JWTSupportedAlgs": ["ES256"]}
+        config = {
+            "BoundAudiences": ["*"],
+            "JWTValidationPubKeys": [public_pem("p256")],
+            "JWTSupportedAlgs": ["ES256"],
+        }
         await acl(api, "auth-method", {"Name": "corp", "Type": "jwt", "Config": config})
         await acl(api, "binding-rule", {"AuthMethod": "corp", "BindType": "service", "BindName": "web"})
     bearer = token({"iss": "entra", "sub": subject, "iat": state(api).time_ms // 1000})

@@ -272,6 +272,13 @@ async def test_cli_shares_login_tokens_and_reports_no_false_revocation(pair, wef
     assert not await writes(pair.peer, ada)
 
     ada = await login()
+    rule = {"AuthMethod": "corp", "BindType": "role", "BindName": "ops"}
+    await acl(pair.home, "binding-rule", rule)
+    (first,) = ada["Login"]["BindingRules"]
+    assert "Confirmed by west" in await weft(pair.home, f"acl binding-rule delete {first}")
+    assert not await writes(pair.peer, ada)
+
+    ada = await login()
     pair.cable.is_silent = True
     monkeypatch.setattr(shared_roles, "CONFIRM_S", 0.1)
     assert "not confirmed by west" in await weft(pair.home, f"acl token delete {ada['AccessorID']}", 6)

@@ -7,6 +7,7 @@ from tests.support.identity.tokens import jwks, token
 PROVIDER = {
     "Kind": "jwt-provider",
     "Name": "idp",
+    "Audiences": ["*"],
     "JSONWebKeySet": {"Local": {"JWKS": base64.b64encode(jwks("p256").encode()).decode()}},
     "Forwarding": {"HeaderName": "x-claims"},
 }

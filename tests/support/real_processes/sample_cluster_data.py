@@ -118,7 +118,12 @@ def store(server: Process) -> dict[str, Any]:
     token = server.ok("PUT", "/v1/acl/token", {"Description": "of old", "Roles": [{"Name": "reader"}]})
     key = ec.generate_private_key(ec.SECP256R1()).public_key()
     pem = key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
-    config = {"JWTValidationPubKeys": [pem], "JWTSupportedAlgs": ["ES256"], "ClaimMappings": {"sub": "name"}}
+    config = {
+        "BoundAudiences": ["weft"],
+        "JWTValidationPubKeys": [pem],
+        "JWTSupportedAlgs": ["ES256"],
+        "ClaimMappings": {"sub": "name"},
+    }
     server.ok("PUT", "/v1/acl/auth-method", {"Name": "ci", "Type": "jwt", "Config": config})
     rule = {"AuthMethod": "ci", "BindType": "service", "BindName": "${value.name}"}
     server.ok("PUT", "/v1/acl/binding-rule", rule)

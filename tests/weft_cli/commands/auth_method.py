@@ -14,6 +14,7 @@ METHOD = {
     "Type": "jwt",
     "MaxTokenTTL": "1h",
     "Config": {
+        "BoundAudiences": ["*"],
         "JWTValidationPubKeys": [
             KEY.public_key()
             .public_bytes(serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo)

@@ -100,6 +100,25 @@ def test_oidc_method_is_created_and_updated_without_showing_its_secret(acl, tmp_
     assert all("<hidden>" in it and mock_oidc.SECRET not in it for it in shown)
 
 
+@pytest.mark.parametrize(
+    ("command", "ttl"),
+    [
+        ("acl auth-method create timed --config", "8h0m0s"),
+        ("acl auth-method create timed --max-token-ttl 0 --config", "0s"),
+        ("consul acl auth-method create -name timed -config", "0s"),
+        ("consul acl auth-method create -name timed -max-token-ttl 1h -config", "1h0m0s"),
+    ],
+)
+def test_new_method_has_a_lifetime_unless_spelt_as_for_consul(acl, guarded, tmp_path, capsys, command, ttl):
+    path = tmp_path / "timed.json"
+    path.write_text(json.dumps(METHOD["Config"]))
+    assert run([*command.split(), str(path), "--http-addr", guarded.http, "--token", MANAGEMENT]) == 0
+    capsys.readouterr()
+    shown = acl("auth-method read timed --format json")
+    acl("auth-method delete timed")
+    assert json.loads(shown)["MaxTokenTTL"] == ttl
+
+
 def test_an_update_prints_no_secret(acl, made):
     token = json.loads(acl(f"token read {made('token')} --format json"))
     for form in ("text", "json"):
@@ -172,17 +191,15 @@ def test_tokens_are_deleted_by_subject_and_issuer(acl, guarded):
     assert [acl("token list --subject ops").count(f"ops at {it}") for it in ("one", "two")] == [0, 1]
 
 
-def test_create_and_doctor_warn_of_open_method_and_unmapped_name(guarded, tmp_path, capsys):
+def test_create_and_doctor_warn_of_endless_tokens_and_unmapped_name(guarded, tmp_path, capsys):
     def said(*words):
         run([*words, "--http-addr", guarded.http, "--token", MANAGEMENT])
         return "".join(capsys.readouterr())
 
     config = tmp_path / "open.json"
-    config.write_text(
-        json.dumps({key: it for key, it in METHOD["Config"].items() if key != "BoundAudiences"})
-    )
-    method = "open", "--config", str(config), "--max-token-ttl=1h"
-    assert "set BoundAudiences" in said("acl", "auth-method", "create", *method)
+    config.write_text(json.dumps(METHOD["Config"]))
+    method = "open", "--config", str(config), "--max-token-ttl=0"
+    assert "never expires" in said("acl", "auth-method", "create", *method)
     rule = "--method=open", "--bind-type=role", "--bind-name=ops", "--selector=temp not in list.group"
     assert "matches nobody: it reads list.group" in said("acl", "binding-rule", "create", *rule)
     for kind, name, warns in (
@@ -196,5 +213,5 @@ def test_create_and_doctor_warn_of_open_method_and_unmapped_name(guarded, tmp_pa
         assert (f"grants nothing: the {kind} {name!r} does not exist" in shown) == warns
     notes = [it for it in said("doctor").splitlines() if "auth-method/open: " in it]
     said("acl", "auth-method", "delete", "open")
-    assert len(notes) == 3 and "BoundAudiences" in notes[0] and "list.group" in notes[1]
+    assert len(notes) == 3 and "never expires" in notes[0] and "list.group" in notes[1]
     assert "grants nothing" in notes[2] and "(more such rules: 1)" in notes[2]

@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from weft_cli.upgrade_checks import access
+from weft_cli.upgrade_checks import access, logins
 
 DENY_ADMIN = {"Action": "deny", "Port": "admin"}
 ALLOW_OTHERS = {"Action": "allow", "Port": "*"}
@@ -38,3 +38,21 @@ def test_methods_with_acr_values_are_named():
         "/v1/acl/auth-method/any": {"Config": {"OIDCACRValues": []}},
     }
     assert names(access.check_auth_methods, answers) == ["mfa"]
+
+
+def test_logins_that_change_block_and_open_methods_are_notes():
+    configs = {"open": {}, "star": {"boundAudiences": ["*"]}, "bound": {"BoundAudiences": ["weft"]}}
+    selectors = {"excludes": "temps not in list.groups", "nomad": '"nomad_service" not in value'}
+    answers = {
+        "/v1/acl/auth-methods": [{"Name": name} for name in configs],
+        "/v1/acl/binding-rules": [
+            {"ID": name, "AuthMethod": "bound", "Selector": text} for name, text in selectors.items()
+        ],
+        "/v1/config/jwt-provider": [{"Name": "star", "Audiences": ["*"]}, {"Name": "open"}],
+    }
+    for name, config in configs.items():
+        answers[f"/v1/acl/auth-method/{name}"] = {"Name": name, "Type": "jwt", "Config": config}
+    findings = logins.check_logins(SimpleNamespace(get=answers.__getitem__))
+    blocks = {finding.name: finding.blocks for finding in findings}
+    assert blocks == {"open": False, "star": True, "excludes": True, "": False}
+    assert names(logins.check_providers, answers) == ["jwt-provider/star"]

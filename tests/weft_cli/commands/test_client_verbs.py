@@ -156,7 +156,9 @@ def test_intention_commands_mention_l7_permissions_and_jwt_requirements(dev: Dev
 
     keys = {"Remote": {"URI": "https://127.0.0.1:1/keys"}}
     dev.ok(
-        "PUT", "/v1/config", {"Kind": "jwt-provider", "Name": "sso", "Issuer": "sso", "JSONWebKeySet": keys}
+        "PUT",
+        "/v1/config",
+        {"Kind": "jwt-provider", "Name": "sso", "Audiences": ["*"], "Issuer": "sso", "JSONWebKeySet": keys},
     )
     sources = [
         {"Name": it, "Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": "/pub"}}]} for it in "ab"

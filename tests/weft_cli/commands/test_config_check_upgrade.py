@@ -52,6 +52,7 @@ HEALTHY = {
     "/v1/catalog/services": {},
     "/v1/connect/intentions": [],
     "/v1/acl/auth-methods": [],
+    "/v1/acl/binding-rules": [],
 }
 ABSENT = proxies({"State": "absent", "DataPlane": "", "Version": ""})
 

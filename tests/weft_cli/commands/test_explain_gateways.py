@@ -117,7 +117,13 @@ async def test_tcp_listener_without_route_closes_connection(client: Client, expl
 
 
 async def test_explain_shows_401_when_route_rule_requires_missing_jwt(client: Client, explain) -> None:
-    await entry(client, "jwt-provider", "corp", JSONWebKeySet={"Remote": {"URI": "https://localhost:1/keys"}})
+    await entry(
+        client,
+        "jwt-provider",
+        "corp",
+        Audiences=["*"],
+        JSONWebKeySet={"Remote": {"URI": "https://localhost:1/keys"}},
+    )
     await api_gateway(client, JWT={"Providers": [{"Name": "corp"}]})
     has(await explain(client, "edge", "orders", "--path=/api/"), "it answers 401", "no token of corp")
 
@@ -125,7 +131,13 @@ async def test_explain_shows_401_when_route_rule_requires_missing_jwt(client: Cl
 @pytest.mark.parametrize("source", ["edge", "web"])
 async def test_explain_claims_no_401_for_jwt_with_remote_keys(client: Client, explain, source) -> None:
     jwt = {"Providers": [{"Name": "corp"}]}
-    await entry(client, "jwt-provider", "corp", JSONWebKeySet={"Remote": {"URI": "https://localhost:1/keys"}})
+    await entry(
+        client,
+        "jwt-provider",
+        "corp",
+        Audiences=["*"],
+        JSONWebKeySet={"Remote": {"URI": "https://localhost:1/keys"}},
+    )
     await api_gateway(client, JWT=jwt)
     await entry(client, "service-intentions", "orders", JWT=jwt, Sources=[{"Name": "web", "Action": "allow"}])
     output = await explain(

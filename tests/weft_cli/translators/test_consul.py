@@ -69,7 +69,14 @@ def test_unmigratable_item_is_counted_as_skipped(kind, row):
 )
 def test_auth_method_that_takes_more_audiences_than_in_consul_is_wider(config, is_wider):
     plan = planned(("auth-method", {"Name": "corp", "Type": "jwt", "Config": config}))
-    assert plan.items and bool(fields(plan, Level.WIDER)) == is_wider
+    assert bool(fields(plan, Level.WIDER)) == is_wider
+    (body,) = plan.items.values()
+    assert body["Config"].get("boundAudiences") or body["Config"]["BoundAudiences"] == ["*"]
+
+
+def test_rule_that_excludes_by_a_claim_is_reported_as_changed():
+    rule = {"AuthMethod": "corp", "BindType": "service", "BindName": "a", "Selector": "value.team != a"}
+    assert fields(planned(("binding-rule", rule)), Level.CHANGED)
 
 
 def test_oidc_method_migrates_with_its_secret_and_then_matches_without_it():

@@ -128,6 +128,8 @@ def test_request_principal_becomes_jwt_requirement():
     assert permission["JWT"]["Providers"] == [
         {"Name": "id", "VerifyClaims": [{"Path": ["sub"], "Value": "ada"}]}
     ]
+    assert plan.items["jwt-provider", "id"]["Audiences"] == ["*"]
+    assert any("Set Audiences" in note.text for note in plan.notes)
 
 
 @pytest.mark.parametrize(

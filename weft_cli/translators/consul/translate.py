@@ -17,10 +17,12 @@ from registry.catalog.tables.acl_auth_methods import OIDC, AuthMethod, validate_
 from registry.catalog.tables.kv import KV_VALUE_BYTES_MAX, validate_key
 from registry.config_entries.kinds import KINDS
 from registry.identity.login_rules import parse_jwt_config
+from registry.identity.login_selectors import needed_claims
 from registry.identity.oidc_config import parse_oidc_config
 from weft.answers import Json
 from weft.kernel.durations import parse_duration_s
 from weft.kernel.errors import UsageError, WeftError
+from weft.protocol.audiences import ANY_AUDIENCE, is_any_audience
 
 from .. import external
 from ..compare import write_order
@@ -168,22 +170,35 @@ def _translate_row(plan: Plan, key: Key, row: Json, refused: Collection[Key], no
         plan.drop(resource["TokenLocality"], "A login stays local until you share its role with peers.")
     if "Failover" in body.get("Service", ()):
         plan.note(Level.CHANGED, resource, "A query fails over only to peers.")
-    if key.kind == "auth-method" and _takes_more_audiences(body["Config"]):
-        plan.note(Level.WIDER, resource, "Weft also takes a JWT with an audience. Set BoundAudiences.")
+    if key.kind == "auth-method":
+        _adapt_auth_method(plan, resource, body)
+    if key.kind == "binding-rule" and (names := ", ".join(needed_claims(body.get("Selector", "")))):
+        plan.note(Level.CHANGED, resource, f"It does not match a JWT that lacks {names}.")
     if key.kind == "binding-rule" and any(other_key.kind == row["BindType"] for other_key in refused):
         plan.note(Level.WIDER, resource, "It may bind an unmigrated role or policy, whose denials are lost.")
     plan.put(key, body, resource)
     return True
 
 
-def _takes_more_audiences(config: Json) -> bool:
-    """Whether Weft would accept JWTs with an audience that Consul refuses under this auth method config.
+def _adapt_auth_method(plan: Plan, resource: Field, body: Json) -> None:
+    """Asks for any audience where Consul's method names none, and reports what then differs.
 
     Without BoundAudiences, Consul refuses a JWT that has `aud`, unless it discovers the keys by OIDC.
     """
-    return not {"boundaudiences", "oidcdiscoveryurl"} & {
-        key.lower() for key, value in config.items() if value
-    }
+    given = {key.lower(): value for key, value in body["Config"].items() if value}
+    if is_any_audience(given.get("boundaudiences", ())):
+        plan.note(Level.WIDER, resource, "In Weft, the audience * means any. Name another.")
+    if body["Type"] == OIDC:
+        if "MaxTokenTTL" not in body:
+            plan.note(
+                Level.CHANGED, resource, "Its tokens expire after 8 hours. Set MaxTokenTTL for another life."
+            )
+    elif "boundaudiences" not in given:
+        body["Config"]["BoundAudiences"] = [ANY_AUDIENCE]
+        if "oidcdiscoveryurl" in given:
+            plan.note(Level.TODO, resource, "It takes the JWTs of every application. Set BoundAudiences.")
+        else:
+            plan.note(Level.WIDER, resource, "Weft also takes a JWT with an audience. Set BoundAudiences.")
 
 
 def _skip_reason(plan: Plan, key: Key, row: Json, refused: Collection[Key], now: datetime) -> str:
@@ -211,7 +226,7 @@ def _skip_reason(plan: Plan, key: Key, row: Json, refused: Collection[Key], now:
 
 
 def _validate(key: Key, body: Json) -> None:
-    """Raises WeftError if Weft would refuse this policy, auth method or KV key."""
+    """Raises WeftError if Weft would refuse this policy, auth method, binding rule or KV key."""
     if key.kind == "policy":
         parse_rules(body.get("Rules", ""))
     elif key.kind == "auth-method":
@@ -223,6 +238,8 @@ def _validate(key: Key, body: Json) -> None:
         )
         validate_auth_method(method)
         (parse_oidc_config if method.type == OIDC else parse_jwt_config)(method)
+    elif key.kind == "binding-rule":
+        needed_claims(body.get("Selector", ""))  # parses it
     elif key.kind == "key":
         validate_key(key.name)
         if key.name.startswith("/"):

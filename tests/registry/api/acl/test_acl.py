@@ -185,7 +185,12 @@ async def test_jwt_login_applies_binding_rules_and_logout_deletes_token(guarded:
     management = await bootstrap(guarded)
     key = ec.generate_private_key(ec.SECP256R1())
     pem = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
-    config = {"JWTValidationPubKeys": [pem], "JWTSupportedAlgs": ["ES256"], "ClaimMappings": {"sub": "name"}}
+    config = {
+        "BoundAudiences": ["*"],
+        "JWTValidationPubKeys": [pem],
+        "JWTSupportedAlgs": ["ES256"],
+        "ClaimMappings": {"sub": "name"},
+    }
     method = {"Name": "ci", "Type": "jwt", "MaxTokenTTL": "1h", "Config": config}
     await make(guarded, management, "/v1/acl/auth-method", method)
     rule = {"AuthMethod": "ci", "BindType": "service", "BindName": "${value.name}"}

@@ -11,7 +11,11 @@ from tests.support.control_plane.registry import running_registry
 from tests.support.identity.tokens import public_pem, token
 
 MANAGES = {"Policies": [{"Name": "global-management"}]}
-CONFIG = {"JWTValidationPubKeys": [public_pem("p256")], "JWTSupportedAlgs": ["ES256"]}
+CONFIG = {
+    "BoundAudiences": ["*"],
+    "JWTValidationPubKeys": [public_pem("p256")],
+    "JWTSupportedAlgs": ["ES256"],
+}
 
 
 class Operator:

@@ -10,6 +10,7 @@ from tests.support.control_plane.changes import intentions, router
 from tests.support.identity.tokens import public_pem, token
 
 CONFIG = {"JWTValidationPubkeys": [public_pem("p256")], "jwtsupportedalgs": ["ES256"], "boundIssuer": "idp"}
+CONFIG |= {"BoundAudiences": ["*"]}
 METHOD = {"Name": "corp", "Type": "jwt", "Config": CONFIG}
 EXPIRING = METHOD | {"MaxTokenTTL": "1h"}
 RULE = {"AuthMethod": "corp", "BindType": "service", "BindName": "orders"}
@@ -95,20 +96,6 @@ async def test_login_token_records_verified_subject(api):
     assert listed["Login"] == {"Issuer": "idp", "Subject": "ada", "BindingRules": [rule["ID"]]}
     await api.told("PUT", "/v1/config", router(), ada["SecretID"])
     assert (await api.told("GET", "/v1/mesh/change/1"))["Actor"] == "ada at idp"
-
-
-async def test_deleting_binding_rule_warns_about_its_tokens(api):
-    first = await api.told("PUT", "/v1/acl/binding-rule", RULE)
-    ada = await api.told("POST", "/v1/acl/login", login())
-    second = await api.told("PUT", "/v1/acl/binding-rule", RULE)
-    for rule, expected in (
-        (second, []),
-        (first, [f"token {ada['AccessorID']} (ada at idp) stays valid until it is deleted"]),
-    ):
-        _, headers, _ = await api.client.call(
-            "DELETE", f"/v1/acl/binding-rule/{rule['ID']}?token={MANAGEMENT}"
-        )
-        assert json.loads(headers.get("X-Weft-Warnings", "[]")) == expected
 
 
 async def test_intention_sources_read_back_in_written_order(api):
@@ -245,17 +232,13 @@ async def test_another_tenant_is_refused_in_every_body(api, field):
         await api.told("PUT", path, body)
 
 
-async def test_method_without_audiences_is_named_to_those_who_may_read_it(api):
-    (audiences,) = await warnings_of(api, "auth-method/corp", EXPIRING)
-    assert audiences.endswith("set BoundAudiences")
-    assert [it["Text"] for it in await api.told("GET", "/v1/mesh/ignored?logins")] == [audiences]
-    nobody = (await api.told("PUT", "/v1/acl/token", {}))["SecretID"]
-    assert await api.told("GET", "/v1/mesh/ignored?logins", None, nobody) == []
-
-
 async def test_export_keeps_a_jwt_requirement_without_sources(api):
     keys = {"Remote": {"URI": "https://idp.example/keys"}}
-    await api.told("PUT", "/v1/config", {"Kind": "jwt-provider", "Name": "idp", "JSONWebKeySet": keys})
+    await api.told(
+        "PUT",
+        "/v1/config",
+        {"Kind": "jwt-provider", "Name": "idp", "Audiences": ["*"], "JSONWebKeySet": keys},
+    )
     required = {"Providers": [{"Name": "idp"}]}
     await api.told("PUT", "/v1/config", {"Kind": "service-intentions", "Name": "orders", "JWT": required})
     assert [it.get("JWT") for it in await api.told("GET", "/v1/mesh/entries")] == [None, required]

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from datetime import datetime
 from urllib.parse import parse_qsl, urlsplit
 
 import pytest
@@ -180,7 +181,11 @@ async def test_failed_userinfo_does_not_make_a_negated_selector_match(site):
 
 
 async def test_web_ui_lists_the_methods_and_signs_in(site):
-    method = {"Name": "ci", "Type": "jwt", "Config": {"JWTValidationPubKeys": [tokens.public_pem("p256")]}}
+    method = {
+        "Name": "ci",
+        "Type": "jwt",
+        "Config": {"BoundAudiences": ["*"], "JWTValidationPubKeys": [tokens.public_pem("p256")]},
+    }
     await site.told("PUT", "/v1/acl/auth-method", method)
     assert "has the type jwt" in refusal(await site.post("auth-url", AuthMethod="ci"), 400)
     listed = await site.told("GET", "/v1/internal/ui/oidc-auth-methods", token="")
@@ -314,6 +319,30 @@ async def test_person_in_a_thousand_groups_signs_in(site):
     assert "for list.groups has 1025 values, and the limit is 1024" in refusal(await site.sign_in())
     groups *= 2
     assert "its id_token has over 65536 characters" in refusal(await site.sign_in(), 502)
+
+
+async def test_tokens_expire_unless_the_method_asks_for_no_end(site):
+    async def write(**fields):
+        return await site.told("PUT", METHOD, {"Config": site.provider.config()} | fields)
+
+    async def life_h():
+        row = (await site.sign_in())[1]
+        ends, begins = (
+            datetime.fromisoformat(row.get(name, row["CreateTime"]))
+            for name in ("ExpirationTime", "CreateTime")
+        )
+        return round((ends - begins).total_seconds() / 3600)
+
+    await site.told("DELETE", METHOD)
+    method = {"Name": "corp", "Type": "oidc", "Config": site.provider.config()}
+    shown = await site.told("PUT", "/v1/acl/auth-method", method)
+    await site.bind("")
+    assert "MaxTokenTTL" not in shown, "OpenTofu would plan to remove it"
+    assert shown["DefaultTokenTTL"] == "8h0m0s"
+    assert await life_h() == 8
+    for fields, expected in (shown, 8), ({"MaxTokenTTL": ""}, 8), ({"MaxTokenTTL": "0s"}, 0), ({}, 0):
+        await write(**fields)
+        assert await life_h() == expected
 
 
 async def test_write_and_doctor_warn_of_a_failing_provider_although_logins_have_its_keys(site, monkeypatch):

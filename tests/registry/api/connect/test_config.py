@@ -170,6 +170,7 @@ async def test_jwt_provider_must_exist_while_intentions_reference_it(client: Cli
     assert (status, b"'okta' does not exist" in body) == (400, True)
     provider = {
         "Kind": "jwt-provider",
+        "Audiences": ["*"],
         "Name": "okta",
         "JSONWebKeySet": {"Remote": {"URI": "https://a.example/k"}},
     }

@@ -91,6 +91,7 @@ async def test_sign_out_list_overflow_does_not_reactivate_sessions(client):
 
 async def test_sign_out_revokes_only_a_token_that_the_sign_in_created(client):
     config = {
+        "BoundAudiences": ["*"],
         "JWTValidationPubKeys": [tokens.public_pem("p256")],
         "BoundIssuer": "idp",
         "JWTSupportedAlgs": ["ES256"],

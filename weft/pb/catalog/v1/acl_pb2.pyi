@@ -343,6 +343,7 @@ class AclAuthMethod(_message.Message):
     SECRET_SEALED_BY_FIELD_NUMBER: _builtins.int
     SECRET_NONCE_FIELD_NUMBER: _builtins.int
     SECRET_CIPHERTEXT_FIELD_NUMBER: _builtins.int
+    HAS_DEFAULT_TTL_FIELD_NUMBER: _builtins.int
     CREATE_INDEX_FIELD_NUMBER: _builtins.int
     MODIFY_INDEX_FIELD_NUMBER: _builtins.int
     name: _builtins.str
@@ -356,6 +357,8 @@ class AclAuthMethod(_message.Message):
     """The sealed client secret of the type "oidc"."""
     secret_nonce: _builtins.bytes
     secret_ciphertext: _builtins.bytes
+    has_default_ttl: _builtins.bool
+    """the server has chosen max_token_ttl_ms"""
     create_index: _builtins.int
     modify_index: _builtins.int
     def __init__(
@@ -371,12 +374,13 @@ class AclAuthMethod(_message.Message):
         secret_sealed_by: _builtins.str = ...,
         secret_nonce: _builtins.bytes = ...,
         secret_ciphertext: _builtins.bytes = ...,
+        has_default_ttl: _builtins.bool = ...,
         create_index: _builtins.int = ...,
         modify_index: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["config_json", b"config_json", "create_index", b"create_index", "description", b"description", "display_name", b"display_name", "max_token_ttl_ms", b"max_token_ttl_ms", "modify_index", b"modify_index", "name", b"name", "secret_ciphertext", b"secret_ciphertext", "secret_nonce", b"secret_nonce", "secret_sealed_by", b"secret_sealed_by", "token_locality", b"token_locality", "type", b"type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config_json", b"config_json", "create_index", b"create_index", "description", b"description", "display_name", b"display_name", "has_default_ttl", b"has_default_ttl", "max_token_ttl_ms", b"max_token_ttl_ms", "modify_index", b"modify_index", "name", b"name", "secret_ciphertext", b"secret_ciphertext", "secret_nonce", b"secret_nonce", "secret_sealed_by", b"secret_sealed_by", "token_locality", b"token_locality", "type", b"type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -547,7 +551,7 @@ Global___SetAcl: _TypeAlias = SetAcl  # noqa: Y015
 
 @_typing.final
 class DeleteAcl(_message.Message):
-    """Removes a row. An auth method takes its rules and tokens with it. Value: "deleted", or "" if none existed."""
+    """Removes a row. An auth method takes its rules with it, and a rule its tokens. Value: "deleted", or "" if none existed."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
