@@ -18,7 +18,7 @@ from .servers.seeds import draw_operations
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.simulation", description=__doc__)
     what = parser.add_mutually_exclusive_group(required=True)
-    what.add_argument("--seed", type=int, help="run this one, and print what happened")
+    what.add_argument("--seed", type=int, nargs="+", help="run these, and print what happened")
     what.add_argument("--seeds", type=int, help="run so many, from --first on")
     what.add_argument("--mutants", action="store_true", help="plant each known bug and hunt it")
     parser.add_argument("--servers", action="store_true", help="simulate whole servers, and their operator")
@@ -34,7 +34,7 @@ def main() -> int:
     if chosen.mutants:
         names = [chosen.mutant] if chosen.mutant else list(MUTANTS)
         return min(1, run_mutants(names, chosen.first, chosen.hunt, chosen.jobs))
-    return _one(chosen.seed, chosen.mutant, servers=chosen.servers, quiet=chosen.quiet)
+    return max(_one(seed, chosen.mutant, servers=chosen.servers, quiet=chosen.quiet) for seed in chosen.seed)
 
 
 def _one(seed: int, mutant: str, *, servers: bool, quiet: bool) -> int:

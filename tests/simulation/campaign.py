@@ -17,9 +17,11 @@ from .servers import mutants as _servers_mutants  # noqa: F401 - adds to MUTANTS
 from .servers.operations import OPERATIONS
 from .servers.seeds import SimulatedServers, draw_operations
 from .simulated_cluster import SimulatedCluster
+from .system.fork import run_in_fork
 
 PROGRESS_S = 5.0
 CONTROL_RUNS = 100
+SERVERS_CPU_MAX_S = 120  # a seed takes about a second
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +44,13 @@ class Outcome:
 
 def run_seed(seed: int, mutant: str = "", servers: bool = False, *, trace: bool = False) -> Outcome:
     """One seed from nothing to its verdict; the same each time. It runs whole `servers`, or Raft's cores."""
+    if not servers:
+        return _run_here(seed, mutant, servers, trace)
+    outcome = run_in_fork(lambda: _run_here(seed, mutant, servers, trace), SERVERS_CPU_MAX_S)
+    return outcome or Outcome(seed, mutant, "simulator", "the run hung or crashed", is_of_servers=True)
+
+
+def _run_here(seed: int, mutant: str, servers: bool, trace: bool) -> Outcome:
     cluster = (
         SimulatedServers(seed, trace=trace) if servers else SimulatedCluster(draw_options(seed), trace=trace)
     )

@@ -26,11 +26,14 @@ def test_no_seed_violates_an_invariant() -> None:
 
 
 def test_no_operation_on_servers_violates_an_invariant() -> None:
-    """Runs each operation once, alone."""
+    """Runs each operation once, alone. It starts a command, because a worker with threads must not fork."""
     seeds = {names[0]: seed for seed in range(300, 0, -1) if len(names := draw_operations(seed)) == 1}
     assert seeds.keys() == OPERATIONS.keys()
-    failed = [outcome for seed in seeds.values() if (outcome := run_seed(seed, servers=True)).rule]
-    assert not failed, "\n".join(f"{it.detail}\n  replay: {it.replay}" for it in failed)
+    flags = ("--servers", "--quiet", "--seed", *map(str, seeds.values()))
+    done = subprocess.run(
+        [sys.executable, "-m", "tests.simulation", *flags], cwd=PROJECT, capture_output=True, text=True
+    )
+    assert done.stdout.count("all held") == len(seeds), done.stdout + done.stderr
 
 
 def test_seeds_cover_every_fault_category() -> None:

@@ -1,12 +1,15 @@
 """One simulated machine, which runs the product's own `Replica`, bootstrap, registration and leader's loop.
 
-The stand-ins are the event loop, TCP, TLS, the disk and its thread. `substitutes` puts them in place.
+`../system/` supplies the processes, clocks and TCP. The stand-ins here are a disk that a power cut tears, its
+thread, and the lack of TLS. `substitutes` puts them in place.
 """
 
 import asyncio
 import itertools
 import random
-from collections.abc import Callable, Iterator
+import signal
+from collections.abc import Callable, Coroutine, Iterator
+from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -21,7 +24,7 @@ from registry.cluster.self_registration import SelfRegistration
 from registry.cluster.session_timers import SessionTimers
 from registry.errors import NotReady
 from registry.processes.leader_loop import LeaderLoop
-from registry.replica import clock_poller, limits, listener, transport
+from registry.replica import clock_poller, limits, transport
 from registry.replica import replica as replica_module
 from registry.replica.connection import Connection
 from registry.replica.disk_thread import DiskThread
@@ -33,9 +36,13 @@ from registry.replica.wal import Wal
 from registry.replica.writer import Writer
 from tests.support.faults.sim_disk import SimDisk
 from weft.kernel.aio import Tasks
+from weft.kernel.clock import SystemClock
 
-from ..clock import SECOND
-from .tcp import Host, NetworkLoop
+from ..invariants import Violation
+from ..system import kernel, processes, threads
+from ..system.event_loop import EventLoop
+from ..system.kernel import KERNEL, Boot
+from ..system.network import NETWORK
 
 if TYPE_CHECKING:
     from .site import Site
@@ -44,7 +51,7 @@ if TYPE_CHECKING:
 TICK_S = 0.25
 ELECTION_TICKS = 3
 RESTART_S = 5  # as under systemd
-EPOCH_S = 1_800_000_000
+BUSY_TURNS_MAX = 20_000  # an event loop that never waits for so many turns is spinning
 
 
 @dataclass
@@ -60,19 +67,17 @@ class Image:
         return replace(self, files=self.files.crash(draw))
 
 
-class Machine:
+class Machine(kernel.Machine):
     """`expect` is the server's --bootstrap-expect. Its --retry-join names the machines in service."""
 
     def __init__(self, site: "Site", name: str, ip: str, expect: int = 0) -> None:
+        super().__init__(name, ip, disk="")
         self.site = site
-        self.name = name
-        self.ip = ip
         self.expect = expect
         self.image = Image()
         self.process: Process | None = None
         self.exits: list[BaseException] = []
         self.may_exit: tuple[type[BaseException], ...] = ()
-        self._host: Host | None = None
         self._starts = 0
 
     def __str__(self) -> str:
@@ -94,8 +99,14 @@ class Machine:
         if self.process is None:
             self.site.note(self, "start")
             self._starts += 1
-            self._host = self._host or Host(self.site.network, self.ip)
-            self.process = Process(self, self._host)
+            if not self.boot:
+                self._switch_on()
+            self.process = Process(self)
+
+    def _switch_on(self) -> None:
+        self.boot = Boot(self)
+        self.boot.began = 0.0  # the operator reads a replica's status by his own monotonic clock
+        NETWORK.hosts[self.ip] = self.boot
 
     def kill(self) -> None:
         """kill -9, with the worst that a power cut could do to the disk."""
@@ -104,21 +115,17 @@ class Machine:
             self.site.note(self, "end of the process")
             self.process = None
             self.image = self.image.copy(self.site.draw)
-            process.loop.is_connected = False
-            process.loop.host.end_process()
-            process.loop.kill()
+            process.signal(signal.SIGKILL)
 
     def power_off(self) -> None:
-        if self._host:
-            self._host.power_off()
-            self._host = None
+        processes.switch_off(self)
         self.kill()
 
     async def stop(self) -> None:
         """SIGTERM. Returns when the process has ended."""
         if process := self.process:
             self.site.note(self, "SIGTERM")
-            process.loop.call_soon(process.end, None)
+            process.signal(signal.SIGTERM)
             await self.site.until(lambda: self.process is not process, f"{self} stops", 30)
         self._starts += 1
 
@@ -127,34 +134,69 @@ class Machine:
         if error:
             self.exits.append(error)
             self.site.on_exit(self, error)
-            self.site.scheduler.after(RESTART_S * SECOND, self._restart, self._starts)
+            KERNEL.after(RESTART_S, self._restart, self._starts)
 
     def _restart(self, starts: int) -> None:
         if starts == self._starts:
             self.start()
 
 
-class Process:
+class _ServerLoop(EventLoop):
+    """Leaves TLS out, and notices work that never waits."""
+
+    _busy_turns = 0
+
+    def _run_once(self) -> None:
+        self._busy_turns = self._busy_turns + 1 if self._ready else 0
+        if self._busy_turns > BUSY_TURNS_MAX:
+            raise Violation("liveness", f"{self._process.machine} spins in {self._ready[0]}")
+        super()._run_once()
+
+    def create_connection(self, factory: Any, host: str, port: int, **_tls: object) -> Any:
+        return super().create_connection(factory, host, port)
+
+    def connect_accepted_socket(self, factory: Any, sock: Any, **_tls: object) -> Any:
+        return super().connect_accepted_socket(factory, sock)
+
+
+class Process(kernel.Process):
     """Composes a server as `registry.processes.server` does, without its API, CA and agents."""
 
-    def __init__(self, machine: Machine, host: Host) -> None:
-        self.machine = machine
-        self.image = machine.image  # a process that was killed still writes here, and nobody reads it
-        self.draw = random.Random(machine.site.draw.random())
+    def __init__(self, machine: Machine) -> None:
+        super().__init__(machine.boot, self._main, ("weft", "server"), {})
         self.replica: Replica | None = None
-        self.loop = NetworkLoop(machine.site.scheduler, machine.site.fail)
-        self.loop.host = host
-        self.loop.process = self
-        self._tasks = Tasks(self.end)
-        self._is_ending = False
-        self.loop.call_soon(self._tasks.spawn_vital, self._run, "server")
+        self._error: BaseException | None = None
+        self.at_exit.callback(KERNEL.after, 0, self._report_exit)
 
-    async def _run(self) -> None:
+    def begin(self, work: Coroutine[Any, Any, Any]) -> Future[Any]:
+        """Runs a client's request in this process."""
+        return asyncio.run_coroutine_threadsafe(work, self._loop)
+
+    def _main(self, _arguments: object) -> None:
+        self._loop = _ServerLoop()
+        self._loop.set_exception_handler(self.machine.site.on_loop_error)
+        self._error = self._loop.run_until_complete(self._run_until_end())
+
+    def _report_exit(self) -> None:
+        if self.machine.process is self:  # otherwise the machine has killed it
+            self.machine.on_exit(self._error)
+
+    async def _run_until_end(self) -> BaseException | None:
+        self._ending = self._loop.create_future()
+        self._loop.add_signal_handler(signal.SIGTERM, self._stop, None)
+        self._tasks = Tasks(self._stop)
+        self._tasks.spawn_vital(self._serve, "server")
+        error = await self._ending
+        await self._tasks.close()
+        if self.replica:
+            await self.replica.close()
+        return error
+
+    async def _serve(self) -> None:
         machine = self.machine
-        clock = SimpleNamespace(wall=lambda: EPOCH_S + self.loop.time(), monotonic=self.loop.time)
-        timing = (TICK_S, ELECTION_TICKS, machine.site.snapshot_after_bytes, clock)
+        timing = (TICK_S, ELECTION_TICKS, machine.site.snapshot_after_bytes)
         replica = await Replica.start(Options(Path(), machine.address, None, "dc1", machine.address, *timing))
-        self.writer = Writer(replica, replica.clock, self.draw.randbytes)
+        self.writer = Writer(replica, replica.clock, KERNEL.draw.randbytes)
         self.replica = replica
         self._tasks.spawn_vital(self._wait_failed, "log")
         others = [other.address for other in machine.site.machines]
@@ -167,24 +209,16 @@ class Process:
             replica, self.writer, node, server_id=replica.server_id, port=8300, grpc_port=8502, raft=replica
         )
         await registration.register_with_retry()
-        loop = LeaderLoop(replica, self.writer, replica.membership, SessionTimers(replica, self.loop.time))
+        loop = LeaderLoop(replica, self.writer, replica.membership, SessionTimers(replica, self._loop.time))
         self._tasks.spawn_vital(loop.run, "leader tasks")
         await registration.keep_registered()
 
     async def _wait_failed(self) -> None:
-        self.end(await self.replica.wait_failed())
+        self._stop(await self.replica.wait_failed())
 
-    def end(self, error: BaseException | None) -> None:
-        if not self._is_ending and not isinstance(error, NotReady):  # the log is closing, and says why
-            self._is_ending = True
-            self.loop.create_task(self._close(error))
-
-    async def _close(self, error: BaseException | None) -> None:
-        await self._tasks.close()
-        if self.replica:
-            await self.replica.close()
-        if self.machine.process is self:
-            self.machine.on_exit(error)
+    def _stop(self, error: BaseException | None) -> None:
+        if not self._ending.done() and not isinstance(error, NotReady):  # the log is closing, and says why
+            self._ending.set_result(error)
 
 
 async def _has_caught_up(replica: Replica) -> bool:
@@ -195,10 +229,6 @@ async def _has_caught_up(replica: Replica) -> bool:
     return True
 
 
-def _process() -> Process:
-    return asyncio.get_running_loop().process
-
-
 class _Store(ServerStore):
     """Keeps the files beside the log in the process's `Image`."""
 
@@ -206,23 +236,23 @@ class _Store(ServerStore):
 
     @classmethod
     def open(cls, path: Path) -> "_Store":
-        image = _process().image
-        image.ids = image.ids or ServerFile(new_server_id(_process().draw.randbytes))
+        image = KERNEL.process.machine.image
+        image.ids = image.ids or ServerFile(new_server_id(KERNEL.draw.randbytes))
         return cls(Wal(image.files), image.ids, None)
 
     def save_cluster_id(self, cluster_id: str) -> None:
         super().save_cluster_id(cluster_id)
-        _process().image.ids = self._ids
+        KERNEL.process.machine.image.ids = self._ids
 
     async def enter_cluster(self, cluster_id: str, runner: Any) -> None:
         await runner.run(lambda: self.save_cluster_id(cluster_id))
 
     def mark_diverged(self) -> None:
-        _process().image.has_diverged = True
+        KERNEL.process.machine.image.has_diverged = True
 
     @property
     def has_diverged(self) -> bool:
-        return _process().image.has_diverged
+        return KERNEL.process.machine.image.has_diverged
 
 
 class _DiskThread(DiskThread):
@@ -240,7 +270,7 @@ class _DiskThread(DiskThread):
                 result = error
             done(result)
 
-        self._free_at = max(self._free_at, self._loop.time()) + _process().draw.uniform(0.001, 0.01)
+        self._free_at = max(self._free_at, self._loop.time()) + KERNEL.draw.uniform(0.001, 0.01)
         self._loop.call_at(self._free_at, run)
 
     def close(self) -> None:
@@ -250,7 +280,6 @@ class _DiskThread(DiskThread):
 @contextmanager
 def substitutes(entries_kept: int) -> Iterator[None]:
     no_tls = SimpleNamespace(name="", for_client=list, for_server=list, check=lambda proof, now: 1e6)
-    chance = SimpleNamespace(Random=lambda: _process().draw, random=lambda: _process().draw.random())
     numbers = itertools.count()
 
     def in_order_of_use(connection: Connection) -> int:
@@ -260,10 +289,11 @@ def substitutes(entries_kept: int) -> Iterator[None]:
         for owner, name, stand_in in (
             (replica_module, "ServerStore", _Store),
             (replica_module, "DiskThread", _DiskThread),
-            (replica_module, "random", chance),
             (transport, "PeerContexts", lambda material, datacenter: no_tls),
-            (listener, "_listen_socket", lambda host, port: _process().loop.host.listen()),
+            (Connection, "peer_tls_info", None),
             (Connection, "__hash__", in_order_of_use),
+            (SystemClock, "wall", staticmethod(threads.wall)),  # it took the real ones at its import
+            (SystemClock, "monotonic", staticmethod(threads.monotonic)),
             (limits, "ENTRIES_KEPT", entries_kept),
             (limits, "RETRY_S", TICK_S),
             (clock_poller, "POLL_INTERVAL_S", 10.0),  # all clocks are right here

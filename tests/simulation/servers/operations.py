@@ -5,6 +5,7 @@ others need a calm cluster to say what must happen.
 """
 
 import asyncio
+import signal
 from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
@@ -113,21 +114,20 @@ class Operator:
     async def _fault(self, machine: Machine) -> None:
         kind = self.draw.choice(("crash", "power cut", "pause", "partition"))
         self.site.note(machine, kind)
-        loop = machine.process.loop
-        cut = frozenset({machine.ip})
+        process = machine.process
         match kind:
             case "crash":
                 machine.kill()
             case "power cut":
                 machine.power_off()
             case "pause":
-                loop.pause()
+                process.signal(signal.SIGSTOP)
             case "partition":
-                self.site.network.cut_off(cut)
+                cut = self.site.partitions.cut_off([machine])
         await asyncio.sleep(self.draw.uniform(0.1, 5))
-        loop.resume()
+        process.signal(signal.SIGCONT)
         if kind == "partition":
-            self.site.network.reconnect(cut)
+            self.site.partitions.reconnect(cut)
         if machine in self.site.machines and machine not in self.busy:
             machine.start()
 
@@ -295,13 +295,12 @@ async def be_away_for_long(operator: Operator) -> None:
         away = operator.add()
         operator.busy.add(away)
         await site.until(lambda: away.replica and away.replica.status().leader, f"{away} has joined")
-    cut = frozenset({away.ip})
-    site.network.cut_off(cut)
+    cut = site.partitions.cut_off([away])
     if operator.draw.random() < 0.6:
         away.power_off()
     spare = operator.add() if len(site.machines) == 3 and operator.draw.random() < 0.7 else None
     await asyncio.sleep(operator.draw.uniform(33, 45))
-    site.network.reconnect(cut)
+    site.partitions.reconnect(cut)
     away.start()
     await site.settle()
     if len(site.machines) % 2 == 0:
@@ -373,11 +372,11 @@ async def start_a_clone(operator: Operator) -> None:
     clone.may_exit = (Twin,)
     clone.start()
     if operator.draw.random() < 0.5:
-        site.network.hidden.add(frozenset({clone.ip, original.ip}))
+        cut = site.partitions.cut_off([clone], [original])
         await asyncio.sleep(8)
         if not await site.call(original, site.try_write):
             raise Violation("liveness", f"{original} is cut off by its clone")
-        site.network.hidden.clear()
+        site.partitions.reconnect(cut)
     await operator.expect_exit(clone, Twin)
     await site.write([original])
 
@@ -437,8 +436,7 @@ async def restore_a_majority(operator: Operator) -> None:
     for _ in range(operator.draw.randint(1, 5)):
         await site.write()
     site.has_lost_majority = True
-    cut = frozenset(it.ip for it in away)
-    site.network.cut_off(cut)
+    cut = site.partitions.cut_off(away)
     for machine in site.machines:
         machine.may_exit = (Diverged,)
     for machine in back:
@@ -450,7 +448,7 @@ async def restore_a_majority(operator: Operator) -> None:
         machine.start()
     for _ in range(operator.draw.randint(1, 12)):
         await site.write(back)
-    site.network.reconnect(cut)
+    site.partitions.reconnect(cut)
     await operator.replace_diverged(site.machines[:])
     await site.settle()
     site.forget_lost_writes()

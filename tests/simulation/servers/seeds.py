@@ -1,13 +1,14 @@
 """One seed of real servers under an operator."""
 
-import asyncio
 import random
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 import structlog
 
-from .machine import substitutes
+from ..system import event_loop, sockets, threads
+from ..system.kernel import KERNEL
+from .machine import Process, substitutes
 from .operations import OPERATIONS, Operator
 from .site import Site
 
@@ -21,10 +22,15 @@ def draw_operations(seed: int) -> list[str]:
 class SimulatedServers(Site):
     def __init__(self, seed: int, *, trace: bool = False) -> None:
         super().__init__(seed, trace=trace)
+        self._seed = seed
         self._operations = draw_operations(seed)
 
     def run(self) -> None:
-        """Raises Violation."""
+        """Raises Violation. It takes over the real process, so call it in a fork."""
+        for part in (threads, sockets, event_loop):  # the servers use no files, TLS or child processes
+            part.install()
+        KERNEL.draw.seed(self._seed)
+        random.seed(self._seed)
         with substitutes(self.entries_kept), self._reading_logs():
             self.run_script(Operator(self).run(self._operations))
 
@@ -34,8 +40,8 @@ class SimulatedServers(Site):
 
         def read(logger: object, level: str, line: dict[str, object]) -> None:
             event = str(line.pop("event"))
-            process = getattr(asyncio._get_running_loop(), "process", None)
-            if process and process.machine.process is process:
+            process = KERNEL.process
+            if isinstance(process, Process):
                 self.note(process.machine, event, line)
                 error = line.get("exc_info")
                 if event.startswith("background task failed") and isinstance(error, BaseException):

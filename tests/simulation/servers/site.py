@@ -11,8 +11,10 @@ A majority that goes back in time may lose writes. While `has_lost_majority` is 
 import asyncio
 import itertools
 import random
+import sys
 from collections import Counter
 from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
 from typing import Any
 
 from registry.catalog.snapshot import encode
@@ -21,29 +23,33 @@ from registry.raft.config import Config
 from registry.replica.replica import Replica
 from weft.kernel.errors import InvariantBroken, WeftError
 
-from ..clock import SECOND, Scheduler
 from ..invariants import Violation
-from .loop import ProcessLoop
+from ..system import kernel
+from ..system.event_loop import EventLoop
+from ..system.kernel import KERNEL, Boot
+from ..system.network import NETWORK
 from .machine import Machine, Process
-from .tcp import Network
+from .partitions import Partitions
 
 POLL_S = 0.25
 SETTLE_S = 90
+SCRIPT_MAX_S = 3600
+MEAN_DELAYS_S = (0, 0.001, 0.005)  # what a machine adds to each of its packets
 
 
 class Site:
     def __init__(self, seed: int, *, trace: bool = False) -> None:
         self.draw = random.Random(f"site {seed}")
-        self.scheduler = Scheduler()
-        self.network = Network(self.scheduler, random.Random(f"network {seed}"))
         self.snapshot_after_bytes = self.draw.choice((3_000, 20_000, 1 << 30))
         self.entries_kept = self.draw.choice((0, 10, 1000))
         self.machines: list[Machine] = []  # those in service
         self.all_machines: list[Machine] = []
+        self.partitions = Partitions(self.all_machines)
         self.acknowledged: list[str] = []
         self.has_lost_majority = False
         self.counts: Counter[str] = Counter()
         self.trace: list[str] | None = [] if trace else None
+        self._mean_delay_s = self.draw.choice(MEAN_DELAYS_S)
         self._error: BaseException | None = None
         self._keys = itertools.count(1)
         self._hosts = itertools.count(1)
@@ -52,27 +58,35 @@ class Site:
 
     def run_script(self, script: Coroutine[Any, Any, None]) -> None:
         """Runs the operator's script beside a client. Raises Violation, or any error of the product."""
-        loop = ProcessLoop(self.scheduler, self.fail)
-        task = loop.create_task(script)
-        loop.create_task(self._send_calls())
-        try:
-            self.scheduler.run_until(3600 * SECOND, stop=lambda: task.done() or self._error is not None)
-            if self._error:
-                raise self._error
-            task.result()
-        finally:
-            for machine in self.all_machines:
-                machine.power_off()
-            loop.kill()
-            self.scheduler.run_until(self.scheduler.now_us + 100)
+
+        def operate(_arguments: object) -> None:
+            loop = EventLoop()
+            loop.create_task(self._send_calls())
+            loop.run_until_complete(script)
+
+        desk = kernel.Machine("desk", "10.0.1.1", disk="")
+        desk.boot = Boot(desk)
+        self._operator = kernel.Process(desk.boot, operate, ("operator",), {})
+        KERNEL.on_crash = lambda _process, _traceback: self.fail(sys.exception())
+        KERNEL.after(SCRIPT_MAX_S, self.fail, Violation("liveness", "the operator does not finish"))
+        NETWORK.run_timers()
+        KERNEL.run_until_exit(self._operator)
+        if self._error:
+            raise self._error
 
     def fail(self, error: BaseException) -> None:
         self._error = self._error or error
+        KERNEL.after(0, self._operator.end, 1)
+
+    def on_loop_error(self, _loop: object, report: dict[str, Any]) -> None:
+        """A callback that raises is a violation. A future that nobody has awaited is none."""
+        if "exception" in report and "future" not in report:
+            self.fail(report["exception"])
 
     def note(self, who: object, what: str, detail: object = "") -> None:
         self.counts[what] += 1
         if self.trace is not None:
-            self.trace.append(f"{self.scheduler.now_us / SECOND:.6f} {who} {what} {detail}")
+            self.trace.append(f"{KERNEL.now:.6f} {who} {what} {detail}")
 
     def on_exit(self, machine: Machine, error: BaseException) -> None:
         self.note(machine, f"exit with {type(error).__name__}", error)
@@ -89,6 +103,8 @@ class Site:
         """A machine that is neither started nor in service."""
         machine = Machine(self, name or f"s{len(self.all_machines) + 1}", ip or self.new_ip(), expect)
         self.all_machines.append(machine)
+        self.partitions.update()
+        NETWORK.delays_s[machine] = self._mean_delay_s * self.draw.expovariate(1.0)
         return machine
 
     def leader(self) -> Machine | None:
@@ -103,9 +119,9 @@ class Site:
     # Waiting
 
     async def until(self, holds: Callable[[], object], what: str, within_s: float = SETTLE_S) -> None:
-        end_us = self.scheduler.now_us + within_s * SECOND
+        end_s = KERNEL.now + within_s
         while not holds():
-            if self.scheduler.now_us > end_us:
+            if KERNEL.now > end_s:
                 raise Violation("liveness", f"not within {within_s} s: {what}. {self._describe()}")
             await asyncio.sleep(POLL_S)
 
@@ -141,13 +157,13 @@ class Site:
         process = machine.process
         if process is None or process.replica is None:
             return False
-        task = process.loop.create_task(work(process))
-        await self.until(task.done, f"{machine} answers")
-        if task.cancelled():
+        call = process.begin(work(process))
+        await self.until(lambda: call.done() or machine.process is not process, f"{machine} answers")
+        if not call.done() or call.cancelled():
             return False
-        if task.exception() and not isinstance(task.exception(), WeftError):
-            raise task.exception()
-        return not task.exception()
+        if call.exception() and not isinstance(call.exception(), WeftError):
+            raise call.exception()
+        return not call.exception()
 
     async def write(self, among: list[Machine] | None = None) -> None:
         """Returns once a write has been acknowledged."""
@@ -164,9 +180,9 @@ class Site:
             if running := [it.process for it in self.all_machines if it.replica]:
                 process = self.draw.choice(running)
                 work = self.try_write if self.draw.random() < 0.5 else self._read
-                process.loop.create_task(work(process)).add_done_callback(self._on_call_done)
+                process.begin(work(process)).add_done_callback(self._on_call_done)
 
-    def _on_call_done(self, call: "asyncio.Task[None]") -> None:
+    def _on_call_done(self, call: Future[None]) -> None:
         if not call.cancelled() and (error := call.exception()) and not isinstance(error, WeftError):
             self.fail(error)
 

@@ -2,7 +2,8 @@
 
 It replaces the standard library's edges: clocks, threads, randomness, sockets, files and child processes.
 `install` cannot be undone, and must come before any import of the product. Python must run with a fixed
-PYTHONHASHSEED, and the sidecar as plain Python.
+PYTHONHASHSEED, and the sidecar as plain Python. `../servers/` installs only `threads`, `sockets` and
+`event_loop`, after its imports.
 """
 
 from .. import grpc_stand_in
