@@ -1,5 +1,6 @@
 """A fixed number of seeds, their repeatability, and that the planted bugs can be planted."""
 
+import functools
 import os
 import subprocess
 import sys
@@ -65,21 +66,26 @@ def test_failure_output_includes_replay_command(capsys: pytest.CaptureFixture[st
     assert "two leaders\n  replay: python -m tests.simulation --seed 7\n" in capsys.readouterr().out
 
 
-def code_in_force() -> dict[tuple[str, object], object]:
+@functools.cache
+def namespaces() -> dict[int, Mapping[object, object]]:
     """What a bug can replace: the globals of the core and the simulator, their methods and their tables."""
     found = {}
     for name, module in list(sys.modules.items()):
         if not name.startswith(("registry.raft.", "registry.replica.", "tests.simulation.")):
             continue
+        found[id(module)] = vars(module)
         for key, value in vars(module).items():
-            found[name, key] = value
             members = vars(value) if isinstance(value, type) else value
             if isinstance(members, Mapping) and not key.startswith("__"):
-                found |= {(f"{name}.{key}", member): it for member, it in members.items()}
+                found[id(value)] = members
     return found
 
 
-def replaced_since(before: dict[tuple[str, object], object]) -> set[tuple[str, object]]:
+def code_in_force() -> dict[tuple[int, object], object]:
+    return {(owner, name): it for owner, members in namespaces().items() for name, it in members.items()}
+
+
+def replaced_since(before: dict[tuple[int, object], object]) -> set[tuple[int, object]]:
     return {place for place, value in code_in_force().items() if value is not before.get(place)}
 
 
