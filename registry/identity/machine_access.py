@@ -9,7 +9,7 @@ from weft.pb.catalog.v1.command_pb2 import Registrant
 from weft.protocol.machines import KEY_FILE, LOCAL_PREFIX, entry_of_secret, keyed_code
 
 from ..acl.caller import Caller
-from .machine_tokens import ENTRY, PROOF, Claim
+from .machine_tokens import ENTRY, PROOF, Claim, is_signed, parse_claim
 
 KEY_BYTES = 32
 
@@ -56,6 +56,12 @@ class MachineAccess:
         entry = entry_of_secret(self._key, secret) if secret.startswith(LOCAL_PREFIX) else ""
         shared = self.shared_secret() if entry else ""
         return Claim(self.node, ENTRY, entry).token(shared) if shared else secret
+
+    def stands_for_local_secret(self, token: str) -> bool:
+        """Whether `resolve_local_secret` has made this token. It asks no server, and so not the list."""
+        claim = parse_claim(token)
+        shared = self.shared_secret()
+        return bool(claim and shared and claim.kind == ENTRY and is_signed(token, claim, [shared]))
 
     async def resolve(self, secret: str, *, may_wait: bool = True) -> str:
         """Returns the token with which a program of this machine keeps its instances."""

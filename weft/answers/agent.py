@@ -26,3 +26,6 @@ class LocalHealth(TypedDict):
 class LocalMachine(TypedDict):
     Node: str
     KeyFile: Annotated[str, "Whoever can read this file can make local secrets. Empty without a disk."]
+    Instances: NotRequired[
+        Annotated[dict[str, str], "Only with a local secret. The list's entry for each instance here, by id."]
+    ]

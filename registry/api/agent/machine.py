@@ -5,19 +5,25 @@ from weft.answers.agent import LocalMachine
 from ...acl.caller import Caller
 from ...catalog.tables.credentials import CREDENTIALS
 from ...catalog.tables.registrants import REGISTRANTS
+from ...identity.management import extract_token
 from ..http.errors import Forbidden
 from ..http.handling import Call, Dependencies
 from ..http.respond import Reply
 
 
 async def get_machine(call: Call) -> Reply:
-    """Says where the machine's key is. The file's mode decides who can make local secrets."""
+    """Says where the machine's key is. The file's mode decides who can make local secrets.
+
+    With any local secret, it also says whose secret each instance needs. That works in an outage too.
+    """
     if not call.is_local:
         raise Forbidden("/v1/agent/machine is available only from this machine")
     shown: LocalMachine = {
         "Node": call.parts.agent.node.name,
         "KeyFile": str(call.parts.machine.key_file or ""),
     }
+    if call.parts.machine.stands_for_local_secret(extract_token("", call.headers)):
+        shown["Instances"] = {row.id: row.entry for row in call.parts.agent.services()}
     return call.json(shown)
 
 

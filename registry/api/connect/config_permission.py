@@ -44,7 +44,7 @@ def require_access(caller: Caller, kind: str, name: str, access: Access) -> None
 
 
 def _is_read_by_instance(caller: Caller, kind: str, access: Access) -> bool:
-    runs_any = caller.runs is not None and bool(caller.runs.entries)
+    runs_any = caller.runs is not None and bool(caller.runs.entries or caller.runs.instances)
     return runs_any and kind == ProxyDefaults.KIND and access is Access.READ
 
 

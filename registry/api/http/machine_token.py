@@ -8,8 +8,15 @@ from ...identity.management import extract_token
 from ..ui.gate import copy_headers
 from . import origin
 
-_OWN_PATHS = ("/v1/agent/service/", "/v1/agent/check/", "/v1/agent/checks", "/v1/agent/health/service/")
-_LOOKUPS = ("/v1/health/service/", "/v1/health/connect/", "/v1/catalog/service/", "/v1/discovery-chain/")
+_OWN_PATHS = (
+    *("/v1/agent/service/", "/v1/agent/services", "/v1/agent/check/", "/v1/agent/checks"),
+    "/v1/agent/health/service/",
+)
+_LOOKUPS = (
+    *("/v1/health/service/", "/v1/health/connect/", "/v1/catalog/service/", "/v1/discovery-chain/"),
+    "/v1/health/checks/",  # a drain's progress
+    "/v1/config/proxy-defaults/",  # Envoy's bootstrap
+)
 _OF_INSTANCES = (*_OWN_PATHS, *_LOOKUPS)
 """Where an ended token keeps its instances. Everywhere else it is unknown."""
 

@@ -77,7 +77,8 @@ def _require_rights(call: Call, services: set[str]) -> None:
         call.caller.require("acl", "", Access.WRITE)
     is_about_all = call.query.flag("revocations") or WILDCARD in services or call.query.text("deregistered")
     may_write = may.allows_any("service", Access.WRITE) or may.allows_any_intention(Access.WRITE)
-    if (is_about_all or not services) and not may_write:
+    may_run = call.caller.runs is not None and bool(call.caller.runs.entries)
+    if (is_about_all or not services) and not (may_write or may_run):
         raise call.caller.denied_error("service:write")
 
 

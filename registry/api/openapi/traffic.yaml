@@ -89,7 +89,7 @@ operations:
   GET /v1/mesh/enforcement:
     summary: List the places that have not confirmed a loss of access
     about: Ask after the write. The leader waits up to 2 s for connected proxies and peers, and up to 5 s for agents.
-    rights: '`acl:write`, `mesh:write`, `operator:write` or `peering:write`. Else `service:read` or `intention:read` on each `service`, and for all proxies `service:write` or `intention:write` on any service'
+    rights: '`acl:write`, `mesh:write`, `operator:write` or `peering:write`. Else `service:read` or `intention:read` on each `service`, and for all proxies `service:write` or `intention:write` on any service, or a local secret'
     sees: proxies with `service:read` and `node:read`, agents with `node:read`, and peers with `peering:read`
     takes: service.narrowed entry revocations tokens deregistered
     200: Enforcement
