@@ -80,6 +80,7 @@ TASKS = {
         "login": "Log in with an auth method and save the token.",
         "logout": "Revoke the token of a login.",
         "join-token": "Manage the tokens that let agents join.",
+        "machine": "Manage the services that each machine may run.",
         "ca": "Configure the certificate authority and rotate its root.",
         "tls": "Create certificates for registry servers.",
         "audit": "Verify the audit logs of servers.",

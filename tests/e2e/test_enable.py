@@ -69,6 +69,20 @@ def test_a_service_is_enabled_restarted_and_disabled(joined: Booted) -> None:
     eventually(lambda: "orders" not in operator(joined, "catalog services"), "the agent tells the server")
 
 
+def test_listed_service_moves_to_its_local_secret_without_a_restart(joined: Booted) -> None:
+    made = operator(joined, "acl token create --service-identity listed --format json")
+    weft(joined, f"enable listed --token {joined.run('python3', '-c', TOKEN, stdin=made)}")
+    before = joined.shows("weft-service@listed", "MainPID")
+    operator(joined, "machine add vm1 listed")
+    assert "unchanged" not in weft(joined, "enable listed")
+    assert "unchanged" in weft(joined, "enable listed")
+    assert joined.shows("weft-service@listed", "MainPID") == before
+    assert joined.run("cat", "/etc/weft/services/listed.token") == weft(joined, "machine token listed")
+    joined.run("systemctl", "restart", "weft-service@listed")
+    weft(joined, "machine token listed --user nobody")  # `weft leave` must remove it
+    assert weft(joined, "disable listed") == "Disabled: listed"
+
+
 def test_special_characters_in_upstream_survive_systemd_quoting(joined: Booted) -> None:
     upstream = "billing=/run/weft-service/odd/\"$HOME'`%n#;\\"
     made = operator(joined, "acl token create --service-identity odd --format json")
@@ -107,7 +121,7 @@ def test_systemd_resolved_resolves_mesh_names_alongside_other_dns_server(joined:
 
 
 def test_weft_enable_reports_why_systemd_unit_failed_to_start(joined: Booted) -> None:
-    said = joined.run("sh", "-c", "/opt/weft/bin/weft enable orders 2>&1", check=False)
+    said = joined.run("sh", "-c", "/opt/weft/bin/weft enable orders --token anonymous 2>&1", check=False)
     assert "lacks permission 'service:write'" in said.splitlines()[-1]
     assert joined.shows("weft-service@orders", "ActiveState") == "inactive"
 
@@ -120,7 +134,8 @@ def serving(joined: Booted) -> Booted:
     for typed in ("shop --port 9003", "web --upstream shop=9004"):
         weft(joined, f"enable {typed} --token-file {KEYS}/services.token")
     joined.write(f"/etc/systemd/system/{GATEWAY}", (PROJECT / "systemd" / GATEWAY).read_text())
-    joined.write("/etc/weft/gateways/ingress.token", operator(joined, "gateway token ingress --api"), "0600")
+    operator(joined, "machine add vm1 --gateway api")
+    weft(joined, "machine token --gateway api --out /etc/weft/gateways/ingress.token")
     joined.write("/etc/weft/gateways/ingress.env", "WEFT_API=true\n")
     joined.run("systemctl", "enable", "--now", "weft-gateway@ingress")
     eventually(lambda: is_whole(joined), "the mesh is whole")

@@ -19,9 +19,9 @@ def ending(names, pattern):
     return {it for it in names if re.search(f"({pattern})$", it)}
 
 
-def test_command_verbs_have_no_synonyms_except_kv_get_and_put():
+def test_command_verbs_have_no_synonyms_except_for_keys_and_machines():
     found = ending(COMMANDS, " (get|show|put|set|add|edit|revoke|remove|rm|ls|config)")
-    assert found == {"kv get", "kv put"}
+    assert found == {"kv get", "kv put", "machine add", "machine remove"}  # the latter edit a list
     assert {"kv read", "kv write"} < WITH_ALIASES.keys()
 
 

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import IO, Any, TypeVar
+from typing import IO, TYPE_CHECKING, Any, TypeVar
 from urllib.parse import quote, urlencode, urlsplit
 
 import click
@@ -31,6 +31,9 @@ from weft.protocol.warning_header import WARNINGS
 
 from ..views.output import CLIENT_KEY, say
 from . import cluster_store, login_store
+
+if TYPE_CHECKING:
+    from .local_secret import LocalSecret
 
 ADDRESS_DEFAULT = "127.0.0.1:8500"
 ADDRESS_VARIABLES = ("WEFT_HTTP_ADDR", "CONSUL_HTTP_ADDR")
@@ -116,11 +119,11 @@ class ApiClient:
         self.registry = (
             address if self._path else f"{self._scheme}://{join_host_port(self._host, self._port)}"
         )
-        self.token = parse_token_text(token, "token") or parse_token_text(
+        self._token = parse_token_text(token, "token") or parse_token_text(
             login_store.token_for(self.registry), f"login file {login_store.file()}"
         )
-        self.uses_login = bool(self.token and not token)  # the token is that of `weft login`
-        self._headers = {"User-Agent": USER_AGENT} | ({"X-Consul-Token": self.token} if self.token else {})
+        self.uses_login = bool(self._token and not token)  # the token is that of `weft login`
+        self.local_secret: LocalSecret | None = None  # goes before the token, if it is found
         self._awaits_start = is_local(self.registry)
         self._is_filtered = False  # ACLs have removed rows from a response
         self.is_default_deny = False  # the default ACL policy is deny
@@ -128,7 +131,26 @@ class ApiClient:
         self.response_headers: dict[str, str] = {}  # of the last response; names are in title case
         self.certificate_expiry = ""  # the expiry of the registry's certificate, in OpenSSL's format
 
+    @property
+    def token(self) -> str:
+        return (self.local_secret and self.local_secret.secret) or self._token
+
+    @property
+    def missing_token_hint(self) -> str:
+        """Advises a caller whose request lacked a token. Returns "" if it had one, or needed none."""
+        if self.token or not self.is_default_deny:
+            return ""
+        remedy = self.local_secret and self.local_secret.remedy
+        return f"no token was given: {remedy}, or give --token-file" if remedy else self.no_token
+
+    def with_local_secret(self, local: "LocalSecret") -> "ApiClient":
+        api = copy.copy(self)
+        api.local_secret = local
+        return api
+
     def with_token(self, token: str) -> "ApiClient":
+        if self.local_secret and token in ("", self.token):  # it may still have to look
+            return copy.copy(self)
         return ApiClient(self._address, token, self._ca_file, timeout_s=self._timeout_s, cluster=self.cluster)
 
     def without_token(self) -> "ApiClient":
@@ -137,9 +159,9 @@ class ApiClient:
         Its errors do not suggest giving a token.
         """
         api = copy.copy(self)
-        api.token = ""
+        api._token = ""
+        api.local_secret = None
         api.no_token = ""
-        api._headers = {"User-Agent": USER_AGENT}
         return api
 
     def login_client(self) -> "ApiClient":
@@ -158,7 +180,8 @@ class ApiClient:
         }
 
     def fresh_copy(self, timeout_s: float) -> "ApiClient":
-        api = ApiClient(self._address, self.token, self._ca_file, timeout_s=timeout_s, cluster=self.cluster)
+        api = ApiClient(self._address, self._token, self._ca_file, timeout_s=timeout_s, cluster=self.cluster)
+        api.local_secret = self.local_secret
         api._awaits_start = self._awaits_start
         return api
 
@@ -247,7 +270,11 @@ class ApiClient:
         try:
             if method == "PUT" and self._awaits_start:
                 self._await_start(connection)
-            connection.request(method, target, body=body, headers=self._headers)
+            if self.local_secret:
+                connection.close()  # it would be idle meanwhile
+                self.local_secret.look(self)
+            headers = {"User-Agent": USER_AGENT} | ({"X-Consul-Token": self.token} if self.token else {})
+            connection.request(method, target, body=body, headers=headers)
             if isinstance(connection.sock, ssl.SSLSocket):
                 self.certificate_expiry = str((connection.sock.getpeercert() or {}).get("notAfter", ""))
             yield connection.getresponse()
@@ -287,8 +314,8 @@ class ApiClient:
         hint = ""
         if coded.code is Code.TOKEN_UNKNOWN and "peer" not in coded.facts and self.uses_login:
             hint = f"your login has expired or was revoked: use `weft login{self.cluster_flag}`"
-        elif status == 403 and self.is_default_deny and not self.token:
-            hint = self.no_token
+        elif status == 403:
+            hint = self.missing_token_hint
         return ApiError(status, body.decode(errors="replace").strip()[:chars_max], coded, hint=hint)
 
     def _await_start(self, connection: http.client.HTTPConnection) -> None:

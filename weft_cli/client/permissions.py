@@ -4,9 +4,11 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from weft.kernel.errors import WeftError
+from weft.protocol.machines import LOCAL_PREFIX
 
 from ..views.output import say
 from .api import ApiClient, ApiError
+from .local_secret import is_listed
 
 if TYPE_CHECKING:
     from weft.answers.acl import Authorization
@@ -27,6 +29,13 @@ def may_write(api: ApiClient, resource: str, name: str = "") -> bool | None:
         if error.status not in (ACLS_OFF, FORBIDDEN):
             raise
         return None if error.status == ACLS_OFF else False
+
+
+def may_run(api: ApiClient, service: str) -> bool | None:
+    """Like `may_write` for the service, but the token may also be a local secret."""
+    if api.token.startswith(LOCAL_PREFIX):
+        return is_listed(api.fresh_copy(TIMEOUT_S), service)
+    return may_write(api, "service", service)
 
 
 def is_management_token(api: ApiClient) -> bool:

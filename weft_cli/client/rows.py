@@ -17,7 +17,7 @@ def instance_and_sidecar_ids(api: ApiClient, service_id: str) -> list[str]:
     if service_id not in services:
         ids = ", ".join(sorted(key for key, row in services.items() if not row.get("Kind"))[:10])
         message = f'no instance "{service_id}" on this node that the token may read; found: {ids or "none"}'
-        raise ApiError(404, message)
+        raise ApiError(404, message, hint=api.missing_token_hint)
     # Match the service name too, because another service's proxy may name the same instance id.
     own = services[service_id]["Service"], service_id
     proxies = (key for key, row in services.items() if _proxy_destination(row) == own)

@@ -16,6 +16,7 @@ from weft.kernel.addresses import bracket_host
 from weft.kernel.errors import ConfigError, EnvironmentProblem
 from weft.kernel.files import read_certificates
 
+from ..client import local_secret
 from ..client.api import ApiClient, ApiError, api_options
 from ..client.permissions import warn_if_management_token
 from ..options.connect import (
@@ -106,7 +107,8 @@ def envoy(api: ApiClient, arguments: tuple[str, ...], **params: Any) -> None:
     """Run Envoy as the sidecar of a registered instance.
 
     The command builds Envoy's bootstrap and then execs Envoy. Envoy gets its configuration and certificates
-    from the local agent. The token needs service:write on the service.
+    from the local agent. The token needs service:write on the service. Root needs none for a service on this
+    machine's list.
     """
     from registry.ads.bootstrap import envoy_bootstrap
 
@@ -117,6 +119,8 @@ def envoy(api: ApiClient, arguments: tuple[str, ...], **params: Any) -> None:
     program = "" if params["bootstrap"] else _find_envoy(params["envoy_binary"])
     if not params["ignore_envoy_compatibility"] and (program or params["envoy_version"]):
         _check_version(params["envoy_version"] or _envoy_version(program))
+    instance_id = params["proxy_id"] or params["sidecar_for"]
+    api = local_secret.for_instance(api, instance_id, or_service=params["sidecar_for"])
     sidecar = find_sidecar(api, params["sidecar_for"], params["proxy_id"])
     if params["node_name"] not in ("", sidecar.node):
         raise ConfigError(f"--node-name: the agent is node {sidecar.node}; run this on {params['node_name']}")

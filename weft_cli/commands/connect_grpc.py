@@ -12,6 +12,7 @@ import click
 
 from weft.kernel.addresses import join_host_port
 
+from ..client import local_secret
 from ..client.api import TOKEN_VARIABLES, ApiClient, api_options
 from ..options.connect import GoFlagsCommand, Sidecar, find_sidecar, grpc_address_option, xds_address
 from ..views.output import say
@@ -61,6 +62,7 @@ def grpc(
         raise click.UsageError("specify --service or --proxy-id")
     if grpc_addr.startswith("https://"):
         raise click.UsageError("--grpc-addr: the agent's xDS port is plaintext; omit https://")
+    api = local_secret.for_instance(api, proxy_id or service, or_service=service)
     sidecar = find_sidecar(api, service, proxy_id)
     address = xds_address(api, sidecar, grpc_addr)
     target = f"unix:{address}" if isinstance(address, str) else join_host_port(*address)

@@ -13,7 +13,7 @@ from weft.kernel.errors import EnvironmentProblem
 from weft.protocol.check_outputs import code_of_check
 from weft.protocol.supervised import DRAIN_REASON
 
-from ..client import name_completion
+from ..client import local_secret, name_completion
 from ..client.api import ApiClient, api_options
 from ..client.maintenance import set_maintenance
 from ..client.rows import instance_and_sidecar_ids
@@ -78,6 +78,7 @@ def command(
     and the command exits 1. To cut them off, use `weft services deregister`.
     """
     say = _discard_progress if form == "json" else _print_progress
+    api = local_secret.for_instance(api, service_id)
     ids = instance_and_sidecar_ids(api, service_id)
     # The sidecar comes first, because it reports the open requests.
     begin = partial(set_maintenance, api, ids[::-1], enable=True, reason=DRAIN_REASON)

@@ -16,7 +16,7 @@ from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
 
 from ..client.api import ApiClient, ApiError, is_local, lazy_api_options, reject_cluster_flag
 from ..client.dev_mesh import is_dev_mesh
-from ..client.permissions import may_write
+from ..client.permissions import may_run
 from ..options.basic import GroupedCommand, parse_unit_name, require_single_word
 from ..options.checks import check_options, meta_option, ports_option, public_port_option
 from ..options.discovery import discovery_address, discovery_options
@@ -40,7 +40,7 @@ SIDECAR_RUNTIME = Path("/run/weft-service")  # each sidecar's user owns a folder
 EPILOG = """
 \b
 orders listens on port 9001 and calls billing at 127.0.0.1:9002:
-  weft enable orders --port 9001 --upstream billing=9002 --unit orders.service --token-file orders.token
+  weft enable orders --port 9001 --upstream billing=9002 --unit orders.service
 """
 
 
@@ -94,8 +94,9 @@ def command(
 
     --unit adds a drop-in to the program's unit. The command never starts or restarts that unit.
 
-    Without a token, a service keeps the one that it has. A token that can create tokens is never stored. The
-    service then keeps its own, or gets a new one with only its identity.
+    A service on this machine's list needs no token. It gets its local secret, also in place of a token that
+    it has. Any other service keeps its token unless you give one. A token that expires or can create tokens
+    is never stored. In place of the latter, a service gets a new token with only its identity.
     """
     validate_service_name(service, "NAME")
     unit = None if unit is None else parse_unit_name(unit)
@@ -266,7 +267,7 @@ def _require_service_write(api: ApiClient, service: str) -> None:
     """Raises EnvironmentProblem unless the token may register `service`. Passes if the registry is
     unreachable. A bad token then fails later, in the systemd unit."""
     try:
-        is_allowed = may_write(api, "service", service)
+        is_allowed = may_run(api, service)
     except WeftError:
         return
     if is_allowed is False:

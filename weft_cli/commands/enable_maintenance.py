@@ -9,6 +9,7 @@ from contextlib import contextmanager, suppress
 from weft.kernel.errors import EnvironmentProblem, WeftError
 from weft.protocol.supervised import DRAIN_REASON
 
+from ..client import local_secret
 from ..client.api import ADDRESS_DEFAULT, ApiClient
 from ..client.instances import remove_instance
 from ..supervisor.instance import Instance, Registration, maintenance_reasons
@@ -104,4 +105,5 @@ def _address(record: Record) -> str:
 
 def _client(record: Record) -> ApiClient:
     token = systemd.read(systemd.sidecar_files(record.key)[1]).strip()
-    return ApiClient(_address(record), token, timeout_s=TIMEOUT_S).without_waiting()
+    api = ApiClient(_address(record), token, timeout_s=TIMEOUT_S).without_waiting()
+    return local_secret.in_place_of_token(api, record.service)  # the stored token may have ended

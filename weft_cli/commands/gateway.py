@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from weft.kernel.errors import EnvironmentProblem, UsageError
+from weft.protocol.machines import gateway_entry
 
+from ..client import local_secret
 from ..client.api import ApiClient, api_options
 from ..options.basic import GroupedCommand, host_option, seconds_between
 from ..options.checks import port_option
@@ -18,6 +20,8 @@ from ..views.output import show_result, takes_format
 
 if TYPE_CHECKING:
     from weft.answers.acl import Policy, Token
+
+    from ..supervisor.gateway_instance import Gateway
 
 INSIDE_PORT = 8443
 OUTSIDE_PORT = 8444
@@ -65,6 +69,8 @@ def command() -> None:
 
     Each command registers one replica, serves until SIGTERM or Ctrl-C, drains, and deregisters. Each option
     is also read from the environment: WEFT_SERVICE, WEFT_PORT, and so on.
+
+    Root needs no token for a gateway on this machine's list; see `weft machine`.
     """
 
 
@@ -73,6 +79,11 @@ def _gateway_command(function: Callable[..., Any]) -> click.Command:
     for option in reversed(options):
         function = option(function)
     return command.command(cls=GroupedCommand, context_settings={"auto_envvar_prefix": "WEFT"})(function)
+
+
+def _serve(api: ApiClient, gateway: "Gateway", params: dict[str, Any]) -> int:
+    api = local_secret.for_entry(api, gateway_entry(gateway.kind, gateway.service))
+    return supervise(api, gateway, (), params)
 
 
 @_gateway_command
@@ -100,7 +111,7 @@ def mesh(api: ApiClient, wan_address: str, wan_bind: str, **params: Any) -> int:
 
     gateway = build_gateway(api, "mesh-gateway", params)
     gateway = with_wan_listener(gateway, wan_address, wan_bind, OUTSIDE_PORT)
-    return supervise(api, gateway, (), params)
+    return _serve(api, gateway, params)
 
 
 @_gateway_command
@@ -115,7 +126,7 @@ def ingress(api: ApiClient, is_api: bool, **params: Any) -> int:
     from ..supervisor.gateway_instance import build_gateway
 
     kind = "api-gateway" if is_api else "ingress-gateway"
-    return supervise(api, build_gateway(api, kind, params), (), params)
+    return _serve(api, build_gateway(api, kind, params), params)
 
 
 @_gateway_command
@@ -129,7 +140,7 @@ def egress(api: ApiClient, **params: Any) -> int:
     """
     from ..supervisor.gateway_instance import build_gateway
 
-    return supervise(api, build_gateway(api, "terminating-gateway", params), (), params)
+    return _serve(api, build_gateway(api, "terminating-gateway", params), params)
 
 
 @command.command()
@@ -198,7 +209,7 @@ def renew(api: ApiClient, form: str, name: str, timeout_s: float) -> None:
 @takes_format
 @api_options
 def token(api: ApiClient, form: str, role: str, service: str, is_api: bool, out: Path | None) -> None:
-    """Create the token for a gateway. Its replicas may share it.
+    """Create a token for a gateway that is not on its machine's list. Its replicas may share it.
 
     The token may register this gateway and read the catalog. The command needs `acl = "write"`.
     """

@@ -1,11 +1,15 @@
 """`weft join-token`: manages the tokens that let agents and servers join a cluster."""
 
+from contextlib import suppress
+
 import click
 
-from weft.answers.operator import JoinToken
+from weft.answers.operator import JoinToken, Machine
+from weft.kernel.errors import WeftError
 
-from ..client.api import ApiClient, api_options
+from ..client.api import ApiClient, TooOld, api_options
 from ..options.basic import description_option
+from ..options.machine_list import gateway_option, parse_entries
 from ..views.output import say, show, show_result, takes_format
 
 
@@ -25,6 +29,14 @@ def command() -> None:
 @click.option(
     "--reusable", is_flag=True, help="Admit any number of new nodes. --node-prefix restricts their names."
 )
+@click.option(
+    "--service",
+    "services",
+    multiple=True,
+    metavar="NAME",
+    help="Let root on the machine run this service without a token. May be repeated, like --gateway.",
+)
+@gateway_option
 @click.option("--server", is_flag=True, help="Admit one new server, which gets all keys of the cluster.")
 @click.option(
     "--ttl",
@@ -42,6 +54,8 @@ def create(
     node: str,
     node_prefix: str,
     reusable: bool,
+    services: tuple[str, ...],
+    gateways: tuple[str, ...],
     server: bool,
     ttl: str,
     description: str,
@@ -49,7 +63,7 @@ def create(
     """Create a join token and print it. The token cannot be shown again.
 
     \b
-      weft join-token create --node vm-1 > vm-1.join; chmod 600 vm-1.join
+      weft join-token create --node vm-1 --service orders > vm-1.join; chmod 600 vm-1.join
       weft join-token create --server > servers.join; chmod 600 servers.join
 
     Copy the file to the new machine. The token contains a fingerprint of the servers' root certificate. The
@@ -59,24 +73,35 @@ def create(
         raise click.UsageError("--server admits one server: omit --node, --node-prefix and --reusable")
     if not server and bool(node) == bool(node_prefix) and not (reusable and not node):
         raise click.UsageError("specify one of --node and --node-prefix, or --reusable, or --server")
+    entries = parse_entries(services, gateways, "--service")
+    if server and entries:
+        raise click.UsageError("--server takes no services; once it has joined, use `weft machine add`")
     body = {
         "Node": node,
         "NodePrefix": node_prefix,
         "Reusable": reusable,
         "Server": server,
+        "Services": entries,
         "ExpirationTTL": ttl,
         "Description": description,
     }
     token: JoinToken = api.call(
         "PUT", "/v1/join-token", None, {key: value for key, value in body.items() if value}
     )
+    if entries and not token.get("Services"):
+        api.call("DELETE", f"/v1/join-token/{token['ID']}")
+        raise TooOld("--service and --gateway")
+    if node and entries and _has_joined(api, node):
+        command = f"weft machine add {node} {' '.join(entries)}"
+        say(f"{node} has joined already. To add to its list without a new join, run: {command}", err=True)
     if form == "json":
         show_result(form, token, "")
         return
     say(token["Token"])
     often = "any number of times" if reusable else "once"
     scope = _describe_scope(token)
-    say(f"Join token {token['ID']} admits {scope} {often}, until {token['ExpirationTime']}.", err=True)
+    runs = f" It may run: {', '.join(entries)}." if entries else ""
+    say(f"Join token {token['ID']} admits {scope} {often}, until {token['ExpirationTime']}.{runs}", err=True)
 
 
 @command.command("list")
@@ -89,13 +114,14 @@ def list_(api: ApiClient, form: str) -> None:
         (
             row["ID"],
             _describe_scope(row),
+            ", ".join(row.get("Services", ())) or "-",
             row["ExpirationTime"],
             row["RedeemedBy"] or "-",
             row["Description"] or "-",
         )
         for row in rows
     ]
-    show(form, rows, ("ID", "For", "Ends", "Used by", "Description"), shown, "no join tokens")
+    show(form, rows, ("ID", "For", "May run", "Ends", "Used by", "Description"), shown, "no join tokens")
 
 
 @command.command()
@@ -112,6 +138,13 @@ def delete(api: ApiClient, form: str, token_id: str) -> None:
     if all(row["ID"] != token_id for row in rows):
         raise click.ClickException(f"there was no join token {token_id}; see: weft join-token list")
     show_result(form, {"ID": token_id}, f"Deleted: join token {token_id}")
+
+
+def _has_joined(api: ApiClient, node: str) -> bool:
+    with suppress(WeftError):  # the token may lack operator:read
+        machines: list[Machine] = api.get("/v1/operator/machines")
+        return any(row["Node"].lower() == node.lower() for row in machines)
+    return False
 
 
 def _describe_scope(row: JoinToken) -> str:

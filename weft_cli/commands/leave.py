@@ -9,6 +9,7 @@ import click
 
 from weft.kernel.errors import WeftError
 
+from ..client import local_secret
 from ..client.api import ApiClient, is_local, lazy_api_options, reject_cluster_flag
 from ..redirect import nft
 from ..units import application, records, redirects, systemd
@@ -89,6 +90,7 @@ def _remove_files() -> None:
         shutil.rmtree(Path("/var/lib/private") / name, ignore_errors=True)
         for parent in ("/var/lib", "/run"):
             systemd.remove_state(Path(parent) / name)
+    systemd.remove_state(settings / local_secret.USERS.name)
     for drop_ins in filter(Path.is_dir, units):
         systemd.remove_state(drop_ins)
     folders = [settings / name for name in (*PROXIES.values(), "redirects")]

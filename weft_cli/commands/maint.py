@@ -6,7 +6,7 @@ import click
 
 from weft.kernel.errors import EnvironmentProblem
 
-from ..client import name_completion
+from ..client import local_secret, name_completion
 from ..client.api import ApiClient, api_options
 from ..client.maintenance import set_maintenance
 from ..client.rows import instance_and_sidecar_ids
@@ -45,6 +45,8 @@ def command(api: ApiClient, enable: bool | None, service: str, reason: str, form
         if service or reason:
             raise click.UsageError("specify --enable or --disable")
         return _list(api, form)
+    if service:
+        api = local_secret.for_instance(api, service)
     # Include the sidecars, because a sidecar in maintenance reports its open requests.
     ids = instance_and_sidecar_ids(api, service) if service else [""]
     if doubt := set_maintenance(api, ids, enable=enable, reason=reason):

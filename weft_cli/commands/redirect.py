@@ -36,7 +36,7 @@ from . import redirect_names
 EPILOG = """
 \b
 The unit web.service calls http://orders.virtual.consul/:
-  weft enable web --port 8080 --token-file web.token
+  weft enable web --port 8080
   weft redirect names --dns-token-file dns.token
   weft redirect on web
   systemctl restart web

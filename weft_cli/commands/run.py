@@ -11,6 +11,7 @@ import click
 
 from weft.kernel.errors import PortTaken
 
+from ..client import local_secret
 from ..client.api import api_options
 from ..options.basic import GroupedCommand, parse_timeout
 from ..options.redirect import build_redirect, fail_open_option
@@ -82,7 +83,8 @@ def _parse_stop_timeout(context: click.Context, option: click.Parameter, text: s
 @click.option(
     "--pass-token",
     is_flag=True,
-    help="Let the application of --user inherit WEFT_HTTP_TOKEN, CONSUL_HTTP_TOKEN and their _FILE forms.",
+    help="Let the application of --user inherit WEFT_HTTP_TOKEN, CONSUL_HTTP_TOKEN and their _FILE forms. "
+    "Without a token, set the first two to the service's local secret, for any application.",
 )
 @click.option(
     "--redirect",
@@ -101,6 +103,8 @@ def command(api: "ApiClient", service: str | None, application: tuple[str, ...],
     application listens and passes its checks. The start fails if a --port listens beyond loopback, unless
     --public-port names it or the registry is `weft dev`.
 
+    Root needs no token for a service on this machine's list, nor does a user of `weft machine token --user`.
+
     On SIGTERM or Ctrl-C, the command drains the instance, stops the application and deregisters the instance.
     If the application exits, the command stops the sidecar and exits with the application's exit code.
     Other signals, such as SIGHUP and SIGUSR1, go to the application. So does standard input.
@@ -109,6 +113,7 @@ def command(api: "ApiClient", service: str | None, application: tuple[str, ...],
 
     if not service:
         raise click.UsageError("missing option --service NAME")
+    api = local_secret.for_entry(api, service)
     assigned = assign_ports(service, params, os.environ)
     params = assigned.params | {"variables": assigned.variables}
     if params["redirect"]:

@@ -10,8 +10,9 @@ from weft.kernel import codes
 from weft.kernel.addresses import bracket_host
 from weft.kernel.errors import ConfigError, EnvironmentProblem, WeftError
 from weft.kernel.files import read_text
+from weft.protocol.machines import GATEWAY_KINDS, gateway_entry
 
-from ..client import name_completion
+from ..client import local_secret, name_completion
 from ..client.api import ApiClient, ApiError, api_options, errors_in_file
 from ..client.enforcement import (
     Loss,
@@ -104,7 +105,8 @@ def register(
     services, checks = _read_definitions(file, api) if file else ([definition], [])
     if credential and len(services) != 1:
         raise click.UsageError(f"--credential needs exactly one service, and {file} has {len(services)}")
-    revokes = bool(credential) and _may_be_registered(api, services[0])  # a new credential ends the old one
+    holder = _client_for(api, "Service", services[0]) if credential else api
+    revokes = bool(credential) and _may_be_registered(holder, services[0])  # a new credential ends the old
     done: list[Body] = []
     try:
         for kind, body in [("Service", service) for service in services] + [
@@ -116,7 +118,23 @@ def register(
         if done:
             lines = (f"Registered: {result.get('Service') or 'check ' + result['Check']}" for result in done)
             show_result(form, done if done[1:] else done[0], *lines)
-    confirm_enforced(api, Loss(revocations=revokes))
+    confirm_enforced(holder, Loss(revocations=revokes))
+
+
+def _client_for(api: ApiClient, kind: str, body: Body) -> ApiClient:
+    """Without a token, each definition goes with the local secret of its own service."""
+    from registry.local_services.definition_shapes import get_field
+
+    if kind == "Check":
+        service_id = get_field(body, "serviceid")
+        return local_secret.for_instance(api, str(service_id)) if service_id else api
+    name = str(get_field(body, "name", "service") or "")
+    service_kind = get_field(body, "kind")
+    if service_kind in GATEWAY_KINDS:
+        return local_secret.for_entry(api, gateway_entry(service_kind, name))
+    proxy = get_field(body, "proxy")
+    destination = get_field(proxy, "destinationservicename") if isinstance(proxy, dict) else ""
+    return local_secret.for_entry(api, str(destination or name))
 
 
 def _may_be_registered(api: ApiClient, service: Body) -> bool:
@@ -143,6 +161,7 @@ def _register(api: ApiClient, kind: str, body: Body, credential: Path | None) ->
     from registry.local_services.definition_shapes import get_field
 
     path = f"/v1/agent/{kind.lower()}/register"
+    api = _client_for(api, kind, body)
     answer = api.write("PUT", path, {"credential": ""} if credential else {}, body)
     if credential:
         _write_credential(credential, answer)
@@ -205,6 +224,7 @@ def _write_credential(path: Path, answer: Any) -> None:
 @takes_format
 def deregister(api: ApiClient, form: str, service_id: str) -> None:
     """Remove the instance SERVICE_ID and its sidecar; its certificates are revoked."""
+    api = local_secret.for_instance(api, service_id)
     warning = _supervisor_warning(api, service_id)
     loss = loss_by_deregistration(api, service_id)
     api.call("PUT", f"/v1/agent/service/deregister/{service_id}")

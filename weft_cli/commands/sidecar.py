@@ -10,6 +10,7 @@ import click
 
 from weft.host import linux
 
+from ..client import local_secret
 from ..client.api import lazy_api_options
 from ..options.basic import GroupedCommand
 from ..options.sidecar import SUPERVISOR_VARIABLE, linger_option, sidecar_options, silence_grpc
@@ -95,7 +96,7 @@ def command(
         if takeover or reload:
             raise click.UsageError("--takeover and --reload require --credential, not --service")
         service = service.removesuffix(f"@{params['id']}")  # weft-service@ passes a record's key
-        return run_instance(connect(), service, (), params)
+        return run_instance(local_secret.for_entry(connect(), service), service, (), params)
     if of_service := [name.replace("_", "-") for name in INSTANCE_OPTIONS if params[name]]:
         raise click.UsageError(
             f"--{of_service[0]} requires --service; with --credential, the registration sets it"

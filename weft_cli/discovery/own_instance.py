@@ -1,6 +1,6 @@
 """Answers the routes by which an application registers itself, reports its health and leaves.
 
-Each begins with a write that carries the application's own token, so the agent decides whether it may.
+Each begins with a write that carries the token of the application's request, so the agent decides on it.
 """
 
 import asyncio

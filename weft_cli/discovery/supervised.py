@@ -18,7 +18,11 @@ class Supervised(Protocol):
 
     @property
     def token(self) -> str:
-        """The supervisor's. The application never sees what it reads, and cannot choose what it writes."""
+        """The supervisor's. The application never sees it, and borrows it only if it is a local secret."""
+
+    @property
+    def trusted_users(self) -> tuple[int, ...]:
+        """The ids of the users who may borrow a local secret."""
 
     @property
     def registered(self) -> Registered: ...

@@ -15,6 +15,7 @@ from weft.kernel.aio import Tasks
 from weft.kernel.errors import UsageError, WeftError
 from weft.protocol.loopback_guard import is_host_allowed, is_origin_allowed
 
+from . import lending
 from .lookups import CATALOG, HEALTH, Lookups
 from .own_instance import OwnInstance
 from .relay import Answer, Relay
@@ -30,6 +31,7 @@ _raise_limit_once = cache(raise_limit)
 class View:
     def __init__(self, relay: Relay, supervised: Supervised) -> None:
         self._relay = relay
+        self._supervised = supervised
         self._lookups = Lookups(relay, supervised)
         self._own_instance = OwnInstance(relay, supervised)
         self._tasks = Tasks()
@@ -83,15 +85,17 @@ class View:
         if request.headers.get("Expect", "").lower() == "100-continue":
             await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
             request.writer.output_size = 0  # the answer has not begun
+        as_service = lending.with_local_secret(request, self._supervised)
         route = next(filter(request.path.startswith, (HEALTH, CATALOG)), "")
         if route and request.method == "GET" and not request.query.get("peer"):
-            return await self._lookups.answer(request, route)
+            return await self._lookups.answer(as_service, route)
+        passed = as_service if lending.is_catalog_read(request) else request
         if not request.path.startswith(_OWN_ROUTES):
-            return await self._relay.pass_through(request)
+            return await self._relay.pass_through(passed)
         body = await request.clone(client_max_size=BODY_BYTES_MAX).read()
-        answering = self._own_instance.answer(request, body)
+        answering = self._own_instance.answer(as_service, body)
         answer = await (self._to_its_end(answering) if request.method == "PUT" else answering)
-        return await self._relay.pass_through(request, body) if answer is None else answer.to_response()
+        return await self._relay.pass_through(passed, body) if answer is None else answer.to_response()
 
     async def _to_its_end(self, change: Coroutine[Any, Any, Answer | None]) -> Answer | None:
         """Awaits a change that takes several writes, and that goes on if its client hangs up."""

@@ -80,7 +80,7 @@ def find_sidecar(api: ApiClient, service_id: str, proxy_id: str = "") -> Sidecar
                 f"this node has no sidecar {proxy_id or 'for ' + service_id}: register the service with "
                 "Connect.SidecarService, or find out why its registration was refused"
             ) from None
-        if error.status == 403:
+        if error.status == 403 and not api.local_secret:  # or else it has a remedy already
             raise ApiError(403, f"{error.text}; {DENIAL_REMEDY}") from None
         raise
     if row.get("Kind") != "connect-proxy":

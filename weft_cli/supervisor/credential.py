@@ -140,6 +140,8 @@ class CredentialFile:
                 raise
             if saved and await asyncio.to_thread(registration.trust_domain) not in ("", saved.trust_domain):
                 return Unavailable("the registry belongs to another cluster, or is not restored yet")
+            if registration.api.local_secret:  # the refusal or its hint says what to do
+                raise
             remedy = f"give a token that may register {registration.instance.service}"
             raise ApiError(error.status, f"{error.text.rstrip('.')}; {remedy}") from None
         await self._keep(credential)

@@ -7,6 +7,7 @@ Only a supervisor with the flag imports this module.
 import asyncio
 import contextlib
 import os
+import pwd
 import socket
 import time
 from collections.abc import Awaitable, Callable, Mapping
@@ -52,7 +53,10 @@ log = structlog.get_logger(__name__)
 
 
 class MeshDiscovery:
-    """The `Supervised` of the view at `address`. `is_idle` returns once no hot restart is under way."""
+    """The `Supervised` of the view at `address`. `is_idle` returns once no hot restart is under way.
+
+    `user` is the application's, if it is not ours.
+    """
 
     def __init__(
         self,
@@ -62,7 +66,9 @@ class MeshDiscovery:
         settings: LiveSettings,
         core: Core,
         is_idle: Callable[[], Awaitable[object]],
+        user: pwd.struct_passwd | None = None,
     ) -> None:
+        self.trusted_users = (0, os.geteuid(), *([user.pw_uid] if user else ()))
         self._address = address
         self._registration = registration
         self._sidecar = sidecar

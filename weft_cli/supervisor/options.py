@@ -17,6 +17,7 @@ from weft.kernel.addresses import is_loopback, split_host_port
 
 from ..client.api import TOKEN_FILE_VARIABLES, TOKEN_VARIABLES
 from ..client.instances import default_id
+from ..client.local_secret import await_secret
 from ..options.basic import host_option, parse_pair
 from ..options.checks import (
     GRPC_PORT,
@@ -159,6 +160,8 @@ def supervise(
         if not name.startswith(OWN_PREFIX)
     }
     for_application = _without_secrets(environment, params["pass_token"]) if user else environment
+    if params.get("pass_token") and (secret := await_secret(api)):
+        for_application = for_application | dict.fromkeys(TOKEN_VARIABLES, secret)
     program = None
     variables = params.get("variables", {})
     if application:

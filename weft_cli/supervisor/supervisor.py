@@ -248,7 +248,8 @@ class InstanceSupervisor:
             from .mesh_discovery import MeshDiscovery
 
             parts = (self._registration, self._sidecar, self._settings, self._core)
-            self._discovery = MeshDiscovery(address, *parts, self._replacement.is_idle.wait)
+            user = self._options.application.user if self._options.application else None
+            self._discovery = MeshDiscovery(address, *parts, self._replacement.is_idle.wait, user)
             await self._discovery.open(None if self._application else self._options.state_dir, inherited)
 
     def _listen_for_discovery(self) -> None:

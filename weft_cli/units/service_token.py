@@ -1,4 +1,4 @@
-"""Chooses the token that a service's unit stores. It is never one that can create tokens."""
+"""Chooses the token that a service's unit stores. It is never one that expires or can create tokens."""
 
 import socket
 import time
@@ -9,13 +9,14 @@ from weft.answers import Json
 from weft.answers.acl import Policy, Token
 from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
 
-from ..client import login_store
+from ..client import local_secret, login_store
 from ..client.api import ApiClient, ApiError
-from ..client.permissions import is_management_token, may_write
+from ..client.permissions import ACLS_OFF, FORBIDDEN, TIMEOUT_S, is_management_token, may_run, may_write
 from ..views.output import say
 
 RETRY_S = 1.0
 BAD_REQUEST = 400
+ANONYMOUS = "anonymous"
 
 
 class Choice(NamedTuple):
@@ -27,8 +28,8 @@ class Choice(NamedTuple):
 def choose(api: ApiClient, service: str, stored: str, is_flag: bool) -> Choice:
     """Chooses the ACL token that the service's systemd unit is to store. Raises WeftError.
 
-    That is `api`'s token, the token already `stored`, or a new one for this service alone, but never a token
-    that can create tokens. `api`'s token comes from a flag if `is_flag`, and else from the shell.
+    That is the first that fits of `api`'s token, the service's local secret, the token already `stored`, and
+    a new one for this service alone. `api`'s token comes from a flag if `is_flag`, and else from the shell.
 
     Only the registry can tell what a token may do. So a first `weft enable` waits for it, as its unit would.
     """
@@ -39,7 +40,7 @@ def choose(api: ApiClient, service: str, stored: str, is_flag: bool) -> Choice:
         except (ApiError, Unavailable) as error:
             if isinstance(error, ApiError) and error.status < 500:
                 raise
-            if api.token == stored:
+            if stored and api.token in ("", stored):
                 return Choice(stored)
             if stored:
                 raise Unavailable(
@@ -58,24 +59,47 @@ def discard(api: ApiClient, choice: Choice) -> None:
 
 
 def _choose(api: ApiClient, service: str, stored: str, is_flag: bool) -> Choice:
-    if not api.token:
-        return Choice(stored or "anonymous")
     can_create = is_management_token(api)
-    is_personal = not is_flag and not can_create and _is_personal_token(api, service)
-    if (can_create or is_personal) and stored:
-        own = api.with_token(stored)
-        if may_write(own, "service", service) and not is_management_token(own):
-            return Choice(stored, f"{service} keeps its own token; yours is not stored")
+    objection = "" if can_create or not api.token else _objection(api, service, stored, is_flag)
+    if api.token and not (can_create or objection):
+        return Choice(
+            api.token, f"{service} now has the given token" if stored not in ("", api.token) else ""
+        )
+    local = local_secret.find(api, service)
+    if local.secret:
+        is_replaced = stored not in ("", local.secret)
+        return Choice(local.secret, f"{service} now has its local secret in place of a token" * is_replaced)
+    own = api.with_token(stored or ANONYMOUS)
+    if not api.token and may_run(own, service) is not False:
+        return Choice(own.token)
+    if api.token and stored and may_run(own, service) and not is_management_token(own):
+        return Choice(stored, f"{service} keeps its own token; yours is not stored")
     if can_create:
         token = _create(api, service)
         message = f"created the token {token['AccessorID']} for {service} alone; yours is not stored"
         return Choice(token["SecretID"], message, token["AccessorID"])
-    if is_personal:
-        warning = (
-            f"warning: {service} now has your shell's token, and stops when it expires; give --token-file"
-        )
-        return Choice(api.token, warning)
-    return Choice(api.token, f"{service} now has the given token" if stored not in ("", api.token) else "")
+    problem = objection or f"{service} has no token that may register it"
+    remedies = filter(None, (local.remedy, "pass --token-file with a token that does not expire"))
+    raise EnvironmentProblem(f"{problem}: {', or '.join(remedies)}; nothing has changed")
+
+
+def _objection(api: ApiClient, service: str, stored: str, is_flag: bool) -> str:
+    """Returns why the unit must not store `api`'s token, or "". The unit needs it at each start."""
+    if not is_flag and _is_personal_token(api, service):
+        return f"your shell's token is personal, and {service} would depend on it"
+    if api.token != stored and (expiry := _expiry(api)):
+        return f"the token expires at {expiry}, and {service} could not start after that"
+    return ""
+
+
+def _expiry(api: ApiClient) -> str:
+    try:
+        token: Token = api.fresh_copy(TIMEOUT_S).get("/v1/acl/token/self")
+    except ApiError as error:
+        if error.status not in (ACLS_OFF, FORBIDDEN):
+            raise
+        return ""
+    return token.get("ExpirationTime") or ""
 
 
 def _is_personal_token(api: ApiClient, service: str) -> bool:
@@ -83,7 +107,7 @@ def _is_personal_token(api: ApiClient, service: str) -> bool:
     rights = ("operator", ""), ("intention", service), ("node", ""), ("key", "")
     is_login = api.token == login_store.token_for(api.registry)
     return is_login or any(
-        may_write(api, *right) and not may_write(api.with_token("anonymous"), *right) for right in rights
+        may_write(api, *right) and not may_write(api.with_token(ANONYMOUS), *right) for right in rights
     )
 
 

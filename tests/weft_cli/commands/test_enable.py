@@ -15,6 +15,7 @@ from tests.support.processes import free_port
 from tests.weft_cli.commands.auth_method import MANAGEMENT, guarded
 from tests.weft_cli.commands.fake_systemd import FakeSystemd
 from weft.kernel.errors import EnvironmentProblem
+from weft.kernel.files import read_secret
 from weft_cli.client.api import ApiClient
 from weft_cli.client.permissions import is_management_token, may_write
 from weft_cli.commands import join, leave
@@ -31,8 +32,9 @@ def units(monkeypatch):
 
 
 @pytest.fixture
-def machine(tmp_path, monkeypatch, units):
-    """A folder in place of /etc, with no systemd and no servers."""
+def machine(tmp_path, monkeypatch, units, fake):
+    """A folder in place of /etc, with no systemd, and a registry without access control."""
+    fake.answers(b"ACL support disabled", status=401)
     monkeypatch.setattr(systemd, "SETTINGS", tmp_path / "etc/weft")
     monkeypatch.setattr(systemd, "UNITS", tmp_path / "etc/units")
     monkeypatch.setattr(systemd, "PACKAGED", tmp_path / "usr/units")
@@ -43,7 +45,10 @@ def machine(tmp_path, monkeypatch, units):
     monkeypatch.setattr(join, "await_joined", lambda _: None)
     units.enabled.add(join.AGENT)
     monkeypatch.setattr(program, "access_problem", lambda _: "")
-    monkeypatch.setattr("weft.kernel.files.read_secret", lambda *_, **__: "token")
+    monkeypatch.setattr(
+        "weft.kernel.files.read_secret",
+        lambda path, *more, **flags: read_secret(path, *more, **flags) if path.exists() else "token",
+    )
     monkeypatch.setattr(JoinText, "parse", lambda _: SimpleNamespace(pins=()))
     monkeypatch.setattr(join, "_warn_of_wrong_servers", lambda *_: None)
     return tmp_path / "etc"

@@ -11,7 +11,7 @@ from tests.support.waiting import until
 from weft.identity.credential import Credential, load
 from weft.kernel.codes import Code, Coded
 from weft.kernel.errors import DataDirProblem, Unavailable
-from weft_cli.client.api import ApiError
+from weft_cli.client.api import ApiClient, ApiError
 from weft_cli.supervisor.claim import Claim
 from weft_cli.supervisor.credential import CredentialFile
 from weft_cli.supervisor.instance import Instance
@@ -25,6 +25,7 @@ class Registry:
     """Stands for a `Registration`. `answers` are those to the next registrations."""
 
     instance, is_local = Instance("orders", "orders"), False
+    api = ApiClient("127.0.0.1:1", "given")
 
     def __init__(self):
         self.answers = [NEW]
