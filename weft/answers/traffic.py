@@ -270,7 +270,7 @@ class ProxyStatus(TypedDict):
     Index: Annotated[int, "The configuration that it has accepted, and the last that was sent."]
     SentIndex: Annotated[int, "The configuration that it has accepted, and the last that was sent."]
     Refused: Annotated[str, "Why it refuses its configuration."]
-    TokenEnded: NotRequired[Annotated[bool, "The token that registered it is gone."]]
+    TokenEnded: NotRequired[Annotated[bool, "It needs the token that registered it, which is gone."]]
     UnreadPorts: NotRequired[
         Annotated[
             list[str],

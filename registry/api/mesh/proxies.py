@@ -14,6 +14,7 @@ from ...catalog.tables.checks import CRITICAL, checks_of, worst_status
 from ...catalog.tables.credentials import CREDENTIALS
 from ...catalog.tables.imported_acl import TOKEN, get_imported
 from ...catalog.tables.leaves import LEAVES
+from ...catalog.tables.registrants import owns_access
 from ...catalog.tables.services import CONNECT_PROXY, SERVICES, SERVICES_BY_KIND, Service
 from ...mesh.compile import ProxyCompiler, Settings
 from ...mesh.endpoints import application_of
@@ -122,7 +123,8 @@ def _disconnected_proxies(state: State, connected: set[str]) -> list[answers.Pro
             rows.append(shown | {"State": ABSENT, "Since": "", "DataPlane": ""})
             credential = state[CREDENTIALS].get((row.instance_key,))
             accessor = credential.accessor_id if credential else ""
-            if accessor and not (get_token(state, accessor) or get_imported(state, TOKEN, accessor)):
+            has_token = get_token(state, accessor) or get_imported(state, TOKEN, accessor)
+            if accessor and not (has_token or owns_access(state, row.node, row.id)):
                 rows[-1]["TokenEnded"] = True
     return rows
 
