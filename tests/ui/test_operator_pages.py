@@ -189,6 +189,25 @@ def test_policy_role_and_token_created_in_ui_grant_access(server, tab):
     assert server.call("PUT", "/v1/kv/k", b"", token=secret)[0] == 403
 
 
+def test_deleting_a_token_first_names_the_instances_that_it_revokes(server, tab):
+    identities = [{"ServiceName": name} for name in ("leaked", "listed")]
+    made = server.ok("PUT", "/v1/acl/token", {"ServiceIdentities": identities})
+    for name in "leaked", "listed":
+        path = "/v1/agent/service/register?credential"
+        assert server.call("PUT", path, {"Name": name}, token=made["SecretID"])[0] == 200
+    server.ok("PUT", f"/v1/operator/machine/{server.name}", {"Add": ["listed"]})
+    visit(tab, f"access?id={made['AccessorID']}")
+    click(tab, "Delete")
+    expect(tab.locator("dialog .notice")).to_have_text(
+        [re.compile("are revoked.*/leaked$"), re.compile("go on.*/listed$")]
+    )
+    inspect(tab)
+    submit(tab, "Delete and revoke")
+    shows(tab, "New token")
+    assert {"leaked", "listed"} & {*server.ok("GET", "/v1/catalog/services")} == {"listed"}
+    server.ok("PUT", "/v1/agent/service/deregister/listed")
+
+
 def test_editing_token_keeps_fields_not_in_form(server, tab):
     grants = {
         "Policies": [{"Name": "builtin/global-read-only"}],

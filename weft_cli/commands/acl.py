@@ -1,15 +1,13 @@
 """`weft acl`: tokens, policies and roles."""
 
-from shlex import quote
 from typing import Any
 
 import click
 from click.decorators import FC
 
 from weft.answers.acl import HeldToken, Holdings, Policy, Token
-from weft.protocol import holders
 
-from ..client.api import ApiClient, TooOld, api_list_options, api_options, errors_in_file
+from ..client.api import ApiClient, api_list_options, api_options, errors_in_file
 from ..client.enforcement import Loss, confirm_enforced, enforced_option
 from ..client.holdings import (
     Holder,
@@ -20,10 +18,10 @@ from ..client.holdings import (
     require_one_issuer,
 )
 from ..client.impact import yes_option
-from ..client.shared_roles import affected_peers, confirm_revocation
 from ..options.basic import description_option, read_text_or_stdin
 from ..views import survivors
 from ..views.output import say, show, show_result, show_text, takes_format
+from .acl_delete import ENDED, delete_tokens
 from .acl_logins import GROUPS, format_grants, sharing_rows
 from .acl_peers import peer
 from .acl_revoke import ACCEPTABLE, revoke_everything
@@ -33,7 +31,6 @@ TEXT_CHARS_MAX = 64 * 1024  # the registry's limit for a policy's rules
 _rules_file_option = click.option(
     "--rules-file", default="", metavar="FILE", help="Read the rules from FILE; - is standard input."
 )
-_ENDED = "ended, but instances hold credentials from it"
 
 
 @click.group()
@@ -134,7 +131,7 @@ def token_list(api: ApiClient, form: str, subject: str | None, issuer: str | Non
             _format_login(row) or row["Description"],
             "blocked"
             if row.get("Blocked")
-            else _ENDED
+            else ENDED
             if "Ended" in row
             else format_grants(row, row["Roles"]),
         )
@@ -181,10 +178,11 @@ def token_update(api: ApiClient, form: str, accessor: str, description: str | No
 @click.argument("accessor", required=False)
 @_subject_options
 @click.option(
-    "--revoke-credentials",
+    "--revoke-credentials/--keep-credentials",
     "revokes",
-    is_flag=True,
-    help="Also revoke the credentials and certificates obtained with the token, even if it is deleted.",
+    default=None,
+    allow_from_autoenv=False,
+    help="End the instances and certificates that depend on the token, or delete only the token.",
 )
 @click.option(
     "--everything",
@@ -209,15 +207,16 @@ def token_delete(
     accessor: str | None,
     subject: str | None,
     issuer: str | None,
-    revokes: bool,
+    revokes: bool | None,
     everything: bool,
     accept: tuple[str, ...],
 ) -> None:
-    """Delete a token, and list the instances whose credentials were obtained with it.
+    """Delete a token, and revoke what it has obtained.
 
-    The token stops working at once, except at an agent that is cut off from the servers. The credentials keep
-    working unless you revoke them. `weft run` needs its token to report health, so give those instances a new
-    token first. If the token is shared, the command fails unless each peer confirms the revocation.
+    While instances or certificates depend on the token, the command names them and deletes nothing, unless a
+    flag decides. An instance whose service is on its machine's list depends on no token. A token that has
+    expired or logged out can be revoked too. If the token is shared, the command fails unless each peer
+    confirms the deletion.
 
     To revoke a person in all clusters, and learn what survives:
 
@@ -227,60 +226,14 @@ def token_delete(
     With several clusters, --revoke-credentials implies --everything.
     """
     holder = parse_holder(accessor, subject, issuer)
+    if everything and revokes is False:
+        raise click.UsageError("--everything revokes the credentials; leave out --keep-credentials")
     if everything or (revokes and len(api) > 1):
         revoke_everything(api, holder, accept, form)
     elif accept or len(api) > 1:
         raise click.UsageError("--accept and several clusters need --everything")
     else:
-        _delete_in_one_cluster(api[0], holder, form, revokes=revokes)
-
-
-def _delete_in_one_cluster(api: ApiClient, holder: Holder, form: str, *, revokes: bool) -> None:
-    accessor, subject, _ = holder
-    rows, holdings = _select_tokens(api, holder)
-    own = [row for row in rows if accessor or "Home" not in row or "Ended" in row]
-    documents = []
-    lines = []
-    peers = set[str]()
-    for row in own:
-        if subject and "Ended" in row and not row["Credentials"]:
-            continue  # it holds only sessions
-        if "Ended" in row and not revokes:
-            lines.append(f"Token {row['AccessorID']} has {_ENDED}. To revoke them, add --revoke-credentials.")
-            continue
-        document, output = _delete_token(api, row["AccessorID"], revokes)
-        documents.append(document)
-        lines += output
-        peers |= affected_peers(api)
-    if subject and own:
-        lines.append(f"{subject} can log in again while a JWT of theirs is valid and matches a binding rule.")
-    show_result(form, documents[0] if accessor else documents, *lines)
-    _warn_of_survivors(rows, holdings, accessor or f"--subject {quote(subject or '')}")
-    confirm_enforced(api, Loss(revocations=revokes, tokens=True))
-    confirm_revocation(api, peers)
-    if homes := sorted(
-        {row["Home"] for row in rows if "Home" in row and not (row["Blocked"] or "Ended" in row)}
-    ):
-        raise click.ClickException(
-            f"{subject} still has tokens from {', '.join(homes)}; delete them there, or see: weft acl token "
-            f"block"
-        )
-    if revokes and "UnrecordedLeaves" in holdings:
-        raise click.ClickException(f"the revocation may be incomplete: {holdings['UnrecordedLeaves']}")
-
-
-def _warn_of_survivors(rows: list[HeldToken], holdings: Holdings, selection: str) -> None:
-    remedy = f"weft acl token delete {selection} --everything"
-    texts = [survivor.text for survivor in survivors.made_by_holder("", holdings)]
-    if count := sum(len(row["Sessions"]) for row in rows):
-        texts.append(f"sessions that keep their locks: {count}; to end them: {remedy}")
-    if peers := [row["Name"] for row in holdings["Peers"] if row["MayHold"]]:
-        texts.append(
-            f"credentials obtained in {', '.join(peers)} are not listed, and keep working; to end them, run "
-            f"there: {remedy}"
-        )
-    for text in texts:
-        say(f"warning: {text}", err=True)
+        delete_tokens(api[0], holder, *_select_tokens(api[0], holder), form, revokes)
 
 
 @token.command("block")
@@ -334,36 +287,13 @@ def _select_tokens(api: ApiClient, holder: Holder) -> tuple[list[HeldToken], Hol
     if holder.accessor:
         bare = bare_token(holder.accessor)
         named = next((row for row in rows if row["AccessorID"] == holder.accessor), bare)
-        if named.get("Ended"):  # the server answers for a token that is gone
-            named = bare | {"Sessions": named["Sessions"]}
+        named.pop("Ended", None)  # the server answers for a token that is gone
         return [named], holdings
     _warn_of_nameless_logins(holdings)
     if not rows:
         raise click.ClickException(_no_match(holder.subject))
     require_one_issuer(rows)
     return rows, holdings
-
-
-def _delete_token(api: ApiClient, accessor: str, revokes: bool) -> tuple[dict[str, Any], list[str]]:
-    api.write("DELETE", f"/v1/acl/token/{accessor}", {"credentials": "revoke"} if revokes else None)
-    credentials = holders.from_headers(api.response_headers)
-    if credentials is None:
-        raise TooOld("the credentials of the deleted token")
-    total, names, unlinked = credentials
-    lines = [f"Deleted: token {accessor}"]
-    if total:
-        lines.append(
-            "Revoked the credentials of these instances:"
-            if revokes
-            else "These still hold credentials from it:"
-        )
-        lines += [f"  {name}" for name in names]
-        lines += [f"  and {total - len(names)} more"] if total > len(names) else []
-        lines += [] if revokes else [f"To revoke them: weft acl token delete --revoke-credentials {accessor}"]
-    if unlinked:
-        lines.append(f"Credentials from before 0.2.0, whose tokens are not recorded: {unlinked}")
-    shown = {"Credentials": total, "Holders": names, "Revoked": revokes, "UnlinkedCredentials": unlinked}
-    return {"AccessorID": accessor, **shown}, lines
 
 
 @command.group()

@@ -240,14 +240,10 @@ def _format_ended(cluster: Revocation) -> list[str]:
     verbs = {
         "Deleted": "deleted token",
         "Blocked": "blocked token",
-        "Credentials": "revoked the credential of",
+        "Credentials": "revoked",
         "Sessions": "ended session",
     }
     if cluster.before and not cluster.has_match:
         return [f"{cluster.name}: nothing matched {cluster.holder}"]
     lines = [f"{cluster.name}: {verbs[key]} {name}" for key, names in cluster.ended.items() for name in names]
-    if any(
-        not name.startswith("service/") for name in cluster.ended["Credentials"]
-    ):  # a leaf has no instance
-        lines.append(f"{cluster.name}: the revoked instances stay registered, also in DNS; deregister them")
     return lines or [f"{cluster.name}: {'nothing was ended' if cluster.before else 'no answer'}"]

@@ -15,9 +15,7 @@ from weft.kernel.errors import Unavailable, WeftError
 from weft.kernel.files import atomic_write, read_token
 
 from ..client.api import ApiClient, ApiError, api_options
-from ..client.holdings import Holder, fetch_holdings
-from ..doctor.finding import format_names
-from ..views.output import say, show_result, takes_format
+from ..views.output import show_result, takes_format
 
 STATUS = "/v1/operator/secrets"
 ROTATE_TOKEN = "/v1/operator/rotate-management-token"
@@ -64,14 +62,14 @@ def rotate_key(api: ApiClient, form: str) -> None:
 @api_options
 @takes_format
 def rotate_management_token(api: ApiClient, form: str, out: Path) -> None:
-    """Replace the management token on all servers, without restarts. The old token is revoked at once.
+    """Replace the management token on all servers, without restarts.
 
-    The new token is saved in FILE.new before it is sent. If the command is interrupted, run it again.
-    Each server also keeps the token in keys/management.token in its data directory.
+    The old token ends at once, which revokes no instance. The new token is saved in FILE.new before it is
+    sent. If the command is interrupted, run it again. Each server also keeps the token in
+    keys/management.token in its data directory.
     """
     out = out.resolve()
     pending = out.with_name(f"{out.name}.new")
-    instances = _registered_with_management_token(api)
     status = _resume_rotation(api, pending) if pending.exists() else None
     if status is None:
         token = str(uuid.UUID(bytes=os.urandom(16), version=4))
@@ -89,21 +87,6 @@ def rotate_management_token(api: ApiClient, form: str, out: Path) -> None:
     pending.unlink()
     message = f"The management token is now {status['ManagementAccessorID']}, and its secret is in {out}."
     show_result(form, status, f"{message} {NEXT}")
-    if instances:
-        say(
-            f"warning: the old token has registered {format_names(instances)}. An agent cannot report their "
-            "health now, so register them again, with a token of their service",
-            err=True,
-        )
-
-
-def _registered_with_management_token(api: ApiClient) -> list[str]:
-    """Returns the keys of those instances. It is only advice, so an error must not stop the rotation."""
-    with suppress(WeftError):
-        secrets: Secrets = api.get(STATUS)
-        tokens = fetch_holdings(api, Holder(secrets["ManagementAccessorID"], None, None))["Tokens"]
-        return [key for token in tokens for key in token["Credentials"] if not key.startswith("service/")]
-    return []
 
 
 def _resume_rotation(api: ApiClient, pending: Path) -> Secrets | None:

@@ -19,7 +19,7 @@ _PLURALS = {
 }
 SUBJECT_HINT = "a subject is often an id, which `weft acl token list` shows after the name"
 UNCHECKED = (
-    "what they wrote stays, such as instances without a sidecar, keys, config entries and prepared queries, "
+    "what they wrote stays, such as rows of the catalog, keys, config entries and prepared queries, "
     "and secrets that they read stay valid; find their writes in the audit logs of servers and agents, and "
     "with: weft config history"
 )
@@ -102,9 +102,17 @@ def _describe_made(row: MadeObject) -> str:
 def beyond_tokens(cluster: str, before: Holdings, after: Holdings) -> Iterator[Survivor]:
     """Yields the access in this cluster that revoking tokens, credentials and sessions does not remove.
 
-    That is created objects, secrets that could be read, new logins, and objects of unknown origin.
+    That is created objects, instances that belong to their machines, secrets that could be read, new logins,
+    and objects of unknown origin.
     """
     yield from made_by_holder(cluster, after)
+    for key in sorted({key for token in before["Tokens"] for key in token.get("Adopted", ())}):
+        _, node, instance_id = key.split("/", 2) if "/" in key else ("", "NODE", "ID")
+        text = (
+            f"the instance {key} that they registered belongs to its machine, and they may have its "
+            f"credential; to end it, run on {node}: weft services deregister {quote(instance_id)}"
+        )
+        yield Survivor(Kind.MADE, cluster, text)
     if any(token["ReadsSecrets"] for token in before["Tokens"]):
         text = (
             "they had acl:write, and could read the secret of every token, snapshots and the servers' keys; "

@@ -195,15 +195,13 @@ def test_migration_from_envoy_to_weft_sidecar_fails_no_request(machine, capsys):
     print(f"{len(answers) + len(later)} calls, none failed")
 
 
-def test_an_envoy_refuses_calls_while_it_has_no_valid_token(machine, pair):
+def test_an_envoy_refuses_calls_once_its_token_is_deleted(machine, pair):
     web, orders = pair
     token = orders.end_token()
     web.until(503)
-    eventually(
-        lambda: not machine.server.ok("GET", "/v1/health/connect/orders?passing"), "it is out of service"
-    )
-    assert orders.row()["TokenEnded"]
+    eventually(lambda: not machine.server.ok("GET", "/v1/health/connect/orders"), "it is deregistered")
     machine.server.ok("PUT", "/v1/acl/token", token)
+    orders.register()
     web.until(200)
 
 

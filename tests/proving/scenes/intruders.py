@@ -38,7 +38,6 @@ def leak_token(mesh):
     front.write("new/target", f"https://{mesh.back.address}:{sidecar['Service']['Port']}")
     tries = [with_certificate("new"), *(with_token("new", it) for it in apis(front.run("cat servers")))]
     mesh.until(lambda: all(front.run(it) == "200" for it in tries), "the thief gets in")
-    mesh.weft(f"acl token delete {token['AccessorID']}")
     mesh.weft(f"acl token delete --revoke-credentials {token['AccessorID']}")
     mesh.until(lambda: all(front.run(it, check=False) != "200" for it in tries), "the thief is out", 20)
     front.run("mkdir -p loot && mv new/* loot")

@@ -205,9 +205,9 @@ async def test_success_says_what_was_not_checked(pair, ada, weft):
         pair.home,
         "acl token delete --subject ada --everything --accept login --accept unasked --accept cut-off",
     )
-    assert "the revoked instances stay registered" in said
+    assert "revoked dc1/n/web" in said and not await pair.home.told("GET", "/v1/catalog/service/web")
     unchecked, result = said.splitlines()[-2:]
-    assert unchecked.startswith("Not checked: ") and "instances without a sidecar" in unchecked
+    assert unchecked.startswith("Not checked: ") and "rows of the catalog" in unchecked
     assert result == "Revoked the tokens, credentials and sessions of ada in dc1."
 
 
@@ -259,7 +259,7 @@ async def test_what_was_made_without_a_maker_is_named_as_unrecorded(pair, ada, r
 
 async def test_credential_of_a_shared_token_is_shown_and_ended_after_the_peering(pair, ada, revoke, weft):
     accessor = ada["AccessorID"]
-    said = await weft(pair.home, f"acl token delete {accessor}")
+    said = await weft(pair.home, f"acl token delete {accessor} --keep-credentials")
     assert "credentials obtained in west" in said and "sessions that keep their locks: 1" in said
     assert "keep working: dc1/n/web" in await weft(pair.peer, "acl peer reject east")
     assert (await weft(pair.peer, "peering delete east")).count("keep working: dc1/n/web") == 1

@@ -227,11 +227,14 @@ async def test_revoking_by_subject_deletes_credentials_even_after_login_token_is
     instance = {"Node": "n", "Address": "127.0.0.1", "Service": {"Service": "web", "Port": 80}}
     for api in pair.home, pair.peer:
         await api.told("PUT", "/v1/catalog/register?credential", instance, ada["SecretID"])
-    await pair.home.told("POST", "/v1/acl/logout", None, ada["SecretID"])
+    await pair.home.told("DELETE", f"/v1/acl/token/{ada['AccessorID']}?credentials=keep")
     await pair.synced()
     for api in pair.home, pair.peer:
         assert "hold credentials" in await weft(api, "acl token list --subject ada")
-    assert "--revoke-credentials" in await weft(pair.home, "acl token delete --subject ada")
+    assert "--revoke-credentials" in await weft(pair.home, "acl token delete --subject ada", 1)
+    assert "--revoke-credentials" in await weft(
+        pair.home, "acl token delete --subject ada --keep-credentials"
+    )
     for api in pair.home, pair.peer:
         assert "n/web" in await weft(api, "acl token delete --subject ada --revoke-credentials")
         assert not state(api)[CREDENTIALS]

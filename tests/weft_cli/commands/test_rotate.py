@@ -42,13 +42,3 @@ def test_rerun_completes_interrupted_rotation(tmp_path, monkeypatch, fault):
     assert run(command) == 0
     assert read_token(file) == servers.token != "the-old-token"
     assert list(tmp_path.iterdir()) == [file]
-
-
-def test_rotation_names_the_instances_that_the_old_token_has_registered(tmp_path, monkeypatch, capsys):
-    servers, file = Servers(""), tmp_path / "management.token"
-    holdings = {"Tokens": [{"Credentials": ["dc1/vm1/ledger", "service/web"]}]}
-    monkeypatch.setattr(ApiClient, "get", Mock(side_effect=[{"ManagementAccessorID": "old"}, holdings]))
-    monkeypatch.setattr(ApiClient, "call", lambda api, _method, _path, _query, body: servers.call(api, body))
-    write_private(file, servers.token.encode())
-    assert run(["operator", "rotate-management-token", f"--token-file={file}", f"--out={file}"]) == 0
-    assert "the old token has registered dc1/vm1/ledger. " in capsys.readouterr().err

@@ -5,7 +5,10 @@ import { byId, h, redraw } from "./dom.js";
 import { count, messageOf } from "./format.js";
 import { button, notice, toast } from "./widgets.js";
 
-/** @typedef {{service?: string[], entry?: string[], tokens?: boolean}} Loss The query of `mesh/enforcement`. */
+/**
+ * The query of `mesh/enforcement`.
+ * @typedef {{service?: string[], entry?: string[], tokens?: boolean, revocations?: boolean}} Loss
+ */
 /** @typedef {{id: string, done: string, loss: Loss, remaining?: string}} Pending */
 /** @typedef {{Kind: string, Name: string, Reason: string, Remedy?: string}} Place */
 

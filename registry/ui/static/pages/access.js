@@ -2,7 +2,7 @@
 
 import { get, path, send } from "../lib/api.js";
 import { announce } from "../lib/confirmations.js";
-import { confirm, dialog } from "../lib/dialog.js";
+import { dialog } from "../lib/dialog.js";
 import { h, redraw } from "../lib/dom.js";
 import { duration } from "../lib/format.js";
 import { may } from "../lib/rights.js";
@@ -138,15 +138,38 @@ async function edit(page, kind, id) {
 }
 
 /** @type {(kind: Kind, row: Row) => Promise<boolean>} */
-function remove(kind, row) {
-  return confirm(
+async function remove(kind, row) {
+  const isToken = kind === KINDS.tokens;
+  const held = isToken ? await holdingsOf(idOf(row)) : {};
+  async function submit() {
+    // Servers of 0.5.0 revoke only with the parameter.
+    await send("DELETE", routeOf(kind, idOf(row)), { query: isToken ? { credentials: "revoke" } : {} });
+    const loss = held.Credentials?.length ? { tokens: true, revocations: true } : { tokens: true };
+    announce(`Deleted the ${kind.noun} ${nameOf(row)}`, loss);
+    go("access", { tab: kind.tab });
+  }
+  return dialog(
     `Delete ${kind.noun}`,
-    `Everyone who uses "${nameOf(row)}" loses its rights.`,
-    "Delete",
-    async () => {
-      await send("DELETE", routeOf(kind, idOf(row)));
-      announce(`Deleted the ${kind.noun} ${nameOf(row)}`, { tokens: true });
-      go("access", { tab: kind.tab });
-    },
+    held.Credentials?.length ? "Delete and revoke" : "Delete",
+    submit,
+    listed("warn", "These instances and certificates are revoked, and their calls fail:", held.Credentials),
+    h("p", {}, `Everyone who uses "${nameOf(row)}" loses its rights.`),
+    listed(
+      "info",
+      "These belong to their machines, and go on. If the unit of one still stores this token, run weft enable for it before it restarts:",
+      held.Adopted,
+    ),
   );
+}
+
+/** @type {(accessor: string) => Promise<{Credentials?: string[], Adopted?: string[]}>} */
+async function holdingsOf(accessor) {
+  const { Tokens } = await get("acl/holdings", { accessor, consistent: true });
+  return Tokens.find((/** @type {Row} */ token) => token.AccessorID === accessor) ?? {};
+}
+
+/** @type {(level: "warn" | "info", text: string, names?: string[]) => HTMLElement | false} */
+function listed(level, text, names = []) {
+  const lines = names.map((name) => h("div", {}, name));
+  return names.length > 0 && notice(level, h("strong", {}, text), lines);
 }

@@ -1,0 +1,133 @@
+"""`weft acl token delete` in one cluster: deletes tokens, and revokes or keeps what they have obtained."""
+
+from http import HTTPStatus
+from shlex import quote
+from typing import Any
+
+import click
+
+from weft.answers.acl import HeldToken, Holdings
+from weft.protocol import holders
+from weft.protocol.releases import PREVIOUS_RELEASE
+
+from ..client.api import ApiClient, ApiError, TooOld
+from ..client.enforcement import Loss, confirm_enforced
+from ..client.holdings import Holder
+from ..client.servers import server_releases
+from ..client.shared_roles import affected_peers, confirm_revocation
+from ..doctor.finding import SHOWN_MAX, format_names
+from ..views import survivors
+from ..views.output import say, show_result
+
+ENDED = "ended, but instances hold credentials from it"
+
+
+def delete_tokens(
+    api: ApiClient, holder: Holder, rows: list[HeldToken], holdings: Holdings, form: str, revokes: bool | None
+) -> None:
+    """Deletes those of `rows` that belong to this cluster. Raises ClickException and WeftError.
+
+    `revokes` is None if the operator has not decided. Then nothing is deleted while instances depend on it.
+    """
+    accessor, subject, _ = holder
+    own = [row for row in rows if accessor or "Home" not in row or "Ended" in row]
+    if revokes is None:
+        _refuse_if_in_use(own)
+        revokes = True  # whatever a thief obtains between the listing and the deletion
+    documents = []
+    lines = []
+    peers = set[str]()
+    for row in own:
+        if subject and "Ended" in row and not row["Credentials"]:
+            continue  # there is nothing to delete or revoke
+        if subject and "Ended" in row and not revokes:
+            lines.append(f"Token {row['AccessorID']} has {ENDED}. To revoke them, use --revoke-credentials.")
+            continue
+        document, output = _delete_token(api, row, revokes)
+        documents.append(document)
+        lines += output
+        peers |= affected_peers(api)
+    if subject and own:
+        lines.append(f"{subject} can log in again while a JWT of theirs is valid and matches a binding rule.")
+    show_result(form, documents[0] if accessor else documents, *lines)
+    _warn_of_survivors(rows, holdings, accessor or f"--subject {quote(subject or '')}")
+    has_revoked = revokes and any(document["Credentials"] for document in documents)
+    confirm_enforced(api, Loss(revocations=has_revoked, tokens=True))
+    confirm_revocation(api, peers)
+    if homes := sorted({row["Home"] for row in rows if row not in own and not row["Blocked"]}):
+        raise click.ClickException(
+            f"{subject} still has tokens from {', '.join(homes)}; delete them there, or see: weft acl token "
+            f"block"
+        )
+    if revokes and "UnrecordedLeaves" in holdings:
+        raise click.ClickException(f"the revocation may be incomplete: {holdings['UnrecordedLeaves']}")
+
+
+def _refuse_if_in_use(rows: list[HeldToken]) -> None:
+    names = list(dict.fromkeys(name for row in rows for name in row["Credentials"]))
+    if len(names) > SHOWN_MAX:
+        say(*names, err=True)
+    if names:
+        raise click.ClickException(
+            f"nothing was deleted, because these depend on the token: {format_names(names)}; add "
+            "--revoke-credentials to end them, or --keep-credentials to delete only the token"
+        )
+
+
+def _delete_token(api: ApiClient, row: HeldToken, revokes: bool) -> tuple[dict[str, Any], list[str]]:
+    accessor = row["AccessorID"]
+    path = f"/v1/acl/token/{accessor}"
+    if revokes:
+        api.write("DELETE", path, {"credentials": "revoke"})
+    else:
+        _delete_and_keep(api, path)
+    credentials = holders.from_headers(api.response_headers)
+    if credentials is None:
+        raise TooOld("the credentials of the deleted token")
+    total, names, unlinked = credentials
+    lines = [f"Deleted: token {accessor}"]
+    if total:
+        lines.append("Revoked:" if revokes else "These still hold credentials from it:")
+        lines += [f"  {name}" for name in names]
+        lines += [f"  and {total - len(names)} more"] if total > len(names) else []
+        lines += [] if revokes else [f"To revoke them: weft acl token delete --revoke-credentials {accessor}"]
+    if adopted := row.get("Adopted", []):
+        lines.append("These belong to their machines, and go on:")
+        lines += [f"  {name}" for name in adopted]
+        lines.append(
+            "If the unit of one still stores this token, run `weft enable` for it before it restarts."
+        )
+    if unlinked:
+        lines.append(f"Credentials from before 0.2.0, whose tokens are not recorded: {unlinked}")
+    shown = {"Credentials": total, "Holders": names, "Revoked": revokes, "UnlinkedCredentials": unlinked}
+    return {"AccessorID": accessor, **shown, "Adopted": adopted}, lines
+
+
+def _delete_and_keep(api: ApiClient, path: str) -> None:
+    """0.5.0 refuses `keep`, and keeps without the parameter. Any newer server would revoke without it."""
+    try:
+        api.write("DELETE", path, {"credentials": "keep"})
+    except ApiError as refusal:
+        releases = server_releases(api) if refusal.status == HTTPStatus.BAD_REQUEST else set()
+        if PREVIOUS_RELEASE not in releases:
+            raise
+        if len(releases) > 1:
+            raise click.ClickException(
+                "--keep-credentials needs one release on all servers; finish the upgrade"
+            ) from None
+        api.write("DELETE", path)
+        say(f"warning: under {PREVIOUS_RELEASE}, `weft run` and Envoy stop without their token", err=True)
+
+
+def _warn_of_survivors(rows: list[HeldToken], holdings: Holdings, selection: str) -> None:
+    remedy = f"weft acl token delete {selection} --everything"
+    texts = [survivor.text for survivor in survivors.made_by_holder("", holdings)]
+    if count := sum(len(row["Sessions"]) for row in rows):
+        texts.append(f"sessions that keep their locks: {count}; to end them: {remedy}")
+    if peers := [row["Name"] for row in holdings["Peers"] if row["MayHold"]]:
+        texts.append(
+            f"credentials obtained in {', '.join(peers)} are not listed, and keep working; to end them, run "
+            f"there: {remedy}"
+        )
+    for text in texts:
+        say(f"warning: {text}", err=True)
