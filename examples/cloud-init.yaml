@@ -3,7 +3,6 @@
 # Replace the words in capitals: see docs/operating/automation.md.
 write_files:
   - {path: /run/weft-setup/join, permissions: "0600", content: JOIN_TOKEN}
-  - {path: /run/weft-setup/token, permissions: "0600", content: SERVICE_TOKEN}
 runcmd:
   - |
     set -e
@@ -11,5 +10,5 @@ runcmd:
     echo 'PACKAGE_SHA256  /var/cache/weft.deb' | sha256sum --check
     apt-get install --yes -o DPkg::Lock::Timeout=300 /var/cache/weft.deb
     weft join SERVERS --ephemeral --token-file /run/weft-setup/join
-    weft enable web --upstream orders=9002 --token-file /run/weft-setup/token
+    weft enable web --upstream orders=9002
     rm -r /run/weft-setup

@@ -42,8 +42,7 @@ class JoinText:
             raise ConfigError("this join token is for a server; create one for an agent without --server")
         if not match:
             raise ConfigError(
-                "not a valid join token: use agents.join, "
-                "or copy the whole line that `weft join-token create` prints"
+                "not a valid join token: copy the whole line that `weft join-token create` prints"
             )
         pins = tuple(urlsafe_b64decode(pin + "=") for pin in match["pins"].split(".")[1:])
         return cls(match["id"], match["secret"], pins)

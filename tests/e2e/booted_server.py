@@ -24,3 +24,10 @@ def weft(machine: Booted, typed: str) -> str:
 
 def operator(machine: Booted, typed: str) -> str:
     return weft(machine, f"{typed} --http-addr 127.0.0.1:9500 --token-file {KEYS}/management.token")
+
+
+def join(machine: Booted, *services: str) -> str:
+    """Starts the agent vm1, which may run `services`."""
+    flags = " ".join(f"--service {name}" for name in services)
+    machine.write("/root/vm1.join", operator(machine, f"join-token create --node vm1 {flags}"), "0600")
+    return weft(machine, "join 127.0.0.1 --token-file /root/vm1.join --node-name vm1")

@@ -80,7 +80,8 @@ class Shop(BootedMesh):
         return self._network.host(name, tree)
 
     def enable(self, host, typed):
-        return host.run(f"weft enable {typed} --token-file services.token", timeout_s=STEP_S)
+        self.admit(host, typed.split()[0])
+        return host.run(f"weft enable {typed}", timeout_s=STEP_S)
 
     def load(self, host, unit, url, last_s=0):
         host.write("/srv/load.py", LOAD)

@@ -144,13 +144,12 @@ def test_cloud_init_joins_machine_and_is_idempotent():
         server.run("systemd-run python3 -m http.server --directory /srv 80")
         operator(site, "enable orders --port 9001")
         operator(site, "intention create web orders")
-        token = json.loads(operator(site, "acl token create --service-identity web --format json"))
+        made = operator(site, "join-token create --node-prefix vm --reusable --service web")
         words = {
             "PACKAGE_URL": "http://10.0.0.1/weft.deb",
             "PACKAGE_SHA256": hashlib.sha256(package().read_bytes()).hexdigest(),
             "SERVERS": "10.0.0.1",
-            "JOIN_TOKEN": re.search(r"weft-join\S+", operator(site, "join-token create --node vm2"))[0],
-            "SERVICE_TOKEN": token["SecretID"],
+            "JOIN_TOKEN": re.search(r"weft-join\S+", made)[0],
         }
         text = (PROJECT / "examples/cloud-init.yaml").read_text()
         vm.write(

@@ -39,17 +39,17 @@ class AutoscalingGroup:
         self.servers = [network.host(f"s{number}") for number in (1, 2, 3)]
         self.front = network.host("front")
         self._start_servers()
-        self._join_token = self.operator("join-token create --node-prefix vm- --reusable --ttl 24h")
-        made = self.operator("acl token create --service-identity orders --format json")
-        self._service_token = json.loads(made)["SecretID"]
+        self._join_token = self.operator(
+            "join-token create --node-prefix vm- --reusable --ttl 24h --service orders"
+        )
         self.operator("intention create web orders")
         self._start_front()
 
     def _start_servers(self):
         first, *others = self.servers
         start = "weft server --data-dir data --snapshot-dir snapshots --bind"
-        first.start(f"mkdir shared && {start} {first.address} --init --share-dir shared")
-        first.run("until test -e shared/services.token; do sleep 0.2; done", timeout_s=WAIT_S)
+        first.start(f"{start} {first.address} --init")
+        first.run("until test -e data/keys/agents.join; do sleep 0.2; done", timeout_s=WAIT_S)
         for host in others:
             host.write("/root/join", first.run("cat data/keys/servers.join"))
             host.start(f"{start} {host.address} --join-file join")
@@ -58,13 +58,12 @@ class AutoscalingGroup:
 
     def _start_front(self):
         first, front = self.servers[0], self.front
-        front.write("/root/join", self.operator("join-token create --node front"))
-        front.write("/root/token", first.run("cat shared/services.token"))
+        front.write("/root/join", self.operator("join-token create --node front --service web"))
         front.start(f"weft agent --data-dir data --join-token-file join --server {first.address}")
-        front.start("weft sidecar --token-file token --service web --upstream orders=9002")
+        front.start("weft sidecar --service web --upstream orders=9002")
         made = first.run(f"{ROOT} {MAKE_TOKEN} --format json")
         front.write("/root/metrics.token", re.search(r'"SecretID": *"(.*?)"', made)[1])
-        front.write("/root/ca.pem", first.run("cat shared/ca.pem"))
+        front.write("/root/ca.pem", first.run("cat data/keys/ca.pem"))
         front.write("/root/rules.yml", RULES)
         front.write("/root/prometheus.yml", CONFIG)
         front.start(f"{external_programs.require('prometheus')} --config.file=prometheus.yml")
@@ -76,14 +75,13 @@ class AutoscalingGroup:
         """Boots a new machine at a new address. `label` is the test's name for it."""
         vm = self.vms[name] = self._network.host(label or name, self._tree)
         vm.write("/root/join", self._join_token)
-        vm.write("/root/token", self._service_token)
         vm.write("/etc/systemd/system/orders.service", APPLICATION_UNIT, 0o644)
         return vm
 
     def set_up(self, name):
         """As examples/cloud-init.yaml does."""
         join = f"weft join {self.servers[0].address} --ephemeral --node-name {name} --token-file join"
-        enable = "weft enable orders --port 9001 --token-file token"
+        enable = "weft enable orders --port 9001"
         self.vms[name].run(f"systemctl enable --now orders && {join} && {enable}", timeout_s=WAIT_S)
 
     def nodes(self):
@@ -161,7 +159,7 @@ def test_shutdown_reboot_and_returning_original_cost_no_call(site):
     site.await_group("vm-1", "vm-2")
     vm = site.vms["vm-1"]
     # This sidecar has no token, and so depends on its first credential.
-    register = "weft services register --token-file token --name orders --id fixed --port 9001 --sidecar"
+    register = "weft services register --name orders --id fixed --port 9001 --sidecar"
     vm.run(f"mkdir -p /etc/weft/sidecars && {register} --credential /etc/weft/sidecars/fixed.credential")
     vm.run("systemctl enable --now weft-sidecar@fixed")
 

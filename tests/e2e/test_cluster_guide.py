@@ -19,7 +19,7 @@ COMMANDS_MAX = 12
 GOES_ON = re.compile(r"weft (server|agent|run .*http\.server) ")
 COPY = re.compile(r"scp (\w+):(\S+) \.")
 
-RUN = "weft run --token-file services.token"
+PIPE = re.compile(r"ssh (\w+) (.*?) (\| .*)")
 STOCK = """
 import socket
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -76,6 +76,9 @@ class People:
         host = self.hosts[name]
         if copy := COPY.fullmatch(command):
             self._copy(self.hosts[copy[1]], copy[2], host)
+        elif remote := PIPE.fullmatch(command):
+            said = eventually(lambda: self.hosts[remote[1]].run(remote[2]), remote[2], despite=AssertionError)
+            host.run(f"printf '{said}' {remote[3]}")
         elif GOES_ON.match(f"{command} "):
             host.start(command)
         else:
@@ -122,20 +125,21 @@ def test_cluster_keeps_working_after_losing_seed_server(people: People) -> None:
 def test_powered_off_machine_fails_only_in_flight_calls(people: People) -> None:
     first, one, other, caller = (people.hosts[name] for name in ("s1", "vm1", "vm2", "vm3"))
     first.run(f"{AS_OPERATOR}; weft intention create web stock")
-    caller.write("/root/services.token", other.run("cat services.token"))
+    for node, service in (("vm1", "stock"), ("vm2", "stock"), ("vm3", "web")):
+        first.run(f"{AS_OPERATOR}; weft machine add {node} {service}")
     caller.write("/root/call.py", CALLS)
     for host in (one, other):
         host.write("/root/stock.py", STOCK)
-        host.start(f"{RUN} --service stock --port 9005 -- python3 stock.py")
+        host.start("weft run --service stock --port 9005 -- python3 stock.py")
     passing = f"{AS_OPERATOR}; weft catalog instances stock-sidecar-proxy | grep -c '[0-9] passing'"
     eventually(lambda: first.run(passing, check=False).strip() == "2", "both are in service")
-    caller.start(f"{RUN} --service web --upstream stock=9006 -- python3 call.py")
+    caller.start("weft run --service web --upstream stock=9006 -- python3 call.py")
     eventually(lambda: _last(caller) == {"vm1", "vm2"}, "both answer")
     one.power_off()
     eventually(lambda: _last(caller) == {"vm2"}, "the other one answers alone")
     one.power_on()
     one.start(next(it for name, it in typed("cluster.md") if name == "vm1" and "agent" in it.split()))
-    one.start(f"{RUN} --service stock --port 9005 -- python3 stock.py")
+    one.start("weft run --service stock --port 9005 -- python3 stock.py")
     eventually(lambda: _last(caller) == {"vm1", "vm2"}, "both answer again", RETURN_S)
     failed = [line for line in caller.said().splitlines() if line.startswith("failed")]
     print(
@@ -163,12 +167,13 @@ def _last(caller: Host) -> set[str]:
 
 def test_registration_is_idempotent_and_maintenance_is_reversible(people: People) -> None:
     first, vm = people.hosts["s1"], people.hosts["vm2"]
-    deploy = "weft services register --name batch --id batch-1 --port 9010 --token-file services.token"
+    first.run(f"{AS_OPERATOR}; weft machine add vm2 batch")
+    deploy = "weft services register --name batch --id batch-1 --port 9010"
     assert [vm.run(deploy), vm.run(deploy)] == ["Registered: batch\n"] * 2
     state = f"{AS_OPERATOR}; weft catalog instances batch"
-    vm.run("weft drain batch-1 --wait 1s --keep --token-file services.token")
+    vm.run("weft drain batch-1 --wait 1s --keep")
     eventually(lambda: "maint" in first.run(state) or "critical" in first.run(state), "it is out of use")
-    vm.run("weft maint --disable --service batch-1 --token-file services.token")
+    vm.run("weft maint --disable --service batch-1")
     eventually(lambda: "passing" in first.run(state), "it is in use again")
 
 
@@ -203,15 +208,14 @@ def test_new_cluster_restored_from_snapshot_serves_calls(people: People) -> None
     assert "stock" in new.run(f"{AS_OPERATOR}; weft intention list")
     joined = "weft agent --data-dir /var/lib/weft-agent --join-token-file agents.join --server"
     agent = people.hosts["vm4"]
-    agent.write("/root/agents.join", people.hosts["vm2"].run("cat agents.join"))
-    token = people.hosts["vm2"].run("cat services.token")
+    agent.write("/root/agents.join", people.hosts["vm3"].run("cat agents.join"))
     agent.start(f"{joined} {new.address}")
     eventually(lambda: "vm4" in new.run(f"{AS_OPERATOR}; weft members", check=False), "its tokens work")
     for name in ("vm1", "vm2", "vm3"):
         people.hosts[name].power_off()
-    agent.write("/root/services.token", token)
+    new.run(f"{AS_OPERATOR}; weft machine add vm4 stock web")
     agent.write("/root/stock.py", STOCK)
     agent.write("/root/call.py", CALLS)
-    agent.start(f"{RUN} --service stock --port 9005 -- python3 stock.py")
-    agent.start(f"{RUN} --service web --upstream stock=9006 -- python3 call.py")
+    agent.start("weft run --service stock --port 9005 -- python3 stock.py")
+    agent.start("weft run --service web --upstream stock=9006 -- python3 call.py")
     eventually(lambda: _last(agent) == {"vm4"}, "its CA signs and its intention allows")

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.booted_server import KEYS, OTHER_NAME_SERVER, SERVER_TOML, operator, weft
+from tests.e2e.booted_server import KEYS, OTHER_NAME_SERVER, SERVER_TOML, join, operator, weft
 from tests.support.machines.nspawn_container import Booted
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
@@ -41,7 +41,7 @@ def machine(weft_tree: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterat
 
 @pytest.fixture(scope="module")
 def joined(machine: Booted) -> Booted:
-    assert "has joined" in weft(machine, f"join 127.0.0.1 --token-file {KEYS}/agents.join --node-name vm1")
+    assert "has joined" in join(machine, "shop", "web")
     return machine
 
 
@@ -118,7 +118,7 @@ def serving(joined: Booted) -> Booted:
     operator(joined, "intention create --allow web shop")
     joined.run("systemd-run", "--quiet", "--unit=shop", *APPLICATION.replace("9001", "9003").split())
     for typed in ("shop --port 9003", "web --upstream shop=9004"):
-        weft(joined, f"enable {typed} --token-file {KEYS}/services.token")
+        weft(joined, f"enable {typed}")
     joined.write(f"/etc/systemd/system/{GATEWAY}", (PROJECT / "systemd" / GATEWAY).read_text())
     joined.write("/etc/weft/gateways/ingress.token", operator(joined, "gateway token ingress --api"), "0600")
     joined.write("/etc/weft/gateways/ingress.env", "WEFT_API=true\n")

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.booted_server import KEYS, SERVER_TOML, operator, weft
+from tests.e2e.booted_server import KEYS, SERVER_TOML, join, operator, weft
 from tests.support.machines.nspawn_container import Booted
 from tests.support.waiting import eventually
 
@@ -31,10 +31,10 @@ def machine(weft_tree: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterat
         there.write("/etc/weft/server.toml", SERVER_TOML)
         there.run("systemctl", "enable", "--now", "weft-server")
         eventually(lambda: there.run("ls", f"{KEYS}/agents.join", check=False), "the cluster stands")
-        weft(there, f"join 127.0.0.1 --token-file {KEYS}/agents.join --node-name vm1")
+        join(there, "orders")
         there.write("/etc/systemd/system/orders@.service", APPLICATION)
         there.run("systemctl", "enable", "--now", "orders@1", "orders@2")
-        weft(there, f"enable orders --port 9001 --unit orders@1 --token-file {KEYS}/services.token")
+        weft(there, "enable orders --port 9001 --unit orders@1")
         weft(there, "enable orders --port 9002 --unit orders@2")
         await_serving(there, BOTH)
         yield there

@@ -85,9 +85,9 @@ def write_defaults(server, **more):
 
 def start_services(server, vm1, vm2):
     vm1.run(CERTIFICATE)
-    for vm, flags in ((vm1, HTTPS_FLAGS), (vm2, "")):
-        vm.write("/root/join", server.run(f"{ROOT} weft join-token create --node {vm.name}"))
-        vm.write("/root/token", server.run("cat shared/services.token"))
+    for vm, services, flags in ((vm1, "web", HTTPS_FLAGS), (vm2, "orders --service stock", "")):
+        admit = f"weft join-token create --node {vm.name} --service {services}"
+        vm.write("/root/join", server.run(f"{ROOT} {admit}"))
         vm.start(f"weft agent --data-dir data --join-token-file join --server {server.address} {flags}")
     write_defaults(server)
     limit = {"Kind": "service-defaults", "Name": "orders", "MaxInboundRequests": 100}
@@ -101,13 +101,13 @@ def start_services(server, vm1, vm2):
     ):
         eventually(lambda vm=vm: get(vm, 8500, "/v1/status/leader")[0] == 200, "an agent", WAIT_S)
         app = f"python -m tests.e2e.relay_app {port} {following}"
-        vm.start(f"weft run --token-file token --service {name} --port {port} {flags} -- {app}")
+        vm.start(f"weft run --service {name} --port {port} {flags} -- {app}")
 
 
 def start_prometheus(server, vm1, watcher):
     made = server.run(f"{ROOT} {MAKE_TOKEN} --format json")
     watcher.write("/root/metrics.token", re.search(r'"SecretID": *"(.*?)"', made)[1])
-    watcher.write("/root/ca.pem", server.run("cat shared/ca.pem") + vm1.run("cat agent.pem"))
+    watcher.write("/root/ca.pem", server.run("cat data/keys/ca.pem") + vm1.run("cat agent.pem"))
     watcher.write("/root/rules.yml", RULES)
     watcher.write("/root/prometheus.yml", CONFIG.replace("15s", "2s"))
     flags = "--config.file=prometheus.yml --storage.tsdb.path=tsdb --enable-feature=exemplar-storage"
@@ -119,10 +119,9 @@ def mesh(tmp_path_factory):
     with lan(tmp_path_factory.mktemp("lan")) as network:
         server, vm1, vm2, watcher, west = map(network.host, ("s1", "vm1", "vm2", "watcher", "west"))
         for host, flags in ((server, "--snapshot-dir snapshots"), (west, "--datacenter west")):
-            host.run("mkdir shared")
-            host.start(f"weft server --init --data-dir data --share-dir shared --bind {host.address} {flags}")
+            host.start(f"weft server --init --data-dir data --bind {host.address} {flags}")
         for host in (server, west):
-            host.run("until test -e shared/services.token; do sleep 0.2; done", timeout_s=WAIT_S)
+            host.run("until test -e data/keys/agents.join; do sleep 0.2; done", timeout_s=WAIT_S)
         start_services(server, vm1, vm2)
         start_prometheus(server, vm1, watcher)
         server.write("/root/invitation", west.run(f"{ROOT} weft peering invite dc1"))

@@ -257,9 +257,7 @@ class MeshUnderFaults:
 
         first = self.machines["s1"].address
         start("s1", "server", f"--bind={first}", "--init")
-        files = [
-            self._keys / it for it in ("servers.join", "agents.join", "services.token", "management.token")
-        ]
+        files = [self._keys / it for it in ("servers.join", "agents.join", "management.token")]
         wait_for(lambda: "" if all(map(Path.exists, files)) else "s1 has made no keys", START_S)
         self._token = (self._keys / "management.token").read_text().strip()
         for name in SERVERS[1:]:
@@ -269,25 +267,23 @@ class MeshUnderFaults:
         wait_for(lambda: voters_problem() or agents_problem(), START_S)
 
     def _start_proxies(self) -> None:
-        def shared(name: str, machine: str, token: str) -> tuple[str, ...]:
-            return (
-                f"--id={name}",
-                f"--state-dir={shim.DISKS}/{machine}/{name}",
-                f"--token-file={self._keys}/{token}",
-            )
+        def shared(name: str, machine: str) -> tuple[str, ...]:
+            return f"--id={name}", f"--state-dir={shim.DISKS}/{machine}/{name}"
 
         application = (sys.executable, "-IS", str(Path(__file__).with_name("application.py")))
         for name, (machine, service, port, upstreams) in _INSTANCES.items():
             self.illness(name).unlink(missing_ok=True)
+            self.api("s1", f"operator/machine/{machine}", {"Add": [service]})
             flags = [f"--service={service}", f"--port={port}", "--check-http=/health"]
-            flags += [*shared(name, machine, "services.token"), *(f"--upstream={it}" for it in upstreams)]
+            flags += [*shared(name, machine), *(f"--upstream={it}" for it in upstreams)]
             program = (*application, str(port), str(self.illness(name)))
             if name == "web":  # web and billing call each other, so under `weft run` both would wait
                 self._spawn(name, machine, *WEFT, "sidecar", *flags)
                 self._spawn(f"{name}-application", machine, *program)
             else:
                 self._spawn(name, machine, *WEFT, "run", *flags, "--", *program)
-        flags = ["--service=gateway", "--bind=0.0.0.0", *shared("gateway", "vm4", "management.token")]
+        flags = ["--service=gateway", "--bind=0.0.0.0", *shared("gateway", "vm4")]
+        flags.append(f"--token-file={self._keys}/management.token")
         self._spawn("gateway", "vm4", *WEFT, "gateway", "ingress", *flags)
 
     def _start_changing_checks(self) -> None:

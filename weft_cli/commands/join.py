@@ -25,10 +25,12 @@ EPILOG = """
 The first server, another server, and a machine with services:
   weft join --init 10.0.0.1
   weft join --as-server 10.0.0.1 --token-file servers.join
-  weft join 10.0.0.1 --token-file agents.join
+  weft join 10.0.0.1 --token-file vm1.join
 
 \b
-The servers keep both files in /var/lib/weft-server/keys.
+An operator makes those files with:
+  weft join-token create --server
+  weft join-token create --node vm1 --service orders
 
 \b
 After a restore at new addresses:
@@ -52,8 +54,7 @@ _NEEDS_OPERATOR = ("expired", "removed", "clone")
     "--token-file",
     type=click.Path(path_type=Path),
     metavar="FILE",
-    help="The first server's `agents.join`, or the output of `weft join-token create` (mode 0600).  "
-    "[default: the token of the last `weft join`]",
+    help="The output of `weft join-token create` (mode 0600).  [default: the token of the last `weft join`]",
 )
 @click.option(
     "--node-name",
@@ -131,7 +132,10 @@ def _join_as_agent(
     token_file = token_file or TOKEN_FILE
     text = read_secret(token_file, "token", may_be_pipe=True)
     if text.lstrip().startswith(("{", SERVER_PREFIX)):
-        raise ConfigError(f"token file {token_file}: is for a server; add --as-server, or use agents.join")
+        raise ConfigError(
+            f"token file {token_file}: is for a server; add --as-server, or create an agent's: "
+            "weft join-token create --node NODE --service NAME"
+        )
     text = parse_token_text(text, f"token file {token_file}")
     pins = JoinText.parse(text).pins
     systemd.require()

@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from tests.e2e.booted_server import KEYS, OTHER_NAME_SERVER, SERVER_TOML, operator
+from tests.e2e.booted_server import KEYS, OTHER_NAME_SERVER, SERVER_TOML, join, operator
 from tests.e2e.redirect.application import APPLICATION
 from tests.support.machines.nspawn_container import Booted
 from tests.support.sources import PROJECT
@@ -66,9 +66,9 @@ def machine(weft_tree, tmp_path_factory):
         shell(there, "cd /etc/systemd/system; rm weft-agent* weft-*@*; systemctl restart systemd-resolved")
         shell(there, "ln -sf /run/systemd/resolve/stub-resolv.conf /etc/resolv.conf")
         shell(there, f"systemctl enable --now weft-server {' '.join(programs)}")
-        eventually(lambda: there.run("ls", f"{KEYS}/services.token", check=False), "the cluster stands")
-        shell(there, f"weft join 127.0.0.1 --token-file {KEYS}/agents.join --node-name vm1")
-        shell(there, f"weft enable orders --port 9001 --token-file {KEYS}/services.token")
+        eventually(lambda: there.run("ls", f"{KEYS}/agents.join", check=False), "the cluster stands")
+        join(there, "orders")
+        shell(there, "weft enable orders --port 9001")
         made = operator(there, "acl token create --service-identity web --format json")
         there.write("/root/web.token", json.loads(made)["SecretID"], "0600")
         operator(there, "intention create web orders")

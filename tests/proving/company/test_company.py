@@ -60,7 +60,7 @@ def site(tmp_path_factory):
 def install(site):
     mesh, west = site.mesh, site.west
     assert "examples/" in install_as_documented(mesh)[-1]
-    for name in ("management.token", "services.token", "ca.pem"):
+    for name in ("management.token", "ca.pem"):
         for host in mesh.hosts:
             host.write(name, mesh.servers[0].run(f"cat {KEYS}/{name}"))
     west.run("apt-get install --yes ./weft-standalone_*.deb", timeout_s=INSTALL_S)
@@ -206,8 +206,10 @@ def test_sidecar_fetches_keys_through_the_proxy(site, mesh):
             "Sources": [{"Name": "reader", "Action": "allow"}],
         },
     )
-    mesh.back.run("weft enable reports --port 9001 --check-http / --token-file services.token")
-    mesh.front.run("weft enable reader --upstream reports=9003 --token-file services.token")
+    mesh.admit(mesh.back, "reports")
+    mesh.admit(mesh.front, "reader")
+    mesh.back.run("weft enable reports --port 9001 --check-http /")
+    mesh.front.run("weft enable reader --upstream reports=9003")
 
     def call(token):
         return status(mesh.front, f"--oauth2-bearer {token} 127.0.0.1:9003")
@@ -249,7 +251,8 @@ def test_ingress_gets_an_acme_certificate(site, mesh):
 def test_peering_carries_a_call_directly_and_through_gateways(site, mesh):
     west = site.west
     mesh.start(west, "stock", f"{APPLICATION} 9001")
-    west.run("weft enable stock --port 9001 --token-file services.token")
+    mesh.weft(f"machine add {west.name} stock", west)
+    west.run("weft enable stock --port 9001")
     mesh.front.write("east.token", mesh.weft("peering invite east", west))
     mesh.weft("peering accept east.token --name west")
     exports = [{"Name": "stock", "Consumers": [{"Peer": "east"}]}]
@@ -260,7 +263,8 @@ def test_peering_carries_a_call_directly_and_through_gateways(site, mesh):
         {"Kind": "service-intentions", "Name": "stock", "Sources": sources},
         at=west,
     )
-    mesh.front.run("weft enable buyer --upstream stock@west=9004 --token-file services.token")
+    mesh.admit(mesh.front, "buyer")
+    mesh.front.run("weft enable buyer --upstream stock@west=9004")
     mesh.until(lambda: status(mesh.front, "127.0.0.1:9004") == 200, "buyer calls stock@west")
 
     for host in (mesh.back, west):

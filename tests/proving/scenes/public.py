@@ -58,6 +58,8 @@ def start(mesh):
         host.run(f"echo {outside.address} {SHOP} api.example.com login.example.org pebble.test >> /etc/hosts")
     trust = start_authorities(mesh, outside, visitor)
     ours = {
+        "vm1": mesh.back.name,
+        "vm2": mesh.front.name,
         "10.0.0.5": outside.address,
         "10.0.0.11": mesh.back.address,
         "10.0.0.12": mesh.front.address,
@@ -75,15 +77,16 @@ def start(mesh):
     mesh.back.write("oauth2-proxy.cfg", block("oauth2-proxy.cfg"))
     mesh.start(mesh.back, "oauth2-proxy", "oauth2-proxy --config oauth2-proxy.cfg")
     mesh.start(mesh.back, "store", "grpc_go site 127.0.0.1:9090 127.0.0.1:8080")
+    as_operator = "set -e; export WEFT_HTTP_TOKEN_FILE=management.token\n"
+    mesh.front.run(as_operator + block("weft machine add"))
     mesh.back.run("set -e\n" + block("weft enable"))
     for name in (f"site/{it}.hcl" for it in ("gateway", "certificate", "pages", "api")):
         mesh.front.write(name, block(name))
-    mesh.front.run("set -e; export WEFT_HTTP_TOKEN_FILE=management.token\n" + block("weft apply"))
+    mesh.front.run(as_operator + block("weft apply"))
     outside.write("haproxy.cfg", block("haproxy.cfg"))
     mesh.start(outside, "balancer", "haproxy -db -f haproxy.cfg")
-    mesh.back.write("ingress.token", mesh.front.run("cat ingress.token"))
     for host in (mesh.back, mesh.front):
-        host.run("set -e\n" + block("ingress.token"))
+        host.run("set -e\n" + block("weft machine token"))
     mesh.until(lambda: visitor.run(f"curl -sSf https://{SHOP}/robots.txt"), "the site has its certificate")
 
 

@@ -47,10 +47,9 @@
   loop: "{{ weft_outdated.stdout_lines | default([]) }}"
 
 - name: Disable services
-  ansible.builtin.command: weft disable {{ item | quote }}
+  ansible.builtin.include_tasks: disabled.yml
   loop: "{{ weft_disabled_services }}"
-  register: weft_result
-  changed_when: "'unchanged' not in weft_result.stdout_lines"
+  when: not ansible_check_mode
 
 - name: Enable services
   ansible.builtin.include_tasks: service.yml

@@ -1,20 +1,16 @@
-- name: Ask whether the service has a token
-  ansible.builtin.stat: {path: "/etc/weft/services/{{ item.key }}.token", get_checksum: false}
+- name: Ask whether the service is new here
+  ansible.builtin.stat: {path: "/etc/weft/services/{{ item.key }}.env", get_checksum: false}
   register: weft_stored
 
-# The management token never leaves the servers.
-- name: Create a token with the service's identity
-  ansible.builtin.command: >-
-    weft acl token create --service-identity {{ item.key | quote }} --format json {{ weft_as_operator }}
-    --description {{ (item.key ~ ' on ' ~ weft_node_name) | quote }}
+# A service that has an ACL token keeps it, so that its machine can go back to the previous release.
+- name: Let the machine run the service
+  ansible.builtin.command: weft machine add {{ weft_node_name | quote }} {{ item.key | quote }} {{ weft_as_operator }}
   delegate_to: "{{ weft_server }}"
   when: not weft_stored.stat.exists
-  register: weft_token
-  changed_when: true
-  no_log: true
+  register: weft_result
+  changed_when: "'unchanged' not in weft_result.stdout_lines"
 
 - name: Enable the service
-  ansible.builtin.include_tasks: with_token.yml
-  vars:
-    command: weft enable {{ item.key | quote }} {{ item.value or '' }}
-    token: "{{ '' if weft_stored.stat.exists else (weft_token.stdout | from_json).SecretID }}"
+  ansible.builtin.command: timeout --verbose 300 weft enable {{ item.key | quote }} {{ item.value or '' }}
+  register: weft_result
+  changed_when: "'unchanged' not in weft_result.stdout_lines"

@@ -1,7 +1,7 @@
-# Runs `command`, with `token` if that is not empty. The log shows the command's error, but not the token.
+# Runs `command` with `token`. The log shows the command's error, but not the token.
 - name: Run {{ command }}
   ansible.builtin.command:
-    cmd: timeout --verbose 300 {{ command }} {{ '--token-file /dev/stdin' if token else '' }}
+    cmd: timeout --verbose 300 {{ command }} --token-file /dev/stdin
     stdin: "{{ token }}"
   register: weft_result
   changed_when: weft_result.rc == 0 and 'unchanged' not in weft_result.stdout_lines
