@@ -64,8 +64,9 @@ complete_cluster() { # CLUSTER PEER
 }
 
 up() {
-  server east 1 --init
-  server west 1 --init
+  mkdir "$WORK"/{east,west}-mesh
+  server east 1 --init --share-dir "$WORK/east-mesh"
+  server west 1 --init --share-dir "$WORK/west-mesh"
   complete_cluster east west
   start_orders
   complete_cluster west east

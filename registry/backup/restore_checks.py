@@ -38,7 +38,9 @@ from ..identity.cluster_secrets import ClusterSecrets, RotatingSecrets
 from ..identity.current_secrets import CurrentSecrets
 
 MADE_BY_INIT = "made by weft server --init"
-"""The description of the tokens and the policy that a first server makes by itself."""
+MADE_BY_SHARE_DIR = "made by weft server --share-dir"
+MADE_BY_SERVER = (MADE_BY_INIT, MADE_BY_SHARE_DIR)
+"""The descriptions of the tokens and the policy that a first server makes by itself."""
 
 _TABLES = frozenset(("authority", "root", "acl_token", "cluster_secrets"))
 _ALSO_IN_UNUSED = (
@@ -119,7 +121,7 @@ def is_in_use(state: State) -> bool:
         or any(row.name != SERVER_SERVICE for row in state[SERVICES].values())
         or any(row.name not in servers for row in state[NODES].values())
         or any(_is_user_token(row) for row in state[TOKENS].values())
-        or any(row.description != MADE_BY_INIT for row in state[POLICIES].values())
+        or any(row.description not in MADE_BY_SERVER for row in state[POLICIES].values())
         or any(
             token.description != MADE_BY_INIT and not token.is_for_server
             for token in state[JOIN_TOKENS].values()
@@ -128,5 +130,5 @@ def is_in_use(state: State) -> bool:
 
 
 def _is_user_token(row: Token) -> bool:
-    is_built_in = row.accessor_id == ANONYMOUS_ACCESSOR or row.description == MADE_BY_INIT
+    is_built_in = row.accessor_id == ANONYMOUS_ACCESSOR or row.description in MADE_BY_SERVER
     return not is_built_in and row.grants != _MANAGEMENT

@@ -3,8 +3,9 @@
     <data dir>/keys/servers.join                all secrets; this file is enough to run a server
     <data dir>/keys/operator.key, management.token, ca.pem     the same, as single files for the options
     <data dir>/keys/cert.pem, key.pem           this server's certificate, which it renews itself
-    <data dir>/keys/agents.join                 a join token for the other machines
-    <data dir>/keys/services.token              registers services, and may do nothing else
+    <data dir>/keys/agents.join                 a join token that admits machines, but for no service
+    <data dir>/keys/services.token              the token of --share-dir, which registers any service
+    <data dir>/keys/shared                      the id of the cluster for which --share-dir has asked for it
     <data dir>/keys/joining                     present until the cluster has admitted this server
 
 All are mode 0600. The server keeps them current.
@@ -48,6 +49,7 @@ JOINING_FILE = "joining"
 SERVERS_FILE = "servers.join"
 AGENTS_FILE = "agents.join"
 SERVICES_FILE = "services.token"
+SHARED_RECORD = "shared"
 CERTIFICATE_TTL = timedelta(days=366)
 ALWAYS_NAMED = ("localhost", "127.0.0.1", "::1")
 
@@ -93,6 +95,7 @@ class ManagedKeys:
         self._is_saved = False
         self.agents_file = folder / AGENTS_FILE
         self.services_file = folder / SERVICES_FILE
+        self.shared_record = folder / SHARED_RECORD
         self.root, self.certificate, self.key = (folder / name for name in ("ca.pem", "cert.pem", "key.pem"))
         self.operator = folder / "operator.key"
         self.management = folder / "management.token"

@@ -1,6 +1,7 @@
-"""Keeps `agents.join` and `services.token` on every server.
+"""Keeps `agents.join` on every server, and `services.token` if the cluster has that token.
 
 A valid file stays. An invalid file gets the cluster's token, or is removed if that token was revoked.
+Only `--share-dir` makes the token of `services.token`. Up to 0.5.0, `--init` did.
 """
 
 import asyncio
@@ -17,8 +18,9 @@ from ca.errors import KeyUnusable
 from ca.sealing import NONCE_BYTES
 from weft.kernel.blocking import on_disk
 from weft.kernel.errors import ConfigError
-from weft.kernel.files import read_token
+from weft.kernel.files import read_token, write_private
 
+from ..backup.restore_checks import MADE_BY_INIT, MADE_BY_SERVER, MADE_BY_SHARE_DIR
 from ..catalog.cross_table.cluster_secrets import save_agents_token
 from ..catalog.state import State
 from ..catalog.tables.acl_policies import POLICIES_BY_NAME, Policy
@@ -38,7 +40,6 @@ from .cluster_init import ManagedKeys
 
 log = structlog.get_logger(__name__)
 
-MADE_BY = "made by weft server --init"
 ANY_SERVICE = "any-service"
 ANY_SERVICE_RULES = 'service_prefix "" { policy = "write" }\nnode_prefix "" { policy = "read" }'
 AGENTS_TTL_MS = 87_600 * 3_600_000  # ten years, the lifetime of the servers' root
@@ -51,7 +52,7 @@ _PURPOSE = b"agents.join"
 class JoinFiles:
     """Keeps this server's token files, `agents.join` and `services.token`, up to date.
 
-    `is_founded` is set once this server has created a new cluster's tokens.
+    `is_founded` is set once this server has created a new cluster's join token.
     """
 
     def __init__(
@@ -86,6 +87,8 @@ class JoinFiles:
             return
         await self._log.read_index()
         await self._replicate_token(self._log.view(), agents)
+        if self._own.share_dir:
+            await self._create_shared_token(self._log.view(), services)
         state = self._log.view()
         facts = self._change_key(agents, services)
         wanted = (self._agents_token(state, agents), self._services_secret(state, services))
@@ -119,7 +122,9 @@ class JoinFiles:
         with suppress(TokenUnknown):
             if secret and self._authenticator.caller(state, secret):
                 return secret
-        generated = (row for row in state[TOKENS].values() if row.description == MADE_BY and row.secret.code)
+        generated = (
+            row for row in state[TOKENS].values() if row.description in MADE_BY_SERVER and row.secret.code
+        )
         policy = state[POLICIES_BY_NAME].get((ANY_SERVICE,))
         for row in sorted(generated, key=lambda token: -token.created_ms):
             if policy and row.grants == Grants((policy.id,)):
@@ -133,12 +138,12 @@ class JoinFiles:
         if self._stored_token(state):
             return
         generated = [
-            row for row in state[JOIN_TOKENS].values() if row.description == MADE_BY and row.reusable
+            row for row in state[JOIN_TOKENS].values() if row.description == MADE_BY_INIT and row.reusable
         ]
         if not generated:
             is_new = not state[AGENTS_TOKEN].sealed and (ANY_SERVICE,) not in state[POLICIES_BY_NAME]
             if is_new and self._own.may_found:
-                await self._create_token(state, self._new_services_acl(state))
+                await self._create_token(state)
                 self.is_founded.set()
         elif self._verify_token(state, line) in generated:
             await self._store_token(state, line)
@@ -150,32 +155,50 @@ class JoinFiles:
             if len(registered_servers(state)) == 1 or self._monotonic() - self._missed_at > OFFER_S:
                 await self._create_token(state)
 
-    async def _create_token(self, state: State, services: tuple[Policy, Token] | None = None) -> None:
+    async def _create_token(self, state: State) -> None:
         ends_ms = self._writer.now_ms() + AGENTS_TTL_MS
-        wish = JoinToken("", b"", "", prefix=True, description=MADE_BY, expires_ms=ends_ms, reusable=True)
+        wish = JoinToken(
+            "", b"", "", prefix=True, description=MADE_BY_INIT, expires_ms=ends_ms, reusable=True
+        )
         row, text = join_secrets.generate_token(
             state, self._keyring, wish, self._own.shared.root_pem, os.urandom
         )
-        await self._store_token(state, str(text), row, services)
+        await self._store_token(state, str(text), row)
 
-    async def _store_token(
-        self,
-        state: State,
-        line: str,
-        row: JoinToken | None = None,
-        services: tuple[Policy, Token] | None = None,
-    ) -> None:
+    async def _store_token(self, state: State, line: str, row: JoinToken | None = None) -> None:
         sealed = self._box.seal(line.encode(), _PURPOSE)
-        await self._writer.propose(
-            lambda stamp: save_agents_token(stamp, state[AGENTS_TOKEN], sealed, row, services)
-        )
+        await self._writer.propose(lambda stamp: save_agents_token(stamp, state[AGENTS_TOKEN], sealed, row))
         await self._log.read_index()
+
+    async def _create_shared_token(self, state: State, secret: str) -> None:
+        """Creates the token of `--share-dir`, once for a cluster, so that its deletion lasts.
+
+        Its policy shows that the cluster has had one. This server's record of that outlasts the policy too.
+        """
+        assert state.cluster is not None  # it has a CA
+        record = self._own.shared_record
+        if await on_disk(record.parent, _read, record) == state.cluster.id:
+            return
+        is_missing = not self._services_secret(state, secret)
+        if is_missing and (ANY_SERVICE,) not in state[POLICIES_BY_NAME]:
+            stored = state[AGENTS_TOKEN]
+            acl = self._new_services_acl(state)
+            await self._writer.propose(
+                lambda stamp: save_agents_token(stamp, stored, stored.sealed, None, acl)
+            )
+            await self._log.read_index()
+        elif is_missing:
+            log.warning(
+                "--share-dir has no token, because it was deleted; to share another, write it to this file",
+                file=str(self._own.services_file),
+            )
+        await on_disk(record.parent, write_private, record, f"{state.cluster.id}\n".encode())
 
     def _new_services_acl(self, state: State) -> tuple[Policy, Token]:
         policy_id, accessor_id, secret = (str(uuid.UUID(bytes=os.urandom(16), version=4)) for _ in range(3))
         sealed = self._authenticator.secret_box(state).seal(secret, accessor_id, os.urandom(NONCE_BYTES))
-        policy = Policy(policy_id, ANY_SERVICE, MADE_BY, ANY_SERVICE_RULES)
-        return policy, Token(accessor_id, sealed, MADE_BY, Grants((policy_id,)))
+        policy = Policy(policy_id, ANY_SERVICE, MADE_BY_SHARE_DIR, ANY_SERVICE_RULES)
+        return policy, Token(accessor_id, sealed, MADE_BY_SHARE_DIR, Grants((policy_id,)))
 
 
 class _ByIdentity:

@@ -190,7 +190,7 @@ class Shop(BootedMesh):
         return sum(log.read_text().split().count(word) for log in logs if log.exists())
 
     def _enable(self, host, typed):
-        host.run(f"weft enable {typed} --token-file services.token", timeout_s=STEP_S)
+        host.run(f"weft enable {typed} --token-file team.token", timeout_s=STEP_S)
 
 
 @contextmanager

@@ -110,7 +110,7 @@ def place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         patch.chdir(place)
         server = ["server", "--init", f"--data-dir={data}", "--dns-port=0", *flags]
         processes.start_python("server", "weft", *server)
-        eventually((data / "keys" / "services.token").exists, "the server has a leader")
+        eventually((data / "keys" / "agents.join").exists, "the server has a leader")
         shutil.copy(data / "keys" / "management.token", place)
         port = str(ports["app"])
         app = [sys.executable, "-m", "http.server", "--bind=127.0.0.1", port]

@@ -78,6 +78,6 @@ def test_documented_recovery_procedures_work_in_sequence(mesh: BootedMesh) -> No
     new.run(typed(RECOVERY, "Restore into new servers")[0])
     vm.run(f"weft join {new.address}")
     assert mesh.weft("kv get kept").strip() == "yes"
-    vm.run("weft services register --name web --port 80 --token-file services.token")
+    vm.run("weft services register --name web --port 80 --token-file team.token")
     new.run(by_hand)
     mesh.until(lambda: not mesh.problems(), "doctor finds nothing")

@@ -31,7 +31,7 @@ def test_nomad_joins_through_the_catalog_and_runs_a_job(tmp_path):
     with lan(tmp_path) as network:
         server, worker = network.host("s1"), network.host("worker")
         server.start(f"weft server --init --data-dir /var/lib/weft --bind {server.address}")
-        until(server.path(f"{KEYS}/services.token").exists, "the server writes its keys")
+        until(server.path(f"{KEYS}/agents.join").exists, "the server writes its keys")
         worker.write("agents.join", server.run(f"cat {KEYS}/agents.join"))
         worker.start(f"weft agent --data-dir agent --server {server.address} --join-token-file agents.join")
         for host, role in ((server, "server"), (worker, "client")):

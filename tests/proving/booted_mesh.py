@@ -1,4 +1,4 @@
-"""Hosts with systemd, set up as docs/operating/install.md says. Scenes and steps act through this."""
+"""Hosts with the shipped units, agents.join and one team's token. Scenes and steps act through this."""
 
 import contextlib
 import json
@@ -12,10 +12,11 @@ from typing import Any
 
 from tests.proving.image import on_debian_13
 from tests.proving.scene import DATACENTER, KEYS, LEAF_S, PACKAGE, Scene
+from tests.support.identity.team_token import team_token
 from tests.support.machines.hosts import WALL_CLOCK, Host, Lan
 from tests.support.waiting import eventually
 
-SECRETS = ("operator.key", "management.token", "services.token", "agents.join", "ca.pem")
+SECRETS = ("operator.key", "management.token", "agents.join", "ca.pem")
 WAIT_S = 90.0
 _UNIT = """
 [Unit]
@@ -69,8 +70,8 @@ class BootedMesh:
         first = self.servers[0]
         self._start_server(first, "init = true\n")
         self.until(lambda: first.path(f"{KEYS}/agents.join").exists(), "the first server writes its keys")
-        self.until(lambda: first.path(f"{KEYS}/services.token").exists(), "the first server writes its keys")
         self.share({it: first.path(f"{KEYS}/{it}").read_text() for it in SECRETS})
+        self.share({"team.token": team_token(lambda typed: self.weft(typed, at=first))})
         self.founding_file = first.path(f"{KEYS}/servers.join").read_text()
         for host in self.servers[1:]:
             host.write("/etc/weft/server/servers.join", self.founding_file)
@@ -131,6 +132,10 @@ class BootedMesh:
         """The operator's command."""
         return (at or self.front).run(f"WEFT_HTTP_TOKEN_FILE=management.token weft {typed}", check=check)
 
+    def admit(self, host: Host, *entries: str) -> None:
+        """Lets the machine run these services without a token."""
+        self.weft(f"machine add {host.name} {' '.join(entries)}")
+
     def get(self, path: str, at: Host | None = None, flags: str = "") -> str:
         """The operator's request to the HTTP API."""
         flags += ' --header "X-Consul-Token: $(cat management.token)"'
@@ -164,14 +169,14 @@ class BootedMesh:
 
     def run(self, scene: Scene, typed: str, flags: str = "") -> None:
         """Starts the scene's application under `weft run`, as a unit with the scene's name."""
-        service = f"--service {scene.name} --port {scene.port} --token-file services.token"
+        service = f"--service {scene.name} --port {scene.port} --token-file team.token"
         self._under_weft_run.append(scene.name)
         self.start(self.back, scene.name, f"weft run {service} {flags} -- {typed}")
 
     def enable(self, scene: Scene, typed: str) -> None:
         """As `run`, but the sidecar is a unit of its own."""
         self.start(self.back, scene.name, typed)
-        self.back.run(f"weft enable {scene.name} --port {scene.port} --token-file services.token")
+        self.back.run(f"weft enable {scene.name} --port {scene.port} --token-file team.token")
 
     def signal(self, host: Host, unit: str, name: str) -> None:
         host.run(f"systemctl kill --kill-whom=main --signal={name} {unit}")

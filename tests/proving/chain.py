@@ -85,7 +85,7 @@ class Run:
                 self._start_scene(scene)
         each(self._start_scene, [it for it in self._scenes if it.name not in needed])
         upstreams = " ".join(f"--upstream {it.name}={it.port}" for it in self._called)
-        mesh.front.run(f"weft enable {CALLER} {upstreams} --token-file services.token")
+        mesh.front.run(f"weft enable {CALLER} {upstreams} --token-file team.token")
         mesh.until(lambda: not (ailments := mesh.ailments()) or fail(ailments), "the new mesh is whole")
         each(self._start_client, self._clients)
         mesh.until(lambda: all(gauges.log(mesh, it) for it in self._clients), "all clients run")

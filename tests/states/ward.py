@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.proving.booted_mesh import DATACENTER, KEYS, BootedMesh, each
+from tests.support.identity.team_token import team_token
 from tests.support.machines.hosts import BootedHost, Lan
 from weft_cli.doctor.remedies import NEW_MACHINE
 
@@ -38,8 +39,10 @@ class Ward(BootedMesh):
     def open(self) -> None:
         self.found(self.servers[0])
         keys = {it.name: it.read_text() for it in self.servers[0].path(KEYS).iterdir()}
+        as_operator = f"WEFT_HTTP_TOKEN_FILE={KEYS}/management.token weft"
+        keys["team.token"] = team_token(lambda typed: self.servers[0].run(f"{as_operator} {typed}"))
         for host in self.hosts:
-            for name in ("management.token", "services.token", "agents.join"):
+            for name in ("management.token", "team.token", "agents.join"):
                 host.write(name, keys[name])
         each(lambda it: self.set_up_server(it, keys["servers.join"]), self.servers[1:])
         join = f"weft join {self.servers[0].address} --token-file agents.join"
@@ -47,13 +50,13 @@ class Ward(BootedMesh):
         self.weft("intention create shop orders")
         self.back.write("/root/pages/index.html", "an order\n", 0o644)
         self.start(self.back, "orders", "python3 -m http.server --directory pages --bind 127.0.0.1 9001")
-        self.back.run("weft enable orders --port 9001 --token-file services.token")
-        self.front.run("weft enable shop --upstream orders=9002 --token-file services.token")
+        self.back.run("weft enable orders --port 9001 --token-file team.token")
+        self.front.run("weft enable shop --upstream orders=9002 --token-file team.token")
         self.is_whole()
 
     def found(self, host: BootedHost, join_file: str = "") -> None:
         self.set_up_server(host, join_file, "init = true\n")
-        self.until(lambda: host.path(f"{KEYS}/services.token").exists(), "the server writes its keys")
+        self.until(lambda: host.path(f"{KEYS}/agents.join").exists(), "the server writes its keys")
 
     def set_up_server(self, host: BootedHost, join_file: str, settings: str = "") -> None:
         """Does not wait for the server, which may be meant to fail."""

@@ -48,8 +48,8 @@ def init_options(function: FC) -> FC:
         "--share-dir",
         type=click.Path(path_type=Path),
         metavar="DIR",
-        help="With --init: also write ca.pem and services.token to DIR. `weft run` uses them to register "
-        "services from other machines and containers.",
+        help="With --init, for containers on one host: write ca.pem and services.token to DIR. That token "
+        "can act as any service. The server creates it once, and not again after you delete it.",
     )
     return init(join(share(function)))
 
@@ -169,6 +169,6 @@ async def _renew_certificate_loop(own: "ManagedKeys") -> None:
 async def _print_cluster_files(own: "ManagedKeys", is_founded: asyncio.Event) -> None:
     await is_founded.wait()
     say(
-        f"this cluster is new: {own.management} has all permissions, {own.servers_file} lets "
-        f"more servers join, {own.agents_file} lets agents join, {own.services_file} registers services"
+        f"this cluster is new: {own.management} has all permissions, and {own.servers_file} lets more "
+        "servers join; admit a machine with: weft join-token create --node NODE --service NAME"
     )

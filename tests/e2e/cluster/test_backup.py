@@ -67,12 +67,12 @@ def joined(site: ServerStarter, first: Server) -> Server:
     )
     write_private(site.folder / "second.join", said.stdout)
     second = site.server("second", "--join-file", site.folder / "second.join")
-    eventually(lambda: key(second, "services.token"), "it has joined")
+    eventually(lambda: key(second, "agents.join"), "it has joined")
     return second
 
 
 def test_restored_cluster_can_rotate_back_up_and_restore_again(site: ServerStarter) -> None:
-    server = site.server("s0", "--init", "--datacenter", DATACENTER)
+    server = site.server("s0", "--init", "--datacenter", DATACENTER, "--share-dir", site.folder)
     services, agents = (
         eventually(lambda it=it: key(server, it), it) for it in ("services.token", "agents.join")
     )
@@ -91,7 +91,7 @@ def test_restored_cluster_can_rotate_back_up_and_restore_again(site: ServerStart
 
         keys = (backup if number == 1 else site.folder / "before") / "backup.keys"  # older keys do too
         server = site.server(f"s{number}", "--init", "--join-file", keys)
-        eventually(lambda it=server: key(it, "services.token"), "--init has made its tokens")
+        eventually(lambda it=server: key(it, "agents.join"), "--init has made its tokens")
         other = joined(site, server) if number == 2 else server
         assert weft(other, "snapshot", "restore", backup / "backup.snap") == 0
         for each in server, other:

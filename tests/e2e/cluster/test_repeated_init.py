@@ -40,7 +40,7 @@ def cluster(tmp_path):
     cluster = LoopbackServers(tmp_path)
     try:
         first = add(cluster, "--init")
-        eventually((first.data / "keys/services.token").exists, "the keys")
+        eventually((first.data / "keys/agents.join").exists, "the keys")
         shutil.copy(first.data / "keys/servers.join", tmp_path)
         shutil.copy(first.data / "keys/management.token", tmp_path / "token")
         join_file = f"--join-file={tmp_path / 'servers.join'}"

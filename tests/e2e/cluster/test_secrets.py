@@ -46,14 +46,14 @@ class ServersWithOwnKeys(LoopbackServers):
         server.start()
         if weft:
             eventually((server.data / "keys/services.token").exists, "the old version's files")
-        assert all(kept(server, name) for name in FILES), "the files exist once the server is ready"
+        assert kept(server, "agents.join"), "the file exists once the server is ready"
         shutil.copy(server.data / "keys/management.token", self.token)
         return server
 
     def join(self, join_file, *flags) -> Server:
         server = self.new(f"--join-file={join_file}", *flags)
         server.start()
-        eventually(lambda: kept(server, "services.token"), f"{server.name} has joined")
+        eventually(lambda: kept(server, "agents.join"), f"{server.name} has joined")
         return server
 
     def agent(self, server, join_file) -> Agent:
@@ -148,12 +148,13 @@ def site(tmp_path, capsys):
 
 
 def test_rotations_reach_every_server_and_revoked_secrets_stay_revoked(site):
-    first = site.found("--datacenter=east")
+    first = site.found("--datacenter=east", f"--share-dir={site.folder}")
     stale, agents_file = site.copy(first, "servers.join"), site.copy(first, "agents.join")
     second, third = site.join(stale), site.join(site.server_token(first))
     assert "unknown, used or expired" in refusal(site.new(f"--join-file={site.folder / 'token.join'}"))
     site.until_voters(first, 3)
-    assert [kept(third, name) for name in FILES] == [kept(first, name) for name in FILES]
+    files = [kept(first, name) for name in FILES]
+    eventually(lambda: [kept(third, name) for name in FILES] == files, "the same files")
     site.weft(first, "snapshot", "save", site.folder / "old.snap")
     old_key, services = kept(first, "operator.key"), kept(first, "services.token")
     pair = {"Certificate": kept(first, "cert.pem"), "PrivateKey": kept(first, "key.pem")}
@@ -208,7 +209,7 @@ def test_old_join_file_still_works_after_manual_rotation(site):
 
 
 def test_restore_with_old_join_file_keeps_revoked_secrets_revoked(site):
-    first = site.found()
+    first = site.found(f"--share-dir={site.folder}")
     stale, revoked = site.copy(first, "servers.join"), text(site.token)
     files = [kept(first, name) for name in FILES]
     site.weft(first, "operator", "rotate-management-token", "--out", site.token)
@@ -230,6 +231,32 @@ def test_restore_with_old_join_file_keeps_revoked_secrets_revoked(site):
     restart(fresh)
     site.weft(fresh, "operator", "rotate-key")
     assert not any(kept(fresh, name) for name in FILES)
+
+
+def test_only_share_dir_makes_a_token_for_all_services_and_only_once(site):
+    def ask(method, path):
+        status, _, body = server.call(method, path, None, text(site.token))
+        assert status == 200, body
+        return json.loads(body)
+
+    server = site.found()
+    shared = site.folder / "services.token"
+    assert not kept(server, "services.token")
+    assert [it["Name"] for it in ask("GET", "/v1/acl/policies") if "weft server" in it["Description"]] == []
+    tokens = ask("GET", "/v1/acl/tokens")
+
+    server.flags += (f"--share-dir={site.folder}",)
+    restart(server)
+    eventually(lambda: text(shared), "a later start asks for it")
+    (made,) = (it for it in ask("GET", "/v1/acl/tokens") if it not in tokens)
+    assert (made["Description"], made["SecretID"]) == ("made by weft server --share-dir", text(shared))
+
+    ask("DELETE", f"/v1/acl/token/{made['AccessorID']}")
+    ask("DELETE", f"/v1/acl/policy/{made['Policies'][0]['ID']}")
+    eventually(lambda: not shared.exists(), "its file goes")
+    restart(server, {"agents.join": ""})
+    eventually(lambda: kept(server, "agents.join"), "the server has renewed its files")
+    assert (ask("GET", "/v1/acl/tokens"), shared.exists()) == (tokens, False)
 
 
 @pytest.mark.peer("etcd")

@@ -47,7 +47,7 @@ class Clusters:
         )
         self.spawn(name, f"server {own} {ports} {flags}", program)
         if flags == "--init":
-            eventually((keys / "services.token").exists, f"{name} has a leader", 60)
+            eventually((keys / "agents.join").exists, f"{name} has a leader", 60)
         address = f"--http-addr https://127.0.0.1:{port} --ca-file {keys}/ca.pem"
         self.weft(f"cluster write {name}-admin {address} --token-file {keys}/management.token")
         self.weft(f"cluster write {name} {address}" + " --login-at east" * (name != "east"))

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.redirect.application import APPLICATION
+from tests.support.identity.team_token import team_token
 from tests.support.machines.docker_daemon import Engine
 from tests.support.machines.hosts import lan
 from tests.support.waiting import eventually
@@ -20,7 +21,7 @@ NAME, OLD_ADDRESS = "orders.virtual.consul", "10.0.0.1:8080"
 REFUSED, UNRESOLVED, RESET = "exit 7", "exit 6", ("exit 7", "exit 52", "exit 55", "exit 56")  # curl's
 AGENT = (
     "{ weft agent --data-dir agent --server 10.0.0.1 --join-token-file agents.join "
-    "--dns-port 53 --dns-token-file services.token --dns-alias orders.shop.internal=orders "
+    "--dns-port 53 --dns-token-file team.token --dns-alias orders.shop.internal=orders "
     "& echo $! > agent.pid; wait; }"  # no exec: nsenter would stop with a stopped agent, for good
 )
 SESSION = """
@@ -69,7 +70,7 @@ def child(host, service, word):
 
 def run(host, service, uid, flags=""):
     return host.start(
-        f"echo $$ > {service}.pid; exec weft run --token-file services.token --service {service} --redirect "
+        f"echo $$ > {service}.pid; exec weft run --token-file team.token --service {service} --redirect "
         f"--user {uid} --catch {OLD_ADDRESS}=orders --drain-timeout 1 {flags} -- sleep infinity"
     )
 
@@ -104,9 +105,9 @@ def hosts(tmp_path_factory):
             host.start(f"python app.py {host.address} 22")
         s1.start("python app.py 10.0.0.1 8080")
         s1.start("weft server --data-dir /var/lib/weft --bind 10.0.0.1 --init")
-        for name in ("agents.join", "services.token"):
-            read = f"cat {KEYS}/{name} || true"
-            vm.write(f"/root/{name}", eventually(lambda read=read: s1.run(read), "the cluster stands"))
+        read = f"cat {KEYS}/agents.join || true"
+        vm.write("/root/agents.join", eventually(lambda: s1.run(read), "the cluster stands"))
+        vm.write("/root/team.token", team_token(lambda typed: s1.run(f"weft {typed} {OPERATOR}")))
         vm.start(AGENT)
         s1.start(f"weft run {OPERATOR} --service orders --port 9001 -- python app.py 127.0.0.1 9001")
         s1.run(f"weft intention create web orders {OPERATOR} && weft intention create shop orders {OPERATOR}")
@@ -223,7 +224,7 @@ def test_redirected_calls_survive_hot_restart_of_multi_worker_sidecar(vm):
     uid, proxy = 2004, {"Mode": "transparent", "TransparentProxy": {"OutboundListenerPort": 15100}}
     definition = {"Name": "web", "ID": "own", "Port": 1, "Connect": {"SidecarService": {"Proxy": proxy}}}
     vm.write("/root/own.json", json.dumps(definition))
-    vm.run("weft services register --token-file services.token --credential own.credential own.json")
+    vm.run("weft services register --token-file team.token --credential own.credential own.json")
     sidecar = "weft sidecar --credential own.credential --state-dir own --takeover"
     old = vm.start(sidecar)
     hold = f"weft redirect hold --service own --user {uid} --sidecar-user root --redirect-port 15100"

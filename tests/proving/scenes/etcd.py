@@ -23,7 +23,7 @@ def start(mesh):
     hosts = list(map(mesh.machine, scene.machines))
     to_peers = " ".join(f"--upstream etcd/{it.name}:peer=2380{it.name[1]}" for it in hosts)
     to_members = " ".join(f"--upstream etcd/{it.name}=2379{it.name[1]}" for it in hosts)
-    mesh.front.run(f"weft enable etcdctl {to_members} --token-file services.token")
+    mesh.front.run(f"weft enable etcdctl {to_members} --token-file team.token")
     for way, port in PORTS.items():
         members = ",".join(f"{it.name}={url(it, way, port + 1)}" for it in hosts)
         mesh.front.write(f"/root/etcd-{way}", ",".join(url(it, way, port) for it in hosts))
@@ -36,7 +36,7 @@ def start(mesh):
                 f"{url(host, way, port + 1)}"
             )
             flags = f"--id {host.name} --port client=2379 --port peer=2380 --check-http /health {to_peers}"
-            supervisor = f"weft run --service etcd {flags} --token-file services.token -- "
+            supervisor = f"weft run --service etcd {flags} --token-file team.token -- "
             mesh.start(host, f"etcd-{way}", supervisor * (way == MESH) + typed)
     for way in WAYS:
         twins.whole(mesh, way)

@@ -19,7 +19,7 @@ def start(mesh):
     mesh.enable(scene, f"python3 -m http.server --bind 127.0.0.1 --directory /srv/vault {scene.port}")
     mesh.weft(f"intention create thief {scene.name}")
     mesh.weft(f"intention create stranger {scene.name}")
-    mesh.front.run(f"weft enable stranger --upstream {scene.name}={scene.port} --token-file services.token")
+    mesh.front.run(f"weft enable stranger --upstream {scene.name}={scene.port} --token-file team.token")
     mesh.until(lambda: mesh.front.run(AS_STRANGER) == "200", "an allowed caller gets in")
     mesh.weft(f"intention delete stranger {scene.name}")
     mesh.until(lambda: mesh.front.run(AS_STRANGER, check=False) != "200", "the caller is denied")

@@ -156,7 +156,7 @@ def leave_nomad_alone(mesh):
 
 @scene.client(steady=True)
 def nomad_plain(log):
-    token = f"X-Consul-Token: {Path('services.token').read_text().strip()}"
+    token = f"X-Consul-Token: {Path('team.token').read_text().strip()}"
     while log.goes_on(1):
         try:
             live = log.run(*CURL, "--header", token, "127.0.0.1:8500/v1/health/service/site?passing&tag=live")

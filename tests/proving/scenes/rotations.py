@@ -63,22 +63,23 @@ def rotate_agents_join(mesh):
 @scene.step(EVERY_SCENE, kept=True, until_whole=True)
 def rotate_services_token(mesh):
     """Each service has one instance, so its restart costs calls."""
-    old = json.loads(mesh.weft("acl token read --token-file services.token --format json"))["AccessorID"]
-    new = json.loads(mesh.weft("acl token create --policy any-service --format json"))["SecretID"]
+    from tests.support.identity.team_token import further_team_token
+
+    old = json.loads(mesh.weft("acl token read --token-file team.token --format json"))["AccessorID"]
+    new = further_team_token(mesh.weft)
     for vm in mesh.vms:
-        vm.write("services.token", new)
-        vm.run("for it in /etc/weft/services/*.token; do cp services.token $it; done")
+        vm.write("team.token", new)
+        vm.run("for it in /etc/weft/services/*.token; do cp team.token $it; done")
     mesh.restart_services()
-    mesh.weft(f"acl token delete {old}")
-    mesh.weft(f"acl token delete --revoke-credentials {old}", check=False)  # nothing may be left to end
-    replace(mesh, "services.token", new)
+    mesh.weft(f"acl token delete --keep-credentials {old}")  # some instances have no unit that restarts
+    replace(mesh, "team.token", new)
 
 
 AGAIN = {
     "operator.key": rotate_key,
     "management.token": rotate_management_token,
     "agents.join": rotate_agents_join,
-    "services.token": rotate_services_token,
+    "team.token": rotate_services_token,
 }
 
 

@@ -34,7 +34,7 @@ def start(mesh):
         sources = [{"Name": it, "Action": "allow"} for it in USERS]
         mesh.put("/v1/config", {"Kind": "service-intentions", "Name": service, "Sources": sources})
     for host in *hosts, mesh.front:
-        host.run("systemctl start systemd-resolved && weft redirect names --dns-token-file services.token")
+        host.run("systemctl start systemd-resolved && weft redirect names --dns-token-file team.token")
         host.write("/etc/resolv.conf", "nameserver 127.0.0.53\n", 0o644)
     mesh.start(mesh.front, "visitor", f"{supervisor('visitor')} -- sleep infinity")
     for way in WAYS:
@@ -65,7 +65,7 @@ def start_member(mesh, host, service, way, first):
 
 def supervisor(service):
     redirect = f"--redirect --redirect-port {15001 + list(USERS).index(service)} --user {USERS[service]}"
-    return f"weft run --service {service} {redirect} --token-file services.token"
+    return f"weft run --service {service} {redirect} --token-file team.token"
 
 
 def name(host, service, way):

@@ -44,7 +44,7 @@ def change_long_tag(mesh):
     get = f"curl -sS --max-time 20 --header 'Host: {last}' {URL}"
     assert mesh.front.run(get, check=False) != PAGE, f"Traefik routes {last} without its tag"
     mesh.back.write("storefront.json", json.dumps(service))
-    mesh.back.run("weft services register storefront.json --token-file services.token")
+    mesh.back.run("weft services register storefront.json --token-file team.token")
     since = time.monotonic()
     mesh.until(lambda: mesh.front.run(get) == PAGE, f"Traefik routes {last}")
     mesh.tell(

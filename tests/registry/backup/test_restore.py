@@ -12,7 +12,12 @@ import pytest
 from ca import operator_key
 from registry.backup.dated import dated_copies
 from registry.backup.restore import Restorer
-from registry.backup.restore_checks import MADE_BY_INIT, decode_secret_tables, undecryptable_tokens
+from registry.backup.restore_checks import (
+    MADE_BY_INIT,
+    MADE_BY_SERVER,
+    decode_secret_tables,
+    undecryptable_tokens,
+)
 from registry.backup.revived import find_dropped_secrets, find_lost_secrets
 from registry.catalog import snapshot
 from registry.catalog.cross_table.cluster_secrets import set_secrets
@@ -213,13 +218,14 @@ async def test_server_keeps_its_node_name_after_restore_and_restart(key_file: Pa
         assert {row["Node"] for row in await again.get("/v1/catalog/nodes")} >= {"n1", "an-agent"}
 
 
+@pytest.mark.parametrize("description", MADE_BY_SERVER)
 async def test_freshly_initialized_cluster_restores_without_replace_cluster_flag(
-    new: Guarded, saved: tuple[bytes, str, str]
+    new: Guarded, saved: tuple[bytes, str, str], description: str
 ) -> None:
-    made = {"Description": MADE_BY_INIT}
+    made = {"Description": description}
     await new.told("PUT", "/v1/acl/policy", {"Name": "any-service", "Rules": "", **made})
     await new.told("PUT", "/v1/acl/token", {"Policies": [{"Name": "any-service"}], **made})
-    await new.told("PUT", "/v1/join-token", {"Reusable": True, **made})
+    await new.told("PUT", "/v1/join-token", {"Reusable": True, "Description": MADE_BY_INIT})
     assert await restore(new, saved[0]) == (200, "")
 
 
