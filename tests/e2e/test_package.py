@@ -7,6 +7,7 @@ import shutil
 
 import pytest
 
+from tests.e2e import machine_secrets
 from tests.e2e.package_load import APPLICATION, no_failed_call
 from tests.proving import image
 from tests.proving.booted_mesh import BootedMesh, each
@@ -72,11 +73,20 @@ def left_after_purge(host):
     return host.run(look).splitlines()
 
 
+def assert_web_obtains_no_other_identity_and_changes_no_rule(mesh):
+    assert not any(it.path(f"{KEYS}/services.token").exists() for it in mesh.servers)
+    found = machine_secrets.outcomes(mesh.front, mesh.servers[0])
+    print(f"{len(found['forbidden'])} forbidden calls")
+    assert [f"{status}: {call}" for status, call in found["forbidden"] if status != 403] == []
+    assert (set(found["rightful"]), found["leaf"]) == ({200}, ["web"])
+
+
 def test_documented_install_works_and_purge_leaves_nothing():
     with hosts(with_only_the_file) as mesh:
         outputs = install_as_documented(mesh)
         assert len(outputs) <= 15
         assert "examples/" in outputs[-1] and "monitoring/" in outputs[-1]
+        assert_web_obtains_no_other_identity_and_changes_no_rule(mesh)
         mesh.front.write("management.token", mesh.servers[0].run(f"cat {KEYS}/management.token"))
         mesh.until(lambda: not mesh.ailments(), "three servers vote, and doctor is content")
         version, form = mesh.front.run("weft --version 2>&1").removeprefix("weft ").splitlines()
@@ -103,6 +113,7 @@ def start_shop(mesh):
     mesh.weft("intention create web orders")
     for vm in mesh.vms:
         mesh.start(vm, "orders", APPLICATION)
+        vm.write("services.token", mesh.servers[0].run(f"cat {KEYS}/services.token"))  # the release made it
         vm.run("weft enable orders --port 9001 --token-file services.token")
     proxy = {"Upstreams": [{"DestinationName": "orders", "LocalBindPort": 9002}]}
     web = {"Name": "web", "Port": 9000, "Connect": {"SidecarService": {"Proxy": proxy}}}
@@ -158,3 +169,66 @@ def test_an_upgrade_and_a_rollback_under_load_fail_no_call():
             lambda: mesh.front.run("systemctl is-active weft-service@orders"), "the units stay enabled"
         )
         assert each(left_after_purge, mesh.hosts) == [[]] * 5
+
+
+@pytest.mark.long
+def test_an_upgrade_and_the_move_from_services_token_restart_no_application_and_fail_no_call():
+    """`web` calls `orders` at an agent, beside a server, and under `weft run`."""
+
+    def serve():
+        return len(json.loads(mesh.get("/v1/health/connect/orders?passing"))) == len(homes)
+
+    def processes():
+        return [it.run("systemctl show -p MainPID -p NRestarts orders") for it in homes]
+
+    with hosts(image.make_released) as mesh:
+        mesh.form()
+        first, caller = mesh.servers[0], mesh.front
+        homes = mesh.back, first, caller
+        orders = "orders --port 9001 --unit orders"
+        units = {mesh.back: orders, first: orders, caller: "web --upstream orders=9002"}
+        mesh.share({"services.token": first.run(f"cat {KEYS}/services.token")})
+        mesh.weft("intention create web orders")
+        for host in homes[:2]:
+            mesh.start(host, "orders", APPLICATION)
+        run = "weft run --service orders --port 9001 --token-file services.token"
+        mesh.start(caller, "orders", f"{run} -- {APPLICATION}")
+        for host, typed in units.items():
+            host.run(f"weft enable {typed} --token-file services.token")
+        mesh.until(serve, "all instances serve")
+        before = processes()
+        with no_failed_call(caller):
+            for host in mesh.hosts:
+                host.run(block("upgrading.md", "Prepare"), timeout_s=INSTALL_S)
+            leader = mesh.leader()
+            for server in sorted(mesh.servers, key=lambda it: it is leader):
+                mesh.restart_server(server)
+            for vm in mesh.vms:
+                vm.run("systemctl restart weft-agent")
+            for host, typed in units.items():
+                host.run(f"systemctl reload weft-service@{typed.split()[0]}")
+            assert all(it.path(f"{KEYS}/services.token").exists() for it in mesh.servers)
+            mesh.doctor_names("services.token")
+
+            for host in homes:
+                mesh.admit(host, "orders")
+            mesh.admit(caller, "web")
+            for host, typed in units.items():
+                assert "restarting" not in host.run(f"weft enable {typed} 2>&1")
+            token = json.loads(mesh.weft("acl token read --token-file services.token --format json"))
+            mesh.weft(f"acl token delete {token['AccessorID']}")
+            mesh.until(
+                lambda: not any(it.path(f"{KEYS}/services.token").exists() for it in mesh.servers), "gone"
+            )
+            for host in homes:
+                host.run("rm services.token")
+
+            # A restart makes each of them tell the servers of its instances again.
+            mesh.restart_server(first)
+            each(lambda vm: vm.run("systemctl restart weft-agent"), mesh.vms)
+            for host in homes[:2]:
+                mesh.until(serve, "all instances serve")
+                host.run("systemctl restart weft-service@orders")
+            mesh.until(serve, "the units start without a token")
+            assert processes() == before
+        assert not first.path(f"{KEYS}/services.token").exists()

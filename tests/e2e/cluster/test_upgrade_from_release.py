@@ -1,7 +1,8 @@
 """An upgrade as operators do it: from the previous release to this one, process by process, under load.
 
 `web` calls `orders` in its own cluster, and `stock` in a peer, through a mesh gateway of each cluster.
-An ingress gateway calls `orders` too.
+An ingress gateway calls `orders` too. The token of `services.token` has registered the services, at an agent
+and at the peer's server. In the end, their machines take them over, and that token is deleted.
 """
 
 from collections.abc import AsyncIterator, Iterator
@@ -14,7 +15,9 @@ from pathlib import Path
 
 import pytest
 
+from registry.backup.restore_checks import MADE_BY_INIT
 from registry.catalog.tables.cluster_version import COMMAND_VERSION
+from registry.processes.join_files import ANY_SERVICE, ANY_SERVICE_RULES
 from tests.e2e.cluster.upgrading import (
     Gateway,
     Sidecar,
@@ -49,6 +52,14 @@ class MeshToUpgrade:
     ingress: Gateway
     mesh_gateways: list[Gateway]
     ways: dict[int, str]  # who answers at each local port
+    services_tokens: tuple[dict, dict]  # of the cluster and of its peer
+
+
+def create_services_token(server: Server) -> dict:
+    """As `--init` of the previous release does."""
+    made = {"Description": MADE_BY_INIT}
+    server.ok("PUT", "/v1/acl/policy", {"Name": ANY_SERVICE, "Rules": ANY_SERVICE_RULES, **made})
+    return server.ok("PUT", "/v1/acl/token", {"Policies": [{"Name": ANY_SERVICE}], **made})
 
 
 def peer_with(east: Server, west: Server) -> None:
@@ -95,9 +106,10 @@ def mesh(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[MeshToUpgra
         orders = Sidecar(at_east, tmp_path, "orders", free_port())
         web = Sidecar(at_east, tmp_path, "web", free_port(), {"orders": to_orders, "stock@west": to_stock})
         stock = Sidecar(at_west, peer_folder, "stock", free_port())
-        for sidecar, registry in ((orders, agent), (web, agent), (stock, west)):
+        ours, theirs = tokens = create_services_token(cluster.leader()), create_services_token(west)
+        for sidecar, registry, token in ((orders, agent, ours), (web, agent, ours), (stock, west, theirs)):
             sidecar.start_application()
-            sidecar.register(registry)
+            sidecar.register(registry, token["SecretID"])
         sidecars = [orders, web, stock]
         ingress = Gateway(at_east, tmp_path, "ingress", agent)
         stack.callback(ingress.kill)
@@ -110,7 +122,7 @@ def mesh(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[MeshToUpgra
         with ThreadPoolExecutor() as pool:
             list(pool.map(call, starts))
         ways = {to_orders: "orders", to_ingress: "orders", to_stock: "stock"}
-        yield MeshToUpgrade(previous, cluster, peer, agent, sidecars, ingress, mesh_gateways, ways)
+        yield MeshToUpgrade(previous, cluster, peer, agent, sidecars, ingress, mesh_gateways, ways, tokens)
 
 
 @asynccontextmanager
@@ -197,6 +209,15 @@ def are_proxies_upgraded(mesh: MeshToUpgrade) -> bool:
     return [(row["Version"], row["State"]) for row in rows] == [(__version__, "synced")] * 6
 
 
+def move_from_services_token(mesh: MeshToUpgrade) -> None:
+    east, west = mesh.cluster.leader(), mesh.peer.leader()
+    machines = (east, mesh.agent.name, ["orders", "web"]), (west, west.name, ["stock"])
+    for (server, node, services), token in zip(machines, mesh.services_tokens, strict=True):
+        server.ok("PUT", f"/v1/operator/machine/{node}", {"Add": services})
+        server.ok("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+        assert all(server.ok("GET", f"/v1/health/connect/{name}?passing") for name in services)
+
+
 @pytest.mark.invariant("versions")
 async def test_rolling_upgrade_from_previous_release_fails_no_call_and_loses_no_write(mesh) -> None:
     server = mesh.cluster.servers[0]
@@ -209,6 +230,8 @@ async def test_rolling_upgrade_from_previous_release_fails_no_call_and_loses_no_
         await writer.move_to(mesh.agent)
         await in_thread(upgrade_peer_and_proxies, mesh)
         await in_thread(eventually, partial(are_proxies_upgraded, mesh), "all proxies run this version")
+        await in_thread(move_from_services_token, mesh)
+    assert await in_thread(are_proxies_upgraded, mesh)
     assert writer.failed == []
     await in_thread(assert_replicas_are_equal, mesh.cluster)
     for server in mesh.cluster.servers:

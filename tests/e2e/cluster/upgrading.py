@@ -1,7 +1,6 @@
 """Servers, sidecars and gateways of a release, and their upgrade."""
 
 import io
-import json
 import os
 import signal
 import subprocess
@@ -19,7 +18,7 @@ from tests.support.forking import WEFT
 from tests.support.other_programs.etcd import running_etcd
 from tests.support.processes import Child, Processes, free_port
 from tests.support.real_processes.dev_mesh import HOST
-from tests.support.real_processes.servers import LoopbackServers, Process, Server, prepare
+from tests.support.real_processes.servers import TOKEN, LoopbackServers, Process, Server, prepare
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 from weft.identity.credential import Credential
@@ -44,7 +43,7 @@ class Sidecar:
             f"{self.service}-app", "tests.support.real_processes.matrix_app", *options
         )
 
-    def register(self, agent: Process) -> None:
+    def register(self, agent: Process, token: str = TOKEN) -> None:
         called = []
         for upstream, port in self.upstreams.items():
             name, _, peer = upstream.partition("@")
@@ -56,8 +55,9 @@ class Sidecar:
             "Connect": {"SidecarService": sidecar},
             "Check": {"TCP": f"{HOST}:{self.app_port}", "Interval": "1s"},
         }
-        told = agent.ok("PUT", "/v1/agent/service/register?credential", definition)
-        Credential.from_json(json.dumps(told)).write(self.folder / f"{self.service}.credential")
+        status, _, told = agent.call("PUT", "/v1/agent/service/register?credential", definition, token)
+        assert status == 200, told
+        Credential.from_json(told).write(self.folder / f"{self.service}.credential")
 
     def start(self, weft: tuple[str, ...], *flags: str) -> Child:
         """Returns once it serves."""
