@@ -74,6 +74,15 @@ def test_ansible_role_idempotently_builds_updates_and_repairs_cluster(playbook):
             site.rebuild("s1")
             assert play(site, playbook, "--limit s1").keys() == {"s1"}
             eventually(lambda: has_three_voters(site), "s1 votes again", 120, despite=AssertionError)
+        edit(playbook, "\n        stock: --port 9003", "\n      weft_disabled_services: [stock]")
+        assert [play(site, playbook, "--limit vm1") for _ in range(2)] == [{"vm1": 2}, {}]
+        lists = json.loads(operator(site, "machine list --format json"))
+        assert {it["Node"]: it["Services"] for it in lists if it["Services"]} == {
+            "vm1": ["orders"],
+            "vm2": ["web"],
+        }
+        agents_join = site["s2"].run(f"cat {KEYS}/agents.join").strip()
+        assert not any(agents_join in site[it].run("cat /etc/weft/join-token") for it in ("vm1", "vm2"))
         site.rebuild("vm2")
         play(site, playbook, "--limit vm2")
         site["vm2"].run("curl --fail 127.0.0.1:9002 && { weft doctor; test $? = 7; }")  # it has no token
@@ -131,6 +140,10 @@ def test_ansible_role_moves_between_versions_with_and_without_apt(playbook):
             play(site, playbook, today)
             assert versions() == before
         edit(playbook, " --unit orders.service", "")
+        create = "weft acl token create --service-identity orders --format json"
+        made = site["s1"].run(f"{create} --token-file {KEYS}/management.token")
+        site["vm1"].write("orders.token", json.loads(made)["SecretID"])
+        site["vm1"].run("weft enable orders --port 9001 --unit orders.service --token-file orders.token")
         play(site, playbook, f"--limit vm1 -e weft_package={released_package(PREVIOUS_RELEASE)}")
         assert versions()[0].startswith(releases.PREVIOUS_RELEASE)
         eventually(lambda: site["vm2"].run("curl --fail 127.0.0.1:9002"), "a call", despite=AssertionError)
