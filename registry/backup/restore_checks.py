@@ -7,6 +7,7 @@ from itertools import chain, islice
 
 from ca.errors import KeyUnusable
 from ca.sealing import Keyring
+from weft.protocol.server_tokens import MADE_BY_INIT, MADE_BY_SHARE_DIR
 
 from ..acl.templates import GLOBAL_MANAGEMENT_ID
 from ..catalog import snapshot
@@ -37,8 +38,6 @@ from ..errors import LogCorrupt
 from ..identity.cluster_secrets import ClusterSecrets, RotatingSecrets
 from ..identity.current_secrets import CurrentSecrets
 
-MADE_BY_INIT = "made by weft server --init"
-MADE_BY_SHARE_DIR = "made by weft server --share-dir"
 MADE_BY_SERVER = (MADE_BY_INIT, MADE_BY_SHARE_DIR)
 """The descriptions of the tokens and the policy that a first server makes by itself."""
 

@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterator
 
 from weft.kernel.timestamps import rfc3339
 from weft.protocol.peers import qualified, split_qualified
+from weft.protocol.server_tokens import MADE_BY_INIT
 
 from ..catalog.state import State
 from ..catalog.tables import makers
@@ -101,7 +102,7 @@ def made_by_token(state: State, accessor_id: str) -> list[Maker]:
 
 def count_unrecorded(state: State, management_id: str) -> Counter[str]:
     """Counts by kind the objects whose creator is not recorded. Omits those that the servers created."""
-    # `weft server --init` writes its tokens together with a policy, which no client can do.
+    # A server writes services.token's token together with a policy, which no client can do.
     founding = {
         state[ACL_HEAD].bootstrap_index,
         *(policy.indexes.create for policy in state[POLICIES].values()),
@@ -116,7 +117,7 @@ def count_unrecorded(state: State, management_id: str) -> Counter[str]:
         *(
             (makers.JOIN_TOKEN, token.id)
             for token in state[JOIN_TOKENS].values()
-            if token.indexes.create not in founding
+            if token.description != MADE_BY_INIT
         ),
         # An agent is not counted separately while its join token exists.
         *(

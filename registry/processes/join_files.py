@@ -19,8 +19,9 @@ from ca.sealing import NONCE_BYTES
 from weft.kernel.blocking import on_disk
 from weft.kernel.errors import ConfigError
 from weft.kernel.files import read_token, write_private
+from weft.protocol.server_tokens import ANY_SERVICE, MADE_BY_INIT, MADE_BY_SHARE_DIR
 
-from ..backup.restore_checks import MADE_BY_INIT, MADE_BY_SERVER, MADE_BY_SHARE_DIR
+from ..backup.restore_checks import MADE_BY_SERVER
 from ..catalog.cross_table.cluster_secrets import save_agents_token
 from ..catalog.state import State
 from ..catalog.tables.acl_policies import POLICIES_BY_NAME, Policy
@@ -40,7 +41,6 @@ from .cluster_init import ManagedKeys
 
 log = structlog.get_logger(__name__)
 
-ANY_SERVICE = "any-service"
 ANY_SERVICE_RULES = 'service_prefix "" { policy = "write" }\nnode_prefix "" { policy = "read" }'
 AGENTS_TTL_MS = 87_600 * 3_600_000  # ten years, the lifetime of the servers' root
 # How long a server waits before it creates a new agents' join token. Older versions kept agents.join on one

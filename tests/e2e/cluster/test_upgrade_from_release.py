@@ -15,9 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from registry.backup.restore_checks import MADE_BY_INIT
 from registry.catalog.tables.cluster_version import COMMAND_VERSION
-from registry.processes.join_files import ANY_SERVICE, ANY_SERVICE_RULES
+from registry.processes.join_files import ANY_SERVICE_RULES
 from tests.e2e.cluster.upgrading import (
     Gateway,
     Sidecar,
@@ -38,6 +37,7 @@ from tests.support.real_processes.sample_cluster_data import may_read, store
 from tests.support.real_processes.servers import LoopbackServers, Server, running_servers
 from tests.support.waiting import eventually
 from weft import __version__
+from weft.protocol.server_tokens import ANY_SERVICE, MADE_BY_INIT
 
 CALLS_IN_A_ROW = 10
 

@@ -13,7 +13,6 @@ from ca import operator_key
 from registry.backup.dated import dated_copies
 from registry.backup.restore import Restorer
 from registry.backup.restore_checks import (
-    MADE_BY_INIT,
     MADE_BY_SERVER,
     decode_secret_tables,
     undecryptable_tokens,
@@ -38,6 +37,7 @@ from tests.support.control_plane.catalog import MemoryCatalog, stamp
 from tests.support.control_plane.registry import Client, running_registry
 from tests.support.waiting import until
 from weft.pb.catalog.v1.command_pb2 import Command
+from weft.protocol.server_tokens import MADE_BY_INIT
 from weft_cli.commands.snapshot import LOST_SHOWN
 from weft_cli.program import run
 
