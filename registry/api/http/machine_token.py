@@ -8,33 +8,33 @@ from ...identity.management import extract_token
 from ..ui.gate import copy_headers
 from . import origin
 
-_OWN_PATHS = (
-    *("/v1/agent/service/", "/v1/agent/services", "/v1/agent/check/", "/v1/agent/checks"),
-    "/v1/agent/health/service/",
-)
+_OWN_PATHS = ("/v1/agent/service/", "/v1/agent/check/", "/v1/agent/checks", "/v1/agent/health/service/")
+_SERVICES = "/v1/agent/services"  # only with `?kept`, so that a client learns there that its token has ended
 _LOOKUPS = (
     *("/v1/health/service/", "/v1/health/connect/", "/v1/catalog/service/", "/v1/discovery-chain/"),
     "/v1/health/checks/",  # a drain's progress
     "/v1/config/proxy-defaults/",  # Envoy's bootstrap
 )
-_OF_INSTANCES = (*_OWN_PATHS, *_LOOKUPS)
-"""Where an ended token keeps its instances. Everywhere else it is unknown."""
 
 
 async def with_machine_token(machine: MachineAccess, request: web.BaseRequest) -> web.BaseRequest:
-    """A local secret also works at the plain HTTP listener, which serves this machine's containers."""
+    """An ended token counts only on the routes that keep an instance, and is unknown on all others.
+
+    A local secret also works at the plain HTTP listener, which serves this machine's containers.
+    """
     url = request.rel_url
     try:
         secret = extract_token(url.query.get("token", ""), request.headers)
     except TokenUnknown:  # the request gets this error when it is served
         return request
     token = machine.resolve_local_secret(secret)
-    keeps_instances = bool(secret) and url.path.startswith(_OF_INSTANCES)
+    is_own = url.path.startswith(_OWN_PATHS) or (url.path == _SERVICES and "kept" in url.query)
+    keeps_instances = bool(secret) and (is_own or url.path.startswith(_LOOKUPS))
     if token == secret and not keeps_instances:
         return request
     is_local = origin.is_local_request(request.remote or "", request.headers)
     if is_local and keeps_instances:
-        token = await machine.resolve(token, may_wait=url.path.startswith(_OWN_PATHS))
+        token = await machine.resolve(token, may_wait=is_own)
     if token == secret or (request.secure and not is_local):
         return request
     headers = copy_headers(request)

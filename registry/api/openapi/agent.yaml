@@ -11,6 +11,7 @@ parameters:
   hash: string Block while this is the `ContentHash`.
   id: string The id of the instance or check.
   instance: string `DATACENTER/NODE/ID`.
+  kept: flag Also answer a token that has ended, but still keeps an instance here.
   logjson: flag Write each line as JSON.
   loglevel: enum(trace,debug,info,warn,err,error) The lowest level, `info` by default.
   name: string The service's name.
@@ -40,7 +41,7 @@ operations:
     200: empty
     404: text
   PUT /v1/agent/service/maintenance/{id}: {summary: Set an instance's maintenance mode, rights: *service, takes: enable! reason, headers: X-Weft-Warnings X-Weft-Code, 200: empty, 404: text}
-  GET /v1/agent/services: {summary: List this node's instances, sees: those with `service:read`, 200: map<Service> By id.}
+  GET /v1/agent/services: {summary: List this node's instances, sees: those with `service:read`, takes: kept, 200: map<Service> By id.}
   GET /v1/agent/service/{id}:
     summary: Read an instance
     rights: &read '`service:read` on the service'

@@ -223,6 +223,7 @@ async def test_ended_token_keeps_its_instance_and_nothing_else(site):
     await site.end(token)
     assert site.accepts(credential) and await site.reports(secret) and await site.reports(secret, "warn")
     assert await site.machine.told("GET", "/v1/health/service/web", token=secret)
+    assert "web" in await site.machine.told("GET", "/v1/agent/services?kept", token=secret)
     assert site.accepts(await site.deploy(secret))
 
     for request in (
@@ -231,6 +232,7 @@ async def test_ended_token_keeps_its_instance_and_nothing_else(site):
         ("GET", "/v1/agent/connect/ca/leaf/web"),
         ("GET", "/v1/acl/token/self"),
         ("GET", "/v1/catalog/services"),
+        ("GET", "/v1/agent/services"),
     ):
         assert (await site.machine.call(*request, token=secret))[0] == 403, request
     remote = await site.machine.client.call("PUT", REGISTER, WEB, X_Consul_Token=secret, **ELSEWHERE)
