@@ -87,7 +87,7 @@ async def test_a_newer_envoy_gets_a_warning(connect):
 async def test_bad_input_prints_one_line_error_with_hint(connect):
     envoy = "envoy -bootstrap -no-central-config -sidecar-for"
     for line, expected in {
-        f"{envoy} web -token=": "no token was given.*--service-identity",
+        f"{envoy} web -token=": "no token was given.*weft machine add n1 web",
         f"{envoy} web -token unknown": "ACL not found.*--service-identity",
         f"{envoy} orders": "'service:write' on \"orders\".*--service-identity",
         f"{envoy} nobody": "no sidecar for nobody: register",
