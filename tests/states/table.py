@@ -4,6 +4,7 @@ They run in this order on one mesh, and each also runs alone. Those in which day
 `timedatectl` sets a host's clock to the real time.
 """
 
+import json
 import uuid
 from collections.abc import Callable
 
@@ -109,10 +110,31 @@ def deleted_service_token(ward):
         it.split()[:2] for it in ward.weft("acl token create --service-identity orders").splitlines()[1:]
     )
     ward.back.write("/etc/weft/services/orders.token", made["SecretID"])
+    ward.weft("machine remove back orders")
     ward.back.run("systemctl restart weft-service@orders")
     ward.weft(f"acl token delete --revoke-credentials {made['AccessorID']}")
     cause = "the token of weft-service@orders on back has been deleted"
     ward.follow(ward.names(ward.back, cause, has_token=False))
+
+
+@state
+def service_that_has_outlived_its_token(ward):
+    made = json.loads(ward.weft("acl token create --service-identity orders --format json"))
+    ward.back.write("/etc/weft/services/orders.token", made["SecretID"])
+    ward.back.run("systemctl restart weft-service@orders")
+    ward.weft("machine add back orders")
+    assert "weft enable" in ward.weft(f"acl token delete {made['AccessorID']}")
+    ward.follow(ward.names(ward.back, "orders on back has ended; the instance goes on", has_token=False))
+    ward.back.run("systemctl restart weft-service@orders")
+
+
+@state
+def service_taken_off_the_list(ward):
+    ward.weft("machine add back orders")
+    ward.back.run("weft machine token orders --out /etc/weft/services/orders.token")
+    ward.back.run("systemctl restart weft-service@orders")
+    ward.weft("machine remove back orders")
+    ward.follow(ward.names(ward.back, "a service that the machine's list lacks", has_token=False))
 
 
 @state

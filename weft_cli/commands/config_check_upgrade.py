@@ -10,7 +10,7 @@ import click
 from weft.protocol.releases import THIS_RELEASE
 
 from ..client.api import ApiClient, ApiError, api_options
-from ..upgrade_checks import access, entries, guards, logins, open_ports, versions
+from ..upgrade_checks import access, entries, guards, logins, open_ports, tokens, versions
 from ..upgrade_checks.finding import Finding
 from ..views.output import say, show_json, takes_format
 
@@ -30,6 +30,8 @@ CHECKS: dict[str, Check] = {
     "folders": entries.check_folders,
     "registrations": entries.check_registrations,
     "default tokens": access.check_default_tokens,
+    "token for all services": tokens.check_services_token,
+    "tokens that end": tokens.check_ending_tokens,
     "intentions": access.check_intentions,
     "auth methods": access.check_auth_methods,
     "logins": logins.check_logins,

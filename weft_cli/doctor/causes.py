@@ -9,14 +9,17 @@ from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 
 from weft.answers import Json
+from weft.answers.acl import Token
 from weft.answers.operator import KnownServer
 from weft.kernel.addresses import host_of, is_loopback, join_host_port, port_of
 from weft.kernel.clock import utc_now
 from weft.kernel.errors import Unavailable, WeftError
+from weft.protocol.machines import LOCAL_PREFIX
 
 from ..client.api import ApiClient, ApiError
 from ..client.dev_mesh import is_dev_mesh
 from ..client.permissions import ACLS_OFF, is_management_token
+from ..client.services_token import is_services_token
 from . import checks, cluster, instances, queries, troubles, units
 from .cluster import Reachability, Server
 from .deadline import lookup_hangs
@@ -39,6 +42,14 @@ def run_checks(
     examination = _Diagnosis(machine, api, flags, shares_token)
     examination.run(is_given=is_given)
     return examination.findings
+
+
+def _keeps_instances(api: ApiClient) -> bool:
+    """Whether the client's token, which has ended, still serves instances that it has registered here."""
+    with suppress(WeftError):
+        api.get("/v1/agent/checks")  # one of the few routes that know such a token
+        return True
+    return False
 
 
 class _Diagnosis:
@@ -353,23 +364,33 @@ class _Diagnosis:
         yield from [finding for finding in findings if finding.level != "ok"] or findings[:1]
 
     def _check_unit_tokens(self) -> Iterator[Finding]:
-        if not self._is_own:
-            return
-        for unit, token in self._machine.tokens.items():
-            if not token or self._is_unknown_token(token):
-                yield units.invalid_token_finding(self._machine, unit, str(token_file(unit)), self._remedies)
-                continue
-            with suppress(WeftError):
-                if is_management_token(self._api.with_token(token)):
+        if self._is_own:
+            for unit, secret in self._machine.tokens.items():
+                if fault := self._judge_token(secret):
                     path = str(token_file(unit))
-                    yield units.management_token_finding(self._machine, unit, path, self._remedies)
+                    yield units.token_finding(self._machine, unit, path, fault, self._remedies)
 
-    def _is_unknown_token(self, token: str) -> bool:
+    def _judge_token(self, secret: str) -> units.TokenFault | None:
+        """Returns what is wrong with the token that a unit stores. None also if no server can tell."""
+        if secret in ("", "anonymous"):
+            return None if secret else units.TokenFault.MISSING
+        api = self._api.with_token(secret).fresh_copy(QUERY_TIMEOUT_S)
         try:
-            self._api.with_token(token).fresh_copy(QUERY_TIMEOUT_S).get("/v1/acl/token/self")
+            token: Token = api.get("/v1/acl/token/self", expanded="true")
         except WeftError as error:
-            return isinstance(error, ApiError) and error.status == FORBIDDEN and token != "anonymous"
-        return False
+            if not (isinstance(error, ApiError) and error.status == FORBIDDEN):
+                return None
+            if secret.startswith(LOCAL_PREFIX):
+                return units.TokenFault.FOREIGN
+            return units.TokenFault.OUTLIVED if _keeps_instances(api) else units.TokenFault.ENDED
+        if runs := token.get("Runs"):
+            return None if runs["Services"] else units.TokenFault.UNLISTED
+        if is_services_token(token, token.get("ExpandedPolicies") or ()):
+            return units.TokenFault.ANY_SERVICE
+        with suppress(WeftError):
+            if is_management_token(api):
+                return units.TokenFault.MANAGEMENT
+        return None
 
     def _check_mesh(self) -> None:
         self.findings.append(

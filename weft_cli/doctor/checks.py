@@ -153,8 +153,6 @@ def _critical_check_finding(check: "HealthCheck", remedies: Remedies) -> Finding
     if is_maintenance(check):
         words = "maint --disable" + (f" --service {quote(instance)}" if instance else "")
         return note(line, remedies.run_weft(words) if node == remedies.here else Step(node, f"weft {words}"))
-    if check["CheckID"].startswith("_sync_refused:"):
-        return problem(f"{name}: {check['Output']}")
     if not instance:
         return problem(f"{line}; fix the cause of the failure")
     if check["Name"] == SUPERVISED and is_expired(check):
@@ -243,6 +241,21 @@ def check_loopback_sidecars(
         )
     elif sidecars:
         yield Finding("ok", "sidecars of this machine listen where others reach them")
+
+
+def check_refused_registrations(
+    node: str, unknown: Sequence["Service"], remedies: Remedies
+) -> Iterator[Finding]:
+    """Reports the instances that this machine's agent has, and the catalog lacks."""
+    sidecars = {row["ID"] + SIDECAR for row in unknown}
+    for row in unknown:
+        if row["ID"] not in sidecars:
+            yield problem(
+                f"the servers have not accepted {row['ID']} of {node}, so nobody finds it; the agent's log "
+                "says why; register it again with a token that may, or deregister it",
+                remedies.show_log(remedies.here),
+                explains=[f"{node}/{row['Service']}"],
+            )
 
 
 def check_unreachable(rows: Iterable[Unreachable], explained: Collection[str]) -> Iterator[Finding]:

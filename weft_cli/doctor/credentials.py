@@ -1,12 +1,31 @@
-"""Sans-IO. Finds credentials and sessions that were obtained with a peer's token that no longer works."""
+"""Sans-IO. Finds tokens that grant too much, and what was obtained with a peer's token that has ended."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from shlex import quote
 
-from weft.answers.acl import Holdings
+from weft.answers.acl import HeldToken, Holdings
+from weft.protocol.server_tokens import MADE_BY_SHARE_DIR
 
-from .finding import Finding, format_names, note
-from .remedies import Remedies
+from .finding import SHOWN_MAX, Finding, format_names, note, problem
+from .remedies import Remedies, run_doctor_on
+
+
+def services_token_finding(
+    accessor: str, held: Iterable[HeldToken], remedies: Remedies, *, can_move: bool
+) -> Finding:
+    """`held` is what the token has obtained. `can_move` means that the servers have lists for machines."""
+    text = f"the token {accessor} (services.token) lets each machine that has it act as any service"
+    if not can_move:
+        return note(f"{text}; finish the upgrade, and run doctor again")
+    keys = (key for row in held for key in (*row["Credentials"], *row.get("Adopted", ())))
+    nodes = sorted({key.split("/")[1] for key in keys if key.count("/") > 1} - {remedies.here})
+    return problem(
+        f"{text}; for each of its instances, run `weft machine add NODE SERVICE`, and `weft enable SERVICE` "
+        "on that node, then delete the token; to keep it for the containers of one host, run `weft acl "
+        f"token update {accessor} --description {quote(MADE_BY_SHARE_DIR)}` instead",
+        *map(run_doctor_on, nodes[:SHOWN_MAX]),
+        remedies.run_as_operator(f"acl token delete {quote(accessor)}"),
+    )
 
 
 def check_orphans(holdings: Holdings, remedies: Remedies) -> Iterator[Finding]:
@@ -20,6 +39,8 @@ def check_orphans(holdings: Holdings, remedies: Remedies) -> Iterator[Finding]:
         login = token.get("Login")
         held = [f"the credential of {credential}" for credential in token["Credentials"]]
         held += [f"session {session}" for session in token["Sessions"]]
+        if not held:  # its instances belong to their machines
+            continue
         whose = f" of {login['Subject']}" if login else ""
         text = f"the shared token {accessor}{whose} no longer works here, but these do: {format_names(held)}"
         yield note(

@@ -12,20 +12,25 @@ from weft.answers.operator import CaConfiguration, Roots
 from weft.answers.traffic import Graph, Proxies
 from weft.kernel.codes import Code
 from weft.protocol.check_outputs import EXPOSED_FILTER
+from weft.protocol.releases import PREVIOUS_RELEASE
 
 from ..client.api import ApiClient, ApiError
 from ..client.holdings import PATH as HOLDINGS_PATH
+from ..client.holdings import Holder, fetch_holdings
+from ..client.servers import server_releases
+from ..client.services_token import fetch_services_tokens
 from . import calls, certificates, credentials, dead_ends, peers, troubles
 from . import checks as mesh
 from .finding import Finding, is_consequence, limit_findings, unchecked
 from .remedies import Remedies
 
 if TYPE_CHECKING:
-    from weft.answers.catalog import HealthCheck, Node, Service
+    from weft.answers.catalog import HealthCheck, Node, NodeServices, Service
 
 QUERY_TIMEOUT_S = 5.0
 TOTAL_TIMEOUT_S = 15.0
 TIMEOUT_MIN_S = 0.1
+SYNC_S = 1.0  # an agent has sent a new registration to the servers by then
 FORBIDDEN = 403
 NOT_FOUND = 404
 UNKNOWN_QUERY = (400, 404, 405)  # how the previous release refuses a parameter, a path or a method
@@ -119,6 +124,12 @@ def run_mesh_checks(
         is_listed = any(member["Name"] == node["Name"] for member in members or ())
         if (is_whole or is_listed) and node["Name"] not in explained:
             yield from mesh.check_membership(node["Name"], members, remedies)
+        if node["Name"] not in explained:
+            unknown = [services[name] for name in _find_unknown_instances(client, node["Name"], services)]
+            yield from limit_findings(
+                mesh.check_refused_registrations(node["Name"], unknown, remedies),
+                remedies.show_log(remedies.here),
+            )
         addresses = [row["Address"] for row in nodes]
         yield from client.if_whole(mesh.check_loopback_sidecars(services.values(), node["Addr"], addresses))
     ends: list[DeadEnd] | None = client.get(dead_ends.PATH, "routes")
@@ -144,6 +155,30 @@ def run_mesh_checks(
     stuck = calls.check_stuck_steps(canaries, changes, now, remedies)
     yield from limit_findings(stuck, remedies.run_weft("canary list"))
     yield from _check_peers(client, services, remedies)
+    with client.optional("tokens"):  # it needs acl:read
+        yield from limit_findings(
+            _check_services_tokens(client.last_client, remedies), remedies.run_weft("acl token list")
+        )
+
+
+def _check_services_tokens(api: ApiClient, remedies: Remedies) -> Iterator[Finding]:
+    for accessor in fetch_services_tokens(api):
+        held = fetch_holdings(api, Holder(accessor, None, None))["Tokens"]
+        can_move = PREVIOUS_RELEASE not in server_releases(api)
+        yield credentials.services_token_finding(accessor, held, remedies, can_move=can_move)
+
+
+def _find_unknown_instances(client: QueryClient, node: str, services: Collection[str]) -> list[str]:
+    """Returns those of an agent's `services` that the catalog lacks, though they had time to arrive."""
+    missing = sorted(services)
+    for pause_s in (0, SYNC_S) if missing else ():
+        time.sleep(pause_s)
+        known: NodeServices | None = client.get(f"/v1/catalog/node/{node}", "this node", consistent="")
+        missing = [name for name in missing if known and name not in known["Services"]]
+        if not missing:
+            return []
+    remaining = client.get("/v1/agent/services", "services") if missing else None
+    return [name for name in missing if name in (remaining or ())]
 
 
 def _check_services(

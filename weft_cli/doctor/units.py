@@ -3,6 +3,7 @@
 import re
 from collections.abc import Collection, Iterator
 from dataclasses import replace
+from enum import Enum
 from shlex import quote
 from typing import TYPE_CHECKING
 
@@ -68,28 +69,43 @@ def check_not_ready(machine: "Machine", remedies: Remedies) -> Iterator[Finding]
             yield problem(text, show_journal(machine.name, name), explains=[_subject(machine, name)])
 
 
-def invalid_token_finding(machine: "Machine", name: str, path: str, remedies: Remedies) -> Finding:
-    why = "has been deleted, or has expired" if machine.tokens[name] else "is missing"
-    text = f"the token of {name} on {machine.name} {why} ({path})"
-    return problem(text, *_new_token_steps(machine, name, path, remedies), explains=[_subject(machine, name)])
+class TokenFault(Enum):
+    """What is wrong with the token that a unit stores. The value goes into the finding."""
+
+    MISSING = "is missing"
+    ENDED = "has been deleted, or has expired"
+    OUTLIVED = "has ended; the instance goes on, but its next start would fail"
+    FOREIGN = "is a local secret of another machine, or of an earlier data directory"
+    UNLISTED = "is a local secret for a service that the machine's list lacks"
+    ANY_SERVICE = "may write every service"
+    MANAGEMENT = "is a management token"
 
 
-def management_token_finding(machine: "Machine", name: str, path: str, remedies: Remedies) -> Finding:
-    text = f"{name} on {machine.name} holds a management token ({path}); give it a least-privilege token"
-    return problem(text, *_new_token_steps(machine, name, path, remedies))
-
-
-def _new_token_steps(machine: "Machine", name: str, path: str, remedies: Remedies) -> tuple[Step, ...]:
-    template, _, instance = name.partition("@")
-    if template == "weft-gateway":
-        service = _gateway_name(machine, name)
-        words = f"gateway token {quote(instance)} --service {quote(service)}"
-        flag = " --api" if _is_api_gateway(machine, name) else ""
-        token = remedies.deliver_secret(words + flag, machine.name, path)
+def token_finding(machine: "Machine", name: str, path: str, fault: TokenFault, remedies: Remedies) -> Finding:
+    text = f"the token of {name} on {machine.name} {fault.value} ({path})"
+    if fault in (TokenFault.ENDED, TokenFault.UNLISTED):
+        text += "; if it was revoked on purpose, disable the unit instead"
+    does_run = fault in (TokenFault.OUTLIVED, TokenFault.ANY_SERVICE, TokenFault.MANAGEMENT)
+    if name == AGENT:
+        words = "acl token create --service-identity names"
+        steps = [*remedies.deliver_secret(words, machine.name, path, SECRET_ID)]
     else:
-        words = f"acl token create --service-identity {quote(instance.partition('@')[0] or 'names')}"
-        token = remedies.deliver_secret(words, machine.name, path, SECRET_ID)
-    return *token, remedies.run_here(f"systemctl restart {quote(name)}")
+        entry = _entry_arguments(machine, name)
+        steps = [remedies.run_as_operator(f"machine add {quote(machine.name)} {entry}")]
+        if fault is not TokenFault.UNLISTED:
+            steps.append(remedies.run_here(f"weft machine token {entry} --out {quote(path)}"))
+    if name == AGENT or fault not in (TokenFault.OUTLIVED, TokenFault.ANY_SERVICE):
+        steps.append(remedies.run_here(f"systemctl restart {quote(name)}"))
+    return problem(text, *steps, explains=[] if does_run else [_subject(machine, name)])
+
+
+def _entry_arguments(machine: "Machine", name: str) -> str:
+    """Returns the arguments of `weft machine` that name the unit's service or gateway."""
+    template, _, instance = name.partition("@")
+    if template != "weft-gateway":
+        return quote(instance.partition("@")[0])
+    role = "api" if _is_api_gateway(machine, name) else instance
+    return f"--gateway {quote(f'{role}={_gateway_name(machine, name)}')}"
 
 
 def _subject(machine: "Machine", name: str) -> str:

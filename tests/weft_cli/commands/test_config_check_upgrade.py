@@ -51,6 +51,8 @@ HEALTHY = {
     "/v1/mesh/changes": [],
     "/v1/catalog/services": {},
     "/v1/connect/intentions": [],
+    "/v1/acl/policies": [],
+    "/v1/acl/tokens": [],
     "/v1/acl/auth-methods": [],
     "/v1/acl/binding-rules": [],
 }

@@ -51,6 +51,7 @@ SOUND: dict[str, Any] = {
     "/v1/peerings": [],
     "/v1/status/peers": [],
     "/v1/acl/holdings": {"Tokens": []},
+    "/v1/acl/policies": [],
     "/v1/connect/intentions/check": {"Allowed": True},
 }
 

@@ -133,6 +133,7 @@ QUERIES = {
     "/v1/config/acme-certificate": "orders of certificates",
     "/v1/mesh/certificates": "the gateways' certificates",
     "/v1/acl/holdings": "credentials",
+    "/v1/acl/policies": "tokens",
 }
 
 
