@@ -1,5 +1,5 @@
 """A seed draws a way to take access away, and a state of the mesh. Within 15 s the call is refused, or the
-command has named the place where it is not. There is no third outcome.
+command or the API has named the place where it is not. There is no third outcome.
 
 Web runs on `pc` and calls orders on `vm`, which may belong to a peer. A thief is a caller that hears no more
 from its servers, so that only the called side can stop it.
@@ -17,19 +17,24 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.e2e.host_api import api, log_in
 from tests.support.identity.external_ca import ExternalAuthority, named, pem
 from tests.support.machines.hosts import lan
 from tests.support.real_processes.released import released_weft
 from tests.support.waiting import eventually
+from weft.protocol.machines import KEY_FILE, local_secret
 
 WITHIN_S, START_S = 15.0, 120.0
 RULES = ("deny", "delete-intention", "permissions")
-REVOCATIONS = ("token", "credential", "deregister", "node")
+ENDINGS = ("expiry", "logout")  # of the token with which web was registered from elsewhere
+REVOCATIONS = ("token", "token-by-api", "unlist", "credential", "deregister", "node", *ENDINGS)
 PEERINGS = ("unexport", "delete-peering")
 CUTS = ("machine-cut", "sidecar-cut")
 PEER_STATES = ("peer-away", "peer-refuses")
 STATES = ("healthy", *CUTS, "restore-before", "restore-after", *PEER_STATES, "released", "envoy")
 PLANES = ("weft", "released", "envoy")
+ENDING_STATES = ("healthy", "restore-after", "envoy")  # nobody waits for an ending, so none has a cut
+TTL_S = 60  # the least that a token may have
 
 
 class Case(NamedTuple):
@@ -45,7 +50,11 @@ class Case(NamedTuple):
         return "-".join(dict.fromkeys((self.way, self.state, self.plane, *flags)))
 
 
-PAIRS = list(itertools.product(RULES + REVOCATIONS + PEERINGS, STATES))
+PAIRS = [
+    (way, state)
+    for way, state in itertools.product(RULES + REVOCATIONS + PEERINGS, STATES)
+    if way not in ENDINGS or state in ENDING_STATES
+]
 random.Random(0).shuffle(PAIRS)
 
 
@@ -132,11 +141,27 @@ class Mesh:
     def _start_web(self):
         upstream = {"DestinationName": "orders", "LocalBindPort": 9100}
         upstream |= {"DestinationPeer": "west"} if self.case.is_across else {}
-        web = {"Name": "web", "Connect": {"SidecarService": {"Proxy": {"Upstreams": [upstream]}}}}
-        self.web_token = api(self.home, "PUT", "acl/token", {"ServiceIdentities": [{"ServiceName": "web"}]})
+        sidecar = {"Address": self.pc.address, "Proxy": {"Upstreams": [upstream]}}
+        web = {"Name": "web", "Connect": {"SidecarService": sidecar}}
         self.pc.write("/root/web.json", json.dumps(web))
-        self.pc.run(f"weft services register web.json --credential key --token {self.web_token['SecretID']}")
+        self.web_token = self._admit_web()
+        flags = f"--token {self.web_token['SecretID']}"
+        if self.case.way in ENDINGS:
+            self.pc.write("/root/ca.pem", self.home.path("/root/data/keys/ca.pem").read_text())
+            flags += f" --http-addr https://{self.home.address}:8501 --ca-file ca.pem"
+        self.pc.run(f"weft services register web.json --credential key {flags}")
         self.pc.start("weft sidecar --credential key")
+
+    def _admit_web(self):
+        if self.case.way == "unlist":
+            api(self.home, "PUT", "operator/machine/pc", {"Add": ["web"]})
+            return {
+                "SecretID": local_secret(self.pc.path(f"/root/data/{KEY_FILE}").read_text().strip(), "web")
+            }
+        if self.case.way == "logout":
+            return log_in(self.home, "web")
+        lifetime = {"ExpirationTTL": f"{TTL_S}s"} if self.case.way == "expiry" else {}
+        return api(self.home, "PUT", "acl/token", {"ServiceIdentities": [{"ServiceName": "web"}], **lifetime})
 
     def _intentions(self, **rule):
         source = {"Name": "web", **({"Peer": "east"} if self.case.is_across else {}), **rule}
@@ -209,6 +234,11 @@ class Mesh:
     def take_away(self):
         """Returns what the command says on stderr. Its stdout must be JSON, and it must exit with 6 if it
         names a place, or else with 0."""
+        if self.case.way in ("token-by-api", *ENDINGS):
+            return self._end_token()
+        if self.case.way == "token":
+            refusal = self.pc.run(f"weft acl token delete {self.web_token['AccessorID']}", check=False)
+            assert "nothing was deleted" in refusal and "/pc/web" in refusal and self.call() == 200
         only_docs = {"Action": "allow", "HTTP": {"PathPrefix": "/docs"}}
         self.there.write("/root/permissions.json", json.dumps(self._intentions(Permissions=[only_docs])))
         self.there.write("/root/exports.json", json.dumps(exports("other")))
@@ -216,7 +246,8 @@ class Mesh:
             "deny": (self.there, f"intention create --deny --replace {self.source} orders"),
             "delete-intention": (self.there, f"intention delete {self.source} orders"),
             "permissions": (self.there, "config write permissions.json"),
-            "token": (self.pc, f"acl token delete --revoke-credentials {self.web_token['AccessorID']}"),
+            "token": (self.pc, f"acl token delete --revoke-credentials {self.web_token.get('AccessorID')}"),
+            "unlist": (self.home, "machine remove pc web"),
             "credential": (self.pc, "services register web.json --credential new-key"),
             "deregister": (self.pc, "services deregister web --require-enforced"),
             "node": (self.home, "operator remove-agent pc"),
@@ -228,21 +259,23 @@ class Mesh:
         assert int(host.path("/root/code").read_text()) == 6 * ("not confirmed by" in said), said
         return said
 
+    def _end_token(self):
+        """Ends it without a command. Returns the places that the API names, as the web UI shows them."""
+        if self.case.way == "token-by-api":
+            api(self.pc, "DELETE", f"acl/token/{self.web_token['AccessorID']}")
+        elif self.case.way == "logout":
+            api(self.home, "POST", "acl/logout", token=self.web_token["SecretID"])
+        wait(lambda: not api(self.home, "GET", "catalog/service/web"), "web is deregistered")
+        answer = api(self.home, "GET", "mesh/enforcement?revocations&tokens")
+        lines = [
+            f"not confirmed by {it['Kind']} {it['Name']}: {it['Reason']}" for it in answer["Unconfirmed"]
+        ]
+        return "\n".join([*lines, *(f"the servers of {it} have the revocations" for it in answer["Peers"])])
+
 
 def exports(service):
     services = [{"Name": service, "Consumers": [{"Peer": "east"}]}]
     return {"Kind": "exported-services", "Name": "default", "Services": services}
-
-
-def api(host, method, path, body=None):
-    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", 8500)) as connection:
-        connection.sock = host.connect(8500)
-        headers = {"X-Consul-Token": host.variables["WEFT_HTTP_TOKEN"]}
-        connection.request(method, f"/v1/{path}", None if body is None else json.dumps(body), headers)
-        answer = connection.getresponse()
-        text = answer.read()
-    assert answer.status == 200, text
-    return json.loads(text or "null")
 
 
 def place_to_name(case):
@@ -262,7 +295,7 @@ def _first_seed(holds):
     return next(seed for seed in itertools.count() if holds(draw(seed)))
 
 
-IN_CI = {_first_seed(must_refuse)}
+IN_CI = {_first_seed(lambda case: must_refuse(case) and (case.way, case.plane) == ("deny", "weft"))}
 AVOIDED = {_first_seed(lambda case, way=way: must_refuse(case) and case.way == way) for way in RULES}
 SEEDS = [
     pytest.param(seed, id=f"{seed}-{draw(seed)}", marks=() if seed in IN_CI else pytest.mark.long)
