@@ -73,15 +73,14 @@ RESTART = "on vm1: systemctl restart weft-service@web"
 )
 def test_unit_with_a_wrong_token_gets_a_local_secret(sound, secret, answer, words, steps):
     sound.answers(answer or b"ACL not found", SELF, status=200 if answer else 403)
+    sound.answers(b"ACL not found", "/v1/agent/checks", status=403)
     ((text, *remedy),) = unit_problems(sound, "weft-service@web", secret)
     assert words in text and remedy == steps
 
 
 def test_ended_token_of_a_running_instance_is_replaced_without_a_restart(sound):
     sound.answers(b"ACL not found", SELF, status=403)
-    sound.answers({"web": {"ID": "web", "Service": "web"}}, "/v1/agent/services")
-    sound.answers({}, "/v1/catalog/services")
-    sound.answers({"Services": {"web": {}}}, "/v1/catalog/node/vm1")
+    sound.answers({}, "/v1/agent/checks")
     ((text, *remedy),) = unit_problems(sound, "weft-service@web", "t")
     assert "its next start would fail" in text and remedy == [ADD, STORE]
 
