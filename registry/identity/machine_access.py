@@ -24,12 +24,18 @@ class MachineAccess:
         """Reads the machine's key, or makes it. Raises ConfigError."""
         self.node = node
         self.key_file = data_dir.absolute() / KEY_FILE if data_dir else None
-        if self.key_file and self.key_file.exists():
+        self._is_saved = self.key_file is None or self.key_file.exists()
+        if self.key_file and self._is_saved:
             self._key = read_token(self.key_file)
             return
         self._key = os.urandom(KEY_BYTES).hex()
         if data_dir:  # in the background, because a full disk must not stop the start
             saver_of(data_dir).save(data_dir / KEY_FILE, f"{self._key}\n".encode())
+
+    async def wait_for_key_file(self) -> None:
+        """Waits a few seconds for a new key to reach the disk, where the commands of this machine read it."""
+        if self.key_file and not self._is_saved:
+            self._is_saved = not await saver_of(self.key_file.parent).flush()
 
     def shared_secret(self) -> str:
         """The secret that the servers know this machine by, or "" if there is none."""

@@ -18,6 +18,7 @@ async def get_machine(call: Call) -> Reply:
     """
     if not call.is_local:
         raise Forbidden("/v1/agent/machine is available only from this machine")
+    await call.parts.machine.wait_for_key_file()
     shown: LocalMachine = {
         "Node": call.parts.agent.node.name,
         "KeyFile": str(call.parts.machine.key_file or ""),

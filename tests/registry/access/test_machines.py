@@ -5,6 +5,7 @@ import time
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -15,15 +16,15 @@ from registry.catalog.tables.members import MEMBERS
 from registry.catalog.tables.registrants import REGISTRANTS
 from registry.catalog.tables.services import SERVICES
 from registry.errors import NoServers
-from registry.identity import server_access
+from registry.identity import machine_access, server_access
 from registry.identity.credentials import authenticate
 from registry.identity.errors import Unauthenticated
 from tests.support.control_plane.acl_registry import MANAGEMENT, Guarded, guarded_registry
 from tests.support.control_plane.local_agent import joined_agent, quick_leases
 from tests.support.waiting import until
 from weft.identity.credential import Credential
-from weft.kernel.files import read_token
-from weft.protocol.machines import local_secret
+from weft.kernel.files import read_token, write_private
+from weft.protocol.machines import KEY_FILE, local_secret
 
 REGISTER = "/v1/agent/service/register"
 WEB = {"Name": "web", "Port": 80, "Check": {"TTL": "1h"}, "Connect": {"SidecarService": {}}}
@@ -65,7 +66,6 @@ class Site:
 
     async def secret(self, entry):
         file = Path((await self.machine.told("GET", "/v1/agent/machine", token=""))["KeyFile"])
-        await until(file.exists)
         return local_secret(read_token(file), entry)
 
     async def person(self):
@@ -134,6 +134,21 @@ async def test_local_secret_runs_its_service_only_while_the_list_names_it(site):
     assert (await site.change(Remove=["web"]))["Revoked"] == [f"dc1/{site.node}/web"]
     await site.forget_tokens()
     assert not (site.accepts(credential) or await site.reports(secret) or site.instances())
+
+
+@at_agent
+async def test_new_key_is_on_the_disk_once_its_file_is_named(site, monkeypatch):
+    await site.secret("web")
+    (site.folder / "agent" / KEY_FILE).unlink()
+    queued = []
+
+    async def flush():
+        write_private(*queued.pop())
+
+    saver = SimpleNamespace(save=lambda *file: queued.append(file), flush=flush)  # it never writes unasked
+    monkeypatch.setattr(machine_access, "saver_of", lambda _: saver)
+    await site.start_agent()
+    assert await site.secret("web")
 
 
 async def test_local_secret_gives_no_other_identity_and_changes_no_rule(site):
