@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from ..system.kernel import KERNEL, Process, sleep
 from .application import Instance
 from .hosts import TOKEN_FILE, Host, Unit
+from .rights import Rights, Token
 
 if TYPE_CHECKING:
     from .world import World
 
 SERVER_DATA = "/var/lib/weft"
 AGENT_DATA = "/var/lib/weft-agent"
-SERVICES_TOKEN = "/etc/weft/services.token"
 UPSTREAMS = {"web": ("orders", "stock"), "orders": ("stock",), "stock": ()}
 EDGES = [(caller, called) for caller, upstreams in UPSTREAMS.items() for called in upstreams]
 
@@ -35,6 +35,7 @@ class Cluster:
         self.gateways: list[Unit] = []
         self.upstreams = UPSTREAMS  # of each of its services
         self.keys: dict[str, bytes] = {}  # the operator's copies of the files in the servers' keys/
+        self.rights = Rights(self)
 
     @property
     def nodes(self) -> list[Unit]:
@@ -99,7 +100,7 @@ class Cluster:
         command = f"weft server --data-dir {SERVER_DATA} --bind {first.ip} --datacenter {self.name} --init"
         self.servers.append(self.world.start_unit(first, "weft-server", command))
         keys = first.file(f"{SERVER_DATA}/keys")
-        names = ("servers.join", "agents.join", "services.token", "management.token", "ca.pem")
+        names = ("servers.join", "agents.join", "management.token", "ca.pem")
         self.world.require(
             lambda: all((keys / name).exists() for name in names), "the first server writes its keys"
         )
@@ -108,11 +109,14 @@ class Cluster:
         for _ in range(servers - 1):
             self.add_server(self.world.new_host("s"), self.keys["servers.join"])
         for _ in range(agents):
-            self.add_agent(self.world.new_host("vm"), self.keys["agents.join"])
+            command, services = self.rights.draw_join(KERNEL.draw, name := self.world.new_name("vm"))
+            token = self.insist(command).output.encode()
+            flags = KERNEL.draw.choice(("", "", "--ephemeral"))
+            self.add_agent(host := self.world.new_host("vm", name=name), token, flags)
+            self.rights.on_joining(host, command, services)
 
     def hand_out_keys(self, host: Host) -> None:
         host.write(TOKEN_FILE, self.keys["management.token"])
-        host.write(SERVICES_TOKEN, self.keys["services.token"])
 
     def add_server(self, host: Host, join_file: bytes, flags: str = "") -> Unit:
         self.hand_out_keys(host)
@@ -129,15 +133,14 @@ class Cluster:
         self.agents.append(unit := self.world.start_unit(host, "weft-agent", f"{command} {flags}".strip()))
         return unit
 
-    def deploy(
-        self, host: Host, service: str, version: str = "v1", token_file: str = SERVICES_TOKEN
-    ) -> Instance:
+    def deploy(self, host: Host, service: str, version: str = "v1", token: Token | None = None) -> Instance:
         """Starts an instance in its own unit, and its sidecar in another. It takes the lowest free ports."""
         world = self.world
         taken = {it.port for it in world.application.instances.values() if it.sidecar in host.units}
         slot = next(number for number in range(1, 100) if 9000 + number not in taken)
         upstreams = {name: 7000 + 10 * slot + at for at, name in enumerate(self.upstreams[service])}
         instance = Instance(self, service, world.new_name(f"{service}-"), 9000 + slot, upstreams, version)
+        right = self.rights.before_start(instance, host, token)
         instance.is_in_maintenance = host.is_in_maintenance
         world.application.instances[instance.id] = instance
         flags = "".join(f" --upstream {name}={port}" for name, port in upstreams.items())
@@ -145,7 +148,7 @@ class Cluster:
             host,
             f"weft-service@{instance}",
             f"weft sidecar --service {service} --id {instance} --port {instance.port}{flags}"
-            f" --meta version={version} --check-http /health --token-file {token_file}"
+            f" --meta version={version} --check-http /health{right}"
             f" --state-dir /var/lib/weft-service/{instance}",
         )
         instance.application = world.start_unit(host, instance.id, f"application {instance}")
@@ -159,12 +162,13 @@ class Cluster:
             unit.stop()
             unit.host.units.remove(unit)
 
-    def insist(self, command: str) -> None:
+    def insist(self, command: str) -> Process:
         """Repeats a command until it succeeds, as an operator does while a new cluster forms."""
         ends = KERNEL.now + 60
-        while self.servers[0].host.run(command).exit_code:
+        while (done := self.servers[0].host.run(command)).exit_code:
             self.world.check(KERNEL.now < ends, "healing", f"`{command}` keeps failing")
             sleep(1)
+        return done
 
 
 class NotPossible(Exception):

@@ -132,6 +132,33 @@ def unconfirmed_deny() -> None:
 
 
 @planted
+def deletion_revokes_nothing() -> None:
+    """A leaked token was deleted, and its instances were served as before."""
+    from registry.api.acl import tokens
+
+    _replace(tokens, "revoke_by_token", tokens.release_instances)
+
+
+@planted
+def instance_ends_with_login() -> None:
+    """The login of the person who had started a service ended, and the service with it."""
+    from registry.identity.machine_access import MachineAccess
+
+    async def resolve(self: MachineAccess, secret: str, **_options: bool) -> str:
+        return self.resolve_local_secret(secret)
+
+    _replace(MachineAccess, "resolve", resolve)
+
+
+@planted
+def sync_needs_token() -> None:
+    """After its token was rotated, an agent could no longer bring an instance back into service."""
+    from registry.agent_sync.tokens import TokenStore
+
+    _replace(TokenStore, "tokens_for_sync", lambda self, key, **_: [self.token_for_service(key)])
+
+
+@planted
 def restore_revives_leaf() -> None:
     """After a restore, a revoked instance could call again."""
     from registry.catalog import restore

@@ -25,16 +25,16 @@ ALWAYS = _routes(
     "PUT /v1/config",
     "PUT /v1/connect/intentions/exact",
     "PUT /v1/join",
+    "PUT /v1/join-token",
     "PUT /v1/join/again",
     "PUT /v1/kv/:key",
+    "PUT /v1/operator/machine/:node",
     "POST /v1/internal/acl/authorize",
 )
 
 # By kinds of steps. A row may name several.
 SENT_BY = {
-    "add-server replace-server lose-server lose-the-majority": _routes(
-        "PUT /v1/join-token", "PUT /v1/join/server"
-    ),
+    "add-server replace-server lose-server lose-the-majority": _routes("PUT /v1/join/server"),
     "remove-server replace-server lose-server": _routes("DELETE /v1/operator/raft/peer"),
     "transfer-leader": _routes("POST /v1/operator/raft/transfer-leader"),
     "back-up-or-restore lose-the-majority": _routes("PUT /v1/operator/backup", "PUT /v1/snapshot"),
@@ -43,8 +43,15 @@ SENT_BY = {
         "POST /v1/operator/rotate-key",
         "POST /v1/operator/rotate-management-token",
     ),
-    "join-machine leave remove-machine reused-address": _routes("PUT /v1/join-token"),
     "leave remove-machine reused-address": _routes("DELETE /v1/operator/agent/:node"),
+    "outlive-token delete-token move-to-lists register-from-elsewhere": _routes(
+        "PUT /v1/acl/token", "DELETE /v1/acl/token/:accessor"
+    ),
+    "outlive-token register-from-elsewhere": _routes(
+        "PUT /v1/acl/auth-method", "PUT /v1/acl/binding-rule", "POST /v1/acl/login", "POST /v1/acl/logout"
+    ),
+    "outlive-token": _routes("POST /v1/operator/rotate-management-token"),
+    "move-to-lists": _routes("PUT /v1/acl/policy"),
     "leave": _routes("PUT /v1/agent/leave"),
     "maintain-node reused-address": _routes("PUT /v1/agent/maintenance"),
     "allow-or-deny": _routes("DELETE /v1/connect/intentions/exact"),
@@ -97,12 +104,6 @@ LEFT_OUT = {
     ),
     "The simulated clusters start with a management token.": _routes("PUT /v1/acl/bootstrap"),
     "The simulator has no identity provider and no browser.": _routes(
-        "PUT /v1/acl/auth-method",
-        "PUT DELETE /v1/acl/auth-method/:name",
-        "PUT /v1/acl/binding-rule",
-        "PUT DELETE /v1/acl/binding-rule/:id",
-        "POST /v1/acl/login",
-        "POST /v1/acl/logout",
         "POST /v1/acl/oidc/auth-url",
         "POST /v1/acl/oidc/callback",
         "POST /v1/acl/oidc/device-auth",
@@ -121,6 +122,8 @@ LEFT_OUT = {
         "PUT DELETE /v1/acl/import/:peer",
     ),
     "They would fit, but have no step yet.": _routes(
+        "PUT DELETE /v1/acl/auth-method/:name",
+        "PUT DELETE /v1/acl/binding-rule/:id",
         "PUT /v1/acl/role/:id",
         "PUT /v1/agent/check/deregister/:id",
         "PUT /v1/agent/check/register",

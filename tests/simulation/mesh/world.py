@@ -137,6 +137,8 @@ class World:
         self.is_calm = True
         self.promises.on_healed()
         self.contact.on_healed()
+        for cluster in self.clusters:
+            cluster.rights.on_healed()
         for counter in self.counters.values():
             counter.on_healed()
         product.collect_garbage()
@@ -200,6 +202,8 @@ class World:
         self.check("Errno 24" in trace or "Errno 28" in trace, "crashes", f"{process}: {trace}")
 
     def _on_unit_fails(self, unit: Unit) -> None:
+        if any(cluster.rights.excuses(unit) for cluster in self.clusters):
+            return
         process = unit.process
         said = process.errors.strip()
         self.check(unit.may_fail or not self.is_calm, "crashes", f"{unit} exits without a fault: {said}")

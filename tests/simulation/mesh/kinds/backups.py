@@ -3,6 +3,7 @@
 import random
 from typing import NamedTuple
 
+from ...system.kernel import KERNEL
 from .. import procedures
 from ..hosts import TOKEN_FILE, Unit
 from ..procedures import Procedure, until
@@ -21,16 +22,17 @@ class Backup(NamedTuple):
     is_allowed: dict[Edge, bool | None]
     root_rotations: int
     agents: list[Unit]
+    began: float
 
 
 def _back_up(world: World, draw: random.Random) -> None:
-    host = world.cluster.shell(draw)
+    host, began = world.cluster.shell(draw), KERNEL.now
     host.file(FOLDER).mkdir(exist_ok=True)
     done = host.run(draw.choice((f"weft backup {FOLDER}", f"weft snapshot save {SNAPSHOT}")))
     if not done.exit_code and not done.errors:  # a backup without a leader warns that it may lack writes
         is_allowed = {edge: it for edge, it in world.promises.is_allowed.items() if edge[0] is world.cluster}
         rotations, agents = world.notes.get("root rotations", 0), list(world.cluster.agents)
-        backup = Backup(host.file(SNAPSHOT).read_bytes(), is_allowed, rotations, agents)
+        backup = Backup(host.file(SNAPSHOT).read_bytes(), is_allowed, rotations, agents, began)
         world.notes.setdefault("backups", []).append(backup)
 
 
@@ -50,6 +52,9 @@ def _restore(world: World, draw: random.Random, backup: Backup) -> None:
         if agent not in backup.agents:  # the snapshot may lack its join token
             world.is_calm = False
             promises.strike(*cluster.instances_on(agent.host))
+            cluster.rights.doubt_list(agent.host)
+            agent.host.write("/etc/weft/agents.join", cluster.keys["agents.join"])
+    cluster.rights.before_restore(backup.began)
     world.counters[cluster].before_going_back()
     for forget in world.before_restore:
         forget()
@@ -72,7 +77,7 @@ def back_up_or_restore(world: World, draw: random.Random) -> None:
         _restore(world, draw, draw.choice(backups))
 
 
-def _rotate_management_token(world: World, draw: random.Random) -> Procedure:
+def rotate_management_token(world: World, draw: random.Random) -> Procedure:
     cluster = world.cluster
     host = cluster.shell(draw)
     command = f"weft operator rotate-management-token --out {TOKEN_FILE}"
@@ -90,7 +95,7 @@ def rotate_secret(world: World, draw: random.Random) -> None:
     procedures.finish(world)
     match draw.choice(("management token", "operator key", "root")):
         case "management token":
-            procedures.carry_out(world, _rotate_management_token(world, draw))
+            procedures.carry_out(world, rotate_management_token(world, draw))
         case "operator key":
             world.cluster.run(draw, "weft operator rotate-key")
         case "root":

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from .. import procedures
 from ..access import is_stored
 from ..application import Instance
-from ..cluster import SERVICES_TOKEN, Cluster, NotPossible
+from ..cluster import Cluster, NotPossible
 from ..hosts import Host
 from ..procedures import Procedure, until
 from ..steps import operation
@@ -23,19 +23,25 @@ DEFINITION = (
 )
 
 
-def _register(host: Host) -> Procedure:
-    command = f"weft services register {SERVICE}.hcl --credential {SERVICE}.credential"
-    command += f" --token-file {SERVICES_TOKEN}"
-    return until(
-        lambda: host.is_retired or (host.boot and is_stored(host.run(command))), f"`{command}` succeeds"
+def _register(world: World, host: Host) -> Procedure:
+    """With a local secret, which root puts into a file."""
+    commands = (
+        f"weft machine token {SERVICE} --out local.token",
+        f"weft services register {SERVICE}.hcl --credential {SERVICE}.credential --token-file local.token",
     )
+
+    def attempt() -> bool:
+        is_admitted = world.cluster.rights.admit(host, SERVICE)
+        return is_admitted and all(host.boot and is_stored(host.run(command)) for command in commands)
+
+    return until(lambda: host.is_retired or attempt(), f"{SERVICE} is registered")
 
 
 def renew_credential(world: World) -> None:
     """The manual asks for this once the servers that the sidecar knows are gone, or lack its credential."""
 
     def renew() -> None:
-        procedures.carry_out(world, _register(instance.host))
+        procedures.carry_out(world, _register(world, instance.host))
         instance.sidecar.restart()
         instance.sidecar.may_fail = False
 
@@ -57,7 +63,7 @@ def run_with_credential(world: World, draw: random.Random) -> None:
     world.notes[SERVICE] = world.application.instances[SERVICE] = instance
     instance.application = world.start_unit(host, SERVICE, f"application {SERVICE}")
     host.write_and_tell(f"{SERVICE}.hcl", DEFINITION)
-    procedures.carry_out(world, _register(host))
+    procedures.carry_out(world, _register(world, host))
     command = f"weft sidecar --credential {SERVICE}.credential --state-dir {SERVICE}.state"
     instance.sidecar = world.start_unit(host, f"{SERVICE}-sidecar", command)
 
@@ -68,4 +74,11 @@ def run_with_credential(world: World, draw: random.Random) -> None:
             if answer.status != 200 or not answer.body:
                 yield f"{SERVICE} is not passing"
 
+    def admit_again() -> None:
+        """After a restore that has taken the service off the list."""
+        if not (host.is_retired or world.cluster.rights.is_listed(host, SERVICE)):
+            procedures.carry_out(world, _register(world, host))
+            instance.sidecar.restart()
+
+    world.routines.append(admit_again)
     world.healing_checks.append(problems)

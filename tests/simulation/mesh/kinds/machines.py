@@ -28,16 +28,17 @@ def _any_agent(world: World, draw: random.Random) -> Unit:
 
 
 def _add_machine(world: World, draw: random.Random, ip: str = "") -> Host:
-    """Joins with a token for this node, or else with the reusable one."""
-    cluster, token = world.cluster, world.cluster.keys["agents.join"]
-    name = world.new_name("vm")
-    if draw.random() < 0.5 and any(unit.host.boot for unit in cluster.nodes):
-        made = cluster.run(draw, f"weft join-token create --node {name}")
-        token = token if made.exit_code else made.output.encode()
+    """Joins with a new token, or else with agents.join, which grants no service."""
+    cluster, name = world.cluster, world.new_name("vm")
+    command, services = cluster.rights.draw_join(draw, name)
+    may_ask = draw.random() < 0.7 and any(unit.host.boot for unit in cluster.nodes)
+    made = cluster.run(draw, command) if may_ask else None
+    is_made = made is not None and not made.exit_code
     host = world.new_host("vm", name=name, ip=ip)
+    token = made.output.encode() if is_made else cluster.keys["agents.join"]
     cluster.add_agent(host, token, draw.choice(("", "", "--ephemeral")))
-    # "Leave a reusable token in place, so that the agent can return by itself."
-    world.chores.append(lambda: host.write("/etc/weft/agents.join", cluster.keys["agents.join"]))
+    if is_made:
+        cluster.rights.on_joining(host, command, services)
     return host
 
 
@@ -197,6 +198,7 @@ def _give_node_back(world: World, original: Host) -> None:
         if state == "clone":
             made = cluster.servers[0].host.run(f"weft join-token create --node {original}")
             if not made.exit_code:
+                cluster.rights.doubt_list(original)
                 original.write("/etc/weft/agents.join", made.output)
                 agent.restart()
         return state == "joined"
@@ -217,6 +219,7 @@ def cloned_machine(world: World, draw: random.Random) -> None:
         if clone.boot:
             world.promises.strike(*cluster.instances_on(original))
             world.promises.access.outcasts += cluster.instances_on(original)
+            cluster.rights.doubt_list(original)  # a new join token brings its own
             world.chores.append(lambda: _give_node_back(world, original))
 
     world.notes.setdefault("cloned", []).append(original)

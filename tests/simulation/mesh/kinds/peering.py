@@ -14,6 +14,7 @@ from functools import partial
 from ...system.kernel import KERNEL, sleep
 from ..access import is_stored, unconfirmed_by
 from ..cluster import Cluster, NotPossible
+from ..hosts import Host
 from ..promises import Edge
 from ..steps import operation
 from ..world import World
@@ -59,7 +60,7 @@ class Border:
             see_to(f"the access to {service}", partial(self.set_intention, service, allows=True))
 
     def _before_restore(self) -> None:
-        """The peering stays. Exports, intentions and the gateway's token may go back."""
+        """The peering stays. Exports, intentions and the gateway's right may go back."""
         self.is_exported, self.is_allowed = dict.fromkeys(SERVICES), dict.fromkeys(SERVICES)
         for may_allow in (True, False):
             self._before(SERVICES, may_allow=may_allow)
@@ -166,12 +167,14 @@ def _found_second_cluster(world: World, draw: random.Random) -> Cluster:
 
 
 def _run_gateway(cluster: Cluster) -> bool:
-    """Starts one. One that runs already gets a new token if its own no longer works."""
+    """Starts one, by its machine's list in the first cluster, and with a token in the second."""
     hosts = [unit.host for unit in cluster.agents or cluster.servers]
     cluster.gateways = [unit for unit in cluster.gateways if unit.host in hosts]
     host = cluster.gateways[0].host if cluster.gateways else KERNEL.draw.choice(hosts)
     if not host.boot:
         return False
+    if cluster.name == "dc1":
+        return _run_listed_gateway(cluster, host)
     if cluster.gateways and not host.run(f"weft acl token read --token-file {GATEWAY_TOKEN}").exit_code:
         return True
     host.file(GATEWAY_TOKEN).unlink(missing_ok=True)
@@ -181,6 +184,15 @@ def _run_gateway(cluster: Cluster) -> bool:
         cluster.gateways[0].restart()
     else:
         command = f"weft gateway mesh --token-file {GATEWAY_TOKEN} --state-dir /var/lib/weft-gateway"
+        cluster.gateways.append(cluster.world.start_unit(host, "weft-gateway@mesh", command))
+    return True
+
+
+def _run_listed_gateway(cluster: Cluster, host: Host) -> bool:
+    if host.run(f"weft machine add {host} --gateway mesh").exit_code:
+        return False
+    if not cluster.gateways:
+        command = "weft gateway mesh --state-dir /var/lib/weft-gateway"
         cluster.gateways.append(cluster.world.start_unit(host, "weft-gateway@mesh", command))
     return True
 

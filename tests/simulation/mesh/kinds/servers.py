@@ -5,7 +5,7 @@ import re
 import shutil
 from pathlib import Path
 
-from ...system.kernel import sleep
+from ...system.kernel import KERNEL, sleep
 from .. import procedures
 from ..cluster import SERVER_DATA, NotPossible
 from ..hosts import Host, Unit
@@ -292,12 +292,14 @@ def lose_the_majority(world: World, draw: random.Random) -> None:
     cluster, survivor = world.cluster, _undisturbed_server(world, draw)
     count, is_recovered = len(cluster.servers), len(cluster.servers) > 1 and draw.random() < 0.5
     sleep(1)  # each server then has the operator's last command
+    saved_at = KERNEL.now
     if not is_recovered and survivor.host.run(f"weft backup {BACKUP}").exit_code:
         raise NotPossible
     world.is_calm = False
     world.counters[cluster].before_going_back()
     for unit in [it for it in cluster.servers if it is not survivor or not is_recovered]:
         _scrap(world, draw, unit)
+    cluster.rights.before_restore(saved_at)  # only the lost servers may know of later rights
     if is_recovered:
         survivor.stop()
         survivor.host.run(f"weft operator raft recover --data-dir {SERVER_DATA} --yes")

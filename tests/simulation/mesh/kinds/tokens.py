@@ -3,14 +3,15 @@
 import json
 import random
 from collections.abc import Iterator
-from typing import NamedTuple
 
 from ...system.kernel import sleep
 from ..access import is_stored, unconfirmed_by
 from ..cluster import Cluster, NotPossible
 from ..hosts import Host
+from ..rights import Token
 from ..steps import operation
 from ..world import World
+from . import revocations
 from .faults import cut_off
 
 RULES = 'key_prefix "team/" { policy = "write" } agent_prefix "" { policy = "read" }'
@@ -19,12 +20,7 @@ THROUGH_LEADER = (("PUT", "/v1/kv/team/key"), ("GET", "/v1/kv/team/key"))
 LOCAL = (("GET", "/v1/kv/team/key?stale"), ("GET", "/v1/agent/self"))
 
 
-class Token(NamedTuple):
-    accessor: str
-    secret: str
-
-
-def _create_token(world: World, draw: random.Random, flags: str) -> Token | None:
+def create_token(world: World, draw: random.Random, flags: str) -> Token | None:
     made = world.cluster.run(draw, f"weft acl token create {flags} --format json")
     return None if made.exit_code else Token(*map(json.loads(made.output).get, ("AccessorID", "SecretID")))
 
@@ -52,7 +48,7 @@ def grant_and_withdraw(world: World, draw: random.Random) -> None:
     if any(cluster.run(draw, f"weft acl {command}").exit_code for command in commands[: 1 + has_role]):
         return
     link = "role" if has_role else "policy"
-    if not (token := _create_token(world, draw, f"--{link} {name}")):
+    if not (token := create_token(world, draw, f"--{link} {name}")):
         return
     _opened_by(world, token, [unit.host for unit in cluster.nodes])
     ways = (
@@ -84,33 +80,20 @@ def grant_and_withdraw(world: World, draw: random.Random) -> None:
 def revoke(world: World, draw: random.Random) -> None:
     """An instance with a token of its own is compromised. It runs on, and may keep the servers out."""
     cluster, service = world.cluster, draw.choice(("web", "web", "orders", "stock"))
-    if not (token := _create_token(world, draw, f"--service-identity {service}")):
+    if not (token := create_token(world, draw, f"--service-identity {service}")):
         return
-    host, path = cluster.shell(draw), f"/etc/weft/{token.accessor}.token"
-    host.write(path, token.secret)
-    instance = cluster.deploy(host, service, token_file=path)
-    cluster.instances.remove(instance)
-    instance.sidecar.may_fail = True
-    world.promises.strike(instance)
-    world.promises.access.outcasts.append(instance)
+    instance = cluster.deploy(host := cluster.shell(draw), service, token=token)
+    revocations.cast_out(world, instance)
     sleep(4)
-
-    def is_deregistered() -> bool:
-        return cluster.ask(host, "PUT", f"/v1/agent/service/deregister/{instance}").status in (200, 404)
-
-    def clean_up() -> None:
-        for unit in (instance.sidecar, instance.application):
-            unit.stop()
-            host.units.remove(unit)
-        if any(unit.host is host for unit in cluster.nodes):
-            world.require(is_deregistered, f"{instance} is deregistered", 120, 5)
-
-    world.chores.append(clean_up)
     if any(unit.host is host for unit in cluster.agents) and draw.random() < 0.7:
         cut_off(world, draw, host)
     shells = [unit.host for unit in cluster.nodes if unit.host.boot and unit.host is not host] or [host]
     if not (shell := draw.choice(shells)).boot:
         raise NotPossible
-    done = shell.run(f"weft acl token delete --revoke-credentials {token.accessor}")
-    if is_stored(done):
-        world.promises.on_access_removed(instance, unconfirmed_by(done))
+    commands = [f"weft acl token delete --revoke-credentials {token.accessor}"]
+    if cluster.rights.is_listed(host, service) is not False:  # the instance belongs to its machine
+        cluster.rights.doubt_list(host, service)
+        commands.append(f"weft machine remove {host} {service}")
+    runs = [shell.run(command) for command in commands if shell.boot]
+    if len(runs) == len(commands) and all(map(is_stored, runs)):
+        revocations.on_revoked(world, shell, [instance], unconfirmed_by(runs[-1]))
