@@ -30,6 +30,8 @@ class AgentAccess(MachineAccess):
         self._callers = callers
         self._tokens = tokens
         self._services = services
+        if not self._is_saved:  # the servers hold proofs under another key, if any
+            tokens.mark_recorded((row.id for row in services()), is_recorded=False)
 
     def shared_secret(self) -> str:
         return self._tokens.joined_token

@@ -317,6 +317,22 @@ async def test_instance_from_before_the_upgrade_gets_its_registrant(site, monkey
 
 
 @at_agent
+async def test_new_key_voids_the_local_secrets_and_ends_no_instance(site):
+    await site.change(Add=["orders"])
+    secret = await site.secret("orders")
+    token = await site.person()
+    await site.deploy(token["SecretID"])
+    await site.sync()
+    await site.agents.aclose()
+    (site.folder / "agent" / "machine.key").unlink()
+    await site.start_agent()
+    await site.sync()
+    assert (await site.machine.call("PUT", REGISTER, {"Name": "orders"}, secret))[0] == 403
+    await site.end(token)
+    assert await site.reports(token["SecretID"])
+
+
+@at_agent
 async def test_instance_returns_after_its_agent_and_its_token_have_gone(site):
     token = await site.person()
     credential = await site.deploy(token["SecretID"])
