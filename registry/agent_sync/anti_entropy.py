@@ -17,6 +17,7 @@ from weft.answers.catalog import NodeServices, Service
 from weft.kernel.aio import Tasks
 from weft.kernel.backoff import exponential_delay, with_jitter
 from weft.kernel.clock import Clock
+from weft.kernel.codes import Code, from_headers
 from weft.kernel.errors import WeftError
 from weft.protocol.holders import REGISTRANT_HEADER
 
@@ -303,13 +304,17 @@ class AntiEntropy:
         self, method: str, target: str, tokens: Sequence[str] = (), payload: object = None
     ) -> ServerResponse:
         """Tries each of `tokens`, or else of the node's. If all are refused, returns the first refusal."""
-        refusals = []
+        return _decisive(await self._try_tokens(method, target, tokens, payload))
+
+    async def _try_tokens(
+        self, method: str, target: str, tokens: Sequence[str], payload: object
+    ) -> list[ServerResponse]:
+        responses = []
         for secret in tokens or self._tokens.node_tokens:
-            response = await self._servers.request(method, target, secret, payload)
-            if response.status != 403:
-                return response
-            refusals.append(response)
-        return refusals[0]
+            responses.append(await self._servers.request(method, target, secret, payload))
+            if responses[-1].status != 403:
+                break
+        return responses
 
     def _check_name(self, remote: NodeState) -> None:
         """Raises NodeNameTaken if the node belongs to a server, or to another live machine."""
@@ -347,7 +352,10 @@ class AntiEntropy:
         path, payload, tokens = self._build_request(step)
         offered = [step.owner] if isinstance(step, Register) and step.service else []
         self._offered.update(offered)
-        response = await self._request("PUT", path, tokens, payload)
+        responses = await self._try_tokens("PUT", path, tokens, payload)
+        response = _decisive(responses)
+        if offered and responses[1:] and from_headers(responses[-1].headers).code is Code.PERMISSION_DENIED:
+            self._tokens.mark_revoked(*offered)
         if REGISTRANT_HEADER in response.headers:
             self._recorded.update(offered)
         what = _describe_step(step)
@@ -384,6 +392,10 @@ class AntiEntropy:
 
 
 REGISTER = "/v1/catalog/register"
+
+
+def _decisive(responses: Sequence[ServerResponse]) -> ServerResponse:
+    return responses[0] if responses[-1].status == 403 else responses[-1]
 
 
 def _describe_step(step: Step) -> str:

@@ -24,7 +24,7 @@ FILE = "tokens.json"
 FILE_BYTES_MAX = 16 * 1024 * 1024  # 5 times the size of 10,000 services with 256-character tokens
 # What is saved about a service beside its token, by the beginning of the key.
 _CREDENTIAL = "credential\0"  # the digest of its credential
-_ELSEWHERE = "elsewhere\0"  # it was registered from another machine
+_ELSEWHERE = "elsewhere\0"  # it was registered from another machine, or has been revoked
 _RECORDED = "recorded\0"  # the servers have recorded its token
 _YES = "yes"
 
@@ -64,6 +64,12 @@ class TokenStore(AgentTokens):
 
     async def save_service_token(self, service_id: str, secret: str, *, is_local: bool = True) -> None:
         self._set_service_tokens(self._registrant_changes(service_id, secret, is_local=is_local))
+
+    def mark_revoked(self, service_id: str) -> None:
+        """The servers deny the machine a service that they had recorded. It now counts as from elsewhere, so
+        that a later entry on the machine's list does not bring it back."""
+        if self.is_recorded(service_id):
+            self._set_service_tokens({_ELSEWHERE + service_id.removesuffix(SIDECAR_SUFFIX): _YES})
 
     def _registrant_changes(self, service_id: str, secret: str, *, is_local: bool) -> dict[str, str]:
         wanted = {service_id: secret, _ELSEWHERE + service_id: "" if is_local else _YES}

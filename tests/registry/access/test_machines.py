@@ -269,6 +269,9 @@ async def test_deletion_revokes_also_after_the_token_has_ended(site, has_ended):
         credential = await site.deploy(token["SecretID"])
     await site.delete(token)
     assert not (site.accepts(credential) or await site.reports(token["SecretID"]) or site.instances())
+    await site.change(Add=["web"])
+    await site.sync()
+    assert not site.instances()
 
 
 async def test_instance_from_elsewhere_ends_with_its_token_even_if_it_is_listed(site):
