@@ -171,11 +171,10 @@ def test_rerunning_weft_enable_applies_new_settings_without_unit_restart(serving
     assert [weft(serving, more).endswith("unchanged") for _ in range(2)] == [False, True]
     assert serving.run("ss", "-Hlnt", "sport = 9005") and is_called(serving)
     serving.run("cp", f"{KEYS}/management.token", "/etc/weft/services/web.token")
-    assert "weft-service@web on vm1 holds a management token" in weft(
-        serving, "doctor --http-addr 127.0.0.1:9500 || true"
-    )
-    assert "created the token" in weft(serving, f"{usual} --token-file {KEYS}/management.token 2>&1")
-    assert "holds a management token" not in weft(serving, "doctor --http-addr 127.0.0.1:9500 || true")
+    said = weft(serving, "doctor --http-addr 127.0.0.1:9500 || true")
+    assert re.search("weft-service@web on vm1 .* a management token", said)
+    assert "its local secret" in weft(serving, f"{usual} --token-file {KEYS}/management.token 2>&1")
+    assert "a management token" not in weft(serving, "doctor --http-addr 127.0.0.1:9500 || true")
     assert not serving.run("ss", "-Hlnt", "sport = 9005") and is_called(serving)
     assert "cannot listen on unix:/usr/x" in weft(serving, f"{usual} --upstream bills=/usr/x 2>&1 || true")
     assert weft(serving, usual).endswith("unchanged")

@@ -53,7 +53,12 @@ REFUSED = {
     "weft snapshot restore /var/backups/weft/backup-0": "cannot be read",
     "weft snapshot restore /var/lib/weft-server/replaced/": "cannot be read",
     "weft join-token delete 0123456789abcdef": "there was no join token",
-    "weft operator remove-agent vm-9": "no agent had joined",
+    "weft operator remove-agent vm": "no agent had joined",
+    "weft machine add": "is neither an agent",  # test_machine_list.py has machines
+    "weft machine remove": "is neither an agent",
+    "weft machine token": "has no local secret here",
+    "weft acl token update ACCESSOR": "does not exist",
+    "weft acl token delete --revoke-credentials ACCESSOR": "Cannot find token",
     "weft operator raft remove-peer": "was not found",
     "weft operator raft transfer-leader": "no other voter",
     "weft operator raft recover": "another Weft process",

@@ -240,7 +240,7 @@ def _require_registry(api: ApiClient) -> None:
         return
     except Unavailable:
         raise EnvironmentProblem(
-            f"no agent answers at {api.registry}: first run `weft join SERVER --token-file agents.join`"
+            f"no agent answers at {api.registry}: first run `weft join SERVER --token-file FILE`"
         ) from None
 
 
