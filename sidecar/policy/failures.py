@@ -14,6 +14,7 @@ refused stream and an expired attempt always count.
 from dataclasses import replace
 from enum import Enum, auto
 from functools import lru_cache
+from http import HTTPStatus
 from typing import NamedTuple, Protocol
 
 from ..config.traffic import RetryOn, RetryPolicy
@@ -30,7 +31,8 @@ from ..errors import (
     UpstreamLost,
 )
 from ..h2.errors import ErrorCode
-from .local_replies import LOCAL_REPLIES, RESOURCE_EXHAUSTED, LocalReply
+from .local_replies import LOCAL_REPLIES, RESOURCE_EXHAUSTED, UNIMPLEMENTED, LocalReply
+from .results import Verdict
 from .retry import ATTEMPTS_MAX, GOAWAY_ATTEMPTS_MAX, NO_POLICY, NO_RETRY, pushback_s
 
 NO_RESPONSE = 0  # the HTTP status that outlier detection records if no response came
@@ -346,6 +348,14 @@ def final_outlier_status(grpc_status: int, http_status: int, reason: str = "") -
     if reason in _BLAMELESS:
         return None
     return http_status_of(grpc_status, http_status) if is_failure(grpc_status, http_status) else None
+
+
+def blameless_verdict(grpc_status: int, http_status: int) -> Verdict:
+    """The verdict on an error response that is no failure of the instance."""
+    if may_be_shed(grpc_status, http_status) or is_failure(grpc_status, http_status):
+        return Verdict.BAD
+    is_unknown_path = grpc_status == UNIMPLEMENTED or http_status == HTTPStatus.NOT_FOUND
+    return Verdict.NO_SUCH_PATH if is_unknown_path else Verdict.REJECTED
 
 
 def may_be_shed(grpc_status: int, http_status: int, reason: str = "") -> bool:

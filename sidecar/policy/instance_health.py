@@ -9,14 +9,18 @@ instance does not answer us. All else ranks it, and expires unless repeated. Tim
 """
 
 from weft.protocol.instance_states import Rank, State
+from weft.proxy_rules.targets import EJECTION_FAILURES
 
-from .ejection import Penalty, Streak
+from ..config.traffic import EjectionPolicy
+from .ejection import Breaker, Phase
 from .failing_users import FailingUsers
 from .latency import Timings
-from .score import Record, part_of_call
+from .results import Result, Verdict
+from .score import MEMORY_S, Record
 
 LONG_AGO = float("-inf")
 REPORT_S = 2.5  # how long a report or a refusal for load holds; sidecars repeat their reports each second
+LOWEST_WEIGHT = 1e-9  # of an instance with a penalty; even the open calls of a burst do not outweigh it
 LATELY_S = 5.0  # how long a success or a failure is recent
 
 
@@ -25,10 +29,10 @@ class InstanceHealth:
 
     __slots__ = (
         "_answers_until", "_busy_until", "_failed_checks", "_is_passing", "_is_reachable", "_is_unknown",
-        "_report", "_report_until", "answered_at", "answered_up_to", "error_at", "failed_at", "failing_users",
-        "failures", "has_open_failures", "idle_streams", "is_failing", "others_failure_rate", "penalty",
-        "rank", "recent_penalties", "record", "short_connections", "state", "streak", "succeeded_at",
-        "succeeded_up_to", "timings", "weight",
+        "_report", "_report_until", "answered_at", "answered_up_to", "breaker", "error_at", "failed_at",
+        "failing_users", "failures", "has_open_failures", "idle_streams", "is_failing", "rank", "record",
+        "rejected_at", "short_connections", "state", "succeeded_at", "succeeded_up_to",
+        "timings", "weight",
     )  # fmt: skip
 
     def __init__(self, is_passing: bool = True, is_unknown: bool = False) -> None:
@@ -47,6 +51,7 @@ class InstanceHealth:
         self.answered_up_to: float = LONG_AGO  # when the newest call began whose good response has begun
         self.succeeded_at: float = LONG_AGO  # when a call last ended well
         self.succeeded_up_to: float = LONG_AGO  # when the newest call began that has ended well
+        self.rejected_at = LONG_AGO  # its first recent rejection, or the last one that has counted
         self.failed_at = LONG_AGO
         self.error_at = LONG_AGO  # when its application last answered with a failure
         self.failures = 0  # ever
@@ -56,12 +61,9 @@ class InstanceHealth:
         # The score.
         self.record = Record()
         self.timings = Timings()
-        self.streak: Streak | None = None
-        self.others_failure_rate = 0.0  # tells whether chance explains the streak
-        self.failing_users: FailingUsers | None = None
-        self.has_open_failures = False  # a success would end `streak`, or a user's failures
-        self.penalty: Penalty | None = None
-        self.recent_penalties = 0.0
+        self.breaker = Breaker()
+        self.failing_users = FailingUsers()
+        self.has_open_failures = False  # a success would close the breaker, or end a user's failures
         self.weight = 1.0  # a factor to the configured weight, above 0 and up to 1
         self.is_failing = False
 
@@ -77,7 +79,7 @@ class InstanceHealth:
             return self._report
         if self._failed_checks:
             return State.CHECK_FAILED
-        if self.was_ejected:
+        if self.breaker.phase.was_ejected:
             return State.EJECTED
         if self.is_failing:
             return State.FAILING
@@ -90,21 +92,26 @@ class InstanceHealth:
         # An ejected instance gets a call again when its time is over, but keeps the name until one succeeds.
         is_due = self.state is State.EJECTED and not self.is_ejected
         self.rank = Rank.PREFERRED if is_due else self.state.rank
+        self.has_open_failures = self.has_streak or bool(self.failing_users) or not self.is_clear
 
     @property
     def reason(self) -> str:
         if self.state is State.EJECTED:
-            return f"{self.state.reason}: {self.penalty.cause if self.penalty else self.streak}"
+            return f"{self.state.reason}: {self.breaker.cause}"
         return self.state.reason
 
     @property
     def is_ejected(self) -> bool:
-        return self.penalty is not None and self.penalty.is_ejection
+        return self.breaker.phase is Phase.EJECTED
 
     @property
-    def was_ejected(self) -> bool:
-        """Whether it has been ejected since its last success."""
-        return self.is_ejected or (self.streak is not None and self.streak.has_ejected)
+    def is_clear(self) -> bool:
+        return self.breaker.phase is Phase.CLEAR
+
+    @property
+    def has_streak(self) -> bool:
+        """Whether it has failed since its last success."""
+        return self.breaker.streak.count > 0
 
     @property
     def is_busy(self) -> bool:
@@ -193,11 +200,8 @@ class InstanceHealth:
         self.failed_at = LONG_AGO
         self.record = Record()
         self.timings = Timings()
-        self.streak = None
-        self.failing_users = None
-        self.has_open_failures = False
-        self.penalty = None
-        self.recent_penalties = 0.0
+        self.breaker = Breaker()
+        self.failing_users = FailingUsers()
         self.weight = 1.0
         self.is_failing = False
         self.update_state()
@@ -216,11 +220,88 @@ class InstanceHealth:
     # --- our calls -----------------------------------------------------------------------------------
 
     def on_success(self, started: float, now: float, open_before: int) -> None:
-        """Records a call that has ended well. With `has_open_failures`, the scoreboard must record it."""
+        """Records a call that has ended well. With `has_open_failures`, it must go to `add_success`."""
         self.succeeded_at = now
         if started > self.succeeded_up_to:
             self.succeeded_up_to = started
-        self.record.add(part_of_call(open_before), True)
+        self.record.add_good(open_before)
+
+    def add_success(self, result: Result) -> None:
+        """Like `on_success`, and closes the breaker unless the call is older than the ejection."""
+        breaker = self.breaker
+        self.failing_users.add_success(result.user)
+        if self.is_ejected and result.started < breaker.began_at:
+            return
+        if breaker.phase.was_ejected:  # it has been repaired
+            self.record = Record()
+            self.is_failing = False
+        else:
+            self.record.end_streak(breaker.streak.count)
+        breaker.close()
+        self.on_success(result.started, result.ended, result.open_before)
+        self.update_state()
+
+    def add_bad_answer(self, result: Result, served_at: float) -> None:
+        """Records a result that is neither good nor a failure. The pool last succeeded at `served_at`."""
+        now = result.ended
+        if result.verdict is Verdict.BAD:
+            self.record.add_bad(now)
+        elif now - self.rejected_at > MEMORY_S:
+            self.rejected_at = now
+        elif self.rejected_at < served_at:
+            # Only a rejection that recurs while the pool serves counts. A burst of mistakes says nothing.
+            self.rejected_at = now
+            is_long_run = self.record.bad_in_a_row >= EJECTION_FAILURES
+            if result.verdict is Verdict.NO_SUCH_PATH and is_long_run:  # it has lost its routes
+                self.record.add_bad(now)
+            else:
+                self.record.add_rejection(now)
+
+    def add_failure(self, result: Result, policy: EjectionPolicy, usual_failure_rate: float) -> None:
+        """`usual_failure_rate` is that of the other instances, and tells whether chance explains a streak."""
+        now = result.ended
+        breaker = self.breaker
+        streak = breaker.streak
+        self.failed_at = now
+        self.record.continue_bad_run(now)
+        if self.failing_users.add_failure(result.user, policy, now) or breaker.phase.was_ejected:
+            self.record.add_failure()
+            streak.add(result.http_status, result.grpc_status, now)
+            if not breaker.phase.has_penalty and streak.is_beyond_chance(policy, usual_failure_rate):
+                breaker.suspect(str(streak), policy, now)
+                self.weight = LOWEST_WEIGHT
+        self._score_streak(policy, now)
+        self.update_state()
+
+    def _score_streak(self, policy: EjectionPolicy, now: float) -> None:
+        if self.breaker.streak.counts_for_score(policy, now, self.record.bad_in_a_row):
+            self.record.score_failures()
+
+    def set_score(self, weight: float, has_low_score: bool, policy: EjectionPolicy) -> None:
+        """Takes the scoreboard's comparison. One bad answer is too little to call an instance `failing`."""
+        self.weight = LOWEST_WEIGHT if self.breaker.phase.has_penalty else max(weight, LOWEST_WEIGHT)
+        in_a_row = self.record.bad_in_a_row
+        has_failed_often = bool(self.failing_users) and in_a_row >= policy.consecutive_failures
+        is_failing = (
+            self.breaker.streak.length(policy) >= 1 or has_failed_often or (in_a_row > 1 and has_low_score)
+        )
+        if is_failing != self.is_failing:
+            self.is_failing = is_failing
+            self.update_state()
+
+    def fade(self, half_lives: float, policy: EjectionPolicy, now: float) -> None:
+        """Lets the results of our calls fade, and a penalty end. Called each second while any is bad."""
+        self.record.tick(half_lives)
+        self.failing_users.forget_old(now)
+        if now - self.timings.answered_at > MEMORY_S:
+            self.timings = Timings()
+        if self.breaker.tick(half_lives, policy, now):
+            self.record = Record(now)  # it gets its full weight, until its next failure
+        if now - self.record.bad_at > MEMORY_S and not self.breaker.phase.has_penalty:
+            self.record.forget_bad_results()
+            self.breaker.close()
+        self._score_streak(policy, now)
+        self.update_state()
 
     def on_shed(self, now: float) -> None:
         """Records an answer with which an overloaded instance refuses calls, such as 429 or 503."""

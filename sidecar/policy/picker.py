@@ -14,13 +14,16 @@ from weft.protocol.instance_states import Rank
 
 from ..config.traffic import NO_LOCALITY, Locality, RetryPolicy, Target
 from .balance import least_request
-from .balancers import Balancer, balancer_for
+from .balancers import Balancer, RoundRobinBalancer, balancer_for
+from .ejection import Phase
 from .failover import Capacity, can_retry_same_target, load_shares, pick_target
+from .failures import NO_RESPONSE
 from .hash_balancers import HashBalancer
 from .hashing import hash64, to_fraction
 from .instance_health import LONG_AGO
 from .instance_wait import InstanceWait
-from .scoreboard import Result, Scoreboard
+from .results import Result
+from .scoreboard import Scoreboard
 from .selection import H, Selection, apply_slow_start, select
 
 COMPARISON_INTERVAL_S = 1.0  # the least time between two calls that go elsewhere only for a comparison
@@ -49,7 +52,9 @@ class Picker(Generic[H]):
         self.is_link_silent = False  # the instances are in another cluster, and nothing there answers
         self._selection: Selection[H] = Selection([], [], [], 0)
         self.live: list[H] = []  # the same object until the balancer's plan changes
-        self._balancer: Balancer | None = None  # None: least request, by two random choices
+        self._configured: Balancer | None = None  # None: least request, by two random choices
+        self._turns = RoundRobinBalancer()
+        self._balancer: Balancer | None = None  # the one in use
         self._planned: object = None  # the balancer, instances and weights at the last `Balancer.rebuild`
         self._is_warming = False  # an instance is in slow start
         self.failover: Sequence[Picker[H]] = ()  # where requests go while nothing here is live
@@ -68,7 +73,7 @@ class Picker(Generic[H]):
         # A client that dials one member has others to try, and must learn at once that this one is away.
         self.can_wait = not target.subset.startswith(ONE_INSTANCE)
         self._is_proportional = target.proportional_failover and bool(target.failover)
-        self._balancer = balancer_for(target, self._balancer, self.random)
+        self._configured = balancer_for(target, self._configured, self.random)
         self.scoreboard.configure(
             hosts, target.ejection, weighs_latency=target.weighs_latency, can_fail_over=bool(target.failover)
         )
@@ -89,6 +94,9 @@ class Picker(Generic[H]):
         can_fail_over = any(other.health for other in self.failover)
         self._selection = select(self.hosts, self._target, self._here, can_fail_over)
         live = self._selection.live
+        # Rejections are quick, so they would attract calls. Nobody knows which half of a split pool is right.
+        takes_turns = self.scoreboard.is_split and self._target.balance == "least_request"
+        self._balancer = self._turns if takes_turns else self._configured
         planned = self._balancer, live, [host.weight for host in live]
         if planned != self._planned:  # this runs every second, and planning a large pool is costly
             self._planned = planned
@@ -104,11 +112,9 @@ class Picker(Generic[H]):
         self._on_change()
 
     def record(self, host: H, result: Result) -> None:
-        was_ejected = host.health.was_ejected
+        was_ejected = host.health.breaker.phase.was_ejected
         self.scoreboard.record(host.health, result)
-        if was_ejected and not host.health.was_ejected:
-            host.health.is_failing = False
-            host.health.update_state()
+        if was_ejected != host.health.breaker.phase.was_ejected:
             self.refresh(result.ended)
         self._weigh_if_due(result.ended)
 
@@ -171,17 +177,16 @@ class Picker(Generic[H]):
     def _reconsider(self, host: H, key: int | None, now: float, here: bool) -> H | None:
         """Decides on a request for an instance that has just failed."""
         health = host.health
-        if health.penalty is not None and not health.is_ejected:
+        if health.breaker.phase in (Phase.SUSPECT, Phase.RELAPSED):
             self._weigh_if_due(now)  # another instance may have done better since
             if host.health.is_ejected:
                 return self.pick(key, now, here=here)
             if not here and (other := self._pick_for_comparison(key, now)):
                 return other
-        if key is None and health.was_ejected and host.active > health.idle_streams:
-            # Until it succeeds again, an instance that was ejected gets one call at a time.
-            return self.pick_among([other for other in self.live if not other.health.streak] or [host], key)
-        if key is not None and self._is_user_away(host, key, now):
-            return self._pick_for_user(key, now, here) or host
+        # Until it succeeds again, an instance that was ejected gets one call at a time.
+        has_trial_call = health.breaker.phase.was_ejected and _has_open_calls(host)
+        if has_trial_call or self._is_user_away(host, key, now):
+            return self._pick_substitute(key, now, here) or host
         return host
 
     def _pick_for_comparison(self, key: int | None, now: float) -> H | None:
@@ -190,18 +195,21 @@ class Picker(Generic[H]):
             return None
         self._compared_at = now
         other = self._pick_distant(key, now)
-        return other if other is not None and other.health.streak is None else None
+        return other if other is not None and not other.health.has_streak else None
 
-    def _pick_for_user(self, key: int, now: float, here: bool) -> H | None:
-        """Picks the next instance for a user whose calls keep failing at its own."""
-        if untried := [host for host in self.live if not self._is_user_away(host, key, now)]:
-            return self.pick_among(untried, key)
+    def _pick_substitute(self, key: int | None, now: float, here: bool) -> H | None:
+        """Picks the next instance, near or distant, against which nothing speaks for this user."""
+
+        def is_fit(host: H) -> bool:
+            return host.health.is_clear and not self._is_user_away(host, key, now)
+
+        if near := list(filter(is_fit, self.live)):
+            return self.pick_among(near, key)
         other = None if here else self._pick_distant(key, now)
-        return other if other is not None and not self._is_user_away(other, key, now) else None
+        return other if other is not None and is_fit(other) else None
 
-    def _is_user_away(self, host: H, key: int, now: float) -> bool:
-        users = host.health.failing_users
-        return users is not None and users.is_away(key, self.scoreboard.policy, now)
+    def _is_user_away(self, host: H, key: int | None, now: float) -> bool:
+        return host.health.failing_users.is_away(key, self.scoreboard.policy, now, _has_open_calls(host))
 
     def _pick_distant(self, key: int | None, now: float) -> H | None:
         standby = self._selection.standby
@@ -318,8 +326,7 @@ class Picker(Generic[H]):
         others = [host for host in self.live if host is not failed]
         if choice := [host for host in others if host not in tried] or others:
             return self.pick_among(choice, key)
-        streak = failed.health.streak if failed is not None else None
-        has_answered = streak is None or streak.last_status > 0
+        has_answered = failed is None or failed.health.breaker.streak.last_status != NO_RESPONSE
         return self._pick_failover(key, now, failed) or (None if has_answered else self._pick_reserve(failed))
 
     def _pick_untried(self, tried: Collection[object], key: int | None, stays: bool) -> H | None:
@@ -330,11 +337,15 @@ class Picker(Generic[H]):
         pickers = [self, *self.failover]
         if not stays:
             pickers.sort(
-                key=lambda picker: any(host.health.streak and host in tried for host in picker.hosts)
+                key=lambda picker: any(host.health.has_streak and host in tried for host in picker.hosts)
             )
         untried = [(picker, [host for host in picker.live if host not in tried]) for picker in pickers]
-        well = [(picker, [host for host in hosts if not host.health.streak]) for picker, hosts in untried]
+        well = [(picker, [host for host in hosts if not host.health.has_streak]) for picker, hosts in untried]
         return next((picker.pick_among(hosts, key) for picker, hosts in well + untried if hosts), None)
+
+
+def _has_open_calls(host: H) -> bool:
+    return host.active > host.health.idle_streams
 
 
 def has_room(host: H) -> bool:
@@ -343,4 +354,4 @@ def has_room(host: H) -> bool:
     An instance that fails its calls at once always has room, and must not attract them.
     """
     health = host.health
-    return not (host.is_full or health.streak or health.is_failing or health.rank)
+    return not (host.is_full or health.has_streak or health.is_failing or health.rank)

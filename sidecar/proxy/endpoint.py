@@ -10,7 +10,7 @@ from weft.protocol.instance_states import State
 from ..config.traffic import NO_LOCALITY, Address, Locality
 from ..h2.outbox import NEVER
 from ..policy.instance_health import LONG_AGO, InstanceHealth
-from ..policy.scoreboard import Result
+from ..policy.results import Result
 
 if TYPE_CHECKING:
     from .exchange import Exchange
@@ -83,7 +83,7 @@ class Endpoint(SharedGroup):
     @property
     def is_failing(self) -> bool:
         """Whether the instance has failed since its last success."""
-        return self.health.streak is not None
+        return self.health.has_streak
 
     @property
     def is_app_down(self) -> bool:
@@ -145,7 +145,7 @@ class Endpoint(SharedGroup):
             "score": round(health.weight, 3),
             "healthy": health.is_eligible and health.state not in (State.CHECK_FAILED, State.NOT_RESPONDING),
             "ejected": is_ejected,
-            "ejections_in_a_row": math.ceil(health.recent_penalties) if is_ejected else 0,
+            "ejections_in_a_row": math.ceil(health.breaker.recent_penalties) if is_ejected else 0,
             "active_requests": self.active,
             "connections": len(conns),
             "spiffe_id": next((str(conn.tls_peer.identity) for conn in conns if conn.tls_peer), None),

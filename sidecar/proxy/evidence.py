@@ -10,8 +10,8 @@ from ..errors import DeadlineExceeded
 from ..h2.stream import RECV_DONE
 from ..policy import failures, grpc_health
 from ..policy.local_replies import LOCAL_REPLIES
+from ..policy.results import Result, Verdict
 from ..policy.retry import NO_RETRY
-from ..policy.scoreboard import Result, Verdict
 from ..policy.timeouts import request_timeout
 from .exchange import Exchange, Instance
 
@@ -45,7 +45,7 @@ def record_end(exchange: Exchange, instance: Instance) -> None:
     elif exchange.http_status < 400 and grpc_status <= CANCELLED and not exchange.reason:
         record(exchange, instance, Verdict.GOOD)  # a caller may cancel a stream when it has had enough
     elif grpc_status == failures.INTERNAL and is_http_to_grpc(exchange):
-        record(exchange, instance, Verdict.BAD)
+        record(exchange, instance, Verdict.REJECTED)
     else:
         record_error(exchange, instance, grpc_status, exchange.http_status, exchange.reason)
 
@@ -58,7 +58,7 @@ def record_error(
         instance.health.on_shed(exchange.conn.outbox.clock())
     blame = failures.final_outlier_status(grpc_status, http_status, reason)
     if blame is None:
-        record(exchange, instance, Verdict.BAD)
+        record(exchange, instance, failures.blameless_verdict(grpc_status, http_status))
         return
     if not reason:
         instance.health.error_at = exchange.conn.outbox.clock()

@@ -30,8 +30,8 @@ from ..policy.local_replies import (
     Response,
 )
 from ..policy.response_filter import ResponseFilter
+from ..policy.results import Result
 from ..policy.retry import RetryBudget
-from ..policy.scoreboard import Result
 from ..policy.trace_context import SpanIds
 from ..telemetry.stats import PathStats, PoolSeries, Series
 

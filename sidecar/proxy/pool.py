@@ -15,7 +15,7 @@ from ..h2.outbox import Outbox
 from ..h2.stream import CLOSED_STREAM, Stream
 from ..policy.failures import no_instance_reply
 from ..policy.local_replies import LOCAL_REPLIES
-from ..policy.scoreboard import Result, Verdict
+from ..policy.results import Result, Verdict
 from ..telemetry.stats import PoolSeries, Telemetry
 from .connector import Connector
 from .endpoint import Endpoint

@@ -35,12 +35,13 @@ def _report_change(pool: Pool, endpoint: Endpoint, before: State | None) -> None
     where = {"destination": pool.name, "target": target, "instance": endpoint.key}
     if State.UNREACHABLE in (health.state, before):
         return  # `PeerPool` logs one line for all instances behind a link
-    if health.state is State.EJECTED and (penalty := health.penalty) is not None:
+    if health.state is State.EJECTED:
         pool.series.ejections += 1
         if target:  # an egress gateway's pools have no target
             pool.telemetry.recent.count_ejection((target, endpoint.key))
-        seconds = min(penalty.ends_at - penalty.began_at, penalty.half_lives * HALF_LIFE_MIN_S)
-        log.warning("instance ejected", **where, cause=penalty.cause, seconds=math.ceil(round(seconds, 3)))
+        breaker = health.breaker
+        seconds = min(breaker.ends_at - breaker.began_at, breaker.half_lives * HALF_LIFE_MIN_S)
+        log.warning("instance ejected", **where, cause=breaker.cause, seconds=math.ceil(round(seconds, 3)))
     elif health.state.rank is Rank.AVOIDED:
         log.warning("instance avoided", **where, cause=health.reason)
     elif health.rank is Rank.PREFERRED:

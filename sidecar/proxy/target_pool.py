@@ -18,8 +18,8 @@ from ..policy.failures import NO_RESPONSE, no_instance_reply
 from ..policy.instance_health import LONG_AGO
 from ..policy.instance_wait import PAUSE_S
 from ..policy.picker import NoInstance, Picker
+from ..policy.results import Result, Verdict
 from ..policy.retry import NO_RETRY
-from ..policy.scoreboard import Result, Verdict
 from . import idle_streams, pool_states
 from .endpoint import Endpoint
 from .exchange import Exchange, Plan, reply_locally

@@ -27,7 +27,7 @@ from ..http1 import websocket
 from ..policy.instance_health import REPORT_S, InstanceHealth
 from ..policy.local_replies import DEADLINE_EXCEEDED, STALE
 from ..policy.response_filter import all_fields
-from ..policy.scoreboard import Verdict
+from ..policy.results import Verdict
 from . import attempts, evidence, reports
 from .cuts import report_cut
 from .exchange import Exchange, end_grpc_web, is_grpc_web, release_replay

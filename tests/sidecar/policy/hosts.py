@@ -5,10 +5,12 @@ from collections import Counter
 from dataclasses import dataclass, field, replace
 
 from sidecar.config.traffic import NO_LOCALITY, EjectionPolicy, Locality, Target
+from sidecar.policy.failures import blameless_verdict
 from sidecar.policy.instance_health import InstanceHealth
 from sidecar.policy.picker import Picker
-from sidecar.policy.scoreboard import Result, Verdict
+from sidecar.policy.results import Result, Verdict
 from weft.identity.spiffe import SpiffeId
+from weft.kernel.outcomes import NO_GRPC_STATUS
 
 TARGET = Target("t", "orders", SpiffeId("dc1.weft", "dc1", "orders"))
 
@@ -37,6 +39,7 @@ class Hosts:
         self.rng = random.Random(seed)
         self.now = 100.0
         self._ticked_at = self.now
+        self._open_calls = []
         self.picker = Picker(self.rng.random, lambda: None)
         target = replace(TARGET, ejection=EjectionPolicy(**ejection or {}), **target)
         self.picker.configure(list(self.all.values()), target, here, self.now)
@@ -46,7 +49,9 @@ class Hosts:
 
     def record(self, names, status, seconds=0.0, user=None, open_before=0):
         """Each named instance ends a call with `status`. 0 means that the connection was lost."""
-        verdict = Verdict.GOOD if status == 200 else Verdict.BAD if 400 <= status < 500 else Verdict.FAILURE
+        verdict = Verdict.GOOD if status == 200 else Verdict.FAILURE
+        if 400 <= status < 500:
+            verdict = blameless_verdict(NO_GRPC_STATUS, status)
         for name in names:
             self.now += 0.001
             result = Result(verdict, self.now - seconds, self.now, open_before, user, status)
@@ -81,6 +86,27 @@ class Hosts:
             self.record(name, status_at(name))
             self.wait(1 / per_second)
         return calls
+
+    def slow_traffic(self, answer, seconds, per_second=20, users=(None,)):
+        """Sends calls that overlap, and counts them by instance. `answer` gives a status and its wait."""
+        calls = Counter()
+        for _ in range(round(seconds * per_second)):
+            user = self.rng.choice(users)
+            host = self.picker.pick(user, self.now)
+            status, wait_s = answer(host.key)
+            calls[host.key] += 1
+            self._open_calls.append((self.now + wait_s, host, status, wait_s, user, host.active))
+            host.active += 1
+            self.wait(1 / per_second)
+            self._end_calls()
+        return calls
+
+    def _end_calls(self):
+        for call in [call for call in self._open_calls if call[0] <= self.now]:
+            self._open_calls.remove(call)
+            _, host, *result = call
+            host.active -= 1
+            self.record([host.key], *result)
 
     def live(self, can_fail_over=False):
         self.picker.failover = [Hosts("z").picker] if can_fail_over else []

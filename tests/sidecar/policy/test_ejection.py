@@ -5,7 +5,7 @@ import random
 import pytest
 
 from sidecar.config.snapshot import EjectionPolicy
-from sidecar.policy.ejection import Rate, rate_outliers
+from sidecar.policy.ejection import Phase, Rate, rate_outliers
 from tests.sidecar.policy.hosts import Hosts
 
 
@@ -37,6 +37,21 @@ def test_instances_that_all_fail_are_not_ejected(order):
     for name in order:
         hosts.fail(name)
         assert not hosts.ejected
+
+
+def test_breaker_passes_through_its_phases():
+    hosts = Hosts("ab")
+    steps = [
+        (lambda: hosts.fail("a" * 5), Phase.SUSPECT),
+        (lambda: hosts.serve("b"), Phase.EJECTED),
+        (lambda: hosts.wait(31), Phase.ON_TRIAL),
+        (lambda: hosts.fail("a"), Phase.EJECTED),
+        (lambda: hosts.fail("b" * 5), Phase.RELAPSED),
+        (lambda: hosts.serve("a"), Phase.CLEAR),
+    ]
+    for step, phase in steps:
+        step()
+        assert hosts["a"].breaker.phase is phase
 
 
 def test_two_broken_instances_do_not_cover_for_each_other():

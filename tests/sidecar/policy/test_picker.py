@@ -91,6 +91,16 @@ def test_instance_gets_one_call_at_a_time_after_an_ejection_until_one_succeeds()
     assert hosts.pick() == "a"
 
 
+def test_only_near_instance_gets_one_call_at_a_time_after_an_ejection():
+    hosts = Hosts("ad", here=HERE, by_locality=True)
+    hosts.all["a"].locality = HERE
+    hosts.break_down("a")
+    hosts.wait(31)
+    assert (hosts.live(), hosts.pick()) == ("a", "a")
+    hosts.all["a"].active = 1
+    assert hosts.pick() == "d"
+
+
 def test_request_waits_for_a_restart_and_then_fails():
     hosts = Hosts("a")
     hosts["a"].set_passing(False)

@@ -50,6 +50,36 @@ def test_instance_that_answers_200_to_requests_that_deserve_404_gains_little(nam
     assert calls["a"] < 1.5 * calls.total() / len(names)
 
 
+@pytest.mark.parametrize(("status", "share"), [(403, 0.3), (403, 1.0), (400, 0.9), (404, 0.4)])
+@pytest.mark.parametrize(("names", "lenient", "off"), [("ab", "a", 0.05), ("abcd", "ab", 0.15)])
+def test_halves_that_disagree_about_a_rejection_keep_their_shares(names, lenient, off, status, share):
+    hosts = Hosts(names)
+    hosts.traffic(working, 2)
+    calls = hosts.traffic(lambda name: 200 if name in lenient or hosts.rng.random() > share else status, 30)
+    assert sum(calls[name] for name in lenient) / calls.total() == pytest.approx(0.5, abs=off)
+
+
+def test_one_of_two_instances_attracts_no_calls_by_rejecting_them_quickly():
+    calls = Hosts("ab").slow_traffic(lambda name: (403, 0) if name == "a" else (200, 0.5), 30)
+    assert calls["a"] / calls.total() == pytest.approx(0.5, abs=0.05)
+
+
+def test_majority_outvotes_an_instance_that_rejects_some_calls():
+    hosts = Hosts("abc")
+    calls = hosts.traffic(lambda name: 403 if name == "a" and hosts.rng.random() < 0.5 else 200, 50)
+    assert calls["a"] < calls.total() / 8
+
+
+@pytest.mark.parametrize("mistakes", [1, 12])
+@pytest.mark.parametrize("names", ["ab", "abc", "abcd"])
+def test_burst_of_mistakes_lowers_no_weight(names, mistakes):
+    hosts = Hosts(names)
+    hosts.serve(names)
+    for _ in range(mistakes):
+        hosts.record(hosts.pick(), 404)
+    assert [hosts[name].weight for name in names] == [1] * len(names)
+
+
 def test_throttled_client_does_not_hide_a_broken_instance():
     hosts = Hosts()
     seen = []
@@ -66,7 +96,7 @@ def test_caller_with_few_calls_avoids_an_instance_after_one_failure():
     assert Hosts("ab").traffic(broken("a"), 40, per_second=0.3)["a"] == 1
 
 
-@pytest.mark.parametrize("status", [404, 500])
+@pytest.mark.parametrize("status", [429, 500])
 def test_instance_is_called_failing_from_its_second_bad_answer_in_a_row(status):
     hosts = Hosts("ab")
     states = []
@@ -90,18 +120,21 @@ def test_repaired_instance_has_its_full_weight_within_a_minute(status, per_secon
 def test_bad_results_are_forgotten_without_any_calls():
     hosts = Hosts()
     hosts.serve("bcd" * 30)
-    hosts.record("a" * 30, 404)
+    hosts.record("a" * 30, 429)
     assert hosts["a"].state == "failing"
     hosts.wait(MEMORY_S + 2)
     assert (hosts["a"].weight, hosts["a"].state) == (1, "serving")
 
 
-def test_results_behind_our_own_queue_count_for_little():
-    hosts = Hosts("ab")
-    hosts.serve("ab" * 30)
-    for open_before in range(10, 30):
-        hosts.record("a", 429, open_before=open_before)
-    assert hosts["a"].weight == 1
+def test_instance_that_fails_a_third_of_its_long_calls_gets_few():
+    hosts = Hosts("abc")
+
+    def answer(name):
+        return 500 if name == "a" and hosts.rng.random() < 1 / 3 else 200, 4
+
+    hosts.slow_traffic(answer, 15)
+    calls = hosts.slow_traffic(answer, 40)
+    assert calls["a"] < calls.total() / 7
 
 
 def test_errors_lower_no_weight_if_ejection_is_off():
@@ -163,3 +196,24 @@ def test_failures_of_many_users_eject_their_instance_and_move_only_them():
         hosts.record(name, broken("a")(name), user=user)
     assert hosts.ejected == "a"
     assert all(before in ("a", now) for before, now in zip(homes, homes_of(hosts, users), strict=True))
+
+
+@pytest.mark.parametrize("users", [1, 4, 500])
+@pytest.mark.parametrize("balance", ["ring_hash", "maglev"])
+def test_users_return_to_a_slowly_failing_instance_one_call_at_a_time(balance, users):
+    hosts = Hosts("ab", balance=balance)
+    keys = [hosts.rng.getrandbits(64) for _ in range(users)]
+    home = hosts.pick(keys[0])
+
+    def answer(name):
+        return (500, 5) if name == home else (200, 0)
+
+    hosts.slow_traffic(answer, 12, users=keys)
+    assert 0 < hosts.slow_traffic(answer, 40, users=keys)[home] <= 8
+
+
+def test_broken_majority_gets_few_calls_though_only_half_may_be_ejected():
+    hosts = Hosts("abcdef")
+    hosts.traffic(lambda name: 200 if name == "f" else 500, 10)
+    calls = hosts.traffic(lambda name: 200 if name == "f" else 500, 30)
+    assert calls["f"] > 0.9 * calls.total()
