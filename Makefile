@@ -14,7 +14,7 @@ export WEFT_BUILD_CACHE ?= $(abspath $(VENV))/extensions
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix simulations scenes soak plain sim-tests pages lowest latest check-scripts fuzz sim sim-mesh sim-canary sim-traffic sim-changes proving proving-tests proving-runs proving-members proving-sites proving-company states faults grpc-differential bench check fmt proto lock dist docs clean
+.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix simulations scenes soak plain sim-tests pages lowest latest check-scripts fuzz sim sim-mesh sim-canary sim-traffic sim-against sim-changes proving proving-tests proving-runs proving-members proving-sites proving-company states faults grpc-differential bench check fmt proto lock dist docs clean
 
 help:
 	@sed -nE 's/^##@ (.*)/\n\1/p; s/^([a-z-]+):[^#]*## (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
@@ -109,7 +109,7 @@ matrix: lowest latest python-3.12 python-3.14 plain
 
 # The simulations of consensus, of watched changes and of traffic, and two minutes of each fuzzer.
 simulations:
-	@$(MAKE) --no-print-directory --keep-going sim sim-tests sim-changes sim-traffic fuzz MINUTES=2
+	@$(MAKE) --no-print-directory --keep-going sim sim-tests sim-changes sim-traffic sim-against fuzz MINUTES=2
 
 # The scripted runs on machines of their own; needs root.
 scenes: faults grpc-differential states proving-members proving-company proving-runs
@@ -242,3 +242,6 @@ sim-traffic: setup  ## send 1,000 seeds of generated traffic through Weft and di
 	@$(if $(ARGS),:,$(PY) -m tests.traffic.generator --seeds 90 --property noise)
 	@$(if $(ARGS),:,$(PY) -m tests.traffic.generator --seeds 60 --property forgetting)
 	@$(if $(ARGS),:,$(PY) -m tests.traffic.generator --seeds 60 --property forgetting --limit)
+
+sim-against: setup  ## play fresh seeds of traffic on the last release and on today's sidecars, and print where today's do worse (ARGS=COMMIT)
+	@$(PY) -m tests.traffic.generator.against $(ARGS)

@@ -4,10 +4,13 @@ import pytest
 
 from tests.traffic.generator import properties, report
 from tests.traffic.generator.judge import run_trial
+from tests.traffic.generator.scene import SceneKind
 
 REPLAY = "Replay it with: python -m tests.traffic.generator"
 QUICK_SEEDS = 1, 2, 3, 4, 6, 9
-LONG_SEEDS = [pytest.param(seed, marks=pytest.mark.long) for seed in range(13) if seed not in QUICK_SEEDS]
+LONG_SEEDS = [
+    pytest.param(seed, marks=pytest.mark.long) for seed in range(len(SceneKind)) if seed not in QUICK_SEEDS
+]
 
 
 @pytest.mark.parametrize("seed", [*QUICK_SEEDS, *LONG_SEEDS])

@@ -22,7 +22,7 @@ from tests.traffic.generator import comparison, properties, report
 from tests.traffic.generator.draw import kind_of
 from tests.traffic.generator.judge import Trial, run_trial
 from tests.traffic.generator.probe import Probe
-from tests.traffic.generator.scene import SceneKind
+from tests.traffic.generator.scene import SceneKind, scene_kinds
 from tests.traffic.generator.sides import RoundRobin, ShuffledRounds, Weft
 
 SIDES = {
@@ -125,10 +125,6 @@ def run_one(seed: int, judge_seed: Callable[[int], Trial], with_logs: bool) -> b
     return bool(trial.broken_rules())
 
 
-def scene_kinds(text: str) -> list[SceneKind]:
-    return [SceneKind(name) for name in text.split(",")]
-
-
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seeds", type=int, default=1000)
@@ -153,7 +149,8 @@ def main() -> bool:
     """Returns whether the run has failed."""
     given = parse_arguments()
     if given.compare:
-        verdict = comparison.compare(given.compare, given.kinds or list(SceneKind))
+        sides = {path.stem: comparison.load(path) for path in given.compare}
+        verdict = comparison.compare(sides, given.kinds or list(SceneKind))
         print(verdict)
         return not verdict.holds
     seeds = list(range(given.first, given.first + given.seeds))

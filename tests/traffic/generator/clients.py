@@ -9,7 +9,7 @@ from tests.support.protocols.wire import DATA, GOAWAY, HEADERS, PREFACE, RST_STR
 from tests.traffic.generator import http2
 from tests.traffic.generator.network import HOST
 from tests.traffic.generator.scene import Call, CallKind
-from tests.traffic.generator.server_codecs import WRONG_BODY
+from tests.traffic.generator.server_codecs import GRPC_STATUS, WRONG_BODY
 
 OK, TIMEOUT, CUT, REFUSED = "", "timeout", "cut", "refused"
 WRONG = WRONG_BODY.decode()
@@ -29,6 +29,23 @@ def _result(fields: http2.Fields, body: bytes = b"") -> str:
     if grpc_status != b"0":
         return f"grpc-{grpc_status.decode()}"
     return WRONG if WRONG_BODY in body else OK
+
+
+def judge_answer(call: Call, result: str) -> str:
+    """Returns the call's failure, or OK. A call that deserves a 4xx fails if it is served."""
+    if call.due_status == 200:
+        return result
+    is_due = result in (str(abs(call.due_status)), f"grpc-{GRPC_STATUS[call.due_status].decode()}")
+    return OK if is_due else result or WRONG
+
+
+def _own_fields(call: Call) -> http2.Fields:
+    fields = {b"x-call": b"%d" % call.number}
+    if call.hashed_user is not None:
+        fields[b"x-user"] = b"%d" % call.hashed_user
+    if call.is_tester:
+        fields[b"x-tester"] = b"yes"
+    return fields
 
 
 def _method(call: Call) -> bytes:
@@ -91,11 +108,8 @@ class _Tcp(_Connection):
 
 class _Http1(_Connection):
     async def call(self, call: Call) -> str:
-        request = b"%b %b HTTP/1.1\r\nhost: api\r\nx-call: %d\r\n" % (
-            _method(call),
-            call.path.encode(),
-            call.number,
-        )
+        request = b"%b %b HTTP/1.1\r\nhost: api\r\n" % (_method(call), call.path.encode())
+        request += b"".join(b"%b: %b\r\n" % field for field in _own_fields(call).items())
         if _method(call) == b"POST":
             request += b"content-length: %d\r\n" % call.upload_bytes
         return await self._exchange(0, request + b"\r\n" + bytes(call.upload_bytes))
@@ -170,7 +184,7 @@ class _Http2(_Connection):
 
     def _head(self, method: bytes, call: Call) -> http2.Fields:
         target = {b":scheme": b"http", b":authority": b"api", b":path": call.path.encode()}
-        return {b":method": method, **target, b"x-call": b"%d" % call.number}
+        return {b":method": method, **target, **_own_fields(call)}
 
     def _cancel(self, stream: int) -> None:
         self._sender.drop(stream)

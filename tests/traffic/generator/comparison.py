@@ -1,19 +1,19 @@
-"""Saves what one side does with each seed, and compares saved sides by kind of scene."""
+"""Saves what one side does with each seed, and compares sides by kind of scene."""
 
 import json
+import math
 import statistics
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 from tests.traffic.generator.draw import draw_scene, with_request_limit
-from tests.traffic.generator.judge import Verdict
-from tests.traffic.generator.play import MakeSide, mean_latency_s, play
+from tests.traffic.generator.judge import DEVIATIONS, Verdict
+from tests.traffic.generator.play import MakeSide, mean_latency_s, misplaced_calls, play
 from tests.traffic.generator.scene import SceneKind
 
-SUM_FACTOR_MAX = 1.02  # times the failed calls of the best other side
-KIND_FACTOR_MAX = 2
-WORST_SEEDS = 5
+SAME_LATENCY = 1.05  # times the other side's is no loss
+WORST_SEEDS = 3
 
 
 class Figures(NamedTuple):
@@ -21,9 +21,23 @@ class Figures(NamedTuple):
     calls: int  # without noise
     failed: int
     latency_s: float
+    misplaced: int
 
 
 Results = dict[int, Figures | None]  # by seed; None if it raised
+
+
+class Loss(NamedTuple):
+    """A figure by which one side does worse than another in a kind of scene."""
+
+    kind: SceneKind
+    figure: str
+    deviations: float
+    worst_seeds: list[int]
+
+    def __str__(self) -> str:
+        seeds = ", ".join(map(str, self.worst_seeds))
+        return f"{self.kind}: {self.figure}, by {self.deviations:.1f} deviations; most in the seeds {seeds}"
 
 
 def measure(seed: int, side: MakeSide, is_limited: bool) -> Figures:
@@ -32,7 +46,9 @@ def measure(seed: int, side: MakeSide, is_limited: bool) -> Figures:
         scene = with_request_limit(scene)
     run = play(scene, side)
     calls = sum(not call.is_noise for call in scene.calls)
-    return Figures(scene.kind, calls, len(run.failed), mean_latency_s(scene, run))
+    return Figures(
+        scene.kind, calls, len(run.failed), mean_latency_s(scene, run), misplaced_calls(scene, run)
+    )
 
 
 def save(path: Path, results: Results) -> None:
@@ -46,49 +62,78 @@ def load(path: Path) -> Results:
     return {int(seed): Figures(**fields) if fields else None for seed, fields in by_seed.items()}
 
 
-def compare(paths: Sequence[Path], kinds: Sequence[SceneKind]) -> Verdict:
-    """Judges the last file against the best of the others, over the seeds that all files have."""
-    sides = [load(path) for path in paths]
-    misses = [f"seed {seed} raises" for seed, figures in sides[-1].items() if figures is None]
-    shared = [seed for seed in sides[-1] if all(side.get(seed) for side in sides)]
-    seeds = [seed for seed in shared if sides[-1][seed].kind in kinds]
-    if not seeds:
-        return Verdict([], [*misses, "the files have no seed in common"])
-    names = "".join(f"{path.stem:>18}" for path in paths)
-    lines = ["Failed calls (geometric mean of the latencies)", f"{'kind':17}{'seeds':>6}{'calls':>8}{names}"]
-    rows = [
-        (kind, [seed for seed in seeds if sides[-1][seed].kind == kind], KIND_FACTOR_MAX) for kind in kinds
+def signed_rank_deviations(differences: Sequence[float]) -> float:
+    """By how many standard deviations paired differences lie above 0 (Wilcoxon's signed-rank test).
+
+    It ranks them, because one overloaded scene can fail more calls than all others together.
+    """
+    sizes = sorted(abs(difference) for difference in differences if difference)
+    ranks = [
+        math.copysign(sizes.index(abs(difference)) + (sizes.count(abs(difference)) + 1) / 2, difference)
+        for difference in differences
+        if difference
     ]
-    for name, row_seeds, factor_max in [*rows, ("sum", seeds, SUM_FACTOR_MAX)]:
-        if not row_seeds:
-            continue
-        lines.append(_row(name, row_seeds, sides))
-        *others, last = [_failed(side, row_seeds) for side in sides]
-        if others and last > factor_max * min(others):
-            misses.append(f"{name}: {last} failed calls are over {factor_max} times {min(others)}")
-    if len(sides) > 1:
-        lines += [f"{paths[-1].stem} loses most in:", *_worst_seeds(seeds, sides)]
-    return Verdict(lines, misses)
+    return sum(ranks) / math.hypot(*ranks) if ranks else 0.0
 
 
-def _failed(side: Results, seeds: list[int]) -> int:
-    return sum(side[seed].failed for seed in seeds)
+def losses(other: Results, ours: Results, deviations_min: float = DEVIATIONS) -> list[Loss]:
+    """Compares the sides seed by seed, over the seeds that both have."""
+    found = []
+    for kind in SceneKind:
+        pairs = {seed: (other[seed], ours[seed]) for seed in _seeds_of([kind], [other, ours])}
+        excesses = {
+            "more calls fail": {seed: own.failed - their.failed for seed, (their, own) in pairs.items()},
+            "healthy instances are denied more calls": {
+                seed: own.misplaced - their.misplaced for seed, (their, own) in pairs.items()
+            },
+            "calls are slower": {
+                seed: math.log(own.latency_s / their.latency_s / SAME_LATENCY)
+                for seed, (their, own) in pairs.items()
+            },
+        }
+        for figure, by_seed in excesses.items():
+            deviations = signed_rank_deviations(list(by_seed.values()))
+            if deviations > deviations_min:
+                worst_seeds = sorted(by_seed, key=by_seed.get, reverse=True)[:WORST_SEEDS]
+                found.append(Loss(kind, figure, deviations, worst_seeds))
+    return found
+
+
+def compare(sides: dict[str, Results], kinds: Sequence[SceneKind]) -> Verdict:
+    """Judges the last side against each of the others. The keys are their names."""
+    *other_names, name = sides
+    misses = [f"seed {seed} raises" for seed, figures in sides[name].items() if figures is None]
+    if not _seeds_of(kinds, list(sides.values())):
+        return Verdict([], [*misses, "the sides have no seed in common"])
+    for other in other_names:
+        found = losses(sides[other], sides[name])
+        misses += [f"worse than {other} in {loss}" for loss in found if loss.kind in kinds]
+    return Verdict(table(sides, kinds), misses)
+
+
+def table(sides: dict[str, Results], kinds: Sequence[SceneKind]) -> list[str]:
+    names = "".join(f"{name:>24}" for name in sides)
+    lines = [
+        "Failed calls, calls that healthy instances are denied, and the geometric mean of the latencies",
+        f"{'kind':17}{'seeds':>6}{'calls':>8}{names}",
+    ]
+    results = list(sides.values())
+    for name, row_kinds in [*((kind, [kind]) for kind in kinds), ("sum", kinds)]:
+        if seeds := _seeds_of(row_kinds, results):
+            lines.append(_row(name, seeds, results))
+    return lines
+
+
+def _seeds_of(kinds: Sequence[SceneKind], sides: list[Results]) -> list[int]:
+    shared = [seed for seed in sides[-1] if all(side.get(seed) for side in sides)]
+    return [seed for seed in shared if sides[-1][seed].kind in kinds]
 
 
 def _row(name: str, seeds: list[int], sides: list[Results]) -> str:
     row = f"{name:17}{len(seeds):6}{sum(sides[-1][seed].calls for seed in seeds):8}"
     for side in sides:
+        failed = sum(side[seed].failed for seed in seeds)
+        misplaced = sum(side[seed].misplaced for seed in seeds)
         latency_s = statistics.geometric_mean(side[seed].latency_s for seed in seeds)
-        row += f"{_failed(side, seeds):9} ({latency_s:4.2f} s)"
+        row += f"{failed:10}{misplaced or '':6}{latency_s:6.2f} s"
     return row
-
-
-def _worst_seeds(seeds: list[int], sides: list[Results]) -> list[str]:
-    *others, last = sides
-    losses = {seed: last[seed].failed - min(side[seed].failed for side in others) for seed in seeds}
-    lines = []
-    for seed in sorted(seeds, key=losses.get, reverse=True)[:WORST_SEEDS]:
-        if losses[seed] > 0:
-            counts = " / ".join(str(side[seed].failed) for side in sides)
-            lines.append(f"  seed {seed} ({last[seed].kind}): {counts}")
-    return lines

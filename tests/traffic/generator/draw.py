@@ -4,38 +4,40 @@ import math
 import random
 from dataclasses import replace
 from enum import StrEnum
-from typing import NamedTuple
+from functools import partial
+from typing import Any, NamedTuple
 
 from sidecar.config.snapshot import Protocol
+from tests.traffic.generator.calls import MEAN_COST_MAX_S, Traffic, log_uniform
 from tests.traffic.generator.events import Events
-from tests.traffic.generator.scene import Action, Call, CallKind, Noise, Scene, SceneKind, ServerKind, Service
+from tests.traffic.generator.scene import (
+    HASH_POLICIES,
+    PLAIN_POLICIES,
+    Action,
+    CallKind,
+    Noise,
+    Scene,
+    SceneKind,
+    ServerKind,
+    Service,
+)
+from tests.traffic.generator.server_codecs import NOT_FOUND_404
 
 CALLS_MAX = 300  # without bursts and held calls; a scene that would need more gets less load
-MEAN_COST_MAX_S = 2.0
-SLOW_FACTOR = 8  # the cost of a slow call, in quick ones
-HELD_CALLS = 5, 30  # of long polls, and of watches
 INCIDENT_S = 15.0  # events begin so close together that what a sidecar learns from one meets the next
 
-CLOSED_LOOP_SHARE = 0.2  # of the scenes
-UPLOAD_BYTES = 300, 5_000, 40_000, 70_000, 100_000  # the last two exceed HTTP/2's first window
 MENDED_SHARE = 0.25  # of the scenes with a bad instance; in the others it stays bad
 MEMORY_S = 60.0  # a disturbance must be forgotten so long after its end
 OBSERVED_S = 40.0  # the time after that in which shares and failures are compared
+
+BRISK_S = 60.0
+BRISK_CALLS = 200, 800
+REJECTIONS = 400, 401, 403, 403, NOT_FOUND_404
 
 # A fifth must be within reach. A freeze may stay unknown for 10 s, and errors for five calls of each caller.
 # The fault lasts for ten times as much, which leaves as many failures again for trying the instance.
 LASTING_FAULT_S = 100.0
 LASTING_FAULT_CALLS = 50  # that round robin gives the bad instance, for each caller
-
-# For each kind of call, the HTTP paths and the gRPC methods.
-PATHS = {
-    CallKind.QUICK: (("/items/{}", "/users/{}/cart", "/search?q={}"), ("GetItem", "GetCart", "Search")),
-    CallKind.SLOW: (("/reports/{}",), ("MakeReport",)),
-    CallKind.POLL: (("/changes?after={}",), ("AwaitChange",)),
-    CallKind.WATCH: (("/feeds/{}",), ("WatchFeed",)),
-}
-BROKEN_PATH = ("/invoices/{}",), ("GetInvoice",)
-
 
 # For each kind of scene with one bad instance, what may happen to that instance. STOP goes unnoticed.
 _VISIBLE_FAULTS = Action.FAIL, Action.FAIL_SLOWLY, Action.RAISE, Action.FREEZE
@@ -77,8 +79,8 @@ def draw_scene(seed: int) -> Scene:
     rng = random.Random(seed)
     kind = kind_of(seed)
     service = _draw_service(rng)
-    if kind is SceneKind.CRASHING_REQUEST:
-        return _draw_crashing_requests(seed, rng, service)
+    if kind in _OWN_DRAWS:
+        return _OWN_DRAWS[kind](seed, rng, service)
     if kind not in _FAULTS:
         return _draw_any_events(seed, rng, service, kind)
     noise = rng.choice(list(Noise)) if kind is SceneKind.NOISE else None
@@ -117,7 +119,7 @@ def draw_disturbed_pair(seed: int, disturbance: Disturbance) -> DisturbedPair:
     forgotten_at_s = end_s + MEMORY_S
     duration_s = forgotten_at_s + OBSERVED_S
     load = rng.uniform(0.2, 0.6)
-    traffic = _Traffic(rng, service, duration_s, rng.choice((1, 2)), CALLS_MAX, load, is_plain=True)
+    traffic = Traffic(rng, service, duration_s, rng.choice((1, 2)), CALLS_MAX, load, is_plain=True)
     # A queue shows what it remembers only when it fills again.
     traffic.add_burst(forgotten_at_s + OBSERVED_S / 2, count=8 * service.instances, for_s=0)
     calm = traffic.scene(seed, SceneKind.NOTHING, Events(rng, service.instances), is_lasting=False)
@@ -155,7 +157,7 @@ def _draw_service(rng: random.Random) -> Service:
         backlog=rng.choice((5, 128, 2048)) if is_slow_to_accept else 511,
         error_status=rng.choice((500, 503)),
         flaky_share=rng.uniform(0.15, 0.6),
-        error_wait_s=_log_uniform(rng, 0.1, 2),
+        error_wait_s=log_uniform(rng, 0.1, 2),
     )
 
 
@@ -180,8 +182,8 @@ def _draw_any_events(seed: int, rng: random.Random, service: Service, kind: Scen
             names = rng.sample(choices, rng.choice((2, 3)))
     duration_s = rng.uniform(40, 50 if load > 1.3 else 90)
     needed = load * service.capacity / MEAN_COST_MAX_S * duration_s
-    count = min(CALLS_MAX, max(needed, _log_uniform(rng, 60, 250)))
-    traffic = _Traffic(rng, service, duration_s, rng.choice((1, 2)), count, load)
+    count = min(CALLS_MAX, max(needed, log_uniform(rng, 60, 250)))
+    traffic = Traffic(rng, service, duration_s, rng.choice((1, 2)), count, load)
     events = Events(rng, service.instances)
     first_s = rng.uniform(0, 0.3 * duration_s)
     for name in names:
@@ -201,13 +203,13 @@ def _draw_any_events(seed: int, rng: random.Random, service: Service, kind: Scen
         elif name == "crash":
             events.crash(at_s)
         else:
-            (events.freeze if name == "freeze" else events.errors)(at_s, _log_uniform(rng, 2, 40))
+            (events.freeze if name == "freeze" else events.errors)(at_s, log_uniform(rng, 2, 40))
     return traffic.scene(seed, kind, events, is_lasting=False)
 
 
 def _draw_crashing_requests(seed: int, rng: random.Random, service: Service) -> Scene:
     service = replace(service, instances=rng.randint(2, 5))
-    traffic = _Traffic(rng, service, 50, rng.choice((1, 2)), 200, rng.uniform(0.05, 0.5))
+    traffic = Traffic(rng, service, 50, rng.choice((1, 2)), 200, rng.uniform(0.05, 0.5))
     events = Events(rng, service.instances)
     events.words.append(traffic.add_crashing_requests(rng.randint(1, 4)))
     return traffic.scene(seed, SceneKind.CRASHING_REQUEST, events, is_lasting=False)
@@ -215,7 +217,7 @@ def _draw_crashing_requests(seed: int, rng: random.Random, service: Service) -> 
 
 def _draw_bad_instance(
     rng: random.Random, service: Service, kind: SceneKind, noise: Noise | None
-) -> tuple["_Traffic", Events, bool]:
+) -> tuple[Traffic, Events, bool]:
     """Returns the traffic without noise, the fault, and whether that lasts."""
     if kind not in (SceneKind.FROZEN, SceneKind.WRONG_ANSWERS):
         service = _without_tcp(service)  # an error in a stream of bytes is a wrong answer
@@ -238,9 +240,13 @@ def _draw_bad_instance(
     if noise is Noise.HANG_UPS:
         load_of_rest /= 2  # they cost work too
     load = load_of_rest * (1 - 1 / instances)
-    traffic = _Traffic(rng, service, duration_s, callers, count, load, is_plain=noise is not None)
+    traffic = Traffic(rng, service, duration_s, callers, count, load, is_plain=noise is not None)
     events = Events(rng, instances)
-    fault = rng.choice(_FAULTS[kind])
+    return traffic, events, _add_fault(rng, events, rng.choice(_FAULTS[kind]), at_s)
+
+
+def _add_fault(rng: random.Random, events: Events, fault: Action, at_s: float) -> bool:
+    """Returns whether it lasts."""
     is_lasting = fault is Action.STOP or rng.random() >= MENDED_SHARE
     for_s = math.inf if is_lasting else rng.uniform(10, 60)
     match fault:
@@ -252,145 +258,120 @@ def _draw_bad_instance(
             events.crash(at_s, is_noticed=False)
         case _:
             events.errors(at_s, for_s, fault)
-    return traffic, events, is_lasting
+    return is_lasting
 
 
-class _Traffic:
-    """About `count` calls that arrive at random, some of them perhaps uploads.
-
-    Unless it is plain, it may also have long polls and watches, or users who wait for each answer.
-    """
-
-    def __init__(
-        self,
-        rng: random.Random,
-        service: Service,
-        duration_s: float,
-        callers: int,
-        count: float,
-        load: float,
-        is_plain: bool = False,
-    ) -> None:
-        self._rng = rng
-        self._service = service
-        self._duration_s = duration_s
-        self.count = round(count)
-        late_s = rng.choice((0.0, rng.uniform(0.2, 0.5) * duration_s))
-        self._callers_start_s = (0.0,) * max(1, callers - 1) + (late_s,) * (callers > 1)
-        self._upload_share = rng.choice((0.0, 0.0, 0.1))
-        rate = count / duration_s
-        mean_cost_s = min(MEAN_COST_MAX_S, load * service.capacity / rate)
-        self._load = mean_cost_s * rate / service.capacity
-        self._slow_share = rng.choice((0.0, 0.03, 0.15))
-        self._quick_s = mean_cost_s / (1 + self._slow_share * (SLOW_FACTOR - 1))
-        self._deadline_s = _log_uniform(rng, 1, 30)
-        self._calls: list[Call] = []
-        for at_s in self._times(self.count, 0, duration_s):
-            self._add_work(at_s)
-        if is_plain:
-            return
-        if rng.random() < CLOSED_LOOP_SHARE:
-            self._close_loop(open_calls=mean_cost_s * rate)
-        if service.can_hold_calls and rng.random() < 0.3:
-            self._add_polls()
-        if service.can_hold_calls and rng.random() < 0.3:
-            self._add_watches()
-
-    def add_burst(self, at_s: float, count: int, for_s: float) -> str:
-        for when_s in self._times(count, at_s, at_s + for_s):
-            self._add_work(when_s)
-        return f"burst of {count} in {for_s} s at {at_s:.0f} s"
-
-    def add_noise(self, noise: Noise, count: int, from_s: float = 0.0, to_s: float | None = None) -> str:
-        deadline_s = self._deadline_for(self._quick_s)
-        poll_s = self._rng.uniform(3, 15)
-        for at_s in self._times(count, from_s, to_s or self._duration_s):
-            match noise:
-                case Noise.THROTTLED:
-                    self._add(at_s, CallKind.QUICK, deadline_s, is_throttled=True)
-                case Noise.BROKEN_PAGE:
-                    self._add(at_s, CallKind.QUICK, deadline_s, is_broken=True)
-                case Noise.POLLS:
-                    self._add(at_s, CallKind.POLL, poll_s, hold_s=2 * poll_s)
-                case Noise.HANG_UPS:
-                    hang_up_s = self._quick_s * self._rng.uniform(0.1, 0.9)
-                    self._add(at_s, CallKind.QUICK, deadline_s, cost_s=self._quick_s, hang_up_s=hang_up_s)
-        return f"{count} calls of noise ({noise}) from {from_s:.0f} s"
-
-    def add_crashing_requests(self, count: int) -> str:
-        times_s = sorted(self._times(count, 2, 0.8 * self._duration_s))
-        for at_s in times_s:
-            kind = self._rng.choice((CallKind.QUICK, CallKind.QUICK, CallKind.SLOW))  # GET or POST
-            self._add(at_s, kind, self._deadline_for(self._quick_s), crashes=True)
-        return f"requests that crash at {', '.join(f'{at_s:.0f}' for at_s in times_s)} s"
-
-    def add_broken_path(self, at_s: float) -> str:
-        count, for_s = self._rng.randint(8, 40), self._rng.choice((0.5, 3, self._duration_s - at_s))
-        for when_s in self._times(count, at_s, at_s + for_s):
-            self._add(when_s, CallKind.QUICK, self._deadline_for(self._quick_s), is_broken=True)
-        return f"{count} calls of a broken path in {for_s:.2g} s at {at_s:.0f} s"
-
-    def scene(self, seed: int, kind: SceneKind, events: Events, is_lasting: bool) -> Scene:
-        calls = sorted(self._calls, key=lambda it: it.at_s)
-        return Scene(
-            seed,
-            self._service,
-            self._duration_s,
-            self._load,
-            self._callers_start_s,
-            tuple(it._replace(number=number) for number, it in enumerate(calls)),
-            tuple(sorted(events.steps, key=lambda it: it.at_s)),
-            tuple(events.words),
-            events.steps[0] if is_lasting else None,
-            kind=kind,
-        )
-
-    def _close_loop(self, open_calls: float) -> None:
-        """Deals the calls out to just enough users to keep up with them while all is well."""
-        users_per_caller = math.ceil(1.5 * open_calls / len(self._callers_start_s))
-        self._calls = [
-            call._replace(user=call.caller * users_per_caller + self._rng.randrange(users_per_caller))
-            for call in self._calls
-        ]
-
-    def _add_work(self, at_s: float) -> None:
-        is_slow = self._rng.random() < self._slow_share
-        kind, cost_s = (
-            (CallKind.SLOW, self._quick_s * SLOW_FACTOR) if is_slow else (CallKind.QUICK, self._quick_s)
-        )
-        upload_bytes = self._rng.choice(UPLOAD_BYTES) if self._rng.random() < self._upload_share else 0
-        deadline_s = self._deadline_for(cost_s)
-        cost_s *= self._rng.uniform(0.5, 1.5)
-        self._add(at_s, kind, deadline_s, cost_s=cost_s, upload_bytes=upload_bytes)
-
-    def _add_polls(self) -> None:
-        deadline_s, answered_share = self._rng.uniform(3, 30), self._rng.choice((0.0, 0.5, 0.9))
-        for at_s in self._times(self._rng.randint(*HELD_CALLS), 0, self._duration_s):
-            share = self._rng.uniform(0.05, 0.8) if self._rng.random() < answered_share else 2
-            self._add(at_s, CallKind.POLL, deadline_s, hold_s=share * deadline_s)
-
-    def _add_watches(self) -> None:
-        """The server ends a watch. So one at a frozen instance fails, whether or not a proxy cuts it."""
-        for at_s in self._times(self._rng.randint(*HELD_CALLS), 0, 0.8 * self._duration_s):
-            hold_s = self._rng.uniform(5, self._duration_s - at_s)
-            self._add(at_s, CallKind.WATCH, hold_s + self._deadline_for(self._quick_s), hold_s=hold_s)
-
-    def _add(self, at_s: float, kind: CallKind, deadline_s: float, **more: float) -> None:
-        paths, methods = BROKEN_PATH if more.get("is_broken") else PATHS[kind]
-        if self._service.protocol is Protocol.GRPC:
-            path = f"/shop.Shop/{self._rng.choice(methods)}"
-        else:
-            path = self._rng.choice(paths).format(self._rng.randrange(100_000))
-        caller = self._rng.choice([n for n, start_s in enumerate(self._callers_start_s) if start_s <= at_s])
-        self._calls.append(Call(0, at_s, caller, kind, path, deadline_s, luck=self._rng.random(), **more))
-
-    def _deadline_for(self, cost_s: float) -> float:
-        """An idle server meets every deadline."""
-        return max(self._deadline_s, 2.5 * cost_s)
-
-    def _times(self, count: int, from_s: float, to_s: float) -> list[float]:
-        return [self._rng.uniform(from_s, to_s) for _ in range(count)]
+def _roomy(rng: random.Random, service: Service, **fields: Any) -> Service:
+    """Mostly two instances, of servers that wait for a database. So uneven shares do not overload them."""
+    fields = {"instances": rng.choice((2, 2, 2, 3, 3, 4)), "error_wait_s": rng.uniform(0.2, 8), **fields}
+    roomy = replace(service, kind=ServerKind.LOOP, workers=1, blocking_share=0.002, backlog=511)
+    return replace(_without_tcp(roomy), **fields)
 
 
-def _log_uniform(rng: random.Random, low: float, high: float) -> float:
-    return math.exp(rng.uniform(math.log(low), math.log(high)))
+def _brisk_traffic(rng: random.Random, service: Service, mean_cost_s: float) -> Traffic:
+    """A minute of 3 to 13 calls a second. The more there are, the sooner a sidecar forgets."""
+    count = log_uniform(rng, *BRISK_CALLS)
+    return Traffic(rng, service, BRISK_S, 1, count, load=0, is_plain=True, mean_cost_s=mean_cost_s)
+
+
+def _draw_named_policy(seed: int, rng: random.Random, service: Service) -> Scene:
+    kind = kind_of(seed)
+    is_hashed = kind is SceneKind.HASHED_USERS
+    policy = rng.choice(HASH_POLICIES if is_hashed else PLAIN_POLICIES)
+    service = _roomy(rng, service, policy=policy, choice_count=rng.choice((2, 3)))
+    traffic = _brisk_traffic(rng, service, log_uniform(rng, 0.02, 0.5))
+    if is_hashed:
+        traffic.deal_to_hashed_users(rng.choice((1, 8, 30, 5000, 5000)), share=rng.choice((0.7, 1.0)))
+    events = Events(rng, service.instances)
+    fault = rng.choice((*_VISIBLE_FAULTS, Action.FAIL_SLOWLY, Action.FAIL_SLOWLY, Action.FAIL_SLOWLY))
+    return traffic.scene(seed, kind, events, _add_fault(rng, events, fault, rng.uniform(0, 8)))
+
+
+def _draw_unlucky_users(seed: int, rng: random.Random, service: Service) -> Scene:
+    service = _roomy(rng, service, policy=rng.choice(HASH_POLICIES))
+    traffic = Traffic(rng, service, BRISK_S, 1, 150, load=0, is_plain=True, mean_cost_s=0.05)
+    users = rng.choice((4, 10, 30))
+    traffic.deal_to_hashed_users(users, share=1)
+    events = Events(rng, service.instances)
+    noise = rng.choice((Noise.BROKEN_PAGE, Noise.BROKEN_PAGE, Noise.THROTTLED, Noise.POLLS))
+    for user in range(users, users + rng.randint(1, 3)):
+        events.words.append(traffic.add_unlucky_user(user, noise, rng.randint(15, 50)))
+    return traffic.scene(seed, SceneKind.UNLUCKY_USERS, events, is_lasting=False)
+
+
+def _draw_rightful_4xx(seed: int, rng: random.Random, service: Service) -> Scene:
+    service = _roomy(rng, service)
+    traffic = _brisk_traffic(rng, service, log_uniform(rng, 0.02, 0.5))
+    events = Events(rng, service.instances)
+    fault = rng.choice((Action.ADMIT_ALL, Action.ADMIT_ALL, Action.ADMIT_ALL, Action.REJECT_ALL))
+    share = rng.uniform(0.2, 0.9) if fault is Action.ADMIT_ALL else rng.uniform(0, 0.2)
+    status = rng.choice(REJECTIONS)
+    traffic.mark(share, due_status=status)
+    events.words.append(f"{share:.0%} of the calls deserve {abs(status)}")
+    events.errors(rng.uniform(0, 8), how=fault)
+    return traffic.scene(seed, SceneKind.RIGHTFUL_4XX, events, is_lasting=False)
+
+
+def _draw_mistakes(seed: int, rng: random.Random, service: Service) -> Scene:
+    status = rng.choice((None, rng.choice(REJECTIONS)))
+    service = _roomy(rng, service, protocol=service.protocol if status else Protocol.HTTP)
+    service = _without_tcp(service)
+    traffic = Traffic(rng, service, BRISK_S, 1, 250, load=0, is_plain=True, mean_cost_s=0.02)
+    events = Events(rng, service.instances)
+    for at_s in range(0, 45, 15):
+        for_s = rng.choice((0.05, 0.05, 3))
+        events.words.append(traffic.add_mistakes(at_s + rng.uniform(0, 5), rng.randint(4, 20), for_s, status))
+    return traffic.scene(seed, SceneKind.MISTAKES, events, is_lasting=False)
+
+
+def _draw_long_calls(seed: int, rng: random.Random, service: Service) -> Scene:
+    service = _roomy(rng, service, fails_late=rng.random() < 0.7, flaky_share=rng.uniform(0.3, 0.6))
+    traffic = Traffic(rng, service, BRISK_S, 1, 500, load=0, is_plain=True, mean_cost_s=rng.uniform(2, 8))
+    events = Events(rng, service.instances)
+    fault = rng.choice((Action.FAIL_SOME, Action.FAIL_SOME, Action.FAIL_SOME, Action.FAIL))
+    events.errors(rng.uniform(0, 8), how=fault)
+    return traffic.scene(seed, SceneKind.LONG_CALLS, events, is_lasting=True)
+
+
+def _draw_subsets(seed: int, rng: random.Random, service: Service) -> Scene:
+    testers = rng.choice((1, 1, 2))
+    service = _roomy(
+        rng,
+        service,
+        instances=testers + rng.choice((1, 2, 3)),
+        testers=testers,
+        fails_over=rng.random() < 0.7,
+        policy=rng.choice(("", "", *PLAIN_POLICIES)),
+    )
+    traffic = Traffic(rng, service, BRISK_S, 1, 250, load=0, is_plain=True, mean_cost_s=0.2)
+    traffic.mark(rng.uniform(0.1, 0.5), is_tester=True)
+    events = Events(rng, service.instances)
+    at_s = rng.uniform(0, 8)
+    if service.fails_over and rng.random() < 0.4:
+        rng.choice((events.deploy, events.crash, events.freeze))(at_s)
+    else:
+        _add_fault(rng, events, rng.choice((Action.FAIL, Action.FAIL_SLOWLY)), at_s)
+    return traffic.scene(seed, SceneKind.SUBSETS, events, is_lasting=False)
+
+
+def _draw_tcp(seed: int, rng: random.Random, service: Service) -> Scene:
+    policy = rng.choice(("", *PLAIN_POLICIES, *HASH_POLICIES))
+    service = _roomy(rng, service, protocol=Protocol.TCP, policy=policy)
+    traffic = Traffic(rng, service, BRISK_S, 3, 200, load=0, mean_cost_s=log_uniform(rng, 0.05, 4))
+    events = Events(rng, service.instances)
+    unnoticed_crash = partial(events.crash, is_noticed=False)
+    rng.choice((events.deploy, events.restart, events.crash, unnoticed_crash))(rng.uniform(0, 20))
+    return traffic.scene(seed, SceneKind.TCP, events, is_lasting=False)
+
+
+_OWN_DRAWS = {
+    SceneKind.CRASHING_REQUEST: _draw_crashing_requests,
+    SceneKind.NAMED_POLICY: _draw_named_policy,
+    SceneKind.HASHED_USERS: _draw_named_policy,
+    SceneKind.UNLUCKY_USERS: _draw_unlucky_users,
+    SceneKind.RIGHTFUL_4XX: _draw_rightful_4xx,
+    SceneKind.MISTAKES: _draw_mistakes,
+    SceneKind.LONG_CALLS: _draw_long_calls,
+    SceneKind.SUBSETS: _draw_subsets,
+    SceneKind.TCP: _draw_tcp,
+}

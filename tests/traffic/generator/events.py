@@ -16,6 +16,8 @@ ERROR_VERBS = {
     Action.LOSE_ROUTES: "answers 404",
     Action.RAISE: "raises exceptions",
     Action.ANSWER_WRONGLY: "gives wrong 200s",
+    Action.ADMIT_ALL: "rejects nothing",
+    Action.REJECT_ALL: "answers 403",
 }
 
 

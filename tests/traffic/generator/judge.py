@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property, partial
 
 from tests.traffic.generator.draw import draw_scene, with_request_limit
-from tests.traffic.generator.play import MakeSide, Run, mean_latency_s, play
+from tests.traffic.generator.play import MakeSide, Run, mean_latency_s, misplaced_calls, play
 from tests.traffic.generator.scene import Action, Scene, SceneKind
 from tests.traffic.generator.sides import NO_INSTANCE, RoundRobin, ShuffledRounds, Weft
 
@@ -18,6 +18,10 @@ NOISE_FACTOR = 2  # noise may multiply what a bad instance costs by so much
 HIDDEN_ERRORS_FACTOR = 2
 # No share is promised where a bad instance serves most calls, or each caller sends it only a few.
 KINDS_WITHOUT_SHARE = SceneKind.FLAKY, SceneKind.MANY_CALLERS
+# In these kinds, many calls are under way before the first one fails. So only the later calls are judged, and
+# may fail this share of the direct failures.
+LEARNING_S = 25.0
+LATE_SHARES = {SceneKind.NAMED_POLICY: 0.1, SceneKind.HASHED_USERS: 0.1, SceneKind.LONG_CALLS: 0.5}
 # The other instances can carry the load if they alone fail no more than this share of the direct failures.
 CARRIED_SHARE = 1 / 25
 SHED, LONG_WAIT_S = "overloaded", 3.0  # the wait that the guide allows a queue
@@ -120,9 +124,24 @@ class Trial:
         if refused := sum(it.failure == NO_INSTANCE and it.had_passing_instance for it in self.weft.outcomes):
             broken[NO_INSTANCE] = f"{refused} times beside a passing instance"
         share_max = BAD_INSTANCE_SHARE * (NOISE_FACTOR if self.scene.kind is SceneKind.NOISE else 1)
-        if self.has_one_bad_instance and weft > share_max * direct:
+        if self.scene.kind in LATE_SHARES:
+            broken |= self._broken_late_rule()
+        elif self.has_one_bad_instance and weft > share_max * direct:
             broken["fifth"] = f"{weft / max(direct, 1):.0%} of the direct failures"
+        if misplaced := misplaced_calls(self.scene, self.weft):
+            broken["denied"] = f"healthy instances are denied {misplaced} calls"
         return broken | self._broken_latency_rules()
+
+    def _broken_late_rule(self) -> dict[str, str]:
+        if not self.has_one_bad_instance:
+            return {}
+        learnt_s = self.scene.lasting_fault.at_s + LEARNING_S
+        late = {call.number for call in self.scene.calls if call.at_s > learnt_s}
+        weft = len(self.weft_failed & late)
+        direct = len(self.direct.failed & late)
+        if weft <= LATE_SHARES[self.scene.kind] * direct + math.sqrt(direct):
+            return {}
+        return {"unlearnt": f"{weft} calls fail from {learnt_s:.0f} s on, and directly {direct}"}
 
     def _broken_latency_rules(self) -> dict[str, str]:
         weft_s, direct_s = self.latency_s(self.weft), self.latency_s(self.direct)

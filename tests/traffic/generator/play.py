@@ -3,17 +3,18 @@
 import asyncio
 import contextlib
 import statistics
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
+from itertools import pairwise
 from typing import NamedTuple
 
 import structlog
 
 from tests.traffic.generator import network
-from tests.traffic.generator.clients import OK
+from tests.traffic.generator.clients import OK, judge_answer
 from tests.traffic.generator.registry import Registry
-from tests.traffic.generator.scene import ERROR_ACTIONS, Action, Call, Scene, Step
+from tests.traffic.generator.scene import ERROR_ACTIONS, Action, Call, Scene, SceneKind, Step
 from tests.traffic.generator.servers import Server, start_server
 from tests.traffic.generator.sides import Listing, Side
 
@@ -23,6 +24,7 @@ CLOSING_S = 2.0  # for the shutdown of TLS connections
 CRASH_NOTICED_S = 1.5
 RESTART_S = 3.0
 START_NOTICED_S = 1.0
+STARVED_ROUNDS = 12  # by chance, an instance gets none of so many calls for each about once in a million
 
 MakeSide = Callable[[Scene, Sequence[int]], Side]
 
@@ -50,6 +52,39 @@ def mean_latency_s(scene: Scene, run: Run, left_out: Collection[int] = ()) -> fl
         for call, outcome in zip(scene.calls, run.outcomes, strict=True)
         if call.cost_s and not call.is_noise and call.number not in left_out
     )
+
+
+def misplaced_calls(scene: Scene, run: Run) -> int:
+    """Counts the calls that a healthy instance is denied, though they may succeed elsewhere.
+
+    Only scenes of mistakes and of unlucky users have such a claim, since nothing happens to their instances.
+    """
+    pairs = zip(scene.calls, run.outcomes, strict=True)
+    served = [(call, it.instance) for call, it in pairs if not call.is_noise and call.due_status == 200]
+    if scene.kind is SceneKind.UNLUCKY_USERS:
+        return _moved_calls(served)
+    if scene.kind is SceneKind.MISTAKES:
+        return _starved_calls([instance for _, instance in served], scene.service.instances)
+    return 0
+
+
+def _moved_calls(served: list[tuple[Call, int | None]]) -> int:
+    """The calls that went to another instance than most calls of their user."""
+    by_user: defaultdict[int, Counter[int | None]] = defaultdict(Counter)
+    for call, instance in served:
+        if call.hashed_user is not None:
+            by_user[call.hashed_user][instance] += 1
+    return sum(counts.total() - max(counts.values()) for counts in by_user.values())
+
+
+def _starved_calls(order: list[int | None], instances: int) -> int:
+    """The turns that instances have missed in long runs of calls without them."""
+    missed = 0
+    for instance in range(instances):
+        turns = [-1, *(at for at, called in enumerate(order) if called == instance), len(order)]
+        rounds = ((later - earlier - 1) // instances for earlier, later in pairwise(turns))
+        missed += sum(count for count in rounds if count >= STARVED_ROUNDS)
+    return missed
 
 
 def play(scene: Scene, make_side: MakeSide) -> Run:
@@ -121,7 +156,7 @@ class _Player:
     async def _call(self, call: Call) -> Outcome:
         clock = asyncio.get_running_loop().time
         began = clock()
-        failure = await self._side.call(call)
+        failure = judge_answer(call, await self._side.call(call))
         ended = clock()
         if call.is_noise:
             failure = OK

@@ -87,7 +87,7 @@ class Probe(RoundRobin):
         self._scores = [_Score(len(app_ports), self.rng) for _ in scene.callers_start_s]
 
     async def call(self, call: Call) -> str:
-        passing = [instance for instance, is_passing in self.listing.items() if is_passing]
+        passing = self.passing_for(call)
         if not passing:
             return NO_INSTANCE
         score = self._scores[call.caller]

@@ -6,6 +6,9 @@ from typing import NamedTuple
 
 from sidecar.config.snapshot import Protocol
 
+PLAIN_POLICIES = "least_request", "round_robin", "random"
+HASH_POLICIES = "ring_hash", "maglev"
+
 
 class SceneKind(StrEnum):
     NOTHING = "nothing"
@@ -21,6 +24,18 @@ class SceneKind(StrEnum):
     NOISE = "noise"  # beside a bad instance
     MANY_CALLERS = "many-callers"
     MIXED = "mixed"  # several events at once
+    NAMED_POLICY = "named-policy"  # a bad instance under a policy without a hash
+    HASHED_USERS = "hashed-users"  # a bad instance under a hash
+    UNLUCKY_USERS = "unlucky-users"  # under a hash, some users' calls go wrong at any instance
+    RIGHTFUL_4XX = "rightful-4xx"  # one instance serves calls that it should reject, or the reverse
+    MISTAKES = "mistakes"  # of a caller, at healthy instances
+    LONG_CALLS = "long-calls"  # many calls of seconds are open at a bad instance
+    SUBSETS = "subsets"
+    TCP = "tcp"
+
+
+def scene_kinds(text: str) -> list[SceneKind]:
+    return [SceneKind(name) for name in text.split(",")]
 
 
 class Noise(StrEnum):
@@ -57,6 +72,8 @@ class Action(StrEnum):
     LOSE_ROUTES = "404s begin"
     RAISE = "uncaught exceptions begin"  # 500, or gRPC's UNKNOWN
     ANSWER_WRONGLY = "wrong 200s begin"
+    ADMIT_ALL = "200s for calls that deserve a 4xx begin"
+    REJECT_ALL = "403s begin"
     MEND = "errors end"
     SLOW_DOWN = "application gets ten times slower"
     SPEED_UP = "application is quick again"
@@ -75,6 +92,8 @@ ERROR_ACTIONS = (
     Action.LOSE_ROUTES,
     Action.RAISE,
     Action.ANSWER_WRONGLY,
+    Action.ADMIT_ALL,
+    Action.REJECT_ALL,
 )
 
 
@@ -100,11 +119,15 @@ class Call(NamedTuple):
     upload_bytes: int = 0
     user: int | None = None  # the calls of one user begin only when the previous one has ended (closed loop)
     luck: float = 0.5  # from 0 to 1: whether a flaky instance fails it, and how long a slow error takes
+    hashed_user: int | None = None  # sent in `x-user`
+    is_tester: bool = False  # it asks for the subset of testers
+    due_status: int = 200  # any other answer is a failure
+    is_misdirected: bool = False  # it is gRPC, and the service speaks only HTTP/1.1
 
     @property
     def is_noise(self) -> bool:
         """Whether no choice of an instance can save this call. It then never counts as failed."""
-        is_refused = self.is_broken or self.is_throttled
+        is_refused = self.is_broken or self.is_throttled or self.is_misdirected
         return is_refused or self.crashes or self.expires or self.hang_up_s is not None
 
     @property
@@ -125,6 +148,14 @@ class Service:
     error_status: int
     flaky_share: float = 0.3  # of the calls, which a flaky instance fails
     error_wait_s: float = 0.3  # the mean wait for a slow error
+    fails_late: bool = False  # a flaky instance fails a call only after the time that it takes
+    policy: str = ""  # of load balancing; "" if no entry names one
+    choice_count: int = 2  # of least_request
+    testers: int = 0  # so many instances, from the first on, are a subset for testers
+    fails_over: bool = False  # each subset to the other
+
+    def subset(self, is_tester: bool) -> range:
+        return range(self.testers) if is_tester else range(self.testers, self.instances)
 
     @property
     def is_multiplexed(self) -> bool:
@@ -153,7 +184,9 @@ class Service:
         if self.kind is ServerKind.LOOP:
             size = f" that blocks {self.blocking_share:.0%}"
         protocol = f"{self.protocol.value}{'' if self.is_declared else ' (detected)'}"
-        return f"{self.instances} x {self.kind}{size}, {protocol}, backlog {self.backlog}"
+        policy = f", {self.policy}" if self.policy else ""
+        subsets = f", {self.testers} for testers{' with fail-over' * self.fails_over}" if self.testers else ""
+        return f"{self.instances} x {self.kind}{size}, {protocol}, backlog {self.backlog}{policy}{subsets}"
 
 
 @dataclass(frozen=True)
@@ -189,6 +222,8 @@ class Scene:
             mix.append(f"{uploads} of them uploads")
         if users := {call.user for call in self.calls} - {None}:
             mix.append(f"from {len(users)} users who wait for each answer")
+        if hashed_users := {call.hashed_user for call in self.calls} - {None}:
+            mix.append(f"of {len(hashed_users)} hashed users")
         callers = f"{len(self.callers_start_s)} callers, the last from {self.callers_start_s[-1]:.0f} s"
         limit = f", limit {self.requests_max}" if self.requests_max else ""
         return (

@@ -18,18 +18,22 @@ from tests.support.protocols.wire import (
 )
 from tests.traffic.generator import http2
 
-# Two answers that no status of HTTP tells from another one.
+# Answers that no status of HTTP tells from another one.
 WRONG_200 = -200  # its body holds an error
 UNCAUGHT_500 = -500  # gRPC says UNKNOWN
+NOT_FOUND_404 = -404  # the path is known, but not the item; gRPC says NOT_FOUND
 WRONG_BODY = b"wrong"
 
-_GRPC_STATUS = {200: b"0", WRONG_200: b"0", 404: b"12", 429: b"8", 500: b"13", UNCAUGHT_500: b"2", 503: b"14"}
+GRPC_STATUS = {
+    200: b"0", WRONG_200: b"0", 400: b"3", 401: b"16", 403: b"7", 404: b"12", NOT_FOUND_404: b"5", 429: b"8",
+    500: b"13", UNCAUGHT_500: b"2", 503: b"14",
+}  # fmt: skip
 _LENGTH = re.compile(rb"\r\ncontent-length: *(\d+)", re.IGNORECASE)
 _CALL = re.compile(rb"\r\nx-call: *(\d+)", re.IGNORECASE)
 
 
 def _http_status(status: int) -> int:
-    return {WRONG_200: 200, UNCAUGHT_500: 500}.get(status, status)
+    return abs(status)
 
 
 def _body(status: int) -> bytes:
@@ -152,7 +156,7 @@ class Http2(Codec):
     def finish(self, stream: int, status: int, has_begun: bool) -> None:
         if stream in self.cancelled:
             return
-        trailers = {b"grpc-status": _GRPC_STATUS[status]} if self._is_grpc else {}
+        trailers = {b"grpc-status": GRPC_STATUS[status]} if self._is_grpc else {}
         if _http_status(status) != 200:
             self.out += http2.headers(stream, self._head(status) | trailers, ends=True)
             return

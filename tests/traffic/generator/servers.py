@@ -20,7 +20,7 @@ class Job(NamedTuple):
 
 
 class Server(Process):
-    """Calls `on_call` with the number of each call that it reads, which may kill it. Errors cost no work."""
+    """Calls `on_call` with the number of each call that it reads, which may kill it."""
 
     def __init__(self, scene: Scene, port: int, on_call: Callable[[int], None]) -> None:
         super().__init__(scene.service, port)
@@ -66,7 +66,11 @@ class Server(Process):
             return Job(conn, request.stream, 429)
         if call.is_broken:
             return Job(conn, request.stream, self.service.error_status)
-        return self._error(conn, request.stream, call.luck) or self._work(conn, request.stream, call)
+        if error := self._error(conn, request.stream, call.luck):
+            return error._replace(cost_s=call.cost_s) if self.service.fails_late else error
+        if call.due_status != 200 and self.fault is not Action.ADMIT_ALL:
+            return Job(conn, request.stream, call.due_status)
+        return self._work(conn, request.stream, call)
 
     def _work(self, conn: Connection, stream: int, call: Call) -> Job:
         return Job(conn, stream, 200, call.cost_s * self.slowness, call.hold_s, call.kind is CallKind.WATCH)
@@ -83,6 +87,8 @@ class Server(Process):
                 return Job(conn, stream, self.service.error_status, hold_s=wait_s)
             case Action.LOSE_ROUTES:
                 return Job(conn, stream, 404)
+            case Action.REJECT_ALL:
+                return Job(conn, stream, 403)
             case Action.RAISE:
                 return Job(conn, stream, UNCAUGHT_500)
             case Action.ANSWER_WRONGLY:

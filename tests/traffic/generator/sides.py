@@ -7,14 +7,15 @@ from dataclasses import replace
 from datetime import timedelta
 from functools import cache
 
-from sidecar.config.snapshot import Address, Protocol, Snapshot
+from sidecar.config.snapshot import Address, Protocol, Snapshot, Target
+from sidecar.config.traffic import HashInput, HashKind, HeaderMatch, HttpMatch
 from sidecar.control_plane.identity import TlsContexts
 from sidecar.proxy.engine import Engine
 from sidecar.telemetry.stats import Telemetry
 from tests.support.data_plane import proxy_engines
-from tests.traffic.generator.clients import Client
+from tests.traffic.generator.clients import CUT, Client
 from tests.traffic.generator.network import HOST, bound_socket
-from tests.traffic.generator.scene import Action, Call, Scene
+from tests.traffic.generator.scene import HASH_POLICIES, Action, Call, Scene
 
 NO_INSTANCE = "no_instance"
 SIDECAR_DRAIN_S = 0.4  # the application has stopped by then; less than any instance is down
@@ -60,22 +61,31 @@ class RoundRobin(Side):
     def __init__(self, scene: Scene, app_ports: Sequence[int], variant: int = 0) -> None:
         super().__init__(scene, app_ports)
         self.rng = random.Random(f"{scene.seed} {variant}")
-        self.turns = [self.new_round() for _ in scene.callers_start_s]
+        rounds = [self.new_round() for _ in scene.callers_start_s]
+        self.turns = [(turns, turns.copy()) for turns in rounds]  # of each caller, for each subset
 
     async def call(self, call: Call) -> str:
-        if not any(self.listing.values()):
+        passing = self.passing_for(call)
+        if not passing:
             return NO_INSTANCE
-        return await self.call_instance(call, self.pick(call.caller))
+        return await self.call_instance(call, self.pick(self.turns[call.caller][call.is_tester], passing))
+
+    def passing_for(self, call: Call) -> list[int]:
+        service = self.scene.service
+        passing = [instance for instance, is_passing in self.listing.items() if is_passing]
+        own = [instance for instance in passing if instance in service.subset(call.is_tester)]
+        return passing if service.fails_over and not own else own
 
     async def call_instance(self, call: Call, instance: int) -> str:
+        if call.is_misdirected:
+            return CUT
         self.sent_to[call.number] = instance
         if (key := (call.caller, instance)) not in self.clients:
             self.clients[key] = Client(self.scene.service.protocol, self.app_ports[instance])
         return await self.clients[key].call(call)
 
-    def pick(self, caller: int) -> int:
-        turns = self.turns[caller]
-        at = next(at for at, instance in enumerate(turns) if self.listing.get(instance))
+    def pick(self, turns: list[int], passing: list[int]) -> int:
+        at = next(at for at, instance in enumerate(turns) if instance in passing)
         turns[:] = turns[at + 1 :] + turns[: at + 1]
         return turns[-1]
 
@@ -86,12 +96,11 @@ class RoundRobin(Side):
 class ShuffledRounds(RoundRobin):
     """Each round has another order. The shares stay equal, and chance decides which calls meet."""
 
-    def pick(self, caller: int) -> int:
-        turns = self.turns[caller]
+    def pick(self, turns: list[int], passing: list[int]) -> int:
         while True:
             if not turns:
                 turns += self.new_round()
-            if self.listing.get(instance := turns.pop()):
+            if (instance := turns.pop()) in passing:
                 return instance
 
 
@@ -101,7 +110,7 @@ def _mesh() -> proxy_engines.EngineMesh:
 
 
 class Weft(Side):
-    """An engine with default settings for each instance and each caller."""
+    """An engine for each instance and each caller. What the scene does not name has its default."""
 
     def __init__(self, scene: Scene, app_ports: Sequence[int]) -> None:
         super().__init__(scene, app_ports)
@@ -120,7 +129,9 @@ class Weft(Side):
     async def start_caller(self, caller: int) -> None:
         engine = await self._start_engine(self._caller_snapshot(caller, 1), self._tls["web"])
         self._callers[caller] = engine
-        self.clients[caller] = Client(self.scene.service.protocol, proxy_engines.outbound_port(engine, "api"))
+        port = proxy_engines.outbound_port(engine, "api")
+        self.clients[caller, False] = Client(self.scene.service.protocol, port)
+        self.clients[caller, True] = Client(Protocol.GRPC, port)  # for misdirected calls
         self.update(self.listing)  # it may have changed during the start
 
     async def change_sidecar(self, instance: int, action: Action) -> None:
@@ -140,7 +151,7 @@ class Weft(Side):
             engine.swap_snapshot(self._caller_snapshot(caller, engine.snapshot.index + 1))
 
     async def call(self, call: Call) -> str:
-        return await self.clients[call.caller].call(call)
+        return await self.clients[call.caller, call.is_misdirected].call(call)
 
     async def close(self) -> None:
         await super().close()
@@ -164,9 +175,36 @@ class Weft(Side):
 
     def _caller_snapshot(self, caller: int, index: int) -> Snapshot:
         upstream, target = _mesh().upstream("api", self._ports)
-        listed = tuple(replace(target.instances[n], healthy=it) for n, it in self.listing.items())
-        destination = proxy_engines.Destination(
-            replace(upstream, protocol=self._protocol), replace(target, instances=listed)
-        )
-        snapshot = _mesh().snapshot("web", upstreams=[destination])
+        upstream = replace(upstream, protocol=self._protocol)
+        main = self._subset(target, is_tester=False)
+        others = []
+        if self.scene.service.testers:
+            testers = replace(self._subset(target, is_tester=True), id=f"test.{main.id}", subset="test")
+            if self.scene.service.fails_over:
+                testers = replace(testers, failover=(main.id,))
+                main = replace(main, failover=(testers.id,))
+            route = proxy_engines.all_to(testers, match=HttpMatch(headers=(HeaderMatch("x-tester"),)))
+            upstream = replace(upstream, routes=(route, *upstream.routes))
+            others.append(testers)
+        destination = proxy_engines.Destination(upstream, main)
+        snapshot = _mesh().snapshot("web", upstreams=[destination], targets=others)
         return replace(snapshot, index=index, instance_key=f"dc1/n/web-{caller}")
+
+    def _subset(self, target: Target, is_tester: bool) -> Target:
+        service = self.scene.service
+        members = service.subset(is_tester)
+        listed = tuple(
+            replace(target.instances[n], healthy=it) for n, it in self.listing.items() if n in members
+        )
+        if not service.policy:
+            return replace(target, instances=listed)
+        by_user = HashInput(HashKind.HEADER, "x-user")
+        hashed = HashInput(HashKind.SOURCE) if service.protocol is Protocol.TCP else by_user
+        return replace(
+            target,
+            instances=listed,
+            balance=service.policy,
+            choice_count=service.choice_count,
+            weighs_latency=False,
+            hash=(hashed,) if service.policy in HASH_POLICIES else (),
+        )
