@@ -30,6 +30,7 @@ from ..telemetry.stats import OUTCOME
 from . import abnormal_completion
 from .cuts import report_cut
 from .exchange import Exchange, Plan, cancel_upstream, count_call, get_details, release_replay, reset_caller
+from .http1_half_closed import has_gone
 from .open_streams import LONG_S, has_stalled
 from .start import start_request
 
@@ -66,6 +67,9 @@ LOST_PER_TURN = 16
 SLOW_S = 0.002
 # Flow control lets one window of a body wait at an instance that reads nothing, and about one more here.
 UNREAD_BYTES_MAX = 4 * STREAM_WINDOW_BYTES
+# A request may have waited unread, while the sidecar was dead or frozen. So we ask the kernel whether its
+# caller is still there. The answer holds this long, which spares a busy connection the system call.
+PRESENT_S: Final = 0.1
 NOT_DRAINING: Final = 0
 DRAIN_ANNOUNCED: Final = 1  # the first GOAWAY was sent; new streams are still served
 DRAIN_FINAL: Final = 2  # the second GOAWAY has named the last stream
@@ -77,7 +81,7 @@ class Downstream(Connection, asyncio.Protocol):
 
     __slots__ = (
         "aio", "allows_connect", "delay_resume", "drain_s", "draining", "final_sid", "header_list_max",
-        "large_heads", "manager", "peak_streams", "tls_peer", "verdict",
+        "large_heads", "manager", "peak_streams", "present_until", "tls_peer", "verdict",
     )  # fmt: skip
 
     is_client = False
@@ -97,6 +101,7 @@ class Downstream(Connection, asyncio.Protocol):
         self.delay_resume = False  # whether the next pause in reading lasts SLOW_S
         self.large_heads: dict[int, int] = {}  # bytes, by stream
         self.aio: asyncio.Transport | None = None
+        self.present_until: float = 0.0
 
     def make_codec(self, manager: "ConnectionManager") -> tuple[BlockDecoder, BlockEncoder]:
         return Decoder(
@@ -167,7 +172,12 @@ class Downstream(Connection, asyncio.Protocol):
         self.on_request(sid, decoded, end)
 
     def on_request(self, sid: int, decoded: Block, end: int) -> None:
-        """Opens stream `sid` for a valid request head, and starts the request."""
+        """Opens stream `sid` for a valid request head, and starts the request, unless its caller has gone."""
+        if self.outbox.now > self.present_until:
+            self.present_until = self.outbox.now + PRESENT_S
+            if has_gone(cast(asyncio.Transport, self.aio)):
+                self.flush_and_close()
+                return
         if decoded.size() > LARGE_HEAD_BYTES:
             self.yield_if_slow()
             if self._refuse_large_head(sid, decoded):

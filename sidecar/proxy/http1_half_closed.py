@@ -9,7 +9,7 @@ import select
 import socket
 import struct
 
-from .redirected import original_destination
+from .socket_options import original_destination
 
 _SOCK_DIAG = 4  # NETLINK_SOCK_DIAG; numbers and layouts are those of sock_diag(7)
 _BY_FAMILY = 20
@@ -22,8 +22,18 @@ _INODE_AT = _HEADER.size + 68
 _ANSWER_BYTES = 4096
 
 
-def is_peer_reading(transport: asyncio.BaseTransport) -> bool:
-    """Whether the other end is still open. Returns False if the kernel does not know."""
+def has_gone(transport: asyncio.BaseTransport) -> bool:
+    """Whether the caller has closed, although the event loop has not read that far yet."""
+    if transport.is_closing():  # it may have no socket any more
+        return True
+    poll = select.poll()
+    poll.register(transport.get_extra_info("socket"), select.POLLIN | select.POLLRDHUP)
+    # Unread bytes may be a large body, behind which the caller's kernel still holds the EOF.
+    return any(not is_peer_reading(transport, default=events == select.POLLIN) for _, events in poll.poll(0))
+
+
+def is_peer_reading(transport: asyncio.BaseTransport, *, default: bool = False) -> bool:
+    """Whether the other end is still open. Returns `default` if the kernel does not know."""
     ours: socket.socket = transport.get_extra_info("socket")
     try:
         if ours.family == socket.AF_UNIX:
@@ -32,7 +42,7 @@ def is_peer_reading(transport: asyncio.BaseTransport) -> bool:
             return not poll.poll(0)  # POLLHUP: both directions have ended
         return _has_owner(ours.family, ours.getpeername(), original_destination(ours) or ours.getsockname())
     except OSError:
-        return False
+        return default
 
 
 def _has_owner(family: int, theirs: tuple[str, int], ours: tuple[str, int]) -> bool:
@@ -43,5 +53,6 @@ def _has_owner(family: int, theirs: tuple[str, int], ours: tuple[str, int]) -> b
     with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _SOCK_DIAG) as kernel:
         kernel.send(_HEADER.pack(_HEADER.size + len(request), _BY_FAMILY, _REQUEST, 0, 0) + request)
         response = kernel.recv(_ANSWER_BYTES, socket.MSG_DONTWAIT)
-    # A closed socket may linger, but its inode is 0.
-    return _HEADER.unpack_from(response)[1] == _BY_FAMILY and response[_INODE_AT : _INODE_AT + 4] != bytes(4)
+    if _HEADER.unpack_from(response)[1] != _BY_FAMILY:
+        raise OSError("this machine has no such socket")
+    return response[_INODE_AT : _INODE_AT + 4] != bytes(4)  # a closed socket may linger, but its inode is 0

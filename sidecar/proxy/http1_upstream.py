@@ -400,6 +400,8 @@ class Http1Upstream(Upstream):
         if slot is not None:
             self.closing = True
             slot.keep_until_done(self.aio)
+        if not self.tunnel:
+            self.out.clear()  # the reset may have come in the same read as the request
         drop_parked(stream, self.outbox)
         stream.state = CLOSED
         self.keep_alive = False

@@ -3,7 +3,6 @@
 import asyncio
 import os
 import socket
-import struct
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TypeVar, cast
 
@@ -13,23 +12,11 @@ from weft.protocol.ports import without_port
 from ..config.snapshot import Snapshot
 from ..telemetry.stats import ConnectionSeries
 from .connection_manager import ConnectionManager
-
-_SO_ORIGINAL_DST = 80  # linux/netfilter_ipv4.h
-_SOCKADDR_IN = struct.Struct("!2xH4s8x")
+from .socket_options import original_destination
 
 T = TypeVar("T")
 Acceptors = Mapping[str, Callable[[], asyncio.BaseProtocol]]
 """Protocol factories by original destination: `address:port`, or a bare address for all other ports."""
-
-
-def original_destination(accepted: socket.socket) -> tuple[str, int] | None:
-    """Where the caller connected to, before any redirect. None if the kernel does not track it."""
-    try:
-        sockaddr = accepted.getsockopt(socket.IPPROTO_IP, _SO_ORIGINAL_DST, _SOCKADDR_IN.size)
-    except OSError:
-        return None
-    port, packed = _SOCKADDR_IN.unpack(sockaddr)
-    return socket.inet_ntoa(packed), port
 
 
 def upstreams_by_destination(snapshot: Snapshot) -> dict[str, str]:

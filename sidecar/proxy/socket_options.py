@@ -22,6 +22,8 @@ _KEEPALIVE = (  # detects a dead peer within two minutes
     (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 6),
 )
 _NO_LINGER = struct.pack("ii", 1, 0)
+_SO_ORIGINAL_DST = 80  # linux/netfilter_ipv4.h
+_SOCKADDR_IN = struct.Struct("!2xH4s8x")
 
 
 def tune_socket(tcp: socket.socket | None, *, tls: bool) -> None:
@@ -58,3 +60,13 @@ def reset_at_close(transport: asyncio.BaseTransport) -> None:
     if (tcp := transport.get_extra_info("socket")) is not None:
         with contextlib.suppress(OSError):
             tcp.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
+
+
+def original_destination(accepted: socket.socket) -> tuple[str, int] | None:
+    """Where the caller connected to, before any redirect. None if the kernel does not track it."""
+    try:
+        sockaddr = accepted.getsockopt(socket.IPPROTO_IP, _SO_ORIGINAL_DST, _SOCKADDR_IN.size)
+    except OSError:
+        return None
+    port, packed = _SOCKADDR_IN.unpack(sockaddr)
+    return socket.inet_ntoa(packed), port

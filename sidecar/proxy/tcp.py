@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, cast
 from ..h2.block import NO_EXTRA
 from ..h2.errors import ErrorCode
 from ..h2.fields import request_head, response_head
+from ..h2.outbox import NEVER
 from ..http1.errors import BadMessage
 from ..http1.message import Message
 from ..policy import proxy_protocol
@@ -64,6 +65,7 @@ class TcpDownstream(Http1Downstream):
     def __init__(self, outbox: "Outbox", manager: "ConnectionManager") -> None:
         super().__init__(outbox, manager)
         self.allows_connect = True
+        self.present_until = NEVER  # TCP delivers what a caller has written before it closed
         self.read_count: Count | None = None
         self.write_count: Count | None = None
 

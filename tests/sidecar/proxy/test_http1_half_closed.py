@@ -1,14 +1,21 @@
 """A caller that sends no more, and one that went away, are told apart."""
 
 import asyncio
+import contextlib
+import select
 import socket
 from collections.abc import Callable
+from functools import partial
 
 import pytest
 import uvloop
 
 from sidecar.config.snapshot import Protocol
+from sidecar.h2 import frames
+from sidecar.h2.errors import ErrorCode
+from sidecar.h2.frames import PREFACE
 from sidecar.proxy import http1_half_closed
+from sidecar.proxy.downstream import PRESENT_S
 from tests.support.data_plane.http1 import PATIENCE_S, aiohttp_app, calling, pair, raw_app
 from tests.support.waiting import until
 
@@ -109,9 +116,83 @@ async def test_disconnect_after_half_close_is_detected() -> None:
             await ended.wait()
 
 
+POST = b"POST /pay HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n"
+POST_H2 = PREFACE + frames.header(0, frames.SETTINGS, 0, 0)
+POST_H2 += (
+    frames.header(6, frames.HEADERS, frames.END_HEADERS | frames.END_STREAM, 1) + b"\x83\x86\x84\x01\x01a"
+)
+
+
+async def _answer(methods: list[bytes], reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    while True:
+        methods.append((await reader.readuntil(b"\r\n\r\n")).split()[0])
+        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
+
+
+@pytest.mark.parametrize(
+    ("earlier", "unread"), [(b"", POST), (GET, POST), (b"", POST_H2)], ids=["new", "kept", "h2"]
+)
+async def test_request_is_dropped_if_its_client_has_closed_before_it_is_read(earlier, unread) -> None:
+    asked: list[bytes] = []
+    async with raw_app(partial(_answer, asked)) as app, pair(app, app_protocol=Protocol.HTTP) as there:
+        manager = there.web.outbound["orders"]
+        await there.ask(GET, b"ok")  # all connections are open now, so a request would pass at once
+        with socket.create_connection(("127.0.0.1", there.port)) as client:
+            if earlier:
+                client.sendall(earlier)
+                await until(lambda: select.select([client], [], [], 0)[0], "it is answered")
+                client.recv(4096)
+                read_at = there.web.outbox.clock()
+                await until(lambda: there.web.outbox.clock() > read_at + PRESENT_S, "it has been idle")
+            client.sendall(unread)
+        await until(lambda: manager.conn_stats.closed == 2, "both connections have ended")
+        await there.ask(GET, b"ok")
+        assert set(asked) == {b"GET"}
+
+
+async def test_request_that_is_read_together_with_its_reset_reaches_no_application() -> None:
+    asked: list[bytes] = []
+    async with raw_app(partial(_answer, asked)) as app, pair(app, app_protocol=Protocol.HTTP) as there:
+        await there.ask(GET, b"ok")
+        async with calling(there.port) as (reader, writer):
+            writer.write(POST_H2 + frames.rst_stream(1, ErrorCode.CANCEL) + frames.ping(b"12345678"))
+            await reader.readuntil(b"12345678")
+            await there.ask(GET, b"ok")
+        assert set(asked) == {b"GET"}
+
+
+async def test_tcp_delivers_what_a_client_has_written_before_it_closed() -> None:
+    got: list[bytes] = []
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        got.append(await reader.read())
+
+    async with raw_app(serve) as app, pair(app, protocol=Protocol.TCP) as there:
+        with socket.create_connection(("127.0.0.1", there.port)) as client:
+            client.sendall(b"\0last words")
+        assert await until(lambda: got, "the application reads") == [b"\0last words"]
+
+
+def test_client_is_gone_although_its_kernel_still_holds_the_end_of_a_large_body() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        theirs = socket.create_connection(listener.getsockname())
+        ours, _ = listener.accept()
+    with ours, theirs:
+        theirs.setblocking(False)
+        with contextlib.suppress(BlockingIOError):
+            while theirs.send(bytes(65536)):
+                pass
+        assert not http1_half_closed.has_gone(_Transport(ours))
+        theirs.close()
+        assert http1_half_closed.has_gone(_Transport(ours))
+
+
 class _Transport(asyncio.BaseTransport):
     def __init__(self, sock: socket.socket) -> None:
         super().__init__({"socket": sock})
+
+    def is_closing(self) -> bool:
+        return False
 
 
 @pytest.mark.parametrize("kind", ["127.0.0.1", "::1", "unix"])
@@ -148,3 +229,5 @@ def test_client_is_assumed_gone_when_socket_probe_fails(monkeypatch: pytest.Monk
         ours, _ = listener.accept()
     with ours, theirs:
         assert not http1_half_closed.is_peer_reading(_Transport(ours))
+        theirs.sendall(GET)
+        assert not http1_half_closed.has_gone(_Transport(ours))  # it has sent no EOF
