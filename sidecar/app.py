@@ -11,7 +11,7 @@ import json
 import random
 import signal
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
@@ -276,7 +276,8 @@ class Sidecar:
         await self._admin.close()
         self._sockets.close()  # or callers would hang at a port that the successor gives up
         if self._is_supervised and (ready := self._config.ready_file):
-            await on_disk_or(None, ready.parent, ready.unlink, True)  # tells the supervisor
+            with suppress(OSError):
+                await on_disk_or(None, ready.parent, ready.unlink)  # tells the supervisor
         await handover.wait_until_outdated()
         await asyncio.sleep(max(0.0, drained_at - self._clock.monotonic()))
         log.warning("too many old processes linger; the oldest ends its connections")

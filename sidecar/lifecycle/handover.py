@@ -79,7 +79,7 @@ class Handover:
             new.replace(self._path)
         except OSError as error:
             listener.close()
-            if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EIO):
                 log.warning("hot restarts are unavailable", path=str(self._path), error=error.strerror)
                 return
             raise DataDirProblem(
@@ -95,7 +95,8 @@ class Handover:
             self._listener.close()
             self._listener = None
             if not self._handed_over:
-                await on_disk_or(None, self._path.parent, self._path.unlink, True)
+                with contextlib.suppress(OSError):
+                    await on_disk_or(None, self._path.parent, self._path.unlink)
         await self._tasks.close()
 
     async def wait_until_outdated(self) -> None:

@@ -10,6 +10,7 @@ import pytest
 
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
+        self.server.paths.append(self.path)
         if self.path == "/slow":
             self.server.arrived.set()
             self.server.released.wait(60)
@@ -28,11 +29,20 @@ def get(port, path="/"):
     return 0, b""
 
 
-@pytest.fixture
-def app():
+@contextlib.contextmanager
+def holding_app():
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         server.arrived, server.released = threading.Event(), threading.Event()
+        server.paths = []
         threading.Thread(target=server.serve_forever, args=(0.05,)).start()
+        try:
+            yield server
+        finally:
+            server.released.set()
+            server.shutdown()
+
+
+@pytest.fixture
+def app():
+    with holding_app() as server:
         yield server
-        server.released.set()
-        server.shutdown()

@@ -2,6 +2,8 @@
 
 import os
 import resource
+from collections.abc import Callable
+from functools import partial
 
 FILES_MAX = 1 << 20  # Linux's default for fs.nr_open
 SPARE_FILES = 64  # descriptors reserved for registry connections, state files and logs
@@ -13,6 +15,14 @@ def raise_limit() -> None:
     wanted = FILES_MAX if hard == resource.RLIM_INFINITY else min(hard, FILES_MAX)
     if soft != resource.RLIM_INFINITY and soft < wanted:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+
+
+def keeper_of_limit() -> Callable[[], None]:
+    """Returns a function that restores today's limit, for a child to call before it runs another program.
+
+    A program that uses select(2) fails with descriptors above 1,023.
+    """
+    return partial(resource.setrlimit, resource.RLIMIT_NOFILE, resource.getrlimit(resource.RLIMIT_NOFILE))
 
 
 def limit() -> int:

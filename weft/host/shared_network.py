@@ -32,7 +32,7 @@ async def watch(root: Path = Path("/")) -> None:
     """
     if not (root / ".dockerenv").exists():
         return
-    with suppress(FileNotFoundError, PermissionError):
+    with suppress(OSError):
         hostname = root / "etc/hostname"
         own_start = (root / "dev/fd").lstat().st_mtime  # the runtime makes this link for each container
         while (owner_start := hostname.stat().st_mtime) <= own_start or _has_route(root):

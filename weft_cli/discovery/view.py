@@ -4,13 +4,11 @@ import asyncio
 import logging
 import socket
 from collections.abc import Coroutine
-from functools import cache
 from typing import Any
 
 import aiohttp
 from aiohttp import web
 
-from weft.host.open_files import raise_limit
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import UsageError, WeftError
 from weft.protocol.loopback_guard import is_host_allowed, is_origin_allowed
@@ -24,7 +22,6 @@ REQUESTS_MAX = 1024  # open ones; each takes up to three descriptors
 BODY_BYTES_MAX = 1024 * 1024  # of a request that the view reads
 CLOSE_S = 1.0  # how long open requests may take when the view closes
 _OWN_ROUTES = ("/v1/agent/service/", "/v1/agent/check/", "/v1/agent/health/service/id/")
-_raise_limit_once = cache(raise_limit)
 
 
 class View:
@@ -63,7 +60,6 @@ class View:
             return _refusal(400, "The path must begin with a slash.")
         if self._open_requests >= REQUESTS_MAX:
             return _refusal(429, f"Mesh discovery has {REQUESTS_MAX} open requests already.")
-        _raise_limit_once()  # only now, so that the application does not inherit it
         self._open_requests += 1
         try:
             return await self._route(request)

@@ -10,14 +10,14 @@ import shutil
 import signal
 import subprocess
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import structlog
 
-from weft.host import systemd
+from weft.host import open_files, systemd
 from weft.kernel.errors import EnvironmentProblem
 
 from . import process_tree, tether
@@ -50,7 +50,8 @@ class Program:
 
 class Application:
     """The user's program with all its descendant processes. Only one may exist, since it reaps all children.
-    Create it on the running loop, before installing handlers for the signals in `FORWARDED`."""
+    Create it on the running loop, before installing handlers for the signals in `FORWARDED` and before
+    raising the limit on open files."""
 
     def __init__(self, program: Program) -> None:
         self._program = program
@@ -60,6 +61,7 @@ class Application:
         self.is_interrupted = False  # Ctrl-C ended the application while it had the terminal
         # Signals that were already ignored when Weft started, as SIGHUP is under nohup.
         self._ignored = {number for number in FORWARDED if signal.getsignal(number) == signal.SIG_IGN}
+        self._restore_limit = open_files.keeper_of_limit()
         self._tether: Child | None = None
         self._exited = asyncio.Event()
         self._signalled: set[int] = set()  # groups that have had the stop signal
@@ -89,7 +91,7 @@ class Application:
         is_nohup = signal.SIGHUP in self._ignored and program.stop_signal != signal.SIGHUP
         handler = signal.signal(signal.SIGHUP, signal.SIG_IGN) if is_nohup else None
         try:
-            self._process = _start(program)
+            self._process = _start(program, self._restore_limit)
         finally:
             if is_nohup:
                 signal.signal(signal.SIGHUP, handler)
@@ -104,7 +106,10 @@ class Application:
         # Start tether.py, which stops the application if we are killed. If we are PID 1, the kernel does so.
         if os.getpid() != 1:
             command = tether.command(self._process.pid, program.stop_signal, program.stop_timeout_s)
-            self._tether = Child(command, os.environ, stdin=subprocess.PIPE, pass_fds=locks)
+            try:
+                self._tether = Child(command, os.environ, stdin=subprocess.PIPE, pass_fds=locks)
+            except EnvironmentProblem as error:
+                log.warning("failed to tie the application to its supervisor", error=str(error))
 
     def forward_signal(self, number: int) -> None:
         """Sends the signal to the topmost processes that handle it, or else to the main process."""
@@ -266,19 +271,23 @@ class Application:
         return number == self._program.stop_signal or is_interrupt
 
 
-def _start(program: Program) -> "subprocess.Popen[bytes]":
-    """Starts the program as a shell would. Raises EnvironmentProblem."""
+def _start(program: Program, prepare: Callable[[], None]) -> "subprocess.Popen[bytes]":
+    """Starts the program as a shell would. Raises EnvironmentProblem.
+
+    The child first calls `prepare`, which must take no lock: the threads that hold locks are not copied.
+    """
     name = program.command[0]
     try:
+        how = {**_user_arguments(program), "preexec_fn": prepare}
         if systemd.passed_descriptors() and shutil.which(name):
-            return start((*_AS_ACTIVATED, *program.command), **_user_arguments(program))
+            return start((*_AS_ACTIVATED, *program.command), **how)
         try:
-            return start(program.command, **_user_arguments(program))
+            return start(program.command, **how)
         except OSError as error:
             if error.errno != errno.ENOEXEC:
                 raise
         # ENOEXEC: retry through the shell, which runs a script without "#!" but refuses a foreign binary.
-        return start(("/bin/sh", "-c", 'exec "$@"', "sh", *program.command), **_user_arguments(program))
+        return start(("/bin/sh", "-c", 'exec "$@"', "sh", *program.command), **how)
     except FileNotFoundError as error:
         reason = error.strerror
         if shutil.which(name):

@@ -1,5 +1,6 @@
 """Starts Weft's own child processes, and reaps the orphans that this process inherits."""
 
+import asyncio
 import contextlib
 import os
 import signal
@@ -13,6 +14,7 @@ from weft.kernel.errors import EnvironmentProblem
 from weft.telemetry import output
 
 SIGNALLED = 128  # shells report death by signal N as 128 + N
+RETRY_S = 0.25
 
 _running: "dict[int, OwnProcess]" = {}
 
@@ -32,8 +34,12 @@ class OwnProcess(ABC):
 
     async def wait(self) -> int:
         """Waits for the process, kills the rest of its group, and returns the exit code."""
-        if self._code is None:
-            await wait_for_exit(self.pid)
+        while self._code is None:
+            try:
+                await wait_for_exit(self.pid)
+                break
+            except OSError:  # no descriptor is free, which says nothing of the process
+                await asyncio.sleep(RETRY_S)
         return self.kill()
 
     def kill(self) -> int:

@@ -74,6 +74,7 @@ class Core:
         self._waits_for = ""
         # the sidecar
         self._exits = 0
+        self._rejections = 0  # exits in a row with USAGE_ERROR
         self._sidecar: Mapping[str, Any] | None = None  # its `/ready`; None while it is ready and connected
         # the application
         self.verdict = HealthResult(is_healthy=False)
@@ -141,7 +142,9 @@ class Core:
 
     def on_sidecar_exit(self, code: int, ran_s: float, *, is_credential_old: bool) -> AfterExit:
         self._exits += 1
-        if code == USAGE_ERROR:
+        self._rejections = self._rejections + 1 if code == USAGE_ERROR else 0
+        # Settings that have served are hardly wrong. The sidecar may only have missed a temporary file.
+        if self._rejections >= (1 if self.phase is Phase.WAITING else STARTS_MAX):
             return AfterExit("the sidecar rejected its settings")
         if not self.is_owner:
             return AfterExit("the new sidecar failed to start")

@@ -18,21 +18,27 @@ class Scratch:
 
     def __init__(self) -> None:
         self._folders: list[Path] = []
+        self._is_abandoned = False  # the last one
 
     def folder_with_room(self) -> Path:
         """Returns a private folder with free space, the same one for as long as it has some.
 
         Raises EnvironmentProblem.
         """
-        if self._folders and _has_room(self._folders[-1]):
+        if self._folders and not self._is_abandoned and _has_room(self._folders[-1]):
             return self._folders[-1]
         for parent in _parents():
             with suppress(OSError):
                 if _has_room(folder := Path(tempfile.mkdtemp(prefix="weft-", dir=parent))):
                     self._folders.append(folder)
+                    self._is_abandoned = False
                     return folder
                 folder.rmdir()
-        raise EnvironmentProblem("no temporary directory has room; free some disk space, or set TMPDIR")
+        raise EnvironmentProblem("no temporary directory can be written; free some space, or set TMPDIR")
+
+    def abandon(self) -> None:
+        """Never returns the current folder again."""
+        self._is_abandoned = True
 
     def close(self) -> None:
         for folder in self._folders:

@@ -105,8 +105,13 @@ class SidecarProcess:
         return await self._process.wait()
 
     def remove_markers(self) -> None:
-        self.ready_file.unlink(missing_ok=True)
-        healthy_marker(self.ready_file).unlink(missing_ok=True)
+        """Forgets that the last sidecar has served. If the disk refuses, the next one gets a new folder."""
+        try:
+            self.ready_file.unlink(missing_ok=True)
+            healthy_marker(self.ready_file).unlink(missing_ok=True)
+        except OSError:
+            self._scratch.abandon()
+            self._folder /= "abandoned"  # does not exist, and so has no marker
 
     def signal(self, number: int) -> None:
         if self._process is not None:

@@ -25,12 +25,12 @@ from typing import TYPE_CHECKING
 
 import structlog
 
-from weft.host import shared_network, systemd
+from weft.host import open_files, shared_network, systemd
 from weft.identity.credential import SUPERVISED_FILE
 from weft.kernel.aio import Tasks, next_tick, run_until_first
 from weft.kernel.codes import Code
 from weft.kernel.errors import EnvironmentProblem, WeftError
-from weft.kernel.saver import save_ready_file
+from weft.kernel.saver import save_ready_file, saver_of
 from weft.kernel.troubles import TROUBLES
 
 from ..client.dev_mesh import is_dev_mesh
@@ -39,7 +39,7 @@ from .application import FORWARDED, Application, Program
 from .application_check import Checks
 from .child_process import SIGNALLED, reap
 from .claim import Claim
-from .core import CUT_OFF, IN_SERVICE, WATCH_S, Core, HealthResult
+from .core import CUT_OFF, IN_SERVICE, RETRY_DELAY_S, WATCH_S, Core, HealthResult, Phase
 from .credential import CredentialFile
 from .drain import Drain
 from .fork import Fork
@@ -118,6 +118,7 @@ class InstanceSupervisor:
     async def run(self) -> int:
         """Runs the instance until it ends. Returns the application's exit code. Raises WeftError. After stop
         signal N, returns 0 for a service, and -N for an interrupted job (a program with no port)."""
+        open_files.raise_limit()  # it holds a socket for each upstream and worker
         loop = asyncio.get_running_loop()
         self._exit: asyncio.Future[int | None] = loop.create_future()
         for number in (signal.SIGINT, signal.SIGTERM):
@@ -273,15 +274,7 @@ class InstanceSupervisor:
 
     async def _supervise_sidecar(self, credential: CredentialFile) -> None:
         while True:
-            flags = list(self._options.sidecar)
-            if self._options.state_dir is not None:
-                flags.append(f"--state-dir={self._options.state_dir}")
-            if not self._core.is_owner:
-                flags.append("--takeover")
-            self._sockets.on_sidecar_starts()
-            await self._sidecar.start(
-                credential, flags, {**self._options.environment, **self._sockets.environment}
-            )
+            await self._start_sidecar(credential)
             begun = time.monotonic()
             code = await self._sidecar.wait()
             await self._replacement.is_idle.wait()  # a sidecar that was replaced must not start again
@@ -294,6 +287,27 @@ class InstanceSupervisor:
             log.error("sidecar exited; restarting it")
             await asyncio.sleep(after.delay_s)
             await credential.replace()
+
+    async def _start_sidecar(self, credential: CredentialFile) -> None:
+        """Once a sidecar has served, waits out whatever this machine lacks. Raises EnvironmentProblem."""
+        flags = list(self._options.sidecar)
+        if self._options.state_dir is not None:
+            flags.append(f"--state-dir={self._options.state_dir}")
+        if not self._core.is_owner:
+            flags.append("--takeover")
+        environment = {**self._options.environment, **self._sockets.environment}
+        logged = ""
+        while True:
+            self._sockets.on_sidecar_starts()
+            try:
+                return await self._sidecar.start(credential, flags, environment)
+            except (EnvironmentProblem, OSError) as error:
+                if self._core.phase is Phase.WAITING:
+                    raise
+                if str(error) != logged:
+                    log.error("sidecar failed to start; retrying", error=str(error))
+                logged = str(error)
+            await asyncio.sleep(RETRY_DELAY_S)
 
     async def _watch_connection(self, credential: CredentialFile) -> None:
         await self._sidecar.watch_connection(self._registration, credential, self._core)
@@ -418,8 +432,14 @@ class InstanceSupervisor:
         systemd.notify("READY=1")
         if not self._options.is_successor:
             self._tasks.spawn_loop(systemd.feed_watchdog, "watchdog")
-        if self._options.ready_file is not None:
-            await save_ready_file(self._options.ready_file, ready)
+        if (path := self._options.ready_file) is None:
+            return
+        try:
+            await save_ready_file(path, ready)
+        except EnvironmentProblem:
+            if self._application is None:
+                raise
+            saver_of(path.parent).save(path, ready)  # logs the error, and tries again
 
     # --- requests on the socket ---
 

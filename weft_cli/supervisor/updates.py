@@ -147,7 +147,8 @@ async def serve(state_dir: Path, handle: Handler) -> None:
                     tasks.spawn(_handle_client(client, handle), "client")
         finally:
             loop.remove_reader(listener)
-            path.unlink(missing_ok=True)
+            with contextlib.suppress(OSError):
+                path.unlink()
             await tasks.close()
             await asyncio.sleep(0)  # transports close in the next turn
             for client in clients:

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Collection
 
 import structlog
 
-from weft.host import socket_channel, systemd
+from weft.host import open_files, socket_channel, systemd
 from weft.host.socket_channel import UNIX
 from weft.kernel.aio import Tasks
 
@@ -143,12 +143,19 @@ class UpstreamSockets:
         await socket_channel.send(channel, socket_channel.END)
 
     async def _follow(self, channel: socket.socket) -> None:
-        """Holds what the sidecar sends, until it stops accepting."""
+        """Holds what the sidecar sends, until it stops accepting. Leaves descriptors for our other work."""
+        has_warned = False
         while True:
             address, sockets = await socket_channel.receive(channel)
             if not address:
                 return
             self._replace(address, sockets)
+            if sockets and open_files.is_near_limit():  # some of the sockets may not even have arrived
+                self._replace(address, [])
+                if not has_warned:
+                    problem = f"only {open_files.limit()} files may be open; raise LimitNOFILE, or ulimit -Hn"
+                    log.warning("failed to hold the upstreams' sockets", error=problem)
+                    has_warned = True
             if sockets and self._user is not None and address.startswith(UNIX):
                 with contextlib.suppress(OSError):
                     os.lchown(address.removeprefix(UNIX), self._user.pw_uid, -1)

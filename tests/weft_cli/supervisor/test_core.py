@@ -156,6 +156,7 @@ def test_sidecar_that_has_never_served_gets_few_starts():
     assert exits(Core(), 3) == ["", "", "the sidecar failed to start"]
     assert exits(Core(is_gateway=True), 1) == ["the gateway failed to start"]
     assert exits(Core(is_successor=True), 1) == ["the new sidecar failed to start"]
+    assert exits(Core(), 1, code=2) == ["the sidecar rejected its settings"]
     assert not any(exits(Core(), 9, is_credential_old=True))
 
 
@@ -163,4 +164,5 @@ def test_sidecar_that_has_served_always_restarts_unless_it_rejects_its_settings(
     assert not any(exits(ready, 9))
     after = [ready.on_sidecar_exit(137, ran_s, is_credential_old=False) for ran_s in (1, 60)]
     assert after == [AfterExit(delay_s=RETRY_DELAY_S), AfterExit()]
-    assert exits(ready, 1, code=2) == ["the sidecar rejected its settings"]
+    assert exits(ready, 2, code=2) + exits(ready, 1) == ["", "", ""]
+    assert exits(ready, 3, code=2) == ["", "", "the sidecar rejected its settings"]

@@ -1,6 +1,7 @@
 """The supervisor's parts that do IO. test_core.py has its decisions, and tests/e2e/test_run.py the whole."""
 
 import asyncio
+import errno
 import os
 import signal
 import subprocess
@@ -9,14 +10,14 @@ import time
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from tests.support.processes import Child
 from tests.support.waiting import eventually, until
 from weft.kernel.aio import Tasks
-from weft.kernel.errors import Unavailable
+from weft.kernel.errors import EnvironmentProblem, Unavailable
 from weft.protocol.readiness import APP_FROZEN, healthy_marker, not_ready_fields
 from weft_cli.client.api import ApiClient
 from weft_cli.supervisor import process_tree, sidecar_process, tether
@@ -69,6 +70,27 @@ async def test_sidecar_that_is_frozen_before_it_serves_is_logged_once(sidecar, m
     eventually(lambda: sidecar.is_frozen, "the process stops")
     await sidecar.wait_until_serving()
     assert errors == ["it is frozen; send it SIGCONT"]
+
+
+async def test_markers_that_cannot_be_removed_count_for_no_later_sidecar(sidecar, monkeypatch):
+    sidecar.ready_file.touch()
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "unlink", Mock(side_effect=OSError(errno.EROFS, "read-only")))
+        sidecar.remove_markers()
+    assert not await sidecar.is_serving()
+    await sidecar.start(AsyncMock(), (), os.environ)
+    assert sidecar.ready_file.parent.is_dir() and not await sidecar.is_serving()
+
+
+@pytest.mark.parametrize("error", [EnvironmentProblem("no room"), OSError("no thread")])
+async def test_start_of_a_sidecar_is_repeated_only_after_one_has_served(monkeypatch, error):
+    monkeypatch.setattr(sidecar_process.SidecarProcess, "start", AsyncMock(side_effect=[error] * 9 + [None]))
+    plan = SupervisorSettings((), None, {}, 30.0, None, None, Checks(), lambda *_: None)
+    supervisor = InstanceSupervisor(REGISTRATION, plan)
+    with pytest.raises(type(error)):
+        await supervisor._start_sidecar(None)
+    supervisor._core.on_sidecar_serves(is_credential_old=False)
+    await supervisor._start_sidecar(None)
 
 
 @pytest.mark.parametrize("has_handler", [False, True])

@@ -13,7 +13,7 @@ from sidecar.config.traffic import Address
 from sidecar.lifecycle.sockets import Sockets
 from sidecar.lifecycle.supervisor_link import SupervisorLink
 from tests.support.processes import free_port
-from weft.host import systemd
+from weft.host import open_files, systemd
 from weft_cli.supervisor.instance import Upstream
 from weft_cli.supervisor.upstream_sockets import HOLD_S, START_S, UpstreamSockets
 
@@ -126,6 +126,15 @@ async def test_sockets_that_a_successor_may_serve_keep_listening(held, address):
         await asyncio.sleep(10 * HOLD_S)
         await held.sockets.close(removes_files=False)
         assert connects(address)
+
+
+async def test_supervisor_with_few_descriptors_holds_no_socket(held, address, monkeypatch):
+    monkeypatch.setattr(open_files, "is_near_limit", lambda: True)
+    first = await held.sidecar(address)
+    assert connects(address) and not held.sockets.addresses
+    await first.stop()
+    await held.sidecar(address)
+    assert connects(address)
 
 
 async def test_error_of_the_supervisor_leaves_the_sidecar_listening(held, monkeypatch):
