@@ -11,6 +11,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import NamedTuple
 
 import pytest
+from weft_cli.supervisor.last_instance import has_instance_outside
 
 from tests.e2e.supervised import started
 from tests.support.forking import STARTED, WEFT
@@ -20,7 +21,6 @@ from tests.support.waiting import eventually
 from weft_cli.client.api import ApiClient
 from weft_cli.program import run
 from weft_cli.supervisor.instance import Instance, Registration
-from weft_cli.supervisor.last_instance import has_instance_outside
 from weft_cli.supervisor.local_lock import holder_pid
 from weft_cli.supervisor.updates import Update, UpdateOutcome, send
 

@@ -150,6 +150,8 @@ def test_drain_lasts_through_hot_restart_and_spares_operators_maintenance(mesh):
     dev, _, db, connect = mesh
     failover = {"*": {"Service": "spare"}}  # or else the last instance would serve on
     dev.ok("PUT", "/v1/config", {"Kind": "service-resolver", "Name": "db", "Failover": failover})
+    passing = {"Checks": [{"TTL": "1h", "Status": "passing"}]}
+    dev.register({"Name": "spare", "Port": 1, "Connect": {"SidecarService": passing}})
     assert db.step("drain") == 0 and not in_maintenance(dev)
     assert db.step("drain", "db.service") == db.step("reload") == 0
     assert in_maintenance(dev) == {"db", "db-sidecar-proxy"}

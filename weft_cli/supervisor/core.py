@@ -6,7 +6,7 @@ or what a property then demands. Times are monotonic seconds.
 
 import math
 from collections.abc import Mapping, Sequence
-from enum import IntEnum
+from enum import Enum, IntEnum, auto
 from typing import Any, NamedTuple
 
 from weft.probing.rules import ProbeResult
@@ -26,6 +26,8 @@ STARTS_MAX = 3  # attempts to start a sidecar that has never served
 STEADY_S = 5.0  # a sidecar that ran this long restarts without a pause
 RETRY_DELAY_S = 1.0  # that pause
 USAGE_ERROR = 2  # the exit code
+NOTICE_S = 1.0  # the time for callers, including peers, to learn that an instance is leaving
+CLOSING_S = 5.0  # the longest maintenance for callers without another instance, whose calls wait for 10 s
 
 
 class HealthResult(NamedTuple):
@@ -62,6 +64,29 @@ class AfterExit(NamedTuple):
     delay_s: float = 0.0
 
 
+class Spare(Enum):
+    """Which callers have another instance, as far as the registry tells."""
+
+    ALL = auto()
+    SOME = auto()  # the service has one, but a subset has none
+    NONE = auto()
+    UNKNOWN = auto()  # no leader answers, so callers would not learn of maintenance either
+
+
+class DrainStep(Enum):
+    MOVE_ALL = auto()  # maintenance, until no request is open
+    SERVE_ON = auto()  # callers leave if they have another instance; waits for the requests from before
+    CLOSE = auto()  # a short maintenance, for callers that the sidecar cannot ask, such as Envoy
+
+
+class DrainOrder(NamedTuple):
+    """A step of a drain. It waits `notice_s`, and then for requests, but not beyond the time `until`."""
+
+    step: DrainStep
+    notice_s: float
+    until: float
+
+
 class Core:
     """Only the `on_` methods change the attributes."""
 
@@ -91,6 +116,11 @@ class Core:
         self.is_drained = False  # the application's unit is stopping, or has stopped
         self.is_outage = False  # no leader answered when the drain began
         self.own_maintenance: list[str] = []  # the ids that a drain for the unit may have put there
+        self.drain: DrainOrder | None = None  # the step that is due
+        self._drain_ends = 0.0
+        self._stops_application = False
+        self._must_close = False
+        self._serves_on = False  # it is leaving, and callers may not learn that from the registry
 
     # --- start and end ---
 
@@ -161,9 +191,13 @@ class Core:
 
     @property
     def must_turn_callers_away(self) -> bool:
-        """Whether the registry cannot tell callers of a drain or a failed check, so the sidecar must."""
+        """Whether the registry does not tell callers of a drain or a failed check, so the sidecar must.
+
+        Each caller then leaves only if it has another instance.
+        """
         is_cut_off = bool(self.report_error) or self._sidecar is not None
-        return self.is_outage or (self.phase is Phase.READY and is_cut_off and not self.verdict.is_healthy)
+        has_failed = self.phase is Phase.READY and is_cut_off and not self.verdict.is_healthy
+        return self.is_outage or self._serves_on or has_failed
 
     # --- checks and reports ---
 
@@ -215,9 +249,49 @@ class Core:
     def on_unit_stops(self) -> None:
         self.is_drained = True
 
-    def on_outage(self) -> None:
-        """A drain has found no leader."""
-        self.is_outage = True
+    def on_drain(
+        self, spare: Spare, now: float, timeout_s: float, *, stops_application: bool, is_member: bool = False
+    ) -> None:
+        """Begins a drain before the application or the sidecar stops. Callers dial a member by its name."""
+        self._drain_ends = now + timeout_s
+        self._stops_application = stops_application
+        self.is_outage |= spare is Spare.UNKNOWN
+        # A gateway drains its connections itself. Callers of a member stay until it dismisses them.
+        is_brief = self._is_gateway or (is_member and stops_application)
+        if spare is Spare.UNKNOWN:
+            self._serve_on(spare)
+            until = now if is_brief else self._drain_ends
+            self.drain = DrainOrder(DrainStep.SERVE_ON, NOTICE_S, until) if stops_application else None
+        elif is_brief:
+            self.drain = DrainOrder(DrainStep.CLOSE, NOTICE_S, now)
+        elif spare is Spare.ALL:
+            self.drain = DrainOrder(DrainStep.MOVE_ALL, 0.0, self._drain_ends)
+        else:
+            self._serve_on(spare)
+
+    def on_spare(self, spare: Spare) -> None:
+        """A new answer during maintenance. Two instances that stop together have counted on each other."""
+        if spare is Spare.UNKNOWN:
+            self._serves_on = True  # for the callers that have not heard of the maintenance
+        elif spare is not Spare.ALL:
+            self._serve_on(spare)
+
+    def on_drain_step_ended(self, now: float, *, has_failed: bool = False) -> None:
+        """`has_failed`: maintenance has not brought the requests to an end, so callers may not know of it."""
+        assert self.drain is not None
+        if has_failed and now < self._drain_ends:
+            self._serve_on(Spare.UNKNOWN)
+        elif self.drain.step is DrainStep.SERVE_ON and self._must_close:
+            self.drain = DrainOrder(DrainStep.CLOSE, NOTICE_S, min(self._drain_ends, now + CLOSING_S))
+        else:
+            self.drain = None
+
+    def _serve_on(self, spare: Spare) -> None:
+        self._serves_on = True
+        self._must_close = spare is Spare.SOME and self._stops_application
+        notice_s = 0.0 if spare is Spare.NONE else NOTICE_S
+        until = self._drain_ends - (NOTICE_S if self._must_close else 0.0)
+        self.drain = DrainOrder(DrainStep.SERVE_ON, notice_s, until)
 
     def on_unit_drained(self, ids: Sequence[str]) -> None:
         """`ids` were in no maintenance before the drain. In an outage, none has begun."""
@@ -227,6 +301,7 @@ class Core:
     def on_unit_starts(self) -> None:
         self.is_drained = False
         self.is_outage = False
+        self._serves_on = False
 
     @property
     def must_end_maintenance(self) -> bool:

@@ -1,7 +1,6 @@
 """Takes an instance out of use before it stops, or while systemd restarts its application.
 
-Maintenance moves the callers to other instances. The last instance would only turn them away by that. So it
-serves on, and merely waits for the requests that were open when the drain began.
+The core decides the steps, by whether the callers have another instance. This module does them.
 
 A stop of Weft's unit may be a restart, whose new sidecar starts only after the old one has exited. So there
 the sidecar accepts connections for as long as it waits for open ones, and then exits within seconds.
@@ -12,26 +11,25 @@ import contextlib
 import math
 import os
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from typing import Any
 
 import structlog
 
 from weft.host.programs import own_command
 from weft.kernel.aio import Tasks, next_tick, run_until_first
-from weft.kernel.errors import WeftError
+from weft.kernel.errors import EnvironmentProblem, WeftError
 
 from .application_check import check_listening
 from .child_process import Child
-from .core import Core
+from .core import Core, DrainOrder, DrainStep
 from .instance import Registration
-from .last_instance import has_instance_outside, is_last_instance
+from .other_instances import find_spare, has_instance_outside
 from .sidecar_process import SidecarProcess
 from .upstream_readiness import get_admin_json, is_dialed_directly
 
 POLL_S = 0.25
 SPARE_S = 1.0  # how often a draining instance checks that its callers still have another one
-NOTICE_S = 1.0  # the time for callers, including peers, to learn that an instance is leaving
 LEAVING_S = 3.0  # the time for clients of the catalog to move to instances outside the mesh
 LAST_BYTES_S = 4.0  # a stopping sidecar gets this long even if the drain has used up its time
 LAST_TCP_S = 0.5  # of those, what TCP connections get if a new sidecar may be waiting
@@ -103,42 +101,88 @@ class Drain:
 
     async def _drain(self, *, stops_application: bool) -> None:
         """Takes the instance out of use and waits for open requests. A second signal ends the wait."""
-        # During an outage, callers can learn of the drain only from the sidecar.
-        if await asyncio.to_thread(self._registration.detect_outage):
-            self._core.on_outage()
-            if stops_application:
-                self._sidecar.turn_callers_away()
-                await self._give_notice()
-            return
-        # A gateway drains its connections itself. Callers of a single instance stay until it dismisses them.
+        core = self._core
+        spare = await asyncio.to_thread(find_spare, self._registration)
         is_member = await asyncio.to_thread(is_dialed_directly, self._sidecar.ready_file)
-        if self._registration.instance.kind or (stops_application and is_member):
-            with contextlib.suppress(WeftError):
-                await asyncio.to_thread(self._registration.enter_maintenance)
-                await self._give_notice()
-            return
-        ends = time.monotonic() + self._timeout_s
-        own_id, sidecar_id = self._registration.instance.ids
-        if not await self._is_last():
-            if not await self._drain_in_maintenance():
-                return
-            with contextlib.suppress(WeftError):
-                await asyncio.to_thread(self._registration.end_maintenance, (own_id, sidecar_id))
-        log.info("no other instance is healthy; serving until the open requests have ended")
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(ends - time.monotonic()):
-                await run_until_first(self._serve_as_last(), self.skip_wait.wait())
+        core.on_drain(
+            spare, time.monotonic(), self._timeout_s, stops_application=stops_application, is_member=is_member
+        )
+        has_served_on = False
+        while order := core.drain:
+            match order.step:
+                case DrainStep.MOVE_ALL:
+                    await self._move_all(order)
+                case DrainStep.SERVE_ON:
+                    has_served_on = True
+                    await self._serve_on(order)
+                case DrainStep.CLOSE:
+                    await self._close(order)
         # The sidecar stops now, and by itself ends idle TCP connections only in maintenance.
-        if not (stops_application or self._may_restart):
+        if has_served_on and not (stops_application or self._may_restart):
             with contextlib.suppress(WeftError):
-                await asyncio.to_thread(self._registration.enter_maintenance, sidecar_id)
+                await asyncio.to_thread(
+                    self._registration.enter_maintenance, self._registration.instance.ids[1]
+                )
 
-    async def _is_last(self) -> bool:
-        return await asyncio.to_thread(is_last_instance, self._registration)
+    async def _move_all(self, order: DrainOrder) -> None:
+        """Runs `weft drain`, for as long as all callers have another instance."""
+        try:
+            command = self._start_drain_command()
+        except (OSError, EnvironmentProblem) as error:
+            log.warning("failed to begin maintenance", error=str(error))
+            self._core.on_drain_step_ended(time.monotonic(), has_failed=True)
+            return
+        await run_until_first(command.wait(), self.skip_wait.wait(), self._watch_spare(order))
+        code = command.kill()
+        if self._core.drain is order:
+            self._core.on_drain_step_ended(
+                time.monotonic(), has_failed=bool(code) and not self.skip_wait.is_set()
+            )
+        else:
+            with contextlib.suppress(WeftError):
+                await asyncio.to_thread(self._registration.end_maintenance, self._registration.instance.ids)
 
-    async def _serve_as_last(self) -> None:
+    def _start_drain_command(self) -> Child:
+        instance = self._registration.instance.id
+        words = ("drain", instance, "--keep", "--only-requests", "--wait", f"{self._timeout_s:g}s")
+        progress, output = os.pipe()
+        self._tasks.spawn(asyncio.to_thread(_log_lines, progress), "progress")
+        try:
+            environment = {**self._environment, **self._registration.api.environment()}
+            return Child((*own_command(), *words), environment, stdout=output, stderr=output)
+        finally:
+            os.close(output)
+
+    async def _watch_spare(self, order: DrainOrder) -> None:
+        while self._core.drain is order:
+            await next_tick(SPARE_S)
+            self._core.on_spare(await asyncio.to_thread(find_spare, self._registration))
+
+    async def _serve_on(self, order: DrainOrder) -> None:
+        log.info("serving the callers without another instance until the open requests have ended")
+        if self._core.must_turn_callers_away:  # at once; the supervisor repeats it
+            self._sidecar.turn_callers_away()
+        await self._wait(order, self._await_leaving)
+        self._core.on_drain_step_ended(time.monotonic())
+
+    async def _close(self, order: DrainOrder) -> None:
         with contextlib.suppress(WeftError):
-            if self._core.is_ending and await asyncio.to_thread(has_instance_outside, self._registration):
+            await asyncio.to_thread(self._registration.enter_maintenance)
+            await self._wait(order, self._await_open_requests)
+        self._core.on_drain_step_ended(time.monotonic())
+
+    async def _wait(self, order: DrainOrder, ended: Callable[[], Coroutine[None, None, None]]) -> None:
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self.skip_wait.wait(), order.notice_s)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(order.until - time.monotonic()):
+                await run_until_first(ended(), self.skip_wait.wait())
+
+    async def _await_leaving(self) -> None:
+        """Lets the catalog's clients move to instances outside the mesh, and waits for the open requests."""
+        may_announce = self._core.is_ending and not self._core.is_outage
+        with contextlib.suppress(WeftError):
+            if may_announce and await asyncio.to_thread(has_instance_outside, self._registration):
                 await asyncio.to_thread(self._registration.announce_leaving)
                 await asyncio.sleep(LEAVING_S)
         await self._await_open_requests()
@@ -167,34 +211,6 @@ class Drain:
                 if max(map(age_s, workers)) <= waited_s:
                     return
             await asyncio.sleep(POLL_S)
-
-    async def _give_notice(self) -> None:
-        with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self.skip_wait.wait(), NOTICE_S)
-
-    async def _drain_in_maintenance(self) -> bool:
-        """Runs `weft drain`. Stops it and returns True if the instance becomes the last one meanwhile.
-
-        Its exit code does not count, because a stop must end even if requests stay open.
-        """
-        instance = self._registration.instance.id
-        words = ("drain", instance, "--keep", "--only-requests", "--wait", f"{self._timeout_s:g}s")
-        progress, output = os.pipe()
-        self._tasks.spawn(asyncio.to_thread(_log_lines, progress), "progress")
-        try:
-            environment = {**self._environment, **self._registration.api.environment()}
-            command = Child((*own_command(), *words), environment, stdout=output, stderr=output)
-        finally:
-            os.close(output)
-        await run_until_first(command.wait(), self.skip_wait.wait(), self._await_being_last())
-        is_last = not (command.has_ended or self.skip_wait.is_set())
-        command.kill()
-        return is_last
-
-    async def _await_being_last(self) -> None:
-        await next_tick(SPARE_S)
-        while not await self._is_last():
-            await next_tick(SPARE_S)
 
 
 def _log_lines(descriptor: int) -> None:

@@ -2,7 +2,16 @@
 
 import pytest
 
-from weft_cli.supervisor.core import REPORT_S, RETRY_DELAY_S, SILENT_S, AfterExit, Core, HealthResult
+from weft_cli.supervisor.core import (
+    REPORT_S,
+    RETRY_DELAY_S,
+    SILENT_S,
+    AfterExit,
+    Core,
+    DrainStep,
+    HealthResult,
+    Spare,
+)
 
 WELL = HealthResult(True, host="127.0.0.1")
 DOWN = HealthResult(False, "nothing listens")
@@ -141,11 +150,73 @@ def test_admission_is_not_done_while_a_lost_agent_keeps_the_maintenance(ready):
 
 def test_drain_in_an_outage_turns_callers_away_and_leaves_no_maintenance(ready):
     ready.on_unit_stops()
-    ready.on_outage()
+    ready.on_drain(Spare.UNKNOWN, 0, 30, stops_application=True)
     ready.on_unit_drained(["web-1"])
     assert ready.must_turn_callers_away
     ready.on_unit_starts()
     assert not ready.must_turn_callers_away and not ready.maintenance_problem
+
+
+MOVE_ALL, SERVE_ON, CLOSE = DrainStep
+
+
+def drain_steps(core, step_s=2):
+    """Ends each step after `step_s`, and returns the orders."""
+    orders = []
+    while core.drain:
+        orders.append(core.drain)
+        core.on_drain_step_ended(len(orders) * step_s)
+    return orders
+
+
+@pytest.mark.parametrize(
+    ("spare", "stops_application", "orders", "asks_callers"),
+    [
+        (Spare.ALL, True, [(MOVE_ALL, 0, 30)], False),
+        (Spare.SOME, True, [(SERVE_ON, 1, 29), (CLOSE, 1, 7)], True),
+        (Spare.SOME, False, [(SERVE_ON, 1, 30)], True),
+        (Spare.NONE, True, [(SERVE_ON, 0, 30)], True),
+        (Spare.UNKNOWN, True, [(SERVE_ON, 1, 30)], True),
+        (Spare.UNKNOWN, False, [], True),
+    ],
+)
+def test_drain_begins_with_maintenance_only_if_all_callers_have_another_instance(
+    ready, spare, stops_application, orders, asks_callers
+):
+    ready.on_drain(spare, 0, 30, stops_application=stops_application)
+    assert drain_steps(ready) == orders
+    assert ready.must_turn_callers_away == asks_callers
+    ready.on_unit_starts()
+    assert not ready.must_turn_callers_away
+
+
+def test_long_request_leaves_time_to_close_within_the_drain(ready):
+    ready.on_drain(Spare.SOME, 0, 30, stops_application=True)
+    assert drain_steps(ready, 29)[-1] == (CLOSE, 1, 30)
+
+
+@pytest.mark.parametrize("spare", Spare)
+def test_drain_of_a_member_waits_for_no_request(ready, spare):
+    ready.on_drain(spare, 0, 30, stops_application=True, is_member=True)
+    assert drain_steps(ready) == [(SERVE_ON if spare is Spare.UNKNOWN else CLOSE, 1, 0)]
+
+
+@pytest.mark.parametrize(
+    ("later", "step"),
+    [(Spare.ALL, MOVE_ALL), (Spare.UNKNOWN, MOVE_ALL), (Spare.SOME, SERVE_ON), (Spare.NONE, SERVE_ON)],
+)
+def test_instance_serves_again_once_callers_have_lost_their_other_instance(ready, later, step):
+    ready.on_drain(Spare.ALL, 0, 30, stops_application=True)
+    ready.on_spare(later)
+    assert ready.drain.step is step
+    assert ready.must_turn_callers_away == (later is not Spare.ALL)
+
+
+@pytest.mark.parametrize(("failed_at", "orders"), [(1, [(SERVE_ON, 1, 30)]), (30, [])])
+def test_sidecar_moves_the_callers_if_maintenance_fails_early(ready, failed_at, orders):
+    ready.on_drain(Spare.ALL, 0, 30, stops_application=True)
+    ready.on_drain_step_ended(failed_at, has_failed=True)
+    assert drain_steps(ready) == orders
 
 
 def exits(core, count, *, code=1, is_credential_old=False):
