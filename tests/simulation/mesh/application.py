@@ -1,5 +1,12 @@
-"""The application of each service: it answers HTTP/1.1, and keeps calling its upstreams."""
+"""The application of each service: it answers HTTP/1.1, and keeps calling its upstreams.
 
+It judges two invariants by itself:
+
+- `abandoned`: a request that no sidecar had read when its client closed reaches no application.
+- `application`: `weft run` gives it the unit's limit of files, and stops it only when the unit stops.
+"""
+
+import signal
 import socket
 import threading
 import time
@@ -8,8 +15,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
-from ..system.kernel import KERNEL
-from .hosts import Unit
+from ..system.kernel import FILES_LIMIT, KERNEL, Process
+from ..system.sockets import is_unread
+from .hosts import RunApplication, Unit
 
 if TYPE_CHECKING:
     from .cluster import Cluster
@@ -43,9 +51,10 @@ class Instance:
     port: int
     upstreams: dict[str, int]  # the local port of each
     sidecar: Unit = field(init=False, repr=False)  # with its supervisor
-    application: Unit = field(init=False, repr=False)
+    application: Unit | RunApplication = field(init=False, repr=False)
     version: str = "v1"
     flaw: Flaw = NO_FLAW
+    is_run: bool = False  # by `weft run`
     is_in_maintenance: bool = False  # or it may be, after a command that failed
 
     def __str__(self) -> str:
@@ -75,27 +84,48 @@ class Call:
 class Application:
     """The program. `on_call` gets each call once it has ended."""
 
-    def __init__(self, on_call: Callable[[Call], None]) -> None:
+    def __init__(self, on_call: Callable[[Call], None], check: Callable[[object, str, str], None]) -> None:
         self.instances: dict[str, Instance] = {}
         self.busy: list[str] = []  # services that get more calls, which do not wait for each other
         self.timeouts_s: dict[str, float] = {}  # of the calls to some services, instead of TIMEOUT_S
         self._on_call = on_call
         self._open: dict[bytes, Call] = {}
+        self._check = check
+        self._abandoned: dict[bytes, Call] = {}
         self._count = 0
 
     def main(self, arguments: list[str]) -> None:
         instance = self.instances[arguments[0]]
+        if instance.is_run:
+            self._watch_supervisor(instance, KERNEL.process)
         for service in instance.upstreams:
             threading.Thread(target=self._keep_calling, args=(instance, service)).start()
         with socket.create_server(("127.0.0.1", instance.port)) as listener:
             while True:
                 threading.Thread(target=self._serve, args=(instance, listener.accept()[0])).start()
 
+    def _watch_supervisor(self, instance: Instance, process: Process) -> None:
+        unit = instance.sidecar
+
+        def on_exit() -> None:
+            is_wanted = not unit.may_fail and unit.stopped is not process.parent
+            is_unasked = is_wanted and process.exit_code == -signal.SIGTERM
+            self._check(not is_unasked, "application", f"{unit} has stopped its application")
+
+        is_own = process.files_limit == unit.files_limit
+        self._check(is_own, "application", f"{instance} may open {process.files_limit[0]} files")
+        process.files_limit = FILES_LIMIT
+        process.at_exit.callback(KERNEL.after, 0, on_exit)
+        instance.application.process = process
+
     def _serve(self, instance: Instance, connection: socket.socket) -> None:
         with connection, suppress(OSError):
             while head := _read_head(connection):
                 status = 200
-                if call := self._open.get(_field(head, b"x-call")):
+                number = _field(head, b"x-call")
+                late = self._abandoned.get(number)
+                self._check(not late, "abandoned", f"{instance} gets a call whose client had gone: {late}")
+                if call := self._open.get(number):
                     call.reached = instance
                     flaw = instance.flaw if KERNEL.draw.random() < instance.flaw.share else NO_FLAW
                     status = flaw.status
@@ -131,6 +161,8 @@ class Application:
         if call.status == 200:
             idle.append(connection)
         elif connection:
+            if is_unread(connection):
+                self._abandoned[number] = call
             connection.close()  # it may hold the rest of a body
         call.ended = KERNEL.now
         self._on_call(self._open.pop(number))

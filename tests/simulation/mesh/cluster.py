@@ -5,9 +5,9 @@ import json
 import random
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ..system.kernel import KERNEL, Process, sleep
+from ..system.kernel import FILES_LIMIT, KERNEL, Process, sleep
 from .application import Instance
-from .hosts import TOKEN_FILE, Host, Unit
+from .hosts import TOKEN_FILE, Host, RunApplication, Unit
 
 if TYPE_CHECKING:
     from .world import World
@@ -17,6 +17,8 @@ AGENT_DATA = "/var/lib/weft-agent"
 SERVICES_TOKEN = "/etc/weft/services.token"
 UPSTREAMS = {"web": ("orders", "stock"), "orders": ("stock",), "stock": ()}
 EDGES = [(caller, called) for caller, upstreams in UPSTREAMS.items() for called in upstreams]
+# Soft limits that a supervisor may use up here, as it uses up 1,024 files for hundreds of upstreams.
+FEW_FILES = (10, 16)
 
 
 class Answer(NamedTuple):
@@ -132,7 +134,7 @@ class Cluster:
     def deploy(
         self, host: Host, service: str, version: str = "v1", token_file: str = SERVICES_TOKEN
     ) -> Instance:
-        """Starts an instance in its own unit, and its sidecar in another. It takes the lowest free ports."""
+        """Starts an instance under `weft run`, or beside a sidecar's unit, on the lowest free ports."""
         world = self.world
         taken = {it.port for it in world.application.instances.values() if it.sidecar in host.units}
         slot = next(number for number in range(1, 100) if 9000 + number not in taken)
@@ -141,14 +143,23 @@ class Cluster:
         instance.is_in_maintenance = host.is_in_maintenance
         world.application.instances[instance.id] = instance
         flags = "".join(f" --upstream {name}={port}" for name, port in upstreams.items())
-        instance.sidecar = world.start_unit(
-            host,
-            f"weft-service@{instance}",
-            f"weft sidecar --service {service} --id {instance} --port {instance.port}{flags}"
+        flags = (
+            f"--service {service} --id {instance} --port {instance.port}{flags}"
             f" --meta version={version} --check-http /health --token-file {token_file}"
-            f" --state-dir /var/lib/weft-service/{instance}",
+            f" --state-dir /var/lib/weft-service/{instance}"
         )
-        instance.application = world.start_unit(host, instance.id, f"application {instance}")
+        draw = random.Random(f"{world.style} {instance}")
+        instance.is_run = draw.random() < world.style
+        command = (
+            f"weft run {flags} -- application {instance}" if instance.is_run else f"weft sidecar {flags}"
+        )
+        limit = draw.choice((FILES_LIMIT, FILES_LIMIT, (draw.randint(*FEW_FILES), FILES_LIMIT[1])))
+        instance.sidecar = world.start_unit(host, f"weft-service@{instance}", command, limit)
+        if instance.is_run:
+            instance.application = RunApplication(instance.sidecar, instance.id)
+            host.units.append(instance.application)
+        else:
+            instance.application = world.start_unit(host, instance.id, f"application {instance}")
         self.instances.append(instance)
         return instance
 

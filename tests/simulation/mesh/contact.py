@@ -1,5 +1,6 @@
 """Which machines reach the servers, judged by the faults alone. Many promises depend on that."""
 
+import math
 from typing import TYPE_CHECKING
 
 from ..system.kernel import KERNEL
@@ -21,10 +22,10 @@ class Contact:
         self._cut_off_at: dict[Host, float] = {}
         self._programs: dict[Host, list[object]] = {}
 
-    def is_steady(self, host: Host) -> bool:
+    def is_steady(self, host: Host, since: float = math.inf) -> bool:
         """Whether it has reached sound servers for so long that it hears of each change at once."""
         self._look()
-        return self._troubled_at.get(host, KERNEL.now) < KERNEL.now - RECONNECT_S
+        return self._troubled_at.get(host, KERNEL.now) < min(since, KERNEL.now) - RECONNECT_S
 
     def cut_off_s(self, host: Host) -> float:
         """For how long no packet of it has reached another machine's server."""
@@ -66,7 +67,8 @@ class Contact:
 
 
 def _is_sound(host: Host) -> bool:
-    if host.is_disk_hung or host.is_disk_full or host.clock_error_s or NETWORK.delays_s.get(host):
+    has_bad_disk = host.is_disk_hung or host.is_disk_full or host.is_disk_read_only
+    if has_bad_disk or host.clock_error_s or NETWORK.delays_s.get(host):
         return False
     return not any(it.is_frozen or it.has_no_descriptors for it in host.boot.processes)
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from ..system import processes
-from ..system.kernel import KERNEL, Machine, Process
+from ..system.kernel import FILES_LIMIT, KERNEL, Machine, Process
 from .journal import Journal
 
 RESTART_S = 1.0
@@ -24,8 +24,10 @@ class Unit:
     name: str
     command: str
     process: Process | None = None
+    stopped: Process | None = None  # the last one that was told to stop
     is_enabled: bool = False
     may_fail: bool = False  # the manual says that it exits now, as a removed server does
+    files_limit: tuple[int, int] = FILES_LIMIT
     on_failure: Callable[["Unit"], None] = field(default=lambda unit: None, repr=False)
 
     def __str__(self) -> str:
@@ -37,9 +39,11 @@ class Unit:
 
     @property
     def processes(self) -> list[Process]:
-        """The main process, and then its children."""
+        """The main process, and then its children, but not those that `weft run` has for its application."""
         others = self.host.boot.processes if self.is_running else ()
-        return [it for it in others if self.process in (it, it.parent)]
+        return [
+            it for it in others if it is self.process or (it.parent is self.process and it.words[0] == "weft")
+        ]
 
     def start(self) -> None:
         self.host.journal.say(f"{self.host}$ {self.command} &")
@@ -49,6 +53,7 @@ class Unit:
     def launch(self) -> None:
         if self.is_enabled and self.host.boot and not self.is_running:
             self.process = process = processes.start(self.host, shlex.split(self.command))
+            process.files_limit = self.files_limit
             process.at_exit.callback(KERNEL.after, 0, self._on_exit, process)
 
     def stop(self) -> None:
@@ -56,6 +61,7 @@ class Unit:
         self.host.journal.say(f"{self.host}$ systemctl stop {self.name}")
         self.is_enabled = False
         if self.is_running:
+            self.stopped = self.process
             self.process.signal(signal.SIGTERM)
             self.process.signal(signal.SIGCONT)
             if self.process.wait(STOP_S) is None:
@@ -75,11 +81,44 @@ class Unit:
             KERNEL.after(RESTART_S, self.launch)
 
 
+class RunApplication:
+    """Stands for the unit of an application that `weft run` starts. Both stop and start together."""
+
+    may_fail = False
+
+    def __init__(self, supervisor: Unit, name: str) -> None:
+        self._supervisor = supervisor
+        self.host = supervisor.host
+        self.name = name
+        self.command = ""
+        self.process: Process | None = None  # the application tells it
+
+    @property
+    def is_enabled(self) -> bool:
+        return self._supervisor.is_enabled
+
+    @property
+    def processes(self) -> list[Process]:
+        return [self.process] if self.process and self.process.exit_code is None else []
+
+    def start(self) -> None:
+        if not self.is_enabled and self._supervisor.is_running:
+            self._supervisor.process.wait()
+        self._supervisor.start()
+
+    def launch(self) -> None:
+        """Its supervisor does that."""
+
+    def stop(self) -> None:
+        if self.is_enabled:
+            self._supervisor.stop()
+
+
 class Host(Machine):
     def __init__(self, name: str, ip: str, disks: Path, journal: Journal) -> None:
         super().__init__(name, ip, str(disks / str(len(list(disks.iterdir())))))
         self.journal = journal
-        self.units: list[Unit] = []
+        self.units: list[Unit | RunApplication] = []
         self.is_retired = False  # it stays off
         self.is_in_maintenance = False  # or it may be, after a command that failed
         processes.switch_on(self)

@@ -1,6 +1,7 @@
 """Faults that Weft once had. `--plant NAME` puts one back, to show that the simulator finds it unaided."""
 
 from collections.abc import Callable
+from types import SimpleNamespace
 
 PLANTED: dict[str, Callable[[], None]] = {}
 
@@ -153,3 +154,49 @@ def unconfirmed_unpeering() -> None:
     from weft_cli.commands import peering
 
     _replace(peering, "confirm_enforced", lambda _api, _loss: [])
+
+
+@planted
+def no_drain_beside_a_subset() -> None:
+    """An instance that was alone in a subset stopped without a drain, and cut the calls of everyone."""
+    from weft_cli.supervisor.core import Core, Spare
+
+    def serve_on(self: Core, spare: Spare, real=Core._serve_on) -> None:
+        real(self, Spare.NONE if spare is Spare.SOME else spare)
+        self._serves_on = spare is Spare.UNKNOWN
+
+    _replace(Core, "_serve_on", serve_on)
+
+
+@planted
+def supervisor_keeps_few_files() -> None:
+    """The upstreams' sockets used up the supervisor's descriptors, and its health reports stopped."""
+    from weft_cli.supervisor import supervisor, upstream_sockets
+
+    unaware = SimpleNamespace(raise_limit=lambda: None, is_near_limit=lambda: False)
+    _replace(supervisor, "open_files", unaware)
+    _replace(upstream_sockets, "open_files", unaware)
+
+
+@planted
+def application_inherits_limit() -> None:
+    """The application got the supervisor's raised limit of files, which breaks select(2)."""
+    from weft.host import open_files
+
+    _replace(open_files, "keeper_of_limit", lambda: None)
+
+
+@planted
+def abandoned_requests_run() -> None:
+    """Requests that had waited for a sidecar ran seconds after their clients had closed."""
+    from sidecar.proxy import downstream
+
+    _replace(downstream, "has_gone", lambda _transport: False)
+
+
+@planted
+def marker_ends_application() -> None:
+    """The sidecar died while the temporary folder was read-only, and its supervisor ended the application."""
+    from weft_cli.supervisor.sidecar_process import SidecarProcess
+
+    _replace(SidecarProcess, "remove_markers", lambda self: self.ready_file.unlink(missing_ok=True))

@@ -44,7 +44,7 @@ class Trial:
         self.draw = draw
         self.service = service
         self.began = KERNEL.now
-        self.is_steady = not world.has_faults
+        self.is_steady = not world.has_faults or all(world.contact.is_steady(it.host) for it in self.parties)
         self.switched = math.inf  # when it began to affect calls
         self.cleaned = math.inf
         self.harms_until = 0.0  # calls that begin before this may fail
@@ -137,7 +137,7 @@ class Trial:
         return are_sound and all(map(self._has_same_leader, hosts))
 
     def _has_same_leader(self, host: Host) -> bool:
-        if not host.boot or host.is_disk_hung:
+        if not host.boot or host.is_disk_hung or host.is_disk_read_only:
             return False
         began = KERNEL.now
         answer = self.cluster.ask(host, "GET", "/v1/status/leader", is_told=False)
@@ -163,10 +163,13 @@ class Trial:
 
     @property
     def is_undisturbed(self) -> bool:
-        """Whether nothing else has happened to the service or to its callers."""
+        """Whether nothing else has happened to the service or its callers. Faults elsewhere do not count."""
         edges = [(self.cluster, *edge) for edge in EDGES if edge[1] == self.service]
         are_sound = all(self.world.promises.is_sound(it, self.switched) for it in edges + self.parties)
-        return self.is_steady and self.world.is_calm and are_sound and self.is_alone and self.was_well
+        is_spared = self.world.is_calm or all(
+            self.world.contact.is_steady(it.host, self.began) for it in self.parties
+        )
+        return self.is_steady and is_spared and are_sound and self.is_alone and self.was_well
 
     @property
     def is_alone(self) -> bool:

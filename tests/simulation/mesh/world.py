@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from ..system import processes, product
-from ..system.kernel import KERNEL, Process, sleep, wait
+from ..system.kernel import FILES_LIMIT, KERNEL, Process, sleep, wait
 from .application import Application, Call, Instance
 from .cluster import EDGES, Cluster
 from .contact import Contact
@@ -21,6 +21,8 @@ from .writes import Counter
 
 PROTOCOL = '{"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}'
 FAILURES_MAX = 3
+# EMFILE, ENOSPC, and the loops of a server that exits because it cannot write its log.
+EXPECTED_ERRORS = ("Errno 24", "Errno 28", "this server has stopped: [Errno 30]")
 MAY_BE_REFUSED = (
     *("weft server", "weft agent"),  # a clone
     "weft operator raft",  # a removal that would cost the quorum
@@ -36,7 +38,7 @@ class World:
         self.counters: dict[Cluster, Counter] = {}
         self.promises = Promises(self)
         self.contact = Contact(self)
-        self.application = Application(self._on_call)
+        self.application = Application(self._on_call, self.check)
         self.violation: tuple[str, str] | None = None  # the invariant, and what was seen
         self.wrong_calls: list[Call] = []  # whose result the intentions do not ask for, excused or not
         self.last_right_calls: dict[tuple[object, str], float] = {}  # by caller and service, when it began
@@ -48,6 +50,7 @@ class World:
         self.healing_checks: list[Callable[[Cluster], Iterator[str]]] = []
         self.before_restore: list[Callable[[], None]] = []  # each forgets what a restore may undo
         self.before_new_servers: list[Callable[[], None]] = []  # and what only one into new servers may
+        self.style = 0.0  # the share of the instances that `weft run` starts
         self.steps = 0
         self.director: Process  # it takes the steps
         self._mends: list[Callable[[], None]] = []
@@ -77,6 +80,7 @@ class World:
         for caller, called in EDGES:
             cluster.insist(f"weft intention create {caller} {called} --replace")
             self.promises.is_allowed[cluster, caller, called] = True
+        self.style = draw.random()
         hosts = [unit.host for unit in cluster.agents * 3 + cluster.servers[:1]]
         for service in ("stock", "orders", "orders", "web"):
             cluster.deploy(draw.choice(hosts), service)
@@ -98,8 +102,11 @@ class World:
     def new_host(self, prefix: str, *, name: str = "", ip: str = "") -> Host:
         return Host(name or self.new_name(prefix), ip or self.new_ip(), self._disks, self.journal)
 
-    def start_unit(self, host: Host, name: str, command: str) -> Unit:
-        host.units.append(unit := Unit(host, name, command, on_failure=self._on_unit_fails))
+    def start_unit(
+        self, host: Host, name: str, command: str, files_limit: tuple[int, int] = FILES_LIMIT
+    ) -> Unit:
+        unit = Unit(host, name, command, files_limit=files_limit, on_failure=self._on_unit_fails)
+        host.units.append(unit)
         unit.start()
         return unit
 
@@ -196,8 +203,8 @@ class World:
             self.on_crash(process, f"{event['event']}\n{trace}")
 
     def on_crash(self, process: Process, trace: str) -> None:
-        """The invariant `crashes`: no exception surprises the code, but for EMFILE and ENOSPC."""
-        self.check("Errno 24" in trace or "Errno 28" in trace, "crashes", f"{process}: {trace}")
+        """The invariant `crashes`: no exception surprises the code, but for those in EXPECTED_ERRORS."""
+        self.check(any(it in trace for it in EXPECTED_ERRORS), "crashes", f"{process}: {trace}")
 
     def _on_unit_fails(self, unit: Unit) -> None:
         process = unit.process

@@ -1,4 +1,4 @@
-"""Gives each machine a disk of its own, which can hang or be full.
+"""Gives each machine a disk of its own, which can hang, be full or be read-only.
 
 A machine's files are real ones, in a folder that stands for its root. Python's own files and the checkout are
 shared, for reading. A power cut loses no write; the simulator of consensus has a disk that does.
@@ -54,6 +54,8 @@ def _use_disk(path: Any = None, *, needs_space: bool) -> None:
     machine = KERNEL.process.machine
     while machine.is_disk_hung:
         sleep(0.1)
+    if machine.is_disk_read_only:
+        raise error(errno.EROFS, path)
     if needs_space and machine.is_disk_full:
         raise error(errno.ENOSPC, path)
 

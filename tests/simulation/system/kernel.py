@@ -22,6 +22,7 @@ import greenlet
 EPOCH_S = 1_800_000_000
 WAKE_S = 10e-6  # each wait takes at least this long, so that time also passes in a busy loop
 OVERDUE_S = 200e-6
+FILES_LIMIT = (1024, 524_288)  # soft and hard, as systemd sets them
 
 
 class Kernel:
@@ -69,6 +70,7 @@ class Machine:
         self.clock_error_s = 0.0
         self.is_disk_hung = False
         self.is_disk_full = False
+        self.is_disk_read_only = False
         self.boot: Boot | None = None  # None while it is switched off
 
     def __str__(self) -> str:
@@ -119,6 +121,7 @@ class Process:
         self.exit_code: int | None = None  # -N after signal N
         self.is_frozen = False
         self.has_no_descriptors = False
+        self.files_limit = FILES_LIMIT  # only sockets count
         self.handlers: dict[int, Handler] = {}
         self.loops: list[asyncio.AbstractEventLoop] = []
         self.at_exit = contextlib.ExitStack()

@@ -6,6 +6,7 @@ No real process can be started or signalled afterwards.
 import errno
 import io
 import os
+import resource
 import signal
 import subprocess
 import sys
@@ -22,6 +23,8 @@ from .sockets import open_descriptor
 
 PROGRAMS: dict[str, Callable[[Sequence[str]], Any]] = {}  # what is installed on each machine
 FOLDERS = ("etc/weft", "var/lib", "var/tmp", "tmp", "run", "dev/shm", "proc/sys/kernel/random", HOME[1:])
+
+_children: dict[Process, list[Process]] = {}  # those that their parent has not reaped
 
 
 def switch_on(machine: Machine) -> None:
@@ -53,14 +56,27 @@ def start(machine: Machine, words: Sequence[str], environment: Mapping[str, str]
 class Popen:
     """A child writes to its parent's output."""
 
-    stdin = stdout = stderr = None
+    stdin = stdout = stderr = returncode = None
 
-    def __init__(self, command: Sequence[str], env: Mapping[str, str] | None = None, **_how: Any) -> None:
+    def __init__(
+        self,
+        command: Sequence[str],
+        env: Mapping[str, str] | None = None,
+        preexec_fn: Callable[[], None] | None = None,
+        **_how: Any,
+    ) -> None:
         if KERNEL.process.has_no_descriptors:
             raise error(errno.EMFILE)
         words = command[1:] if command[0] == sys.executable else command
         self._process = start(KERNEL.process.machine, words, os.environ if env is None else env)
         self.pid = self._process.pid
+        parent = KERNEL.process
+        own_limit = parent.files_limit
+        if preexec_fn:
+            preexec_fn()
+        self._process.files_limit, parent.files_limit = parent.files_limit, own_limit
+        _children.setdefault(parent, []).append(self._process)
+        self._process.at_exit.callback(KERNEL.after, 0, parent.signal, signal.SIGCHLD)
 
     def __class_getitem__(cls, _item: object) -> type[Self]:
         return cls
@@ -69,7 +85,9 @@ class Popen:
         return self._process.exit_code
 
     def wait(self, timeout: float | None = None) -> int | None:
-        return self._process.wait(timeout)
+        if self._process.wait(timeout) is not None:
+            _reap(self._process)
+        return self._process.exit_code
 
     def kill(self) -> None:
         self._process.signal(signal.SIGKILL)
@@ -96,9 +114,9 @@ def _find(pid: int) -> Process:
 
 
 def _kill(pid: int, number: int) -> None:
-    """Each process is a group of its own. One that has ended stays a zombie until its parent ends."""
+    """Each process is a group of its own. One that has ended stays a zombie until it is reaped."""
     process = _find(pid)
-    if process.exit_code is not None and process.parent is not KERNEL.process:
+    if process.exit_code is not None and process not in _children.get(KERNEL.process, ()):
         raise error(errno.ESRCH)
     process.signal(number)
 
@@ -117,8 +135,34 @@ def _get_handler(number: int) -> object:
     return handler.shown if handler else signal.SIG_DFL
 
 
-def _wait_for_stop(_kind: int, pid: int, _options: int) -> object:
+def _reap(child: Process) -> None:
+    if child in (siblings := _children.get(child.parent, [])):
+        siblings.remove(child)
+
+
+def _wait_for_pid(pid: int, _options: int) -> tuple[int, int]:
+    _reap(child := _find(pid))
+    return pid, child.exit_code << 8 if child.exit_code >= 0 else -child.exit_code
+
+
+def _look_for_change(kind: int, pid: int, _options: int) -> object:
+    """Finds any child that has ended, or tells whether a given one is stopped."""
+    if kind == os.P_ALL:
+        ended = (it for it in _children.get(KERNEL.process, ()) if it.exit_code is not None)
+        return next((SimpleNamespace(si_pid=it.pid) for it in ended), None)
     return SimpleNamespace(si_pid=pid, si_status=signal.SIGSTOP) if _find(pid).is_frozen else None
+
+
+def _limit_files(real: Callable[..., Any]) -> Callable[..., Any]:
+    """Wraps `getrlimit` or `setrlimit`."""
+
+    def get_or_set(kind: int, *limit: tuple[int, int]) -> Any:
+        if kind != resource.RLIMIT_NOFILE or not KERNEL.thread:
+            return real(kind, *limit)
+        KERNEL.process.files_limit = limit[0] if limit else KERNEL.process.files_limit
+        return KERNEL.process.files_limit
+
+    return get_or_set
 
 
 def install() -> None:
@@ -133,7 +177,10 @@ def install() -> None:
     os.getpid = lambda real=os.getpid: KERNEL.process.pid if KERNEL.thread else real()
     os.getppid = lambda: KERNEL.process.parent.pid if KERNEL.process.parent else 1
     os.kill = os.killpg = _kill
-    os.waitid = _wait_for_stop
+    os.waitid = _look_for_change
+    os.waitpid = _wait_for_pid
+    resource.getrlimit = _limit_files(resource.getrlimit)
+    resource.setrlimit = _limit_files(resource.setrlimit)
     os.pidfd_open = lambda pid, _flags=0: open_descriptor(_Exit(pid))
     signal.signal = _set_handler
     signal.getsignal = _get_handler

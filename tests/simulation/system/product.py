@@ -13,7 +13,7 @@ from typing import Any
 
 import structlog
 
-from .kernel import KERNEL, Process
+from .kernel import KERNEL, Process, wait_until
 from .processes import PROGRAMS
 
 ROOTS = ("weft", "ca", "registry", "sidecar", "weft_cli")
@@ -54,10 +54,14 @@ def _leave_out_the_real_machine() -> None:
     sys.modules["caio"] = None
 
     from sidecar.lifecycle import memory
-    from weft_cli.supervisor import fork, process_tree
+    from weft_cli.supervisor import fork, process_tree, tether
 
     memory.trim_after_startup = lambda: None
     fork.fork_sidecar = lambda: None
+    process_tree.adopt_orphans = lambda: None
+    process_tree.children = lambda: ()  # no simulated application has any
+    tether.command = lambda *_arguments: ["tether"]  # a unit kills what its main process leaves behind
+    PROGRAMS["tether"] = lambda _arguments: wait_until(lambda: False)
     process_tree.catches_signal = lambda pid, number: number in KERNEL.processes[pid].handlers
 
 

@@ -5,12 +5,14 @@ import errno
 import fcntl
 import ipaddress
 import os
+import select
 import selectors
 import socket
 import stat
 import struct
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -27,7 +29,7 @@ _last = FIRST_DESCRIPTOR
 def open_descriptor(target: Pollable) -> int:
     global _last
     process = KERNEL.process
-    if process.has_no_descriptors:
+    if process.has_no_descriptors or len(_owned.get(process, ())) >= process.files_limit[0]:
         raise error(errno.EMFILE)
     if process not in _owned:
         _owned[process] = {}
@@ -47,6 +49,12 @@ def close_descriptor(number: int) -> None:
 
 def count_descriptors(process: Process) -> int:
     return sum(number in _open for number in _owned.get(process, ()))
+
+
+def is_unread(connection: "Socket") -> bool:
+    """Whether bytes still wait at the other end of the connection."""
+    peer = connection._end.peer
+    return peer is not None and bool(peer.received)
 
 
 def _close_all(process: Process) -> None:
@@ -249,7 +257,10 @@ class Socket(socket.socket):
         end = self._usable()
         self._wait_for(lambda: end.is_readable)
         passed = end.received[0][1] if end.received else []
-        numbers = array.array("i", map(open_descriptor, passed))
+        numbers = array.array("i")
+        with suppress(OSError):  # Linux drops the descriptors for which there is no room
+            for target in passed:
+                numbers.append(open_descriptor(target))
         for target in passed:
             release(target)
         controls = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, numbers.tobytes())] if passed else []
@@ -327,6 +338,19 @@ class Selector(selectors._BaseSelectorImpl):
         return ready
 
 
+class Poll(dict[int, int]):
+    """As `select.poll`, but it never waits, and knows only of reading."""
+
+    def register(self, file: Any, events: int) -> None:
+        self[file if isinstance(file, int) else file.fileno()] = events
+
+    def poll(self, _timeout_ms: int) -> list[tuple[int, int]]:
+        def events_of(end: Endpoint) -> int:
+            return select.POLLIN * end.is_readable | select.POLLRDHUP * end.is_at_end
+
+        return [(it, events) for it, wanted in self.items() if (events := events_of(_open[it]) & wanted)]
+
+
 def _socket_pair(family: int = socket.AF_UNIX, kind: int = socket.SOCK_STREAM) -> tuple[Socket, Socket]:
     one, other = Socket(family, kind), Socket(family, kind)
     one._end.pair(other._end)
@@ -373,6 +397,7 @@ def install() -> None:
     socket.getaddrinfo = _get_address_info
     socket.gethostname = socket.getfqdn = lambda: KERNEL.process.machine.name if KERNEL.process else "none"
     selectors.DefaultSelector = Selector
+    select.poll = Poll
     os.close = _for_simulated(os.close, close_descriptor)
     os.dup = _for_simulated(os.dup, lambda number: open_descriptor(_open[number]))
     fcntl.ioctl = _for_simulated(fcntl.ioctl, lambda _number, _request, buffer: bytes(len(buffer)))

@@ -177,6 +177,14 @@ def full_disk(world: World, draw: random.Random) -> None:
 
 
 @fault()
+def read_only_disk(world: World, draw: random.Random) -> None:
+    """As after an I/O error. /run and /dev/shm are in memory, and stay writable."""
+    host = any_host(world, draw)
+    text = f"the disk of {host} is read-only"
+    _lasting(world, draw, text, lambda is_on: setattr(host, "is_disk_read_only", is_on))
+
+
+@fault()
 def clock_jump(world: World, draw: random.Random) -> None:
     host, error_s = any_host(world, draw), draw.choice((-1, 1)) * draw.choice((30, HOUR_S, 100 * HOUR_S))
     if abs(error_s) > 30:  # certificates then seem to have expired, or not to have begun

@@ -9,7 +9,7 @@ from ...system.kernel import sleep
 from ..access import is_stored, unconfirmed_by
 from ..application import Instance
 from ..cluster import UPSTREAMS, NotPossible
-from ..hosts import Host, Unit
+from ..hosts import Host, RunApplication, Unit
 from ..steps import fault, operation
 from ..world import World
 from .faults import instances_on
@@ -232,7 +232,12 @@ def cloned_machine(world: World, draw: random.Random) -> None:
         world.promises.access.outcasts.append(twin)
         twin.sidecar = next(unit for unit in clone.units if unit.name == instance.sidecar.name)
         world.application.instances[key := world.new_name("clone-")] = twin
-        clone.units.append(Unit(clone, key, f"application {key}", is_enabled=True))
+        if instance.is_run:
+            twin.sidecar.command = twin.sidecar.command.removesuffix(instance.id) + key
+            twin.sidecar.may_fail = True
+            twin.application = RunApplication(twin.sidecar, key)
+        else:
+            clone.units.append(Unit(clone, key, f"application {key}", is_enabled=True))
     clone.switch_on()
     world.strike(draw.choice((5, 15, 30)), lambda: _scrap(clone))
     world.spawn(world.director.machine, "fault", watch_original)

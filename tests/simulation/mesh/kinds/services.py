@@ -1,11 +1,14 @@
 """Deploying, scaling, draining and maintaining instances: docs/guides/services.md."""
 
 import random
+from collections.abc import Iterator
+from contextlib import contextmanager
 
-from ...system.kernel import sleep
+from ...system.kernel import KERNEL, sleep
 from ..application import NO_FLAW, Flaw, Instance
 from ..cluster import UPSTREAMS, NotPossible
 from ..steps import operation
+from ..trial import PUSH_S
 from ..world import World
 
 LONG_CALLS = Flaw(delay_s=1.2)  # so that some are open when a drain begins
@@ -20,8 +23,52 @@ def any_instance(world: World, draw: random.Random) -> Instance:
 
 
 def before_leaving(world: World, instance: Instance) -> None:
-    """Only in a calm mesh do the callers learn in time that an instance leaves."""
-    (world.promises.disturb if world.is_calm else world.promises.strike)(instance)
+    """Callers learn in time that an instance leaves, unless a fault has touched them or the instance."""
+    everyone = (it for cluster in world.clusters for it in cluster.instances)
+    parties = [it for it in everyone if it is instance or _calls(it, instance.service)]
+    is_heard = world.is_calm or (
+        all(world.contact.is_steady(it.host) for it in parties)
+        and all(it.cluster is instance.cluster for it in parties)
+        and world.promises.is_sound(instance, KERNEL.now)
+    )
+    (world.promises.disturb if is_heard else world.promises.strike)(instance)
+
+
+def _calls(caller: Instance, service: str) -> bool:
+    return any(upstream.partition("@")[0] == service for upstream in caller.upstreams)
+
+
+@contextmanager
+def leaving(world: World, draw: random.Random, instance: Instance) -> Iterator[None]:
+    """For a stop. Its service often has many long calls meanwhile, so that some are open."""
+    service = instance.service
+    is_free = draw.random() < 0.6 and not world.notes.get(f"trials of {service}")
+    slowed = [it for it in instance.cluster.instances_of(service) if it.flaw == NO_FLAW and is_free]
+    for it in slowed:
+        it.flaw = LONG_CALLS
+        world.application.busy.append(service)
+    sleep(LONG_CALLS.delay_s * is_free)
+    before_leaving(world, instance)
+    yield
+    for it in slowed:
+        it.flaw = NO_FLAW if it.flaw == LONG_CALLS else it.flaw
+        world.application.busy.remove(service)
+
+
+def _see_it_pass(world: World, draw: random.Random, instance: Instance) -> None:
+    """As in a rolling deploy, the operator mostly waits for a new instance. Callers may then rely on it."""
+
+    def is_passing() -> bool:
+        path = f"/v1/health/connect/{instance.service}?passing"
+        answer = instance.cluster.ask(instance.host, "GET", path, is_told=False)
+        rows = answer.body if answer.status == 200 else ()
+        return any(row["Service"]["ID"] == f"{instance}-sidecar-proxy" for row in rows)
+
+    if world.is_calm and draw.random() < 0.7 and not world.notes.get(f"trials of {instance.service}"):
+        world.promises.on_deployed(instance)
+        if world.wait_until(is_passing, 5):
+            sleep(PUSH_S)
+            world.promises.on_in_service(instance)
 
 
 @operation()
@@ -30,8 +77,8 @@ def scale(world: World, draw: random.Random) -> None:
     service = draw.choice(sorted(UPSTREAMS))
     instances = [it for it in cluster.instances_of(service) if it.host.boot]
     if len(instances) > 1 and (draw.random() < 0.5 or len(cluster.instances) >= INSTANCES_MAX):
-        before_leaving(world, instance := draw.choice(instances))
-        cluster.retire(instance)
+        with leaving(world, draw, instance := draw.choice(instances)):
+            cluster.retire(instance)
     elif len(cluster.instances) < INSTANCES_MAX:
         cluster.deploy(cluster.shell(draw), service)
     else:
@@ -42,17 +89,18 @@ def scale(world: World, draw: random.Random) -> None:
 def deploy(world: World, draw: random.Random) -> None:
     """Replaces an instance by a new one, which may take its ports."""
     old = any_instance(world, draw)
-    before_leaving(world, old)
-    old.cluster.retire(old)
+    with leaving(world, draw, old):
+        old.cluster.retire(old)
     host = old.host if old.host.boot and draw.random() < 0.5 else old.cluster.shell(draw)
-    old.cluster.deploy(host, old.service, old.version)
+    _see_it_pass(world, draw, old.cluster.deploy(host, old.service, old.version))
 
 
 @operation()
 def restart_sidecar(world: World, draw: random.Random) -> None:
     instance = any_instance(world, draw)
-    before_leaving(world, instance)
-    instance.sidecar.restart()
+    with leaving(world, draw, instance):
+        instance.sidecar.restart()
+    _see_it_pass(world, draw, instance)
 
 
 @operation()
