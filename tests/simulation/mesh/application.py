@@ -87,6 +87,7 @@ class Application:
     def __init__(self, on_call: Callable[[Call], None], check: Callable[[object, str, str], None]) -> None:
         self.instances: dict[str, Instance] = {}
         self.busy: list[str] = []  # services that get more calls, which do not wait for each other
+        self.written = set[str]()  # services that get POSTs, whose loss no retry hides
         self.timeouts_s: dict[str, float] = {}  # of the calls to some services, instead of TIMEOUT_S
         self._on_call = on_call
         self._open: dict[bytes, Call] = {}
@@ -152,7 +153,9 @@ class Application:
                 connection = socket.create_connection(("127.0.0.1", instance.upstreams[service]), TIMEOUT_S)
             connection.settimeout(self.timeouts_s.get(service, TIMEOUT_S))
             host = service.partition("@")[0].encode()
-            connection.sendall(b"GET /work HTTP/1.1\r\nhost: %s\r\nx-call: %s\r\n\r\n" % (host, number))
+            method = b"POST" if service in self.written else b"GET"
+            fields = b"host: %s\r\nx-call: %s\r\ncontent-length: 0\r\n" % (host, number)
+            connection.sendall(b"%s /work HTTP/1.1\r\n%s\r\n" % (method, fields))
             if not (head := _read_head(connection)):
                 raise ConnectionResetError("closed without an answer")
             call.status, call.problem = int(head[9:12]), _field(head, b"x-weft-reason").decode()

@@ -40,16 +40,18 @@ def _calls(caller: Instance, service: str) -> bool:
 
 @contextmanager
 def leaving(world: World, draw: random.Random, instance: Instance) -> Iterator[None]:
-    """For a stop. Its service often has many long calls meanwhile, so that some are open."""
+    """For a stop. Its service gets POSTs meanwhile, and often many long ones, so that some are open."""
     service = instance.service
     is_free = draw.random() < 0.6 and not world.notes.get(f"trials of {service}")
     slowed = [it for it in instance.cluster.instances_of(service) if it.flaw == NO_FLAW and is_free]
     for it in slowed:
         it.flaw = LONG_CALLS
         world.application.busy.append(service)
+    world.application.written.add(service)
     sleep(LONG_CALLS.delay_s * is_free)
     before_leaving(world, instance)
     yield
+    world.application.written.remove(service)
     for it in slowed:
         it.flaw = NO_FLAW if it.flaw == LONG_CALLS else it.flaw
         world.application.busy.remove(service)
