@@ -8,6 +8,7 @@ suspended, the sidecar starts afresh, and waits until it is resumed.
 
 import asyncio
 import json
+import os
 import random
 import signal
 from collections.abc import Callable
@@ -31,6 +32,7 @@ from weft.mesh_client.errors import CredentialRejected, CredentialSuspended, Reg
 from weft.mesh_client.identity import Identity, Svid
 from weft.mesh_client.renewal import backoff_s
 from weft.mesh_client.session import Session
+from weft.protocol import rows
 from weft.protocol.readiness import healthy_marker
 
 from .admin.agent_socket import serve_agent_metrics
@@ -171,10 +173,11 @@ class Sidecar:
         self._force_stop = asyncio.Event()
         self._is_supervised = bool(supervisor_pid)
         self._link = SupervisorLink(self._sockets, supervisor_pid)
+        self._rows_address = os.environ.get(rows.VARIABLE, "") if supervisor_pid else ""
         address = "" if self._takeover else await self._open_admin()
         self._listen_for_signals()
         try:
-            self._tasks.spawn_vital(partial(self._serve, address, is_resuming), "start")
+            self._tasks.spawn_vital(partial(self._serve, address, supervisor_pid, is_resuming), "start")
             if is_resuming:  # systemd's watchdog is armed already
                 self._tasks.spawn_loop(systemd.feed_watchdog, "watchdog")
             if supervisor_pid:
@@ -308,7 +311,13 @@ class Sidecar:
 
     # --- start ---
 
-    async def _serve(self, admin_address: str, is_resuming: bool) -> None:
+    async def _serve(self, admin_address: str, supervisor_pid: int, is_resuming: bool) -> None:
+        if self._rows_address:
+            from .lifecycle.rows_link import RowsLink
+
+            await RowsLink(self._rows_address, supervisor_pid, self._serving, self._share_sockets).start(
+                self._tasks
+            )
         stored = self._state.load_config() if self._state and not is_resuming else None
         cached = compile_snapshot(*stored) if stored else None
         svid, fresh = await self._first_svid(cached is not None, is_resuming)
@@ -335,7 +344,13 @@ class Sidecar:
             self._writer.call_when_rules_are_saved(self._session.report_saved)
         on_demand = self._config.workers == 1  # workers do not report their upstreams
         subscription = Subscription(
-            self._session, self._apply_snapshot, self._rng, self._telemetry, cached, on_demand=on_demand
+            self._session,
+            self._apply_snapshot,
+            self._rng,
+            self._telemetry,
+            cached,
+            on_demand=on_demand,
+            has_rows=bool(self._rows_address),
         )
         self._sinks.use_upstream = subscription.called.mark_used
         self._tasks.spawn_vital(subscription.run, "subscription")
@@ -368,7 +383,7 @@ class Sidecar:
             log.warning("serving the cached configuration", index=snapshot.index)
             await self._link.open()
             await self._serving.use_cached(snapshot)
-            self._link.follow(self._serving.snapshot or snapshot)
+            self._share_sockets()
             await self._configure_exporters(self._serving.snapshot or snapshot)
             if not self._telemetry.deltas_applied:
                 self._telemetry.config_index = snapshot.index
@@ -392,12 +407,16 @@ class Sidecar:
     async def _apply_snapshot(self, snapshot: Snapshot) -> None:
         await self._link.open()
         await self._serving.use_snapshot(snapshot)
-        self._link.follow(snapshot)
+        self._share_sockets()
         await self._configure_exporters(snapshot)
         self._check_signing_root()
         self._drain_reports.set_draining(snapshot.draining)
         if self._writer:
             self._writer.queue_config(snapshot.source, snapshot.index)
+
+    def _share_sockets(self) -> None:
+        if self._serving.snapshot is not None:
+            self._link.follow(self._serving.snapshot)
 
     def _has_unsaved_rules(self) -> bool:
         """An orphan saves nothing. Neither does a replaced process, but its successor answers for that."""

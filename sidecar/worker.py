@@ -9,7 +9,7 @@ import json
 import signal
 import socket
 import sys
-from dataclasses import replace
+from dataclasses import asdict, replace
 from functools import partial
 
 import structlog
@@ -20,6 +20,7 @@ from weft.kernel.errors import EnvironmentProblem, PortTaken, WeftError
 from weft.mesh_client.heartbeats import Watchdog
 from weft.mesh_client.identity import svid_of_pem
 from weft.pb.mesh.v1 import mesh_pb2
+from weft.protocol.rows import NO_ROWS
 from weft.protocol.tap_query import parse_tap
 from weft.telemetry import logs
 
@@ -85,8 +86,7 @@ class RemoteBinder:
 
 
 def _encode_address(address: Address) -> bytes:
-    fields = {"host": address.host, "port": address.port, "path": address.path, "mode": address.mode}
-    return json.dumps(fields).encode()
+    return json.dumps(asdict(address)).encode()
 
 
 class Worker:
@@ -111,6 +111,7 @@ class Worker:
         self._taps: dict[int, asyncio.Task[None]] = {}
         self._drained = asyncio.Event()
         self._trouble = ""
+        self._rows = NO_ROWS
         self._watchdog = Watchdog(0)
         self._watchdog.on_open()
 
@@ -140,6 +141,8 @@ class Worker:
                 self._serving.use_svid(svid_of_pem(message.content, self._clock.wall()))
             case Kind.CONFIG:
                 self._configs.put_nowait(message)
+            case Kind.ROWS:
+                self._rows = NO_ROWS.changed(json.loads(message.content))
             case Kind.BOUND:
                 self._binder.bound(message)
             case Kind.STATUS:
@@ -184,7 +187,7 @@ class Worker:
 
     async def _apply(self, delta: mesh_pb2.Delta) -> None:
         whole = compile_snapshot({upsert.name: upsert for upsert in delta.upserts}, delta.index)
-        snapshot = divide_limits(whole, self._workers)
+        snapshot = replace(divide_limits(whole, self._workers), rows=self._rows)
         if whole.role is not None:
             snapshot = replace(snapshot, role=whole.role.per_worker(self._workers))
         await self._serving.use_snapshot(snapshot)

@@ -7,7 +7,7 @@ from itertools import product
 from typing import NamedTuple, TypeVar
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
-from weft.protocol.features import SHEDDING
+from weft.protocol.features import ROWS, SHEDDING
 from weft.protocol.instance_names import with_instance
 from weft.protocol.peers import qualified
 from weft.protocol.ports import with_port, without_port
@@ -25,14 +25,16 @@ from ..catalog.tables.peer_gateways import PEER_GATEWAYS, WATCH_PEER_GATEWAYS
 from ..catalog.tables.peer_health import WATCH_PEER_HEALTH, health_of
 from ..catalog.tables.services import (
     SERVICES,
+    SERVICES_BY_NAME,
     SERVICES_WITH_PORTS,
     Proxy,
     Upstream,
     bind_address,
+    service_from_pb,
     watch_connect,
     watch_service,
 )
-from ..catalog.tables.virtual_addresses import ADDRESSES
+from ..catalog.tables.virtual_addresses import ADDRESSES, is_dialed_directly
 from ..config_entries.routing import Subset
 from ..config_entries.service_defaults import ProxyDefaults, ServiceDefaults, UpstreamConfig
 from ..discovery_chain.chain import Chain, Target
@@ -43,6 +45,7 @@ from .exports import sameness_groups
 from .gateway_addresses import WATCH_MESH_GATEWAYS
 from .gateways.egress_links import link_watch_keys, route_via_gateway
 from .imports import decode_import, imported_endpoints, path_to_peer
+from .likenesses import with_likenesses
 from .linking import LinkedChain, PeerTarget, link_chain
 from .memo import Memo, versioned_resource
 from .peer_denials import denied_peer_targets, services_before
@@ -95,6 +98,7 @@ class Selection(NamedTuple):
     service: str
     subset: Subset
     port: str = ""
+    has_stand_ins: bool | None = None  # None: the proxy follows no rows, and gets no likenesses
 
 
 class Outbound(NamedTuple):
@@ -128,7 +132,7 @@ class OutboundCompiler:
             result.resources.update((resource.name, resource) for resource in resources)
             return result
 
-        key = (*_cache_key(caller.proxy), SHEDDING in caller.features)
+        key = (*_cache_key(caller.proxy), SHEDDING in caller.features, ROWS in caller.features)
         return self._cache_per_state(caller.state, key, make)
 
     def _cache_per_state(self, state: State, key: Hashable, make: Callable[[], T]) -> T:
@@ -139,14 +143,24 @@ class OutboundCompiler:
 
         The size counts towards the proxy's size budget, and is measured before filtering by port.
         """
-        target_id, service, subset, port = selection
+        target_id, service, subset, port, has_stand_ins = selection
         whole = self._memo.resource(
             f"endpoints/{target_id}",
             subset,
             _cache_inputs(state, service),
             lambda: pb.Resource(endpoints=endpoints(state, service, subset)),
         )
-        return self._filter_by_port(whole, port), self._memo.size(whole)
+        size_bytes = self._memo.size(whole)
+        if has_stand_ins is None:
+            return self._filter_by_port(whole, port), size_bytes
+
+        def make() -> pb.Resource:
+            rows = state[SERVICES_BY_NAME].prefix((service,))
+            listed = self._filter_by_port(whole, port).endpoints
+            return with_likenesses(listed, rows, subset.filter, has_stand_ins=has_stand_ins)
+
+        of = ("rows", subset, has_stand_ins)
+        return self._memo.resource(with_port(whole.name, port), of, (whole,), make), size_bytes
 
     def _iter_resources(
         self, caller: Caller, upstreams: UpstreamSettings, fitted: Fitted, result: Outbound
@@ -188,15 +202,32 @@ class OutboundCompiler:
                 instances = self._local_endpoints(caller.state, caller.cluster, target)
                 if target.leg.datacenter == caller.cluster.datacenter:
                     selection = Selection(key, target.leg.service, subset_of(target), port)
-                    about = selection, self._memo.size(instances), users[key, port]
-                    result.endpoints[with_port(instances.name, port)] = about
+                    if ROWS in caller.features:
+                        has_stand_ins = not is_dialed_directly(caller.state, target.leg.service)
+                        selection = selection._replace(has_stand_ins=has_stand_ins)
+                    selected, size_bytes = self.select_endpoints(caller.state, selection)
+                    result.endpoints[selected.name] = selection, size_bytes, users[key, port]
+                    yield selected
+                    continue
             yield self._filter_by_port(instances, port)
         for (_, port), (remote, linked, name) in in_peers.items():
             leg = remote.target.leg
             settings = upstreams.resolve(name, qualified(leg.service, leg.peer))
             yield self._peer_target(caller, remote, port, linked, settings)
             imported = self._peer_endpoints(caller.state, remote, gateway_mode(settings))
-            yield self._filter_by_port(imported, port)
+            imported = self._filter_by_port(imported, port)
+            yield self._with_imported_rows(caller, remote, imported) if ROWS in caller.features else imported
+
+    def _with_imported_rows(self, caller: Caller, remote: PeerTarget, imported: pb.Resource) -> pb.Resource:
+        """Adds the likenesses, but allows no stand-ins: a peer does not tell what is dialled directly."""
+        leg = remote.target.leg
+        stored = caller.state[IMPORTED_SERVICES].get((leg.peer, leg.service))
+
+        def make() -> pb.Resource:
+            rows = (service_from_pb(it.service) for it in (stored.decode().instances if stored else ()))
+            return with_likenesses(imported.endpoints, rows, "", has_stand_ins=False)
+
+        return self._memo.resource(imported.name, "rows", (imported, stored), make)
 
     def _listener_protocol(self, state: State, row: Upstream, linked: LinkedChain) -> "pb.Protocol.ValueType":
         """Returns the protocol of an upstream's local listener, which is normally the declared one.
@@ -258,7 +289,7 @@ class OutboundCompiler:
         linked = {
             name: self._compile_routes(caller, row, settings, caller.peers) for name, row in rows.items()
         }
-        if caller.proxy.mode == TRANSPARENT:
+        if caller.proxy.mode == TRANSPARENT or ROWS in caller.features:
             for name in sorted(_extra_port_upstreams(linked) - rows.keys()):
                 rows[name] = self._memo.get("port", name, (), partial(parse_upstream_name, name))
                 linked[name] = self._compile_routes(caller, rows[name], settings, caller.peers)

@@ -9,6 +9,8 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from weft.pb.mesh.v1.mesh_pb2 import Resource
+from weft.protocol.features import ROWS
+from weft.protocol.ports import without_port
 
 from ..catalog.state import State, WatchKey
 from ..catalog.tables.config_entries import watch_config_entry
@@ -91,9 +93,10 @@ def compile_with_inputs(
     eager = {upstream.name for upstream in row.proxy.upstreams}
     eager |= {authorizer.upstream for authorizer in all_authorizers(defaults_of(state, own))}
     for name, (selection, size_bytes, upstreams) in outbound.endpoints.items():
-        sources[name] = Source(
-            _endpoints_fact(selection), size_bytes, upstreams if eager.isdisjoint(upstreams) else ()
+        is_lazy = eager.isdisjoint(upstreams) and (
+            ROWS not in features or eager.isdisjoint(map(without_port, upstreams))
         )
+        sources[name] = Source(_endpoints_fact(selection), size_bytes, upstreams if is_lazy else ())
     keys = keys - frequent - {WATCH_REVOCATIONS, WATCH_PEER_TRUST}
     return resources, Inputs(keys, frozenset(facts), sources, outbound.spare_bytes)
 

@@ -122,7 +122,10 @@ class LostInstances:
         if not unconfirmed:
             return whole
         kept = [row for row in whole.endpoints.endpoints if row.instance_key not in unconfirmed]
-        return versioned_resource(whole.name, pb.Resource(endpoints=pb.Endpoints(endpoints=kept)))
+        fewer = pb.Resource(endpoints=whole.endpoints)
+        fewer.endpoints.ClearField("endpoints")
+        fewer.endpoints.endpoints.extend(kept)
+        return versioned_resource(whole.name, fewer)
 
 
 def _lost_endpoints(state: State) -> Iterator[tuple[str, str, bool]]:

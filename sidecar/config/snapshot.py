@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 from weft.identity.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2
+from weft.protocol.rows import LISTENER_HOST, NO_ROWS, Rows
 from weft.proxy_rules.inbound import SILENCE_MS_DEFAULT
 
 from ..h2.settings import HEADER_LIST_BYTES_MAX
@@ -179,3 +180,8 @@ class Snapshot:
     # The registry's resources that this snapshot was compiled from, by name.
     source: Mapping[str, mesh_pb2.Resource] = field(default_factory=dict, compare=False, repr=False)
     draining: bool = False  # if set, the sidecar reports its open requests to the registry
+    rows: Rows = NO_ROWS  # from the supervisor's mesh discovery
+
+    @property
+    def row_listeners(self) -> list[Address]:
+        return [Address(LISTENER_HOST, port, is_loopback_only=True) for port in self.rows.listener_ports]

@@ -30,6 +30,7 @@ class Address:
     port: int = 0
     path: str = ""
     mode: int = 0o600  # the permissions of a Unix socket that we bind
+    is_loopback_only: bool = False  # we bind it to the loopback device
 
     def __str__(self) -> str:
         return f"unix:{self.path}" if self.path else f"{self.host}:{self.port}"
@@ -130,6 +131,7 @@ class Instance:
     locality: Locality = NO_LOCALITY
     sni: str = ""  # gateways route to the instance by this name
     is_unknown: bool = False  # it is not `healthy` only because its agent is lost
+    likenesses: tuple[int, ...] = ()  # of its rows in the catalog; only if the application calls rows
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,6 +179,8 @@ class Target:
     is_stale: bool = False  # the peering stream is down, so `instances` may be outdated
     try_direct: bool = False  # bypass the gateways once a direct handshake has verified the instance
     proportional_failover: bool = False  # fail over in proportion to the unhealthy weight
+    has_stand_ins: bool = False  # an instance may take the calls to a row with its likeness
+    filter_digest: int = 0  # changes with the subset's filter; 0: none, or unknown
 
     @property
     def is_remote(self) -> bool:

@@ -3,11 +3,13 @@
 import asyncio
 import random
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from typing import Any, Protocol
 
 from weft.kernel.clock import Clock, SystemClock
 from weft.kernel.errors import ConfigError, invariant
 from weft.mesh_client.identity import Svid
+from weft.protocol.rows import NO_ROWS, Rows
 from weft.proxy_rules.usable import InvalidResource
 
 from ..config.snapshot import Snapshot
@@ -81,6 +83,7 @@ class Serving:
         self._sinks = sinks
         self._clock = clock
         self._changing = asyncio.Lock()
+        self._rows = NO_ROWS
         self.svid: Svid | None = None
         self.snapshot: Snapshot | None = None
         self.switch: Switch | None = None
@@ -97,6 +100,13 @@ class Serving:
         """Serves this snapshot. Raises InvalidResource; the first snapshot may also raise PortTaken."""
         async with self._changing:
             await self._use_snapshot(snapshot)
+
+    async def use_rows(self, rows: Rows) -> None:
+        """Adds the rows of mesh discovery to the present snapshot, and to all later ones."""
+        async with self._changing:
+            self._rows = rows
+            if self.snapshot is not None:
+                await self._use_snapshot(self.snapshot)
 
     async def use_cached(self, snapshot: Snapshot) -> None:
         """Serves a snapshot from the cache, unless the registry has sent one meanwhile."""
@@ -123,6 +133,8 @@ class Serving:
             raise InvalidResource(
                 "proxy", f"is configured for {snapshot.identity}, but its certificate is for {svid.identity}"
             )
+        if self._rows is not NO_ROWS:
+            snapshot = replace(snapshot, rows=self._rows)
         if self.switch is None:
             await self._start(svid, snapshot)
         else:

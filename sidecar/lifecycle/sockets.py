@@ -131,7 +131,7 @@ def address_of(bound: socket.socket, declared: Address) -> Address:
     if declared.path:
         return declared
     host, port = bound.getsockname()[:2]
-    return Address(host=host, port=port)
+    return Address(host=host, port=port, is_loopback_only=declared.is_loopback_only)
 
 
 def bind(address: Address, copies: int = 1) -> list[socket.socket]:
@@ -160,6 +160,9 @@ def _bind_tcp(address: Address, *, shared: bool = False) -> socket.socket:
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if shared:
             bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        if address.is_loopback_only:
+            with contextlib.suppress(PermissionError):  # before Linux 5.7; the listener checks each host too
+                bound.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"lo")
         bound.bind((address.host, address.port))
         bound.listen(BACKLOG)
     except OSError:

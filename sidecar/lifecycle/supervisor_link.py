@@ -44,11 +44,12 @@ class SupervisorLink:
                 await self._close()
 
     def follow(self, snapshot: Snapshot) -> None:
-        """Has the supervisor hold the sockets of exactly these upstreams."""
+        """Has the supervisor hold the sockets of exactly these upstreams and rows."""
         if (channel := self._channel) is None:
             return
         upstreams = snapshot.upstreams.values()
-        self._sockets.keep({str(upstream.listen) for upstream in upstreams if upstream.has_listener})
+        addresses = [upstream.listen for upstream in upstreams if upstream.has_listener]
+        self._sockets.keep({str(address) for address in (*addresses, *snapshot.row_listeners)})
         if not self._is_sharing:
             self._is_sharing = True
             self._tasks.spawn_loop(lambda: self._share(channel), "sockets for the supervisor")

@@ -68,6 +68,8 @@ def parse_target(target: mesh_pb2.Target, endpoints: mesh_pb2.Endpoints) -> Targ
         is_stale=endpoints.is_stale,
         try_direct=endpoints.try_direct,
         proportional_failover=target.proportional_failover,
+        has_stand_ins=endpoints.has_stand_ins,
+        filter_digest=endpoints.filter_digest,
     )
 
 
@@ -108,6 +110,7 @@ def _parse_instance(encoded: bytes) -> Instance:
         locality=parse_locality(endpoint.locality),
         sni=endpoint.sni,
         is_unknown=endpoint.is_unknown,
+        likenesses=tuple(endpoint.likenesses),
     )
 
 

@@ -389,8 +389,9 @@ def _start_retry(attempt: _Attempt) -> RequestState:
     if failed is not None:
         request_state.tried += (failed,)
     exchange.attempts += 1
-    if exchange.plan.grpc and not attempt.unprocessed:
+    if not attempt.unprocessed:
         request_state.previous_attempts += 1
+    if exchange.plan.grpc and not attempt.unprocessed:
         exchange.block = with_previous_attempts(exchange.block, request_state.previous_attempts)
     exchange.endpoint = None
     exchange.http_status = 0

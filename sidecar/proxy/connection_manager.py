@@ -17,6 +17,7 @@ from ..h2.frames import rst_stream
 from ..h2.outbox import Outbox
 from ..h2.settings import APP_CALLER_STREAMS_MAX, HEADER_LIST_BYTES_MAX, STREAMS_MAX
 from ..policy.local_replies import LOCAL_REPLIES
+from ..policy.pins import Pin
 from ..policy.tunnels import TunnelCleaner
 from ..telemetry.stats import Direction, Telemetry
 from . import max_forwards
@@ -45,6 +46,7 @@ class ConnectionManager:
         self.head_fields = HEAD_FIELDS  # fields that plans depend on; always decoded into the head
         self.reserved_headers: frozenset[bytes] = frozenset()  # only a sidecar may set these, in trailers too
         self.connections: set[Downstream] = set()
+        self.pins: dict[Downstream, Pin] = {}  # of the connections that were made to a row of the catalog
         self.is_local = self.peer_kind == "app"  # the callers are our own application, so limits are looser
         self.connections_max = 0 if self.is_local else CONNECTIONS_MAX
         self.streams_max = APP_CALLER_STREAMS_MAX if self.is_local else STREAMS_MAX  # per connection
@@ -108,6 +110,7 @@ class ConnectionManager:
     def on_connection_lost(self, conn: Downstream) -> None:
         if conn in self.connections:
             self.connections.remove(conn)
+            self.pins.pop(conn, None)
             if self.emptied is not None and not self.connections:
                 self.emptied.set()
             self.conn_stats.closed += 1

@@ -52,6 +52,7 @@ from .plaintext import PlaintextListeners
 from .pool import Pool
 from .redirected import Delayed, Redirected, close_misrouted, upstreams_by_destination
 from .request_observer import RequestObserver
+from .rows import RowListeners
 from .service_health import ServiceHealth
 from .sidecar_pool import SidecarPool
 from .target_pool import TargetPool
@@ -103,6 +104,7 @@ class Engine:
             snapshot.instance_key,
         )
         self.outbound: dict[str, OutboundManager] = {}
+        self._rows = RowListeners(self.outbound, telemetry)
         self.authorizers = Authorizers(self.egress, self.outbound, clock.wall)
         self._app_ports = InboundPorts(self._make_inbound_manager)
         self.inbound = self._app_ports.default
@@ -234,6 +236,7 @@ class Engine:
                 )
                 self.outbound[name] = manager
             manager.configure(upstream, self.pools)
+            manager.find_pin = self._rows.pin_of if snapshot.rows.by_host else None
         self._apply_role(snapshot)
         for served in self._managers():
             served.set_header_limit(snapshot.header_list_max)
@@ -381,6 +384,7 @@ class Engine:
             }
             counted = self.telemetry.connections(Direction.OUTBOUND, OutboundManager.peer_kind)
             wanted[TRANSPARENT] = ListenerSpec(snapshot.transparent, partial(Redirected, acceptors, counted))
+        wanted |= self._rows.specs(snapshot)
         if snapshot.egress is not None:
             wanted[EGRESS] = ListenerSpec(snapshot.egress.listen, self.egress.accept, shared=True)
         return wanted | self._plaintext.specs([spec.address for spec in wanted.values()])
@@ -539,6 +543,7 @@ class Engine:
         exchanges = (cast(Exchange, stream) for caller in callers for stream in caller.streams.values())
         return {
             "index": self.snapshot.index,
+            "rows_version": self.snapshot.rows.version,
             "identity": str(self.snapshot.identity),
             "listeners": self.bound_listeners(),
             "unbound_listeners": self.unbound_listeners(),

@@ -21,6 +21,7 @@ from ..policy.picker import Picker, has_room
 from ..policy.retry import NO_RETRY
 from .endpoint import Endpoint
 from .exchange import Exchange, attach_placeholder, reply_locally
+from .pinned import pin_of
 from .pool import Pool
 from .request_state import request_state_of
 from .upstream import Upstream
@@ -106,9 +107,11 @@ def _endpoint_of(stream: Stream) -> Endpoint:
 
 
 def _may_move(stream: Stream) -> bool:
-    """A request with a hash stays at its own instance, and so does a health check."""
+    """A request with a hash or a pin stays at its own instance, and so does a health check."""
     exchange = cast(Exchange, stream.peer)
     if stream.state == CLOSED or exchange.replay is None or exchange.attempts >= NO_RETRY:
+        return False
+    if pin_of(exchange):
         return False
     state = exchange.request_state
     return state is None or (state.hash_key is None and state.moves < MOVES_MAX)

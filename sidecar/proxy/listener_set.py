@@ -22,6 +22,8 @@ INBOUND = ""
 """The name of the listener for other sidecars. It keeps its old address until a new one is bound."""
 PLAINTEXT = "(plaintext)"
 """Begins the name of each listener for callers outside the mesh. The sidecar starts without them."""
+ROWS = "(rows)"
+"""Begins the name of each listener of mesh discovery. The sidecar starts without them too."""
 
 log = structlog.get_logger(__name__)
 
@@ -52,7 +54,8 @@ class ListenerSet:
                 try:
                     await self._listen(name, spec)
                 except WeftError as error:
-                    if not (name.startswith(PLAINTEXT) or (spec.shared and isinstance(error, PortTaken))):
+                    is_optional = name.startswith((PLAINTEXT, ROWS))
+                    if not (is_optional or (spec.shared and isinstance(error, PortTaken))):
                         self.close()
                         raise
                     self._on_bind_failed(name, error)

@@ -22,6 +22,7 @@ from ..policy.hedging import RecentAnswers
 from ..policy.local_replies import LOCAL_REPLIES
 from ..policy.match import Matcher
 from ..policy.normalize import full_head
+from ..policy.pins import Pin
 from ..policy.retry import NO_POLICY, RetryBudget
 from ..policy.routing import LEAVES_PREFIX, SPLIT_SALT, RouteRule
 from ..policy.timeouts import TIMEOUT, parse_timeout, request_timeout
@@ -34,6 +35,7 @@ from .downstream import Downstream
 from .exchange import SENT_AS_HTTP1, Exchange, Plan, count_call
 from .http1_downstream import Http1Downstream
 from .mirror import MirrorSender
+from .pinned import send_pinned
 from .pool import Pool
 from .request_state import request_state_of, set_deadline
 from .route_action import MirrorTarget, RouteAction, source_ip
@@ -46,6 +48,8 @@ from .tcp import TcpDownstream
 
 _NO_ROUTE = LOCAL_REPLIES[NoRoute]
 _HTTP2 = (Protocol.HTTP2, Protocol.GRPC)
+
+Send = Callable[[Exchange], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,11 +118,17 @@ class OutboundManager(ConnectionManager):
         hashes = route_hashes((), [pool.hash])
         self._routes = [CompiledRoute(RouteRule(whole), (split,), (), RetryBudget(NO_POLICY), hashes)]
         self.varying = frozenset[bytes]()  # what routes read beside the head
+        self.find_pin: Callable[[asyncio.BaseTransport], Pin | None] | None = None
 
     def accept(self) -> asyncio.BaseProtocol:
         if self._protocol is Protocol.TCP:
             return TcpDownstream(self.outbox, self)
         return self.sniff(self._choose_protocol)
+
+    def authenticate(self, conn: Downstream) -> bool:
+        if self.find_pin and conn.aio is not None and (pin := self.find_pin(conn.aio)):
+            self.pins[conn] = pin
+        return True
 
     def _choose_protocol(self, detected: DetectedProtocol) -> asyncio.Protocol | None:
         if detected is DetectedProtocol.SILENT:
@@ -190,11 +200,11 @@ class OutboundManager(ConnectionManager):
     def caller_key(self, conn: Downstream) -> Hashable:
         if self._health and self._health.unfit_for(conn):
             return None
-        return source_ip(conn), conn.allows_connect, isinstance(conn, Http1Downstream)
+        return source_ip(conn), conn.allows_connect, isinstance(conn, Http1Downstream), conn in self.pins
 
     def build_plan(self, conn: Downstream, head: Head) -> Plan:
         if head.method == b"CONNECT":
-            return self.plan_tunnel(head, self._hashed_source(conn))
+            return self.plan_tunnel(head, self._hashed_source(conn), is_pinned=conn in self.pins)
         if not self.varying:
             return self.plan_first_match(Matcher.matches, conn, head, self._hashed_source(conn))
         matchers = [route.rule.matcher for route in self._routes]
@@ -205,24 +215,27 @@ class OutboundManager(ConnectionManager):
     def _hashed_source(self, conn: Downstream) -> str:
         return self._instance_key + source_ip(conn)
 
-    def plan_tunnel(self, head: Head, source: str, extra: tuple[Field, ...] = ()) -> Plan:
+    def plan_tunnel(
+        self, head: Head, source: str, extra: tuple[Field, ...] = (), *, is_pinned: bool = False
+    ) -> Plan:
         """Returns the forwarding plan for a TCP stream. Of all routes, only the last one's splits apply.
 
         `source` identifies the caller for hashing. `extra` is sent after the fields of `head`.
         """
         fields = (*head.fields, *extra)
+        send = send_pinned if is_pinned else _send
         route = self._routes[-1] if self._routes else None
         if route and len(route.splits) > 1:
             plans = [Plan(fields, split.pool, split.series, False, False) for split in route.splits]
-            plans[0].on_request = partial(self._send_to_split, route, plans, source)
+            plans[0].on_request = partial(self._send_to_split, route, plans, source, send)
             return plans[0]
         plan = Plan(fields, self.pool, self._unrouted, grpc=False, head_only=False)
-        if (key := hash_connection(self.pool.hash, source)) is not None:
-            plan.on_request = partial(_send_hashed, key)
+        if (key := hash_connection(self.pool.hash, source)) is not None or is_pinned:
+            plan.on_request = partial(_send_hashed, key, send)
         return plan
 
     def _send_to_split(
-        self, route: CompiledRoute, plans: Sequence[Plan], source: str, exchange: Exchange
+        self, route: CompiledRoute, plans: Sequence[Plan], source: str, send: Send, exchange: Exchange
     ) -> None:
         rule = route.rule
         sticky = hash_connection(route.hashes.sticky, source, SPLIT_SALT)
@@ -231,7 +244,7 @@ class OutboundManager(ConnectionManager):
         exchange.plan = plans[at]
         count_call(exchange)
         request_state_of(exchange).hash_key = hash_connection(pool.hash, source)
-        pool.send(exchange)
+        send(exchange)
 
     def plan_first_match(
         self, matches: Callable[[Matcher, Head], bool], conn: Downstream, head: Head, source: str
@@ -267,7 +280,9 @@ class OutboundManager(ConnectionManager):
         if send and head.path == WATCH and conn.manager is self:
             plans[0].on_request = partial(_start_watch, send)
             return plans[0]
-        if send is None and self._health and (unfit := self._health.unfit_for(conn)):
+        if conn in self.pins:
+            send = send_pinned
+        elif send is None and self._health and (unfit := self._health.unfit_for(conn)):
             plans = replace_unfit_splits(plans, unfit)
             send = partial(send_to_fit_instance, unfit)
         if send or timeout_s or len(plans) > 1 or not compiled.is_plain():
@@ -296,6 +311,7 @@ class OutboundManager(ConnectionManager):
         if (
             not (self._health and is_health)
             or target_pool_of(plan).is_one_instance
+            or conn in self.pins
             or isinstance(conn, Http1Downstream)
         ):
             return None
@@ -350,7 +366,11 @@ def _start_watch(answer: Callable[[Exchange], None], exchange: Exchange) -> None
     answer(exchange)
 
 
-def _send_hashed(key: int, exchange: Exchange) -> None:
+def _send_hashed(key: int | None, send: Send, exchange: Exchange) -> None:
     count_call(exchange)
     request_state_of(exchange).hash_key = key
+    send(exchange)
+
+
+def _send(exchange: Exchange) -> None:
     exchange.plan.pool.send(exchange)

@@ -18,9 +18,10 @@ from ..policy.failures import NO_RESPONSE, no_instance_reply
 from ..policy.instance_health import LONG_AGO
 from ..policy.instance_wait import PAUSE_S
 from ..policy.picker import NoInstance, Picker
+from ..policy.pins import PinPicker
 from ..policy.retry import NO_RETRY
 from ..policy.scoreboard import Result, Verdict
-from . import idle_streams, pool_states
+from . import idle_streams, pinned, pool_states
 from .endpoint import Endpoint
 from .exchange import Exchange, Plan, reply_locally
 from .hand_back import HandBacks
@@ -37,6 +38,7 @@ class TargetPool(Pool):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.picker: Picker[Endpoint] = Picker(lambda: self.random(), self._on_selection_changed)
+        self.pins = PinPicker(self.endpoints)
         self.failover: Sequence[TargetPool] = ()
         self.unknown = UnknownInstances(self)
         self._hand_backs = HandBacks(self, self.picker)
@@ -56,6 +58,7 @@ class TargetPool(Pool):
         removed = self._replace_endpoints(wanted)
         for endpoint in wanted:
             self._update_endpoint(self.endpoints[endpoint.key], endpoint, now)
+        self.pins.configure(target)
         self._is_configured = True
         self.is_one_instance = target.subset.startswith(ONE_INSTANCE)
         self.requests_max = target.requests_max
@@ -92,6 +95,7 @@ class TargetPool(Pool):
 
     def close(self) -> None:
         self.failover = ()
+        self.pins = PinPicker({})
         self.picker.close(self.outbox.clock())
         super().close()
         self.unknown.configure(is_eager=False)
@@ -113,6 +117,9 @@ class TargetPool(Pool):
     def enqueue(self, exchange: Exchange, endpoint: Endpoint | None) -> None:
         """Queues the request for `endpoint`. If that is None, the request fails over, waits or fails."""
         choice = endpoint or self._pick_elsewhere(exchange)
+        if pin := pinned.pin_of(exchange):
+            picked = choice if isinstance(choice, Endpoint) else None
+            choice = pinned.narrow(exchange, pin, picked, None) or (NoInstance.FAIL if picked else choice)
         if isinstance(choice, Endpoint):
             if choice.pool is not self:
                 self.series.failovers += 1
@@ -137,9 +144,11 @@ class TargetPool(Pool):
 
     def pick_for_retry(self, exchange: Exchange, failed: Endpoint | None, number: int) -> Endpoint | None:
         tried = exchange.request_state.tried if exchange.request_state is not None else ()
-        return self.picker.pick_for_retry(
+        picked = self.picker.pick_for_retry(
             failed, tried, _hash_of(exchange), number, exchange.plan.retry, self.outbox.clock()
         )
+        pin = pinned.pin_of(exchange)
+        return pinned.narrow(exchange, pin, picked, failed) if pin else picked
 
     def has_healthy_failover(self, failed: Pool | None) -> bool:
         pools = (self, *self.failover)

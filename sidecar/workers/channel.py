@@ -37,6 +37,7 @@ class Kind(IntEnum):
     REOPEN = 8  # reopens the access log
     DRAIN = 9  # JSON: seconds
     TURN_AWAY = 10  # asks callers to avoid the instance
+    ROWS = 11  # JSON: all rows of mesh discovery, for the next CONFIG
     # To the supervisor
     BIND = 20  # JSON: address
     RELEASE = 21

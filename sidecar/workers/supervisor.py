@@ -27,6 +27,7 @@ from weft.kernel.errors import EnvironmentProblem, PortTaken, WeftError
 from weft.mesh_client.identity import Svid
 from weft.mesh_client.renewal import backoff_s
 from weft.pb.mesh.v1 import mesh_pb2
+from weft.protocol.rows import NO_ROWS
 from weft.protocol.tap_query import parse_tap
 
 from ..config.snapshot import Snapshot
@@ -111,7 +112,10 @@ class WorkerPool:
             raise
 
     def swap_snapshot(self, snapshot: Snapshot) -> None:
+        has_new_rows = snapshot.rows is not self._snapshot.rows
         self._snapshot = snapshot
+        if has_new_rows:
+            self._send_rows(self._workers)
         content = self._encode_config()
         for worker in self._workers:
             self._queue_message(worker, Kind.CONFIG, content)
@@ -230,6 +234,8 @@ class WorkerPool:
         worker.sent_svid = None
         self._telemetry.workers[worker.number] = process.pid
         self._send_svid(worker)
+        if self._snapshot.rows is not NO_ROWS:
+            self._send_rows([worker])
         self._queue_message(worker, Kind.CONFIG, self._encode_config())
         self._queue_message(worker, Kind.COUNTERS)
         for about, feed in self._taps.items():
@@ -335,6 +341,11 @@ class WorkerPool:
         snapshot = self._snapshot
         delta = mesh_pb2.Delta(index=snapshot.index, upserts=snapshot.source.values())
         return delta.SerializeToString()
+
+    def _send_rows(self, workers: list[_Worker]) -> None:
+        content = json.dumps(self._snapshot.rows.changes_since(NO_ROWS)).encode()
+        for worker in workers:
+            self._queue_message(worker, Kind.ROWS, content)
 
     def _send_svid(self, worker: _Worker) -> None:
         worker.sent_svid = svid = self._tls.svid

@@ -14,6 +14,7 @@ from weft.pb.mesh.v1 import mesh_pb2 as pb
 from ..kernel.errors import WeftError
 from ..kernel.limits import BUNDLE_ROOTS_MAX
 from ..protocol.peers import cluster_sni
+from ..protocol.ports import without_port
 from ..protocol.transparent import LISTENER_HOST
 from . import gateways, trust
 from .filters import authorizers_of
@@ -89,7 +90,8 @@ class _Validator:
         outbound.add_targets(self._kinds["target"], self._kinds["endpoints"])
         authorizers = authorizers_of(self._result["intentions"].intentions)
         for name, resource in self._kinds["upstream"].items():
-            must_listen = not (role or proxy.transparent_port or name in authorizers)
+            is_further_port = name != without_port(name) and without_port(name) in self._kinds["upstream"]
+            must_listen = not (role or proxy.transparent_port or name in authorizers or is_further_port)
             outbound.add_upstream(name, resource, taken, must_listen=must_listen)
         self._result |= outbound.result
         self._validate_egress(taken)

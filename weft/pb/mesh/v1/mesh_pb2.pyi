@@ -2454,6 +2454,8 @@ class Endpoints(_message.Message):
     ONWARD_GATEWAYS_FIELD_NUMBER: _builtins.int
     TARGET_SNI_FIELD_NUMBER: _builtins.int
     IS_STALE_FIELD_NUMBER: _builtins.int
+    HAS_STAND_INS_FIELD_NUMBER: _builtins.int
+    FILTER_DIGEST_FIELD_NUMBER: _builtins.int
     try_direct: _builtins.bool
     """With gateways: an endpoint's own address is used once a handshake there
     has proved the peer.
@@ -2464,6 +2466,12 @@ class Endpoints(_message.Message):
     """
     is_stale: _builtins.bool
     """With gateways: the peering stream is down, so `endpoints` may be outdated."""
+    has_stand_ins: _builtins.bool
+    """These two and `Endpoint.likenesses` are set only with the feature "rows".
+    an endpoint may take the calls of one with the same likeness
+    """
+    filter_digest: _builtins.int
+    """changes with the filter of the target's subset; 0: none, or unknown"""
     @_builtins.property
     def endpoints(self) -> _containers.RepeatedCompositeFieldContainer[Global___Endpoint]: ...
     @_builtins.property
@@ -2483,10 +2491,12 @@ class Endpoints(_message.Message):
         onward_gateways: _abc.Iterable[Global___GatewayAddress] | None = ...,
         target_sni: _builtins.str = ...,
         is_stale: _builtins.bool = ...,
+        has_stand_ins: _builtins.bool = ...,
+        filter_digest: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoints", b"endpoints", "gateways", b"gateways", "is_stale", b"is_stale", "onward_gateways", b"onward_gateways", "target_sni", b"target_sni", "try_direct", b"try_direct"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoints", b"endpoints", "filter_digest", b"filter_digest", "gateways", b"gateways", "has_stand_ins", b"has_stand_ins", "is_stale", b"is_stale", "onward_gateways", b"onward_gateways", "target_sni", b"target_sni", "try_direct", b"try_direct"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2543,6 +2553,7 @@ class Endpoint(_message.Message):
     SNI_FIELD_NUMBER: _builtins.int
     PORTS_FIELD_NUMBER: _builtins.int
     IS_UNKNOWN_FIELD_NUMBER: _builtins.int
+    LIKENESSES_FIELD_NUMBER: _builtins.int
     instance_key: _builtins.str
     """for a peer: "<datacenter>@<peer>/<node>/<service id>" """
     service_id: _builtins.str
@@ -2562,6 +2573,10 @@ class Endpoint(_message.Message):
     def ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the names of the application's ports"""
 
+    @_builtins.property
+    def likenesses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """For each row of the instance in the catalog, a hash of its tags and metadata."""
+
     def __init__(
         self,
         *,
@@ -2575,10 +2590,11 @@ class Endpoint(_message.Message):
         sni: _builtins.str = ...,
         ports: _abc.Iterable[_builtins.str] | None = ...,
         is_unknown: _builtins.bool = ...,
+        likenesses: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["locality", b"locality"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "healthy", b"healthy", "instance_key", b"instance_key", "is_unknown", b"is_unknown", "locality", b"locality", "port", b"port", "ports", b"ports", "service_id", b"service_id", "sni", b"sni", "weight", b"weight"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "healthy", b"healthy", "instance_key", b"instance_key", "is_unknown", b"is_unknown", "likenesses", b"likenesses", "locality", b"locality", "port", b"port", "ports", b"ports", "service_id", b"service_id", "sni", b"sni", "weight", b"weight"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

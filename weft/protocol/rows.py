@@ -1,0 +1,65 @@
+"""Sans-IO. The rows of the catalog that an application has found, and the addresses that stand for them.
+
+Each row has a host of its own in 127.0.0.0/8. All rows share a few listeners: the n-th listener leads to a
+row's n-th port. So no socket depends on the number of rows.
+"""
+
+import hashlib
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+VARIABLE = "WEFT_SUPERVISOR_ROWS"  # the abstract address at which the supervisor listens, without its NUL
+LISTENER_HOST = "0.0.0.0"
+LINE_BYTES_MAX = 16 * 1024 * 1024
+
+
+class Row(NamedTuple):
+    service: str  # the upstream: `orders` or `orders@west`
+    instance_key: str  # of the instance's sidecar
+    ports: tuple[str, ...]  # their names, by listener; "" is the default port
+    likeness: int
+
+    @classmethod
+    def from_json(cls, fields: list[Any]) -> "Row":
+        service, instance_key, ports, likeness = fields
+        return cls(service, instance_key, tuple(ports), likeness)
+
+
+class Rows(NamedTuple):
+    version: int = 0
+    listener_ports: tuple[int, ...] = ()
+    by_host: Mapping[str, Row] = {}
+
+    def changes_since(self, old: "Rows") -> dict[str, Any]:
+        """Returns the JSON with which `changed` turns `old` into these rows."""
+        return {
+            "version": self.version,
+            "listener_ports": self.listener_ports,
+            "set": {host: list(row) for host, row in self.by_host.items() if old.by_host.get(host) != row},
+            "removed": list(old.by_host.keys() - self.by_host.keys()),
+        }
+
+    def changed(self, changes: Mapping[str, Any]) -> "Rows":
+        by_host = {**self.by_host, **{host: Row.from_json(row) for host, row in changes["set"].items()}}
+        for host in changes["removed"]:
+            del by_host[host]
+        return Rows(changes["version"], tuple(changes["listener_ports"]), by_host)
+
+
+NO_ROWS = Rows()
+
+
+class Readiness(NamedTuple):
+    """What a sidecar says of its listeners' ports, and of the hosts that it was asked about."""
+
+    bound: Sequence[int] = ()
+    taken: Sequence[int] = ()  # it has failed to bind them
+    unrouted: Sequence[str] = ()  # it lacks their upstreams
+    unknown: Sequence[str] = ()  # it has not learned yet that their instances are healthy
+
+
+def likeness_of(tags: Iterable[str], meta: Mapping[str, str]) -> int:
+    """Returns a number that is equal for rows with the same tags and metadata, in any order."""
+    text = json.dumps([sorted(set(tags)), sorted(meta.items())])
+    return int.from_bytes(hashlib.sha256(text.encode()).digest()[:8], "big") >> 1
