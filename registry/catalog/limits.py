@@ -9,6 +9,9 @@ LABEL_BYTES_MAX = 240
 ADDRESS_CHARS_MAX = 253
 """The longest address: a DNS name without the final dot (RFC 1035, 2.3.4). IP addresses are shorter."""
 
+LISTED_ADDRESS_CHARS_MAX = 512
+"""The longest address that only clients read. It may be a URL, and gets the room of a metadata value."""
+
 PATH_BYTES_MAX = 107
 """The longest Unix socket path: the size of Linux's sun_path, minus the final NUL."""
 

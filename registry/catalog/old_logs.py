@@ -30,6 +30,7 @@ from .cross_table.peerings import reconcile_after_restore
 from .cross_table.running import keep_running
 from .cross_table.txn import BY_ID
 from .draft import Draft, Relations, on_delete
+from .free_texts import free_text_in
 from .handlers import run_handler
 from .restore import take_part
 from .schema import TRIGGERS, WATCHES
@@ -74,6 +75,7 @@ class Since(IntEnum):
     REVISED_VERDICTS = 48
     RESTORES_KEEP_SECRETS_REVOKED = 50
     TOKENS_END_WITH_RULES = 50
+    FREE_TEXTS = 50
 
 
 def run_as_then(draft: Draft, before: State, command: Command) -> Steps:
@@ -138,6 +140,8 @@ def _needed_by_rows(rows: command_pb2.Register) -> Iterator[int]:
         yield Since.WIDE_NAMES
     if not all(check.name for check in rows.checks):
         yield Since.WIDE_NAMES
+    if free_text_in(rows.node) or any(map(free_text_in, rows.services)):
+        yield Since.FREE_TEXTS
     for service in rows.services:
         if "/" in service.name:
             yield Since.WIDE_NAMES

@@ -15,8 +15,9 @@ from . import limits
 NAME = re.compile(rf"(?!\.{{1,2}}$)[A-Za-z0-9._-]{{1,{limits.NAME_CHARS_MAX}}}")
 _HOST = re.compile(rf"[A-Za-z0-9]([A-Za-z0-9_.-]{{0,{limits.ADDRESS_CHARS_MAX - 2}}}[A-Za-z0-9])?")
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-_META_KEY = re.compile(rf"[A-Za-z0-9_-]{{1,{limits.META_KEY_CHARS_MAX}}}")
+META_KEY = re.compile(rf"[A-Za-z0-9_-]{{1,{limits.META_KEY_CHARS_MAX}}}")
 _PORT_MAX = 65_535
+_WILDCARDS = ("0.0.0.0", "::")
 
 
 def refuse_unless(condition: object, message: str) -> None:
@@ -55,11 +56,27 @@ def check_address(field: str, value: str) -> None:
     """Accepts a host name, an IP address that others can reach, or an empty string."""
     if not value:
         return
+    refuse_unless(value not in _WILDCARDS, f"{field} {value!r}: others cannot reach it")
+    refuse_unless(is_host(value), f"{field} {value[:64]!r}: must be a host name or an IP address")
+
+
+def is_host(value: str) -> bool:
+    """Whether a proxy can dial the address as it is written."""
+    return bool(_HOST.fullmatch(value) or is_ip(value)) and value not in _WILDCARDS
+
+
+def host_in(address: str) -> str:
+    """Returns the address without brackets or a final dot, or "" if no proxy can dial it, such as a URL."""
+    host = address[1:-1] if address[:1] + address[-1:] == "[]" else address.removesuffix(".")
+    return host if is_host(host) else ""
+
+
+def check_listed_address(field: str, value: str) -> None:
+    """Validates an address that is listed for clients, who may give it any form."""
     refuse_unless(
-        _HOST.fullmatch(value) or is_ip(value),
-        f"{field} {value[:64]!r}: must be a host name or an IP address",
+        value.isprintable() and len(value) <= limits.LISTED_ADDRESS_CHARS_MAX,
+        f"{field} {value[:64]!r}: use at most {limits.LISTED_ADDRESS_CHARS_MAX} printable characters",
     )
-    refuse_unless(value not in ("0.0.0.0", "::"), f"{field} {value!r}: others cannot reach it")
 
 
 def check_socket_path(field: str, value: str) -> None:
@@ -75,10 +92,13 @@ def check_length(field: str, value: str, maximum: int) -> None:
         raise InvalidCommand(f"{field}: longer than {maximum} characters")
 
 
-def check_meta(field: str, pairs: Mapping[str, str]) -> None:
+def check_meta(field: str, pairs: Mapping[str, str], *, has_any_keys: bool = False) -> None:
     refuse_unless(len(pairs) <= limits.META_PAIRS_MAX, f"{field}: more than {limits.META_PAIRS_MAX} pairs")
     for key, value in pairs.items():
-        refuse_unless(_META_KEY.fullmatch(key), f"{field} key {key[:64]!r}: use letters, digits, '-', '_'")
+        if has_any_keys:
+            check_label(f"{field} key", key)
+        else:
+            refuse_unless(META_KEY.fullmatch(key), f"{field} key {key[:64]!r}: use letters, digits, '-', '_'")
         check_length(f"{field}.{key}", value, limits.META_VALUE_CHARS_MAX)
 
 
@@ -86,5 +106,5 @@ def check_tagged_addresses(pairs: Mapping[str, tuple[str, int]]) -> None:
     refuse_unless(len(pairs) <= limits.META_PAIRS_MAX, "TaggedAddresses: too many")
     for key, (value, number) in pairs.items():
         check_label("TaggedAddresses", key)
-        check_address(f"TaggedAddresses.{key}", value)
+        check_listed_address(f"TaggedAddresses.{key}", value)
         check_port(f"TaggedAddresses.{key}.Port", number)

@@ -15,6 +15,7 @@ import orjson
 from google.protobuf.message import Message
 
 from weft.pb.catalog.v1.command_pb2 import Command
+from weft.pb.catalog.v1.state_pb2 import Node, Service
 from weft.protocol.audiences import ANY_AUDIENCE, is_any_audience
 from weft.protocol.releases import PREVIOUS_RELEASE, THIS_RELEASE
 
@@ -28,6 +29,7 @@ from ..errors import ServerTooOld
 from ..filter.expression import comparisons
 from ..filter.fields import Field, ListOf, MapOf, Struct
 from ..filter.rows import HEALTH_ENTRY
+from .free_texts import free_text_in
 from .servers import ID_META, server_rows
 from .state import State
 from .tables.cluster_version import COMMAND_VERSION, PREVIOUS_VERSION, version_of
@@ -94,6 +96,8 @@ def _binds_any_audience(config_json: bytes) -> bool:
 
 
 def _terms_of_message(message: Message) -> Iterator[Term]:
+    if isinstance(message, Node | Service) and (text := free_text_in(message)):
+        yield message.DESCRIPTOR.name, text
     for field, value in message.ListFields():
         yield message.DESCRIPTOR.name, field.name
         items = value.values() if isinstance(value, Mapping) else value if field.is_repeated else (value,)

@@ -13,6 +13,7 @@ from ipaddress import IPv4Address, IPv6Address
 
 from weft.kernel.cloud_metadata import effective_address, is_metadata
 
+from ..catalog.rules import host_in
 from ..catalog.state import State
 from ..catalog.tables.checks import Check
 from ..catalog.tables.nodes import NODES
@@ -68,4 +69,4 @@ def registered_hosts(state: State, check: Check) -> frozenset[str]:
             service.address,
             *(tagged_address.address for tagged_address in service.tagged_addresses.values()),
         }
-    return frozenset(hosts - {""})
+    return frozenset(map(host_in, hosts)) - {""}

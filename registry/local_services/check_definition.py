@@ -33,9 +33,9 @@ ARGUMENT_CHARS_MAX = 8192  # per command-line argument
 _UNSUPPORTED = {
     "Script": "Script is not supported, as checks run without a shell; use Args, a program and its arguments",
     "DockerContainerID": "Docker checks are not supported: use HTTP, TCP, GRPC or TTL",
-    "Shell": "Docker checks are not supported: use HTTP, TCP, GRPC or TTL",
 }
-_IGNORED = ("Token", "Namespace", "Partition", "SessionName")
+_IGNORED = ("Token", "Namespace", "Partition", "SessionName", "Shell")  # only a Docker check has a shell
+_TARGETS = ("http", "tcp", "udp", "grpc", "h2ping")  # of several, Consul probes the first
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +70,7 @@ def read_check(fields: Fields) -> CheckSpec | None:
             raise InvalidDefinition(f"Invalid check: {message}")
     for name in _IGNORED:
         fields.raw(name)
-    definition = read_definition(fields)
+    definition = _with_one_target(read_definition(fields))
     # Consul knows both spellings: `CheckID` in service definitions, `ID` in check registrations.
     spec = CheckSpec(
         id=fields.text("CheckID") or fields.text("ID"),
@@ -123,6 +123,11 @@ def read_definition(fields: Fields) -> CheckDefinition:
         output_bytes_max=_parse_output_size(fields),
         disable_redirects=fields.boolean("DisableRedirects"),
     )
+
+
+def _with_one_target(definition: CheckDefinition) -> CheckDefinition:
+    given = [kind for kind in _TARGETS if getattr(definition, kind)]
+    return replace(definition, **dict.fromkeys(given[1:], ""))  # type: ignore[arg-type]  # they are texts
 
 
 def _parse_output_size(fields: Fields) -> int:

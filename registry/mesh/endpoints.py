@@ -11,6 +11,7 @@ from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ..catalog.health import ServiceEntry, read_connect_nodes
 from ..catalog.render import entry_filter
+from ..catalog.rules import host_in
 from ..catalog.state import State
 from ..catalog.tables.checks import CRITICAL, PASSING, WARNING, Check, checks_of, is_maintenance, worst_status
 from ..catalog.tables.services import SERVICES, SERVICES_BY_CONNECT, Service
@@ -79,7 +80,7 @@ def build_endpoints(
             for instance in instances
             if not _is_in_maintenance(instance)
         ]
-    return pb.Endpoints(endpoints=[row for row in rows if row.address])  # a node may have no address
+    return pb.Endpoints(endpoints=[row for row in rows if row.address])  # some have none to dial
 
 
 class _Instance(NamedTuple):
@@ -93,6 +94,11 @@ def _with_application(state: State, entry: ServiceEntry) -> _Instance:
     if application is None:
         return _Instance(entry, None, entry.checks)
     return _Instance(entry, application, (*entry.checks, *checks_of(state, application)))
+
+
+def _dialled_address(row: Service) -> str:
+    """An egress gateway dials services outside the mesh, whose address may have any form."""
+    return row.address if row.kind else host_in(row.address)
 
 
 def _spans_nodes(instances: Iterable[_Instance]) -> bool:
@@ -186,7 +192,7 @@ def _build_endpoint(instance: _Instance, only_passing: bool) -> pb.Endpoint:
     return pb.Endpoint(
         instance_key=row.instance_key,
         service_id=application.id if application else row.id,
-        address=row.address or instance.entry.node.address,
+        address=_dialled_address(row) if row.address else instance.entry.node.address,
         port=row.port,
         weight=weight,
         healthy=is_well and is_current,

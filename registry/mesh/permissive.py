@@ -5,6 +5,7 @@ from ipaddress import ip_address
 from weft.kernel.addresses import is_ip
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
+from ..catalog.rules import host_in
 from ..catalog.state import State
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config
 from ..catalog.tables.nodes import Node
@@ -44,7 +45,7 @@ def check_opening(before: State, after: State, entry: Entry | None) -> None:
 def apply_plaintext_address(proxy: pb.Proxy, application: Service, node: Node | None) -> None:
     """Sets the address that the catalog gives out, if a sidecar can listen there. A host name is taken to be
     the node's, because a listener on all addresses would collide with the application's."""
-    host = application.address
+    host = host_in(application.address)
     if not is_ip(host) and host != "localhost":
         host = node.address if node else ""
     if not application.port or not is_ip(host) or ip_address(host).is_unspecified:

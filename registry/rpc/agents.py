@@ -230,4 +230,5 @@ async def _read_hello(peer: AgentPeer, context: Context) -> pb.Hello:
     )
     rules.refuse_unless(row.address, "Address: missing; give the node's address")
     validate_node(row)
+    rules.check_meta("NodeMeta", row.meta)  # as in Consul, only the catalog's own route takes any key
     return hello

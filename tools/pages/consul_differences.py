@@ -143,25 +143,27 @@ STRICTER = Reason(
     "Consul stores these and fails later, or ignores a part. Weft answers 400 and names the field.",
     (
         Known(
-            "a port outside 0 to 65,535; an address that is no host name or IP address, such as `[::1]`",
+            "a port outside 0 to 65,535; no host name or IP address in the `Address` of a node, a proxy, a "
+            "gateway or a native service, or in a gateway's `TaggedAddresses`",
             "stored",
-            "refused",
-            _refused('"Port": 70000', '"Port": -1', '"Address": "http://', r'"Address": "\[::1\]"'),
+            "refused; no proxy could dial it",
+            _refused('"Port": 70000', '"Port": -1'),
         ),
         Known(
-            "a node name with a space; a `NodeMeta` key with other signs than letters, digits, `-` and `_`",
-            "stored by `catalog/register`, but refused in an agent's settings",
+            "a node name with a space",
+            "stored by `catalog/register`",
             "refused",
-            _refused("node with space", r'"NodeMeta": \{"a\.b"'),
+            _refused("node with space"),
         ),
         Known(
-            "a check with an unknown status, with both `HTTP` and `TCP`, or with a URL without a scheme",
-            "stored",
+            "a check with an unknown status, or with a URL without a scheme",
+            "stored, and never passes",
             "refused",
-            _refused('"Status": "odd"', '"HTTP": .*"TCP"', '"HTTP": "127'),
+            _refused('"Status": "odd"', '"HTTP": "127'),
         ),
         Known(
-            "tags over 256 KiB, a service id over 240 bytes, a key over 2,048 bytes",
+            "tags over 256 KiB, a service id over 240 bytes, an address over 512 characters, "
+            "a key over 2,048 bytes",
             "stored",
             "refused; see [Limits](limits.md#sizes-and-other-rates)",
             _refused('"Tags": ."xxx', '"ID": "xxx', "^PUT kv/kkk"),

@@ -79,7 +79,7 @@ def validate_node(row: Node) -> None:
     if row.id:
         rules.check_uuid("Node ID", row.id)
     rules.check_tagged_addresses({key: (value, 0) for key, value in row.tagged_addresses.items()})
-    rules.check_meta("NodeMeta", row.meta)
+    rules.check_meta("NodeMeta", row.meta, has_any_keys=True)
 
 
 def validate_node_name(value: str) -> None:

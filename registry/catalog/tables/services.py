@@ -298,7 +298,8 @@ def validate_service(row: Service) -> None:
     rules.check_label("Service ID", row.id)
     rules.check_label("Service Name", row.name)
     validate_tags(row.tags)
-    rules.check_address("Address", row.address)
+    is_dialled = row.kind or row.connect_native
+    (rules.check_address if is_dialled else rules.check_listed_address)("Address", row.address)
     rules.check_port("Port", row.port)
     if row.ports:
         is_plain = not (row.kind or row.connect_native or row.socket_path)
@@ -321,6 +322,8 @@ def validate_service(row: Service) -> None:
 def _validate_gateway(row: Service) -> None:
     rules.check_name("Service Name", row.name)
     refuse_unless(not row.connect_native, "Connect.Native: a gateway cannot be native too; leave one out")
+    for tag, tagged in row.tagged_addresses.items():
+        rules.check_address(f"TaggedAddresses.{tag}", tagged.address)  # peers dial `wan`
     if row.kind in (MESH_GATEWAY, TERMINATING_GATEWAY):
         refuse_unless(row.port, f"Port: missing; a {row.kind} needs the port that sidecars connect to")
     if proxy := row.proxy:

@@ -40,6 +40,7 @@ def odd_registrations(both: Differential) -> None:
         dict.fromkeys(("Checks", "Tags", "Meta", "Weights", "Connect", "Proxy")),
         *({"Port": it} for it in (-1, "1", 1.0)),
         *({"Address": it} for it in ("0.0.0.0", "http://host/path", "[::1]")),
+        {"TaggedAddresses": {"grpc": {"Address": "grpc://10.0.0.1:9000?isSecure=false", "Port": 9000}}},
         *({"Meta": it} for it in ({"a b": "c"}, {"a": 1}, {"a": None}, {"a": "x" * 513})),
         *({"Tags": it} for it in (["x" * 3000], list(map(str, range(2000))), [None], ["x" * 300_000])),
         *({"Weights": it} for it in ({"Passing": 0, "Warning": 0}, {"Passing": 3})),
