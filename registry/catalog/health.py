@@ -2,6 +2,10 @@
 
 from typing import NamedTuple
 
+from weft.protocol.machines import SIDECAR_SUFFIX
+
+from .own_name import under_own_name
+from .rows import with_values
 from .state import Read, State
 from .tables.checks import Check, checks_of, worst_status
 from .tables.nodes import NODES, Node, watch_node
@@ -30,7 +34,17 @@ class ServiceEntry(NamedTuple):
 
 def read_service_nodes(state: State, name: str) -> Read[tuple[ServiceEntry, ...]]:
     """Instances of a service with node and checks (catalog/service and health/service)."""
-    return state.read(_service_entries(state, state[SERVICES_BY_NAME], name), watch_service(name))
+    entries = _service_entries(state, state[SERVICES_BY_NAME], name)
+    if name.endswith(SIDECAR_SUFFIX):
+        entries = tuple(map(_under_own_name, entries))
+    return state.read(entries, watch_service(name))
+
+
+def _under_own_name(entry: ServiceEntry) -> ServiceEntry:
+    row = under_own_name(entry.service)
+    if row is entry.service:
+        return entry
+    return ServiceEntry(entry.node, row, tuple(with_values(check, service_tags=()) for check in entry.checks))
 
 
 def read_connect_nodes(state: State, name: str) -> Read[tuple[ServiceEntry, ...]]:

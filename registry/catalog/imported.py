@@ -11,6 +11,7 @@ from weft.protocol.peers import qualified, split_qualified
 
 from . import query_rows
 from .health import ServiceEntry, read_service_nodes
+from .own_name import MARK
 from .rows import Indexes, with_indexes, with_values
 from .state import Read, Slot, State
 from .table import Table
@@ -127,7 +128,8 @@ class DecodedImport:
     def tags(self) -> dict[str, set[str]]:
         tags: dict[str, set[str]] = {}
         for instance in self.row.decode().instances:
-            tags.setdefault(instance.service.name, set()).update(instance.service.tags)
+            row = instance.service
+            tags.setdefault(row.name, set()).update(() if row.proxy.config_json == MARK else row.tags)
         return tags
 
 

@@ -16,6 +16,7 @@ from weft.protocol.ports import split_port
 from weft.proxy_rules.values import Unusable
 
 from ..catalog.health import ServiceEntry, read_connect_nodes, read_service_nodes
+from ..catalog.own_name import MARK, is_supervised_sidecar
 from ..catalog.proxy_config import NO_CONFIG
 from ..catalog.rules import NAME
 from ..catalog.servers import SERVER_SERVICE
@@ -242,6 +243,7 @@ def _export_instance(entry: ServiceEntry) -> Instance:
             state_pb2.Proxy(
                 destination_service=proxy.destination_service,
                 destination_service_id=proxy.destination_service_id,
+                config_json=MARK if is_supervised_sidecar(entry.service) else b"",
             )
         )
     for check in entry.checks:

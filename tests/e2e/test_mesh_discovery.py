@@ -283,8 +283,8 @@ def test_own_registration_is_the_supervised_instance(dev, tmp_path, own_id):
     view = caller.view
     with started(named("shop", port)), caller.running():
         assert register("earlier run").status == register(own_id).status == 200
-        for service in ("shop", "shop-sidecar-proxy"):
-            (row,) = dev.ok("GET", f"/v1/catalog/service/{service}")
+        for route, service in (("service", "shop"), ("connect", "shop-sidecar-proxy")):
+            (row,) = dev.ok("GET", f"/v1/catalog/{route}/shop")
             assert (row["ServiceID"], row["ServiceTags"], row["ServiceMeta"]) == (
                 service,
                 ["a", "b"],

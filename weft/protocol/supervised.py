@@ -8,3 +8,6 @@ APPLICATION_CHECK = "Application"
 GATEWAY_CHECK = "Gateway"
 SUPERVISOR_CHECKS = (APPLICATION_CHECK, GATEWAY_CHECK)  # the names of the TTL check that a supervisor renews
 DRAIN_REASON = "draining"
+
+SUPERVISED_KEY = "weft_supervised"
+"""In a sidecar's Proxy.Config: its tags and metadata are the application's, and count only in the mesh."""

@@ -18,7 +18,7 @@ from weft.protocol.check_outputs import is_expired
 from weft.protocol.instance_names import service_of, split_instance
 from weft.protocol.peers import split_qualified
 from weft.protocol.ports import split_port
-from weft.protocol.supervised import APPLICATION_CHECK, DRAIN_REASON
+from weft.protocol.supervised import APPLICATION_CHECK, DRAIN_REASON, SUPERVISED_KEY
 from weft.protocol.transparent import TRANSPARENT
 
 from ..client.api import ApiClient, ApiError, is_local
@@ -127,6 +127,8 @@ class Instance:
         if self.redirect_port:
             settings = {"OutboundListenerPort": self.redirect_port, "Addresses": dict(self.caught)}
             sidecar["Proxy"] |= {"Mode": TRANSPARENT, "TransparentProxy": settings}
+        if self.tags or self.meta or self.own_tags or self.own_meta:
+            sidecar["Proxy"]["Config"] = {SUPERVISED_KEY: True}
         if self.local_address:
             sidecar["Proxy"]["LocalServiceAddress"] = self.local_address
         if self.address:

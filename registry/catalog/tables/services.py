@@ -23,6 +23,7 @@ from .. import interning, rules
 from ..columns import Converter, Layout
 from ..draft import Draft, on_delete, on_put
 from ..named_ports import NamedPort, check_port_name, validate_ports
+from ..own_name import is_supervised_sidecar, under_own_name
 from ..proxy_config import parse_object, read_proxy, read_transparent, read_upstream
 from ..rows import NO_INDEXES, Indexes, indexes_to_pb
 from ..rules import refuse_unless
@@ -240,7 +241,7 @@ def read_service_names(state: State) -> Read[dict[str, tuple[str, ...]]]:
     """Maps each service name to the sorted union of its instances' tags. The names are sorted too."""
     tags: dict[str, set[str]] = {}
     for row in state[SERVICES_BY_NAME].values():
-        tags.setdefault(row.name, set()).update(row.tags)
+        tags.setdefault(row.name, set()).update(under_own_name(row).tags)
     return state.read({name: tuple(sorted(union)) for name, union in tags.items()}, WATCH_SERVICES)
 
 
@@ -268,9 +269,13 @@ def put_service(draft: Draft, node: Node, row: Service) -> None:
     draft.put(SERVICES, row)
 
 
+def _as_listed(row: Service) -> tuple[object, ...]:
+    return row.name, row.tags, is_supervised_sidecar(row)
+
+
 @on_put(SERVICES)
 def _notify_name_list(draft: Draft, old: Service | None, row: Service) -> None:
-    if not old or (old.name, old.tags) != (row.name, row.tags):
+    if not old or _as_listed(old) != _as_listed(row):
         draft.touched.add(WATCH_SERVICES)
 
 

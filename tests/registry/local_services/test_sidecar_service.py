@@ -9,6 +9,7 @@ from registry.local_services.service_definition import NodeRef, parse_service
 from registry.local_services.sidecar_service import expand_sidecar
 from tests.support.control_plane.registry import Client
 from weft.kernel.limits import SIDECAR_PORTS
+from weft_cli.supervisor.instance import Instance
 
 HOME = NodeRef("n1", "dc1")
 
@@ -128,3 +129,18 @@ async def test_deregistering_service_removes_its_sidecar(client: Client) -> None
     await client.put("/v1/agent/service/deregister/web")
     assert await client.get("/v1/agent/services") == {}
     assert await client.get("/v1/agent/checks") == {}
+
+
+@pytest.mark.parametrize("is_supervised", [True, False])
+async def test_supervisors_sidecar_has_the_tags_only_in_the_mesh(client: Client, is_supervised) -> None:
+    definition = Instance("shop", "shop", 9001, tags=("public",), meta=(("k", "v"),)).definition()
+    if not is_supervised:
+        definition["Connect"] = {"SidecarService": {}}
+    await client.put("/v1/agent/service/register", definition)
+    by_name = [] if is_supervised else ["public"]
+    assert (await client.get("/v1/catalog/services"))["shop-sidecar-proxy"] == by_name
+    assert len(await client.get("/v1/catalog/service/shop-sidecar-proxy?tag=public")) == len(by_name)
+    (entry,) = await client.get("/v1/health/service/shop-sidecar-proxy")
+    assert (entry["Service"]["Tags"], bool(entry["Service"]["Meta"])) == (by_name, not is_supervised)
+    (entry,) = await client.get("/v1/health/connect/shop?tag=public")
+    assert entry["Service"]["Meta"] == {"k": "v"}
