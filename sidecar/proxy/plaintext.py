@@ -3,8 +3,7 @@
 A listener has the number of its application's port. If it came first, an application that binds all
 addresses could not start. So it is open only while the application listens.
 
-Some clients ignore the catalog's health, and call each address that takes a connection. So a listener also
-closes, and sends its callers away, soon after the instance has begun to drain.
+A drain does not close it: callers outside the mesh cache addresses, and would be served without the sidecar.
 """
 
 import asyncio
@@ -20,9 +19,9 @@ from .inbound_ports import InboundPorts
 from .listener_set import PLAINTEXT, ListenerSpec
 
 STARTING_POLL_S = 0.025  # short, because the catalog sends callers as soon as the application listens
+DRAINING_POLL_S = 0.1  # a closed port sends callers on, but an open one without application fails them
 RUNNING_POLL_S = 1.0
 PROBE_S = 1.0
-NOTICE_S = 0.5  # for other clients to learn of a drain; shorter than the supervisor's notice
 
 
 class PlaintextListeners:
@@ -35,8 +34,7 @@ class PlaintextListeners:
         self._open_ports: list[Inbound] = []
         self._watches: dict[Address, asyncio.Task[None]] = {}  # by the application's address
         self._listening: set[Address] = set()
-        self._notice: asyncio.Task[None] | None = None  # set while the instance drains
-        self._has_left = False
+        self._is_draining = False
 
     def configure(self, snapshot: Snapshot) -> None:
         inbound = snapshot.inbound
@@ -47,13 +45,7 @@ class PlaintextListeners:
             self._watches.pop(app).cancel()
         for app in watched - self._watches.keys():
             self._watches[app] = self._tasks.spawn_loop(partial(self._watch, app), "plaintext port")
-        is_leaving = snapshot.draining and bool(self._open_ports) and not inbound.app_policy.dialed_directly
-        if is_leaving and self._notice is None:
-            self._notice = self._tasks.spawn_loop(self._leave, "notice of the plaintext port")
-        elif not is_leaving and self._notice is not None:
-            self._notice.cancel()
-            self._notice = None
-            self._has_left = False
+        self._is_draining = snapshot.draining
 
     def specs(self, taken: Collection[Address]) -> dict[str, ListenerSpec]:
         """Returns the listeners that should be open now. `taken` has the addresses of the other listeners."""
@@ -66,12 +58,7 @@ class PlaintextListeners:
         }
 
     def _is_due(self, port: Inbound) -> bool:
-        return not self._has_left and (port.app in self._listening or not _may_collide(port))
-
-    async def _leave(self) -> None:
-        await asyncio.sleep(NOTICE_S)
-        self._has_left = True
-        self._on_changed()
+        return port.app in self._listening or not _may_collide(port)
 
     async def _watch(self, app: Address) -> None:
         while True:
@@ -79,7 +66,8 @@ class PlaintextListeners:
             if is_up != (app in self._listening):
                 self._listening ^= {app}
                 self._on_changed()
-            await (next_tick(RUNNING_POLL_S) if is_up else asyncio.sleep(STARTING_POLL_S))
+            period_s = DRAINING_POLL_S if self._is_draining else RUNNING_POLL_S
+            await (next_tick(period_s) if is_up else asyncio.sleep(STARTING_POLL_S))
 
     def _on_changed(self) -> None:
         self._changed()

@@ -149,21 +149,21 @@ async def test_port_is_held_only_while_the_application_listens(site):
     await until(lambda: not site.is_open())
 
 
-@pytest.mark.parametrize("cause", ["drain", "crash"])
-async def test_connected_caller_is_sent_away(site, cause):
+async def test_draining_port_serves_until_the_application_ends_and_then_sends_callers_away(site):
     await site.open()
-    maintenance = "/v1/agent/service/maintenance/a-sidecar-proxy?enable="
+    await site.client.put("/v1/agent/service/maintenance/a-sidecar-proxy?enable=true")
+    await site.write()
+    await asyncio.sleep(5)
+    assert await site.status() == 200
     client = H2Connection()
     client.initiate_connection()
     async with calling(site.application.port, ADDRESS) as (reader, writer):
         writer.write(client.data_to_send())
         assert await reader.read(1)
-        await (site.client.put(f"{maintenance}true") if cause == "drain" else site.application.stop())
-        await site.write()
+        await site.application.stop()
         await reader.readuntil(frames.goaway(frames.STREAM_ID_MAX, ErrorCode.NO_ERROR))
     assert await site.status() == 0
-    await (site.client.put(f"{maintenance}false") if cause == "drain" else site.application.restart())
-    await site.write()
+    await site.application.restart()
     await until(site.is_open)
 
 
