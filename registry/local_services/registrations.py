@@ -5,14 +5,14 @@ restart needs, including the definitions of checks.
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
 from weft.kernel.limits import SIDECAR_PORTS
 from weft.pb.catalog.v1.command_pb2 import Registrant
-from weft.protocol.supervised import DRAIN_REASON, SUPERVISOR_CHECKS
+from weft.protocol.supervised import DRAIN_REASON, SUPERVISOR_CHECKS, further_check_id
 
 from ..acl.access import Access
 from ..acl.caller import UNRESTRICTED, Caller
@@ -30,7 +30,7 @@ from ..catalog.tables.checks import (
     update_check,
 )
 from ..catalog.tables.nodes import Node
-from ..catalog.tables.services import SERVICES, Service, instance_key
+from ..catalog.tables.services import SERVICES, SERVICES_BY_NAME, Service, instance_key
 from ..replica.writer import Writer
 from .address_change import readdress_check, readdress_service
 from .authorization import authorize_register
@@ -236,12 +236,13 @@ class LocalServices:
         raise NoPortLeft(f"no port left for a sidecar {between}: set SidecarService.Port")
 
     async def deregister(self, service_id: str, caller: Caller) -> None:
-        """Removes an instance and its sidecar.
+        """Removes an instance, its sidecar, and the further registrations of its supervised application.
 
         Raises UnknownService, PermissionDenied, and what Log.propose raises.
         """
-        require_service_change(caller, self.service(service_id))
-        ids = [service_id]
+        row = self.service(service_id)
+        require_service_change(caller, row)
+        ids = [service_id, *_further_ids(self._view(), row)]
         sidecar = self._view()[SERVICES].get((self.node.name, sidecar_id(service_id)))
         if sidecar and sidecar.proxy and sidecar.proxy.destination_service_id == service_id:
             ids.append(sidecar.id)
@@ -342,6 +343,13 @@ class LocalServices:
 
     def _view(self) -> State:
         return self._writer.view()
+
+
+def _further_ids(view: State, instance: Service) -> Iterator[str]:
+    for row in view[SERVICES_BY_NAME].prefix((instance.name, instance.node)):
+        alias = view[CHECKS].get((row.node, further_check_id(row.id)))
+        if alias and (alias.service_id, alias.definition.alias_service) == (row.id, instance.id):
+            yield row.id
 
 
 def to_check_row(spec: CheckSpec, node: str) -> Check:

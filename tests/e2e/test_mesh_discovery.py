@@ -372,6 +372,55 @@ def test_address_and_checks_outlive_an_update_and_a_restart(dev, tmp_path):
             assert listed()[1] == {"service:till": "passing"}
 
 
+def test_several_registrations_keep_their_ports_and_end_with_the_instance(dev, tmp_path):
+    def passing():
+        rows = (it["Service"] for it in dev.ok("GET", "/v1/health/service/duo?passing"))
+        return {row["Port"]: (row["Tags"], row["Weights"]["Passing"]) for row in rows}
+
+    ports = {"http": free_port(), "grpc": free_port()}
+    caller = Caller(dev, tmp_path, "duo", *(f"--port={name}={port}" for name, port in ports.items()))
+    both = {port: ([name], 3) for name, port in ports.items()}
+    with started(named("duo", ports["http"])), started(named("duo", ports["grpc"])):
+        with caller.running():
+            for name, port in ports.items():
+                own = {"ID": name, "Name": "duo", "Port": port, "Tags": [name], "Weights": {"Passing": 3}}
+                assert ask(caller.view, REGISTER, own | {"Check": {"TTL": "1h"}}).status == 200
+                assert ask(caller.view, f"/v1/agent/check/pass/service:{name}", b"").status == 200
+            eventually(lambda: passing() == both, "both pass")
+            assert not has_instance_outside(Registration(ApiClient(dev.http), Instance("duo", "duo")))
+        assert not dev.ok("GET", "/v1/catalog/service/duo")
+        with caller.running():
+            eventually(lambda: passing() == both, "both are restored")
+            assert ask(caller.view, "/v1/agent/service/deregister/grpc", b"").status == 200
+            assert [*passing()] == [ports["http"]]
+
+
+def test_check_and_maintenance_belong_to_whoever_made_them(dev, tmp_path):
+    def names():
+        return {it["CheckID"] for it in dev.ok("GET", "/v1/health/checks/spring")} - {"service:spring"}
+
+    def put(path, body=b""):
+        assert ask(caller.view, path, body).status == 200
+
+    caller = Caller(dev, tmp_path, "spring")
+    own = {"ID": "x", "Name": "spring", "Check": {"TTL": "1h"}}
+    with caller.running():
+        put(REGISTER, own)
+        put("/v1/agent/service/maintenance/x?enable=true")
+        assert names() == {"service:x", "service:spring:maintenance"}
+        dev.ok("PUT", "/v1/agent/check/register", {"Name": "disk", "ServiceID": "spring", "TTL": "1h"})
+        dev.ok("PUT", "/v1/agent/service/maintenance/spring?enable=true")
+        operators = {"disk", "_service_maintenance:spring"}
+        put("/v1/agent/service/deregister/x")
+        put(f"{REGISTER}?replace-existing-checks=true", own)
+        put("/v1/agent/service/maintenance/x?enable=false")
+        assert names() == {"service:x", *operators}
+    (caller.state / "discovery.json").unlink()
+    with caller.running():
+        assert names() == operators
+    dev.ok("PUT", "/v1/agent/service/deregister/spring")
+
+
 def test_run_names_the_view_and_takes_a_declared_upstream(dev):
     port = free_port()
     program = ["sh", "-c", 'echo "at $CONSUL_HTTP_ADDR ssl $CONSUL_HTTP_SSL."; exec sleep 600']

@@ -4,6 +4,11 @@ A drain ends with the process that it drains. Any other maintenance lasts until 
 supervised instance stays registered for that long, even while it is stopped.
 """
 
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from weft.answers.catalog import ServiceEntry
+
 APPLICATION_CHECK = "Application"
 GATEWAY_CHECK = "Gateway"
 SUPERVISOR_CHECKS = (APPLICATION_CHECK, GATEWAY_CHECK)  # the names of the TTL check that a supervisor renews
@@ -11,3 +16,12 @@ DRAIN_REASON = "draining"
 
 SUPERVISED_KEY = "weft_supervised"
 """In a sidecar's Proxy.Config: its tags and metadata are the application's, and count only in the mesh."""
+
+
+def further_check_id(row_id: str) -> str:
+    """The alias check that ties an application's further registration to its supervised instance."""
+    return f"service:{row_id}:instance"
+
+
+def is_further_row(entry: "ServiceEntry") -> bool:
+    return any(check["CheckID"] == further_check_id(entry["Service"]["ID"]) for check in entry["Checks"])

@@ -3,6 +3,7 @@
 Field names are read as the agent reads them, in any spelling. The agent validates and authorises the result.
 """
 
+import re
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
@@ -11,14 +12,18 @@ from urllib.parse import urlsplit
 import orjson
 
 from weft.formats.json_fields import canonical_key
-from weft.kernel.addresses import join_host_port, split_host_port
+from weft.kernel.addresses import bracket_host, join_host_port, split_host_port
 from weft.kernel.errors import UsageError
+from weft.protocol.machines import SIDECAR_SUFFIX
 
 from .state import Registered
 
 Fields = dict[str, Any]  # by canonical key
 
 LEFT = "The application has deregistered itself"
+MAINTENANCE = "Service Maintenance Mode"  # Spring Cloud looks for this name
+_TAGGED = canonical_key("TaggedAddresses")
+_AS_GIVEN = (_TAGGED, *map(canonical_key, ("Weights", "EnableTagOverride", "Locality")))
 _APPLICATION_HOSTS = ("127.0.0.1", "::1", "localhost")  # not 127.0.1.1, which is a machine's name on Debian
 _TARGETS = ("http", "tcp", "grpc", "h2ping", "udp")
 _DEREGISTER_AFTER = canonical_key("DeregisterCriticalServiceAfter")
@@ -31,6 +36,7 @@ class Own(NamedTuple):
     id: str
     ports: tuple[int, ...]
     host: str
+    port: int = 0  # the default one
 
     @property
     def check_id(self) -> str:
@@ -39,6 +45,14 @@ class Own(NamedTuple):
     @property
     def left_check_id(self) -> str:
         return f"service:{self.id}:deregistered"
+
+    @property
+    def maintenance_check_id(self) -> str:
+        return f"service:{self.id}:maintenance"
+
+    def row_id_for(self, asked: str) -> str:
+        """The id of a further registration's row, which must not replace the instance or its sidecar."""
+        return f"{asked}:application" if asked in (self.id, self.id + SIDECAR_SUFFIX) else asked
 
     def check_id_for(self, asked: str) -> str:
         """The id of an application's check at the agent. The supervisor's own check is not to be touched."""
@@ -77,15 +91,44 @@ def read_registration(fields: Fields, own: Own) -> tuple[Registered, list[str]]:
     meta = _typed(fields, "meta", dict)
     if not all(isinstance(text, str) for text in (*tags, *meta.values())):
         raise UsageError("Request decode failed: Tags and Meta must hold strings")
-    address = _typed(fields, "address", str)
-    return Registered(id=own_id, address=address, tags=tuple(tags), meta=meta, checks=checks), dropped
+    registered = Registered(
+        id=own_id,
+        address=_typed(fields, "address", str),
+        port=_typed(fields, "port", int),
+        tags=tuple(tags),
+        meta=meta,
+        checks=checks,
+        rest={key: fields[key] for key in _AS_GIVEN if fields.get(key)},
+    )
+    return registered, dropped
+
+
+def moved_rest(registered: Registered, address: str, own: Own) -> dict[str, object]:
+    """Returns `rest` for an instance that is listed at `address`, and takes plaintext calls only there.
+
+    Kratos derives its endpoints, such as `grpc://127.0.0.1:9000`, from the address that it binds.
+    """
+    tagged = _typed(registered.rest, _TAGGED, dict)
+    if not (tagged and address and registered.address):
+        return registered.rest
+    in_url = re.compile(rf"(?<=//){re.escape(bracket_host(registered.address))}(?=[:/?]|$)")
+
+    def moved(entry: object) -> object:
+        fields = _fields(entry) if isinstance(entry, dict) else {}
+        text = _typed(fields, "address", str)
+        if fields.get("port") not in own.ports:
+            return entry
+        is_bare = text == registered.address
+        return fields | {"address": address if is_bare else in_url.sub(lambda _: bracket_host(address), text)}
+
+    return registered.rest | {_TAGGED: {tag: moved(entry) for tag, entry in tagged.items()}}
 
 
 def adapt_check(check: Fields, default_id: str, own: Own) -> tuple[str, Fields | None]:
     """Returns a check's id and its definition for the instance, or None if it cannot run. Raises UsageError.
 
-    The application listens on loopback, whatever address it advertises. Only the supervisor may remove the
-    instance, so DeregisterCriticalServiceAfter is left out.
+    The application listens on loopback, whatever address it advertises, but the request still names that one.
+    Only the supervisor may remove the instance, so DeregisterCriticalServiceAfter is left out.
     """
     check_id = own.check_id_for(_typed(check, "checkid", str) or _typed(check, "id", str) or default_id)
     adapted = {key: value for key, value in check.items() if key not in ("id", _DEREGISTER_AFTER)}
@@ -99,14 +142,27 @@ def adapt_check(check: Fields, default_id: str, own: Own) -> tuple[str, Fields |
             return check_id, None
         if host not in _APPLICATION_HOSTS:
             adapted[kind] = target.replace(authority, join_host_port(own.host, port), 1)
-            if target.startswith("https:") or check.get(f"{kind}usetls"):
+            is_named = target.startswith("https:") or check.get(f"{kind}usetls") or kind == "grpc"
+            if is_named:  # the name is also a gRPC probe's authority
                 adapted["tlsservername"] = check.get("tlsservername") or host
+            headers = _typed(check, "header", dict)
+            if (
+                kind == "http"
+                and host
+                and not any(value for it, value in headers.items() if it.lower() == "host")
+            ):
+                adapted["header"] = headers | {"Host": [authority]}
     return check_id, adapted
 
 
 def left_check(own: Own) -> Fields:
     """A check that keeps calls away from an application that has deregistered itself."""
     return {"checkid": own.left_check_id, "serviceid": own.id, "name": LEFT, "ttl": "720h"}
+
+
+def maintenance_check(own: Own, reason: str) -> Fields:
+    """A check that keeps calls away from an application that has put itself into maintenance."""
+    return left_check(own) | {"checkid": own.maintenance_check_id, "name": MAINTENANCE, "notes": reason}
 
 
 def lasting_checks(registered: Registered, statuses: Mapping[str, str]) -> tuple[Fields, ...]:

@@ -14,6 +14,21 @@ class Registered(msgspec.Struct, frozen=True, kw_only=True):
     tags: tuple[str, ...] = ()
     meta: dict[str, str] = {}
     checks: dict[str, dict[str, object]] = {}  # by id
+    port: int = 0
+    rest: dict[str, object] = {}  # the fields that apply as they are, such as the weights
+    further: "tuple[Registered, ...]" = ()  # its other registrations under the same name; see `own_rows`
+
+    @property
+    def check_ids(self) -> set[str]:
+        return {check_id for it in (self, *self.further) for check_id in it.checks}
+
+    def find(self, asked: object) -> "Registered | None":
+        return next((it for it in (*self.further, self) if it.id and it.id == asked), None)
+
+    def without_checks(self, ids: tuple[str, ...]) -> "Registered":
+        checks = {check_id: check for check_id, check in self.checks.items() if check_id not in ids}
+        further = tuple(it.without_checks(ids) for it in self.further)
+        return msgspec.structs.replace(self, checks=checks, further=further)
 
 
 class State(msgspec.Struct, frozen=True, kw_only=True):

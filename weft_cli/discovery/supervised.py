@@ -23,6 +23,10 @@ class Supervised(Protocol):
     @property
     def registered(self) -> Registered: ...
 
+    @property
+    def is_new_run(self) -> bool:
+        """Whether the application has not registered itself since its port was last closed."""
+
     def definition_with(self, registered: Registered) -> dict[str, Any]:
         """Returns the instance's definition with what is registered, without checks and sidecar."""
 
@@ -36,7 +40,7 @@ class Supervised(Protocol):
         """Returns once the instance may be changed."""
 
     async def adopt(self, registered: Registered) -> None:
-        """Makes the application's address, tags, metadata and checks those of the instance."""
+        """Gives the instance what the application has registered, and a row to each further registration."""
 
     async def upstream(self, service: str) -> tuple[str, int]:
         """Returns the host and the port at which the sidecar takes calls to `service`."""

@@ -90,6 +90,13 @@ class Instance:
     own_checks: tuple[dict[str, Any], ...] = ()
     own_tags: tuple[str, ...] = ()
     own_meta: tuple[tuple[str, str], ...] = ()
+    own_rest: tuple[tuple[str, object], ...] = ()  # other fields of the definition
+    own_notes: str = ""  # of the supervisor's check
+    further_rows: tuple[dict[str, Any], ...] = ()  # definitions; the agent removes them with the instance
+
+    @property
+    def listed_address(self) -> str:
+        return self.address if self.is_address_given else self.own_address or self.address
 
     @property
     def check_id(self) -> str:
@@ -136,11 +143,12 @@ class Instance:
         elif self.sidecar_port:
             sidecar["Port"] = self.sidecar_port
         return {
+            **dict(self.own_rest),
             "Name": self.service,
             "ID": self.id,
             "Port": self.port,
             **({"Ports": ports} if ports else {}),
-            "Address": self.address if self.is_address_given else self.own_address or self.address,
+            "Address": self.listed_address,
             "Tags": [*self.tags, *(tag for tag in self.own_tags if tag not in self.tags)],
             "Meta": dict(self.own_meta) | dict(self.meta),
             "Check": {
@@ -149,6 +157,7 @@ class Instance:
                 "TTL": f"{TTL_S}s",
                 "Status": "critical",
                 "DeregisterCriticalServiceAfter": DEREGISTER_AFTER,
+                **({"Notes": self.own_notes} if self.own_notes else {}),
             },
             **({"Checks": list(self.own_checks)} if self.own_checks else {}),
             "Connect": {"SidecarService": sidecar},
@@ -200,6 +209,7 @@ class Registration:
         api = self.api.with_token(token).without_waiting()
         with self._writing:
             api.call("PUT", "/v1/agent/service/register", {}, instance.definition())
+            _write_further_rows(api, instance, self.instance.further_rows)
             self.instance = instance
             self.api = api
 
@@ -214,6 +224,7 @@ class Registration:
         with self._writing:
             body = self.instance.definition()
             answer = self.api.call("PUT", "/v1/agent/service/register", {"credential": ""}, body)
+            self._restore_further_rows(self.api)
         self._end_earlier_drain()
         return Credential.from_json(orjson.dumps(answer))
 
@@ -223,7 +234,15 @@ class Registration:
             instance = replace(self.instance, sidecar_port=self.instance.sidecar_port or sidecar_port)
             api = self.api.fresh_copy(SHORT_TIMEOUT_S)
             api.call("PUT", "/v1/agent/service/register", {}, instance.definition())
+            self._restore_further_rows(api)
         self._end_earlier_drain()
+
+    def _restore_further_rows(self, api: ApiClient) -> None:
+        """A refusal must not keep the instance from starting. The next `update` then tries again."""
+        try:
+            _write_further_rows(api, self.instance)
+        except ApiError:
+            self.instance = replace(self.instance, further_rows=())
 
     def _end_earlier_drain(self) -> None:
         """At the first registration, ends any drain of an earlier supervisor.
@@ -325,6 +344,15 @@ class Registration:
         self.report_health(is_healthy=False, note=STOPPED)
         # Nobody gets the new credential, and it revokes ours.
         api.call("PUT", "/v1/agent/service/register", {"credential": ""}, self.instance.definition())
+
+
+def _write_further_rows(api: ApiClient, instance: Instance, written: tuple[dict[str, Any], ...] = ()) -> None:
+    """Turns the rows that are `written` into the instance's. Raises ApiError, Unavailable."""
+    for row in instance.further_rows:
+        if row not in written:
+            api.call("PUT", "/v1/agent/service/register", {}, row)
+    for row_id in {row["ID"] for row in written} - {row["ID"] for row in instance.further_rows}:
+        remove_instance(api, row_id)
 
 
 def maintenance_reasons(api: ApiClient, instance: Instance) -> dict[str, str]:

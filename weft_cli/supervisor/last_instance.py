@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from weft.kernel.errors import WeftError
+from weft.protocol.supervised import is_further_row
 
 from .instance import SHORT_TIMEOUT_S, Registration
 
@@ -41,7 +42,8 @@ def has_instance_outside(registration: Registration) -> bool:
     passing: list[ServiceEntry] = api.get(f"/v1/health/service/{service}", passing="")
     sidecars: list[ServiceEntry] = api.get(f"/v1/health/connect/{service}")
     meshed = {(row["Node"]["Node"], row["Service"]["Proxy"].get("DestinationServiceID")) for row in sidecars}
-    return any((row["Node"]["Node"], row["Service"]["ID"]) not in meshed for row in passing)
+    instances = (row for row in passing if not is_further_row(row))
+    return any((row["Node"]["Node"], row["Service"]["ID"]) not in meshed for row in instances)
 
 
 def _filters_without_failover(chain: Mapping[str, Any]) -> Iterator[str]:

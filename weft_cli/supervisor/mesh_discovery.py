@@ -27,7 +27,8 @@ from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
 from weft.kernel.saver import saver_of
 
 from ..client.api import ApiError
-from ..discovery import warm_up
+from ..client.instances import remove_instance
+from ..discovery import own_rows, warm_up
 from ..discovery.registration import Own, lasting_checks
 from ..discovery.relay import Relay
 from ..discovery.state import SERVICES_MAX, Registered, State, restore
@@ -98,6 +99,8 @@ class MeshDiscovery:
         taken = self._declared_ports()
         ports = {service: port for service, port in state.ports.items() if port not in taken}
         self._state = structs.replace(state, address=self._address, ports=ports)
+        if not inherited:
+            await asyncio.to_thread(self._remove_leftovers)
         self._warm_up = warm_up.WarmUp(is_over=state.is_warm)
         registration.instance = self._with_state(registration.instance)
 
@@ -125,7 +128,7 @@ class MeshDiscovery:
             await view.close()
         await self._tasks.close()
         if view is not None and self._core.is_owner:
-            if self._file is not None and self.registered.checks:
+            if self._file is not None and self.registered.check_ids:
                 self._state = structs.replace(self._state, statuses=await asyncio.to_thread(self._statuses))
             await self._save()  # with the uptime, by which the next boot knows that it is outdated
         if self._listener is not None:
@@ -138,8 +141,18 @@ class MeshDiscovery:
     def _statuses(self) -> dict[str, str]:
         with contextlib.suppress(WeftError):
             checks = self._registration.api.fresh_copy(SHORT_TIMEOUT_S).get("/v1/agent/checks")
-            return {key: check["Status"] for key, check in checks.items() if key in self.registered.checks}
+            return {key: checks[key]["Status"] for key in self.registered.check_ids & checks.keys()}
         return {}
+
+    def _remove_leftovers(self) -> None:
+        """An instance outlives a supervisor that was killed, or stopped in maintenance."""
+        api = self._registration.api.fresh_copy(SHORT_TIMEOUT_S)
+        with contextlib.suppress(WeftError):
+            check_ids, row_ids = own_rows.leftovers(api.get("/v1/agent/checks"), self.registered, self.own)
+            for check_id in check_ids:
+                api.call("PUT", f"/v1/agent/check/deregister/{check_id}")
+            for row_id in row_ids:
+                remove_instance(api, row_id)
 
     async def hold_back(self, verdict: HealthResult) -> HealthResult:
         """Fails an application that may still warm up, unless the operator has given a check for that."""
@@ -158,7 +171,7 @@ class MeshDiscovery:
     def own(self) -> Own:
         instance = self._registration.instance
         host = (instance.local_address or LOOPBACK[0]) if self._registration.is_local else ""
-        return Own(instance.service, instance.id, instance.ports, host)
+        return Own(instance.service, instance.id, instance.ports, host, instance.port)
 
     @property
     def token(self) -> str:
@@ -167,6 +180,10 @@ class MeshDiscovery:
     @property
     def registered(self) -> Registered:
         return self._state.registered
+
+    @property
+    def is_new_run(self) -> bool:
+        return not self._warm_up.is_over
 
     def definition_with(self, registered: Registered) -> dict[str, Any]:
         definition = _described(self._registration.instance, registered, {}).definition()
@@ -309,13 +326,20 @@ class MeshDiscovery:
 
 
 def _described(instance: Instance, registered: Registered, statuses: Mapping[str, str]) -> Instance:
-    return replace(
+    described = replace(
         instance,
         own_address=registered.address,
         own_checks=lasting_checks(registered, statuses),
         own_tags=registered.tags,
         own_meta=tuple(registered.meta.items()),
+        own_rest=tuple(registered.rest.items()),
+        own_notes=own_rows.notes_on(registered),
     )
+    own = Own(instance.service, instance.id, instance.ports, "")
+    rows = (
+        own_rows.further_definition(it, own, described.listed_address, statuses) for it in registered.further
+    )
+    return replace(described, further_rows=tuple(rows))
 
 
 def _is_callable(address: str) -> bool:

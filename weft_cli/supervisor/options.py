@@ -232,7 +232,8 @@ def _reparse_options(
     if rest.pop("WEFT_HTTP_ADDR", api.registry) != api.registry or rest or wanted.port != running.port:
         return None
     of_discovery = ("discovered", "own_address", "own_checks", "own_tags", "own_meta")
-    kept = ("id", "address", "is_address_given", "local_address", *of_discovery)
+    of_its_rows = ("own_rest", "own_notes", "further_rows")
+    kept = ("id", "address", "is_address_given", "local_address", *of_discovery, *of_its_rows)
     return replace(wanted, **{name: getattr(running, name) for name in kept}), checks
 
 

@@ -9,6 +9,7 @@ from weft_cli.discovery import answers, registration, state, warm_up
 from weft_cli.supervisor.instance import Instance, Upstream
 
 OWN = registration.Own("web", "web-8080", (8080,), "127.0.0.1")
+HOST = {"header": {"Host": ["vm1:8080"]}}
 
 
 def row(instance, status="passing", *, tags=(), meta=None, peer=""):
@@ -79,9 +80,10 @@ def test_checks_keep_the_ids_that_consul_gives_them():
 @pytest.mark.parametrize(
     ("given", "changed"),
     [
-        ({"http": "http://vm1:8080/up?at=vm1:8080"}, {"http": "http://127.0.0.1:8080/up?at=vm1:8080"}),
-        ({"http": "https://vm1:8080/"}, {"http": "https://127.0.0.1:8080/", "tlsservername": "vm1"}),
-        ({"grpc": "[fd00::1]:8080/web"}, {"grpc": "127.0.0.1:8080/web"}),
+        ({"http": "http://vm1:8080/up?at=vm1:8080"}, {"http": "http://127.0.0.1:8080/up?at=vm1:8080"} | HOST),
+        ({"http": "http://vm1:8080/", "header": {"host": ["a"]}}, {"http": "http://127.0.0.1:8080/"}),
+        ({"http": "https://vm1:8080/"}, {"http": "https://127.0.0.1:8080/", "tlsservername": "vm1"} | HOST),
+        ({"grpc": "[fd00::1]:8080/web"}, {"grpc": "127.0.0.1:8080/web", "tlsservername": "fd00::1"}),
         ({"tcp": ":8080"}, {"tcp": "127.0.0.1:8080"}),
         ({"tcp": "127.0.1.1:8080"}, {"tcp": "127.0.0.1:8080"}),
         ({"tcp": "[::1]:8080"}, {}),

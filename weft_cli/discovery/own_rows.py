@@ -1,0 +1,117 @@
+"""Sans-IO. Which of an application's registrations describes its instance, and the rows of the others.
+
+The instance's row has the default port, so it stands for the newest registration of that port. Each further
+one is a row without a sidecar, at the instance's address. The view leads from it to the instance's sidecar.
+"""
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+import orjson
+from msgspec.structs import replace
+
+from weft.protocol.supervised import further_check_id
+
+from .registration import Fields, Own, lasting_checks, left_check
+from .state import Registered
+
+FURTHER_MAX = 32  # beyond it the oldest goes, which is of an earlier run that did not deregister
+NOTES_CHARS_MAX = 4096  # the catalog's limit
+_NOTES = "The application has registered these checks: "
+
+
+def with_registration(
+    before: Registered, wanted: Registered, own: Own, *, replaces_checks: bool, is_new_run: bool
+) -> Registered:
+    """Adds a registration. It replaces the one with its id, and those of earlier runs with its port.
+
+    A program that has drawn a new id is known by a closed port in between, or by saying the same again.
+    """
+
+    def is_replaced(old: Registered) -> bool:
+        is_alike = is_new_run or (old.tags, old.meta) == (wanted.tags, wanted.meta)
+        return old.id == wanted.id or (old.port == wanted.port and is_alike)
+
+    has_left = own.left_check_id in before.checks
+    same = before.find(wanted.id)
+    if same and not replaces_checks and not (same is before and has_left):
+        ended = (own.maintenance_check_id,) if is_new_run else ()
+        wanted = replace(wanted, checks=same.without_checks(ended).checks | wanted.checks)
+    further = [it for it in before.further if not is_replaced(it)]
+    stays = bool(before.id) and not (has_left or is_replaced(before))
+    if wanted.port != own.port and (stays or wanted.port in own.ports):
+        is_void = before.id == wanted.id or (has_left and not before.id)
+        first = Registered() if is_void else before
+        return replace(first, further=(*further, wanted)[-FURTHER_MAX:])
+    if stays:
+        further.append(replace(before, further=()))
+    return replace(wanted, further=tuple(further[-FURTHER_MAX:]))
+
+
+def without_registration(before: Registered, gone: Registered, own: Own) -> Registered:
+    """Takes a registration away. If none is left for the instance's row, a check keeps calls away from it."""
+    further = [it for it in before.further if it is not gone]
+    if gone is not before and (before.id or further):
+        return replace(before, further=tuple(further))
+    if heir := next((it for it in reversed(further) if it.port == own.port), None):
+        return replace(heir, further=tuple(it for it in further if it is not heir))
+    return replace(before, checks={own.left_check_id: left_check(own)}, further=tuple(further))
+
+
+def with_check(before: Registered, owner: Registered, check: Fields) -> Registered:
+    changed = replace(owner, checks=owner.checks | {check["checkid"]: check})
+    if owner is before:
+        return changed
+    return replace(before, further=tuple(changed if it is owner else it for it in before.further))
+
+
+def further_definition(
+    registered: Registered, own: Own, address: str, statuses: Mapping[str, str]
+) -> dict[str, Any]:
+    """Returns the row of a further registration. `address` is the instance's. It passes only if that does."""
+    row_id = own.row_id_for(registered.id)
+    alias = {"checkid": further_check_id(row_id), "name": _alias_name(own), "aliasservice": own.id}
+    checks = (check | {"serviceid": row_id} for check in lasting_checks(registered, statuses))
+    return {
+        **registered.rest,
+        "Name": own.service,
+        "ID": row_id,
+        "Address": address if registered.port in own.ports else registered.address,
+        "Port": registered.port,
+        "Tags": list(registered.tags),
+        "Meta": registered.meta,
+        "Check": alias,
+        "Checks": list(checks),
+    }
+
+
+def notes_on(registered: Registered) -> str:
+    """Returns the notes of the supervisor's check. They tell the next supervisor whose checks are whose."""
+    ids = list(registered.checks)
+    while len(notes := _NOTES + orjson.dumps(ids).decode()) > NOTES_CHARS_MAX:
+        ids.pop()
+    return notes if ids else ""
+
+
+def leftovers(
+    checks: Mapping[str, Mapping[str, Any]], registered: Registered, own: Own
+) -> tuple[list[str], list[str]]:
+    """Returns the ids of the checks and of the rows that only an earlier run of the application has made.
+
+    `checks` are the agent's. Nobody would make those pass again.
+    """
+    noted: list[Any] = []
+    with suppress(ValueError, TypeError):
+        noted = list(orjson.loads(checks.get(own.check_id, {}).get("Notes", "").removeprefix(_NOTES)))
+    of_instance = (key for key, check in checks.items() if check["ServiceID"] == own.id)
+    rows = (check["ServiceID"] for check in checks.values() if check["Name"] == _alias_name(own))
+    kept = {own.row_id_for(it.id) for it in registered.further}
+    return (
+        [key for key in of_instance if key in noted and key not in registered.checks],
+        [row_id for row_id in rows if row_id not in kept],
+    )
+
+
+def _alias_name(own: Own) -> str:
+    return f"Instance {own.id}"
