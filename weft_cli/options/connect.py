@@ -80,7 +80,7 @@ def find_sidecar(api: ApiClient, service_id: str, proxy_id: str = "") -> Sidecar
                 f"this node has no sidecar {proxy_id or 'for ' + service_id}: register the service with "
                 "Connect.SidecarService, or find out why its registration was refused"
             ) from None
-        if error.status == 403:
+        if error.status == 403 and not api.local_secret:  # or else it has a remedy already
             raise ApiError(403, f"{error.text}; {DENIAL_REMEDY}") from None
         raise
     if row.get("Kind") != "connect-proxy":
@@ -104,7 +104,7 @@ def _normalize_block(block: object) -> dict[str, Any]:
 
 def _find_sidecar_id(api: ApiClient, service: str) -> str:
     """Returns the id of the sidecar of `service`: an instance id, or a service with one instance here."""
-    services: dict[str, Service] = api.get("/v1/agent/services")
+    services: dict[str, Service] = api.get("/v1/agent/services", kept="")
     rows = [row for row in services.values() if row.get("Kind") == "connect-proxy"]
     # Match the service name too, because another service's proxy may name the same instance id.
     if service in services:
