@@ -17,7 +17,7 @@ _HOST = re.compile(rf"[A-Za-z0-9]([A-Za-z0-9_.-]{{0,{limits.ADDRESS_CHARS_MAX - 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 META_KEY = re.compile(rf"[A-Za-z0-9_-]{{1,{limits.META_KEY_CHARS_MAX}}}")
 _PORT_MAX = 65_535
-_WILDCARDS = ("0.0.0.0", "::")
+WILDCARDS = ("0.0.0.0", "::")
 
 
 def refuse_unless(condition: object, message: str) -> None:
@@ -56,13 +56,13 @@ def check_address(field: str, value: str) -> None:
     """Accepts a host name, an IP address that others can reach, or an empty string."""
     if not value:
         return
-    refuse_unless(value not in _WILDCARDS, f"{field} {value!r}: others cannot reach it")
+    refuse_unless(value not in WILDCARDS, f"{field} {value!r}: others cannot reach it")
     refuse_unless(is_host(value), f"{field} {value[:64]!r}: must be a host name or an IP address")
 
 
 def is_host(value: str) -> bool:
     """Whether a proxy can dial the address as it is written."""
-    return bool(_HOST.fullmatch(value) or is_ip(value)) and value not in _WILDCARDS
+    return bool(_HOST.fullmatch(value) or is_ip(value)) and value not in WILDCARDS
 
 
 def host_in(address: str) -> str:

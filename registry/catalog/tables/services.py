@@ -303,8 +303,10 @@ def validate_service(row: Service) -> None:
     rules.check_label("Service ID", row.id)
     rules.check_label("Service Name", row.name)
     validate_tags(row.tags)
-    is_dialled = row.kind or row.connect_native
-    (rules.check_address if is_dialled else rules.check_listed_address)("Address", row.address)
+    if row.kind or row.connect_native or row.address in rules.WILDCARDS:
+        rules.check_address("Address", row.address)
+    else:
+        rules.check_listed_address("Address", row.address)
     rules.check_port("Port", row.port)
     if row.ports:
         is_plain = not (row.kind or row.connect_native or row.socket_path)

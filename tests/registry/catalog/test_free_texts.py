@@ -56,7 +56,7 @@ def test_dialled_address_is_a_host_and_any_is_bounded(row):
 
 def test_egress_gateway_gets_only_what_it_can_dial():
     catalog = MemoryCatalog.set_up()
-    addresses = ("[fd00::1]", "db.example.", "http://db/path", "0.0.0.0")
+    addresses = ("[fd00::1]", "db.example.", "http://db/path", "[0.0.0.0]")
     rows = [replace(PLAIN, id=str(number), address=address) for number, address in enumerate(addresses)]
     catalog.do(register(stamp(), NODE, rows))
     built = build_endpoints(catalog.state, read_service_nodes(catalog.state, "orders").rows)
