@@ -1,5 +1,6 @@
 """A fixed number of seeds, their repeatability, and that the planted bugs can be planted."""
 
+import functools
 import os
 import subprocess
 import sys
@@ -26,11 +27,14 @@ def test_no_seed_violates_an_invariant() -> None:
 
 
 def test_no_operation_on_servers_violates_an_invariant() -> None:
-    """Runs each operation once, alone."""
+    """Runs each operation once, alone. It starts a command, because a worker with threads must not fork."""
     seeds = {names[0]: seed for seed in range(300, 0, -1) if len(names := draw_operations(seed)) == 1}
     assert seeds.keys() == OPERATIONS.keys()
-    failed = [outcome for seed in seeds.values() if (outcome := run_seed(seed, servers=True)).rule]
-    assert not failed, "\n".join(f"{it.detail}\n  replay: {it.replay}" for it in failed)
+    flags = ("--servers", "--quiet", "--seed", *map(str, seeds.values()))
+    done = subprocess.run(
+        [sys.executable, "-m", "tests.simulation", *flags], cwd=PROJECT, capture_output=True, text=True
+    )
+    assert done.stdout.count("all held") == len(seeds), done.stdout + done.stderr
 
 
 def test_seeds_cover_every_fault_category() -> None:
@@ -62,21 +66,26 @@ def test_failure_output_includes_replay_command(capsys: pytest.CaptureFixture[st
     assert "two leaders\n  replay: python -m tests.simulation --seed 7\n" in capsys.readouterr().out
 
 
-def code_in_force() -> dict[tuple[str, object], object]:
+@functools.cache
+def namespaces() -> dict[int, Mapping[object, object]]:
     """What a bug can replace: the globals of the core and the simulator, their methods and their tables."""
     found = {}
     for name, module in list(sys.modules.items()):
         if not name.startswith(("registry.raft.", "registry.replica.", "tests.simulation.")):
             continue
+        found[id(module)] = vars(module)
         for key, value in vars(module).items():
-            found[name, key] = value
             members = vars(value) if isinstance(value, type) else value
             if isinstance(members, Mapping) and not key.startswith("__"):
-                found |= {(f"{name}.{key}", member): it for member, it in members.items()}
+                found[id(value)] = members
     return found
 
 
-def replaced_since(before: dict[tuple[str, object], object]) -> set[tuple[str, object]]:
+def code_in_force() -> dict[tuple[int, object], object]:
+    return {(owner, name): it for owner, members in namespaces().items() for name, it in members.items()}
+
+
+def replaced_since(before: dict[tuple[int, object], object]) -> set[tuple[int, object]]:
     return {place for place, value in code_in_force().items() if value is not before.get(place)}
 
 

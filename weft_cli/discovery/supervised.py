@@ -18,10 +18,18 @@ class Supervised(Protocol):
 
     @property
     def token(self) -> str:
-        """The supervisor's. The application never sees what it reads, and cannot choose what it writes."""
+        """The supervisor's. The application never sees it, and borrows it only if it is a local secret."""
+
+    @property
+    def trusted_users(self) -> tuple[int, ...]:
+        """The ids of the users who may borrow a local secret."""
 
     @property
     def registered(self) -> Registered: ...
+
+    @property
+    def is_new_run(self) -> bool:
+        """Whether the application has not registered itself since its port was last closed."""
 
     def definition_with(self, registered: Registered) -> dict[str, Any]:
         """Returns the instance's definition with what is registered, without checks and sidecar."""
@@ -36,7 +44,7 @@ class Supervised(Protocol):
         """Returns once the instance may be changed."""
 
     async def adopt(self, registered: Registered) -> None:
-        """Makes the application's address, tags, metadata and checks those of the instance."""
+        """Gives the instance what the application has registered, and a row to each further registration."""
 
     async def upstream(self, service: str) -> tuple[str, int]:
         """Returns the host and the port at which the sidecar takes calls to `service`."""

@@ -19,7 +19,7 @@ def start(mesh):
     mesh.enable(scene, f"python3 -m http.server --bind 127.0.0.1 --directory /srv/vault {scene.port}")
     mesh.weft(f"intention create thief {scene.name}")
     mesh.weft(f"intention create stranger {scene.name}")
-    mesh.front.run(f"weft enable stranger --upstream {scene.name}={scene.port} --token-file services.token")
+    mesh.front.run(f"weft enable stranger --upstream {scene.name}={scene.port} --token-file team.token")
     mesh.until(lambda: mesh.front.run(AS_STRANGER) == "200", "an allowed caller gets in")
     mesh.weft(f"intention delete stranger {scene.name}")
     mesh.until(lambda: mesh.front.run(AS_STRANGER, check=False) != "200", "the caller is denied")
@@ -38,7 +38,6 @@ def leak_token(mesh):
     front.write("new/target", f"https://{mesh.back.address}:{sidecar['Service']['Port']}")
     tries = [with_certificate("new"), *(with_token("new", it) for it in apis(front.run("cat servers")))]
     mesh.until(lambda: all(front.run(it) == "200" for it in tries), "the thief gets in")
-    mesh.weft(f"acl token delete {token['AccessorID']}")
     mesh.weft(f"acl token delete --revoke-credentials {token['AccessorID']}")
     mesh.until(lambda: all(front.run(it, check=False) != "200" for it in tries), "the thief is out", 20)
     front.run("mkdir -p loot && mv new/* loot")
