@@ -24,6 +24,7 @@ from ..catalog.state import Cluster, Read, State, WatchKey
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config, watch_config_entry
 from ..catalog.tables.nodes import node_to_pb
 from ..catalog.tables.services import SERVICES, WATCH_SERVICES, service_to_pb, watch_connect, watch_service
+from ..catalog.tables.virtual_addresses import is_dialed_directly
 from ..catalog.tags import are_long_tags, drop_long_tags
 from ..config_entries.kinds import decode_entry
 from ..config_entries.mesh_wide import ExportedServices
@@ -35,6 +36,7 @@ from .endpoints import endpoints, subset_of
 from .gateway_addresses import outside_listeners
 from .gateways.egress_links import link_watch_keys, route_via_gateway
 from .import_rules import NOT_EXPORTED
+from .likenesses import filter_digest_of
 from .matching import PROTOCOLS
 from .ports import default_port_of, has_named_port, ports_of, routes_for_port
 from .routes import DEFAULT, compile_routes, default_target, set_splits
@@ -117,6 +119,8 @@ def export_service(state: State, peer: str, name: str) -> Read[ExportedService]:
             endpoints=endpoints(state, target.leg.service, subset_of(target)),
             ports=ports_of(state, target.leg.service),
         )
+        added.endpoints.has_stand_ins = not is_dialed_directly(state, target.leg.service)
+        added.endpoints.filter_digest = filter_digest_of(subset_of(target))
         if outside := route_via_gateway(state, added.target):
             added.target.CopyFrom(outside[0])
             added.endpoints.CopyFrom(outside[1])

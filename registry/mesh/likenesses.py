@@ -8,15 +8,20 @@ from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.protocol.rows import likeness_of
 
 from ..catalog.tables.services import Service
+from ..config_entries.routing import Subset
+
+
+def filter_digest_of(subset: Subset) -> int:
+    return zlib.crc32(subset.filter.encode())
 
 
 def with_likenesses(
-    endpoints: pb.Endpoints, rows: Iterable[Service], subset_filter: str, *, has_stand_ins: bool
+    endpoints: pb.Endpoints, rows: Iterable[Service], *, has_stand_ins: bool, filter_digest: int
 ) -> pb.Resource:
     """Returns a copy of `endpoints`. `rows` are the service's instances and their sidecars."""
     copy = pb.Resource(endpoints=endpoints)
     copy.endpoints.has_stand_ins = has_stand_ins
-    copy.endpoints.filter_digest = zlib.crc32(subset_filter.encode())
+    copy.endpoints.filter_digest = filter_digest
     by_node = defaultdict[str, list[Service]](list)
     for row in rows:
         if not row.kind:

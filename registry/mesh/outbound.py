@@ -45,7 +45,7 @@ from .exports import sameness_groups
 from .gateway_addresses import WATCH_MESH_GATEWAYS
 from .gateways.egress_links import link_watch_keys, route_via_gateway
 from .imports import decode_import, imported_endpoints, path_to_peer
-from .likenesses import with_likenesses
+from .likenesses import filter_digest_of, with_likenesses
 from .linking import LinkedChain, PeerTarget, link_chain
 from .memo import Memo, versioned_resource
 from .peer_denials import denied_peer_targets, services_before
@@ -157,7 +157,9 @@ class OutboundCompiler:
         def make() -> pb.Resource:
             rows = state[SERVICES_BY_NAME].prefix((service,))
             listed = self._filter_by_port(whole, port).endpoints
-            return with_likenesses(listed, rows, subset.filter, has_stand_ins=has_stand_ins)
+            return with_likenesses(
+                listed, rows, has_stand_ins=has_stand_ins, filter_digest=filter_digest_of(subset)
+            )
 
         of = ("rows", subset, has_stand_ins)
         return self._memo.resource(with_port(whole.name, port), of, (whole,), make), size_bytes
@@ -219,13 +221,15 @@ class OutboundCompiler:
             yield self._with_imported_rows(caller, remote, imported) if ROWS in caller.features else imported
 
     def _with_imported_rows(self, caller: Caller, remote: PeerTarget, imported: pb.Resource) -> pb.Resource:
-        """Adds the likenesses, but allows no stand-ins: a peer does not tell what is dialled directly."""
         leg = remote.target.leg
         stored = caller.state[IMPORTED_SERVICES].get((leg.peer, leg.service))
 
         def make() -> pb.Resource:
             rows = (service_from_pb(it.service) for it in (stored.decode().instances if stored else ()))
-            return with_likenesses(imported.endpoints, rows, "", has_stand_ins=False)
+            told = remote.export.endpoints if remote.export else pb.Endpoints()
+            return with_likenesses(
+                imported.endpoints, rows, has_stand_ins=told.has_stand_ins, filter_digest=told.filter_digest
+            )
 
         return self._memo.resource(imported.name, "rows", (imported, stored), make)
 
@@ -289,8 +293,10 @@ class OutboundCompiler:
         linked = {
             name: self._compile_routes(caller, row, settings, caller.peers) for name, row in rows.items()
         }
-        if caller.proxy.mode == TRANSPARENT or ROWS in caller.features:
-            for name in sorted(_extra_port_upstreams(linked) - rows.keys()):
+        is_transparent = caller.proxy.mode == TRANSPARENT
+        if is_transparent or ROWS in caller.features:
+            whole = {name: it for name, it in linked.items() if is_transparent or name == without_port(name)}
+            for name in sorted(_extra_port_upstreams(whole) - rows.keys()):
                 rows[name] = self._memo.get("port", name, (), partial(parse_upstream_name, name))
                 linked[name] = self._compile_routes(caller, rows[name], settings, caller.peers)
         demands = {name: self._upstream_cost(caller, name, chain) for name, chain in linked.items()}

@@ -7,6 +7,7 @@ and the answer is a `Readiness`. Its first message has all rows. The two may be 
 import asyncio
 import contextlib
 import json
+import socket
 from collections.abc import Callable, Collection
 from typing import Any
 
@@ -47,13 +48,15 @@ class RowsLink:
             log.warning("the supervisor has not sent the rows of mesh discovery; starting without them")
 
     async def _follow(self) -> None:
-        with contextlib.suppress(ConnectionError):  # the supervisor has closed its view
-            reader, writer = await asyncio.open_unix_connection(f"\0{self._address}", limit=LINE_BYTES_MAX)
-            with contextlib.closing(writer):
-                if socket_channel.peer_pid(writer.get_extra_info("socket")) == self._supervisor_pid:
+        with socket.socket(socket.AF_UNIX) as channel, contextlib.suppress(ConnectionError):
+            channel.setblocking(False)
+            channel.connect(f"\0{self._address}")  # uvloop cannot dial an abstract address
+            if socket_channel.peer_pid(channel) == self._supervisor_pid:
+                reader, writer = await asyncio.open_unix_connection(sock=channel.dup(), limit=LINE_BYTES_MAX)
+                with contextlib.closing(writer):
                     await self._answer_each(reader, writer)
         self._has_begun.set()
-        await asyncio.Event().wait()  # the rows stay as they are
+        await asyncio.Event().wait()  # the supervisor has closed its view, so the rows stay as they are
 
     async def _answer_each(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         known = NO_ROWS

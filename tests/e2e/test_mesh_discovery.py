@@ -6,16 +6,19 @@ import os
 import signal
 import socket
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import NamedTuple
 
 import pytest
 
+from bench import procfs
 from tests.e2e.supervised import started
 from tests.support.forking import STARTED, WEFT
 from tests.support.processes import children, free_port, listens, read_proc, sidecar_port_flag
 from tests.support.real_processes.dev import running_dev
+from tests.support.real_processes.released import PROJECT, released_source
 from tests.support.waiting import eventually
 from weft_cli.client.api import ApiClient
 from weft_cli.program import run
@@ -63,11 +66,11 @@ def addresses(reply):
     return [f"{it['Service']['Address']}:{it['Service']['Port']}" for it in reply.json]
 
 
-def find(view, service, **how):
+def find(view, service, query="", **how):
     """The one address of a service. A busy machine may take longer for a new upstream than the view waits."""
 
     def found():
-        reply = ask(view, f"/v1/health/service/{service}?passing", **how)
+        reply = ask(view, f"/v1/health/service/{service}?passing{query}", **how)
         return reply.status == 200 and addresses(reply)
 
     (address,) = eventually(found, f"the view names {service}")
@@ -200,35 +203,15 @@ def test_blocking_query_follows_a_service_into_the_mesh_and_out(dev, web):
     before = ask(web.view, "/v1/health/service/stock?passing")
     assert addresses(before) == outside
     with ThreadPoolExecutor() as pool:
-        joined = pool.submit(watch, before, lambda found: found != outside)
+        joined = pool.submit(
+            watch, before, lambda found: any(not it.startswith("127.0.0.1:") for it in found)
+        )
         with meshed(dev, "stock", "--drain-timeout=60s") as stock:
-            (upstream,) = addresses(joined.result())
+            (upstream,) = {*addresses(joined.result())} - {*outside}
             eventually(lambda: name_at(upstream) == "stock", "the upstream leads to the instance")
-            left = pool.submit(watch, joined.result(), lambda found: found != [upstream])
+            left = pool.submit(watch, joined.result(), lambda found: upstream not in found)
             stock.terminate()
             assert addresses(left.result()) == outside
-
-
-def test_catalog_route_chooses_by_the_health_that_its_rows_lack(dev, web):
-    ttl = {"TTL": "1h", "Status": "warning"}
-    sidecar = {"SidecarService": {"Port": free_port(), "Check": ttl | {"CheckID": "inside"}}}
-    dev.ok("PUT", REGISTER, {"Name": "mixed", "Port": 1, "Connect": sidecar})
-    dev.ok("PUT", REGISTER, {"Name": "mixed", "ID": "mixed-outside", "Check": ttl | {"CheckID": "outside"}})
-    path = "/v1/catalog/service/mixed?filter=ServiceName==mixed"
-    eventually(lambda: ask(web.view, path).status == 200, "the upstream listens")
-    seen = 0
-    for inside, outside, expected in (
-        ("warn", "fail", "mixed-mesh"),
-        ("warn", "pass", "mixed-outside"),
-        ("fail", "warn", "mixed-outside"),
-        ("fail", "fail", "mixed-mesh"),
-    ):
-        dev.ok("PUT", f"/v1/agent/check/{inside}/inside")
-        dev.ok("PUT", f"/v1/agent/check/{outside}/outside")
-        reply = ask(web.view, f"{path}&index={seen}&wait=10m")
-        assert [it["ServiceID"] for it in reply.json] == [expected]
-        assert reply.index_seen > seen
-        seen = reply.index_seen
 
 
 def test_leaving_instance_warns_if_one_outside_the_mesh_passes(dev):
@@ -428,7 +411,90 @@ def test_run_names_the_view_and_takes_a_declared_upstream(dev):
     command = [*WEFT, "run", *flags, "--mesh-discovery", "--", *program]
     with started(command, env=os.environ | {"CONSUL_HTTP_SSL": "true"}) as (_, output):
         output.expect(" ssl false.")
-        assert find(output.text.partition(" ssl false.")[0].split()[-1], "orders") == f"127.0.0.1:{port}"
+        found = find(output.text.partition(" ssl false.")[0].split()[-1], "orders")
+        assert name_at(found) == name_at(f"127.0.0.1:{port}") == "orders"
+
+
+def test_each_worker_serves_the_rows(dev, tmp_path):
+    with Caller(dev, tmp_path, "busy", "--workers=2").running() as caller:
+        orders = find(caller.view, "orders")
+        assert {name_at(orders) for _ in range(20)} == {"orders"}
+
+
+def test_port_that_the_previous_release_has_named_outlives_its_hot_restart_and_a_restart(dev, tmp_path):
+    (installed := tmp_path / "installed").symlink_to(released_source(tmp_path))
+    start = f"import sys; sys.path.insert(0, {str(installed)!r}); from weft.cli import main; sys.exit(main())"
+    caller = Caller(dev, tmp_path, "old-cart")
+    caller.command[: len(STARTED)] = [sys.executable, "-c", start]
+    with caller.running():
+        old = find(caller.view, "orders")
+        installed.unlink()
+        installed.symlink_to(PROJECT)
+        assert run(["unit", "reload", str(caller.state)]) == 0 and caller.first.wait(60) == 0
+        new = find(caller.view, "orders")
+        assert old != new and name_at(old) == name_at(new) == "orders"
+    with caller.running():
+        assert name_at(old) == name_at(new) == "orders"
+
+
+def test_rows_of_a_peer_lead_there(dev, web):
+    with running_dev("--datacenter=dc2", "--default-intention=deny") as west, meshed(west, "pay"):
+        token = west.ok("POST", "/v1/peering/token", {"PeerName": "east"})["PeeringToken"]
+        dev.ok("POST", "/v1/peering/establish", {"PeerName": "west", "PeeringToken": token})
+        exported = [{"Name": "pay", "Consumers": [{"Peer": "east"}]}]
+        west.ok("PUT", "/v1/config", {"Kind": "exported-services", "Name": "default", "Services": exported})
+        sources = [{"Name": "web", "Peer": "east", "Action": "allow"}]
+        west.ok("PUT", "/v1/config", {"Kind": "service-intentions", "Name": "pay", "Sources": sources})
+        pay = find(web.view, "pay", "&peer=west")
+        assert find(web.view, "pay", "&dc=west") == find(web.view, "pay", "&dc=west&cached") == pay
+        eventually(lambda: name_at(pay) == "pay", "the row leads to the peer")
+        assert ask(web.view, "/v1/health/service/pay?dc=north").status == 500
+        assert ask(web.view, "/v1/health/service/pay?passing").json == []
+        failover = {"*": {"Targets": [{"Peer": "west"}]}}
+        dev.ok("PUT", "/v1/config", {"Kind": "service-resolver", "Name": "pay", "Failover": failover})
+        eventually(lambda: name_at(find(web.view, "pay")) == "pay", "the fail-over's row leads there")
+        with meshed(west, "pay"):
+            eventually(lambda: len(ask(web.view, "/v1/health/service/pay?passing").json) == 2, "it has two")
+            both = addresses(ask(web.view, "/v1/health/service/pay?peer=west"))
+        eventually(lambda: [*map(name_at, both)] == ["pay"] * 2, "one stands in for the other")
+
+
+@pytest.mark.long
+def test_time_for_a_burst_of_look_ups_grows_linearly(tmp_path):
+    def register(name):
+        rows = []
+        for number in range(20):
+            own = f"{name}-{number}"
+            proxy = {"DestinationServiceName": name, "DestinationServiceID": own}
+            rows.append({"ID": own, "Service": name, "Port": 9000 + number, "Tags": ["v1"]})
+            rows.append(
+                {"ID": f"{own}-p", "Service": f"{name}-p", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}
+            )
+        dev.ok("PUT", "/v1/txn", [{"Service": {"Verb": "set", "Node": "far", "Service": it}} for it in rows])
+
+    def cpu_s_for(count):
+        with Caller(dev, tmp_path, f"web{count}").running() as caller, ThreadPoolExecutor(count) as pool:
+            pids = [caller.pid, *children(caller.pid)]
+            cpu_s, memory_mb, began = (
+                sum(map(procfs.cpu_s, pids)),
+                sum(map(procfs.rss_mb, pids)),
+                time.monotonic(),
+            )
+            replies = pool.map(
+                lambda name: ask(caller.view, f"/v1/health/service/{name}?passing"), names[:count]
+            )
+            assert len({address for reply in replies for address in addresses(reply)}) == 20 * count
+            cpu_s, memory_mb = sum(map(procfs.cpu_s, pids)) - cpu_s, sum(map(procfs.rss_mb, pids)) - memory_mb
+            print(f"{count}: {time.monotonic() - began:.1f} s, {cpu_s:.2f} s of CPU, +{memory_mb:.0f} MB")
+            return cpu_s
+
+    names = [f"s{number}" for number in range(200)]
+    with running_dev() as dev:
+        dev.ok("PUT", "/v1/catalog/register", {"Node": "far", "Address": "127.0.0.9"})
+        for name in names:
+            register(name)
+        few, _, many = map(cpu_s_for, (25, 100, 200))
+    assert many < 3 * 8 * few  # a square would be 64 times as much
 
 
 def test_taken_address_is_refused(dev, web, tmp_path):

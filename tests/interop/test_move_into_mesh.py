@@ -205,7 +205,7 @@ def test_services_move_from_discovery_to_default_deny_and_no_call_fails(company)
         plain_orders = company.start("orders", "plain-orders")
         both = {orders.port, plain_orders.port}
         eventually(lambda: company.registered("orders") == both, "orders also runs as before", START_S)
-        load.reaches(orders)
+        load.reaches(orders, plain_orders)
         leaving = guides.file("from-discovery", "leaving.json").replace("9001", str(orders.port))
         company.dev.ok("PUT", "/v1/agent/check/register", json.loads(leaving))
         load.reaches(plain_orders)

@@ -20,6 +20,10 @@ class Row(NamedTuple):
     ports: tuple[str, ...]  # their names, by listener; "" is the default port
     likeness: int
 
+    @property
+    def destination(self) -> tuple[str, str, tuple[str, ...]]:
+        return self.service, self.instance_key, self.ports
+
     @classmethod
     def from_json(cls, fields: list[Any]) -> "Row":
         service, instance_key, ports, likeness = fields

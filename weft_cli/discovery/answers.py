@@ -1,197 +1,163 @@
-"""Sans-IO. Decides whether a service is in the mesh, and builds the one entry that then stands for it.
+"""Sans-IO. Finds the rows of an answer that are in the mesh, and gives them their addresses there.
 
-A row is an instance as /v1/health/service or /v1/catalog/service shows it to the application. The entry is
-made only of such rows, so it tells nothing that the application's token may not read.
+An entry is an instance as /v1/health/service or /v1/catalog/service shows it to the application. Nothing is
+added to it but the failing checks of its sidecar.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from types import MappingProxyType
 from typing import Any, NamedTuple
 
-Row = Mapping[str, Any]
-Sidecars = Mapping[tuple[str, str], str]
-"""The status of each sidecar, by its node and its instance's id. The id is "" if the sidecar names none."""
-Statuses = Mapping[tuple[str, str], str]
-"""The status of each instance, by its node and its id."""
+from weft.protocol.peers import qualified
+from weft.protocol.rows import Row, likeness_of
+
+from .addresses import Move, moved_meta, moved_tagged, moved_tags
+
+Entry = Mapping[str, Any]
+Sidecars = Mapping[tuple[str, str], Entry]
+"""The entry of each sidecar, by its node and its instance's id. The id is "" if the sidecar names none."""
 
 PASSING = "passing"
 CRITICAL = "critical"
-NODE = "localhost"
 _BEST_FIRST = (PASSING, "warning", CRITICAL)
-_WEIGHTS = {"Passing": 1, "Warning": 1}
-_NO_STATUSES: Statuses = MappingProxyType({})
+_OF_THE_SERVICE = ("ID", "Address", "Port", "Ports", "Tags", "Meta", "TaggedAddresses")
 
 
-class Listed(NamedTuple):
-    """The fields of a row that matter here, whichever route it is from."""
+class Found(NamedTuple):
+    """An entry whose instance is in the mesh."""
 
-    node: str
     id: str
+    row: Row
+    numbers: tuple[int, ...]  # of the ports that `row` names
+    sidecar: Entry
+    health_index: int  # when its health last changed; 0 if it is critical
+
+
+class Target(NamedTuple):
+    """Where a service fails over to."""
+
     service: str
-    datacenter: str
-    tags: Sequence[str]
-    meta: Mapping[str, str]
-    status: str
-    create_index: int
-    modify_index: int
-    is_local: bool  # not of a peer
+    peer: str
+    filter: str
 
 
-class Choice(NamedTuple):
-    """One entry with `status` stands for the `meshed` instances. Without any, the `plain` rows answer."""
-
-    plain: Sequence[Row]
-    meshed: Sequence[Listed] = ()
-    status: str = PASSING
-
-
-def read_row(row: Row, statuses: Statuses = _NO_STATUSES) -> Listed:
-    """A row of the catalog has no checks. It is critical unless `statuses` says otherwise."""
-    if "Service" in row:
-        node = row["Node"]
-        service = row["Service"]
-        status = _status_of(row)
-    else:
-        node = row
-        service = {
-            key.removeprefix("Service"): row[key] for key in ("ServiceID", "ServiceTags", "ServiceMeta")
-        }
-        service |= {key: row[key] for key in ("CreateIndex", "ModifyIndex")} | {"Service": row["ServiceName"]}
-        status = statuses.get((row["Node"], row["ServiceID"]), CRITICAL)
-    return Listed(
-        node=node["Node"],
-        id=service["ID"],
-        service=service["Service"],
-        datacenter=node["Datacenter"],
-        tags=service["Tags"] or (),
-        meta=service["Meta"] or {},
-        status=status,
-        create_index=service["CreateIndex"],
-        modify_index=service["ModifyIndex"],
-        is_local=not node.get("PeerName"),
-    )
+def parts_of(entry: Entry) -> tuple[Entry, Entry]:
+    """Returns the node and the service, with the keys of /v1/health/service."""
+    if "Service" in entry:
+        return entry["Node"], entry["Service"]
+    service = {key: entry[f"Service{key}"] for key in _OF_THE_SERVICE if f"Service{key}" in entry}
+    return entry, service | {"Service": entry["ServiceName"]}
 
 
-def read_sidecars(rows: Iterable[Row]) -> Sidecars:
+def status_of(entry: Entry) -> str:
+    return max(map(_status_of_check, entry.get("Checks", ())), key=_BEST_FIRST.index, default=PASSING)
+
+
+def read_sidecars(entries: Iterable[Entry]) -> Sidecars:
     """Reads an answer of /v1/health/connect. Gateways and native instances are no sidecars."""
+    worst_first = sorted(entries, key=lambda entry: -_BEST_FIRST.index(status_of(entry)))
     return {
-        (row["Node"]["Node"], row["Service"]["Proxy"].get("DestinationServiceID", "")): _status_of(row)
-        for row in rows
-        if row["Service"].get("Kind") == "connect-proxy"
+        (entry["Node"]["Node"], entry["Service"]["Proxy"].get("DestinationServiceID", "")): entry
+        for entry in worst_first
+        if entry["Service"].get("Kind") == "connect-proxy"
     }
 
 
-def read_statuses(rows: Iterable[Row]) -> Statuses:
-    """Reads an answer of /v1/health/service."""
-    return {(listed.node, listed.id): listed.status for listed in map(read_row, rows)}
+def may_have_owner(entries: Iterable[Entry], sidecars: Sidecars) -> bool:
+    """Whether `find` needs the service's other instances."""
+    nodes = {node for node, _ in sidecars}
+    return any(parts_of(it)[0]["Node"] in nodes and _sidecar_of(it, sidecars) is None for it in entries)
 
 
-def choose(
-    rows: Sequence[Row], sidecars: Sidecars, statuses: Statuses = _NO_STATUSES, *, only_passing: bool
-) -> Choice:
-    """Chooses the instances in the mesh, unless one outside is healthier than all of them.
+def find(entry: Entry, sidecars: Sidecars, instances: Iterable[Entry], upstream: str) -> Found | None:
+    """Returns None outside the mesh. An entry that names a port of one of `instances` belongs to it."""
+    node, service = parts_of(entry)
+    owners = [entry] if _sidecar_of(entry, sidecars) else (it for it in instances if _has_port_of(it, entry))
+    for owner in owners:
+        if sidecar := _sidecar_of(owner, sidecars):
+            break
+    else:
+        return None
+    declared = parts_of(owner)[1]
+    named = {it["Name"]: it["Port"] for it in declared.get("Ports") or () if it["Port"] != declared["Port"]}
+    ports = {"": declared["Port"], **dict(sorted(named.items()))}
+    datacenter = qualified(node["Datacenter"], node.get("PeerName", ""))
+    instance_key = f"{datacenter}/{sidecar['Node']['Node']}/{sidecar['Service']['ID']}"
+    likeness = likeness_of(service["Tags"] or (), service["Meta"] or {})
+    indexes = (check.get("ModifyIndex", 0) for it in (entry, sidecar) for check in it.get("Checks", ()))
+    health_index = 0 if CRITICAL in (status_of(entry), status_of(sidecar)) else max((1, *indexes))
+    row = Row(upstream, instance_key, tuple(ports), likeness)
+    return Found(service["ID"], row, tuple(ports.values()), sidecar, health_index)
 
-    So an instance that is still starting or already leaving never takes the calls from those outside.
-    """
-    plain = []
-    meshed = []
-    for row in rows:
-        listed = read_row(row, statuses)
-        of_sidecar = sidecars.get((listed.node, listed.id)) or sidecars.get((listed.node, ""))
-        if of_sidecar and listed.is_local:
-            meshed.append(listed._replace(status=max(listed.status, of_sidecar, key=_BEST_FIRST.index)))
-        else:
-            plain.append(row)
-    status = min((listed.status for listed in meshed), key=_BEST_FIRST.index, default=CRITICAL)
-    is_outdone = any(
-        _BEST_FIRST.index(read_row(row, statuses).status) < _BEST_FIRST.index(status) for row in plain
+
+def moved(entry: Entry, found: Found, host: str, listener_ports: Sequence[int]) -> Entry:
+    """Returns the entry with the addresses that lead through the mesh."""
+    node, service = parts_of(entry)
+    of_node = node.get("TaggedAddresses") or {}
+    hosts = {it.lower() for it in (service["Address"], node["Address"], *of_node.values()) if it}
+    ports = dict(zip(found.numbers, listener_ports, strict=False))
+    names = [port["Name"] for port in service.get("Ports") or ()]
+    move = Move(hosts, host, ports, names, listener_ports[len(found.numbers)], node["Node"].lower())
+    changed: dict[str, Any] = {"Address": host, "Port": ports[service["Port"]]}
+    if named := service.get("Ports"):
+        changed["Ports"] = [port | {"Port": ports.get(port["Port"], move.closed_port)} for port in named]
+    if tags := service["Tags"]:
+        changed["Tags"] = moved_tags(tags, move)
+    if meta := service["Meta"]:
+        changed["Meta"] = moved_meta(meta, move)
+    if tagged := service.get("TaggedAddresses"):
+        changed["TaggedAddresses"] = moved_tagged(tagged, move)
+    node = {**node, "Address": host} | ({"TaggedAddresses": dict.fromkeys(of_node, host)} if of_node else {})
+    if "Service" not in entry:
+        return node | {f"Service{key}": value for key, value in changed.items()}
+    rank = _BEST_FIRST.index(status_of(entry))
+    worse = [it for it in found.sidecar["Checks"] if _BEST_FIRST.index(_status_of_check(it)) > rank]
+    checks = [*entry["Checks"], *(check | {"Output": "", "Definition": {}} for check in worse)]
+    return {**entry, "Node": node, "Service": {**service, **changed}, "Checks": checks}
+
+
+def can_serve(instances: Iterable[Entry], sidecars: Sidecars) -> bool:
+    """Whether one of the instances is not critical, and neither is its sidecar, if it has one."""
+    pairs = ((it, _sidecar_of(it, sidecars) or it) for it in instances)
+    return any(CRITICAL not in map(status_of, pair) for pair in pairs)
+
+
+def renamed(entry: Entry, name: str) -> Entry:
+    """Some clients drop an entry that has another name than they have asked for."""
+    return {**entry, "Service": entry["Service"] | {"Service": name}}
+
+
+def failover_targets(chain: Entry) -> list[Target]:
+    """Reads a discovery chain. Only the fail-overs of the service's own instances count, in their order."""
+    targets = chain["Targets"]
+    name = chain["ServiceName"]
+    resolvers = [node["Resolver"] for node in chain["Nodes"].values() if node["Type"] == "resolver"]
+    own = [it for it in resolvers if targets[it["Target"]]["Service"] == name]
+    others = (targets[key] for it in own for key in it.get("Failover", {}).get("Targets", ()))
+    reachable = (it for it in others if it.get("Peer") or it["Datacenter"] == chain["Datacenter"])
+    found = (Target(it["Service"], it.get("Peer", ""), it["Subset"].get("Filter", "")) for it in reachable)
+    return [target for target in dict.fromkeys(found) if target.peer or target.service != name]
+
+
+def is_rerouted(chain: Entry) -> bool:
+    """Whether a route, a split or a fail-over may send a call to another instance than the chosen one."""
+    return any(
+        target["Service"] != chain["ServiceName"] or target["ServiceSubset"] or target.get("Peer")
+        for target in chain["Targets"].values()
     )
-    if not meshed or is_outdone or (only_passing and status != PASSING):
-        return Choice(plain)
-    return Choice((), meshed, status)
 
 
-def leaves_some_out(choice: Choice, sidecars: Sidecars) -> bool:
-    """Whether calls will also reach instances that the application's filter has not selected."""
-    selected = {(listed.node, name) for listed in choice.meshed for name in (listed.id, "")}
-    return any(status == PASSING and key not in selected for key, status in sidecars.items())
+def _sidecar_of(entry: Entry, sidecars: Sidecars) -> Entry | None:
+    node, service = parts_of(entry)
+    return sidecars.get((node["Node"], service["ID"])) or sidecars.get((node["Node"], ""))
 
 
-def health_entry(choice: Choice, host: str, port: int) -> dict[str, Any]:
-    service = _service(choice.meshed, host, port)
-    indexes = {key: service[key] for key in ("CreateIndex", "ModifyIndex")}
-    node = {
-        "ID": "",
-        "Node": NODE,
-        "Address": host,
-        "Datacenter": choice.meshed[0].datacenter,
-        "TaggedAddresses": {},
-        "Meta": {},
-    }
-    check = {
-        "Node": NODE,
-        "CheckID": f"service:{service['ID']}",
-        "Name": "Best instance in the mesh",
-        "Status": choice.status,
-        "Notes": "",
-        "Output": "",
-        "ServiceID": service["ID"],
-        "ServiceName": service["Service"],
-        "ServiceTags": service["Tags"],
-        "Type": "",
-        "Interval": "",
-        "Timeout": "",
-        "ExposedPort": 0,
-        "Definition": {},
-    }
-    return {"Node": node | indexes, "Service": service, "Checks": [check | indexes]}
+def _has_port_of(instance: Entry, entry: Entry) -> bool:
+    node, service = parts_of(entry)
+    own = instance["Service"]
+    if (instance["Node"]["Node"], own["Address"]) != (node["Node"], service["Address"]):
+        return False
+    return service["Port"] in {own["Port"], *(port["Port"] for port in own.get("Ports") or ())} - {0}
 
 
-def catalog_entry(choice: Choice, host: str, port: int) -> dict[str, Any]:
-    service = _service(choice.meshed, host, port)
-    prefixed = ("ID", "Tags", "Address", "Weights", "Meta", "Port", "EnableTagOverride", "Proxy", "Connect")
-    return {
-        "ID": "",
-        "Node": NODE,
-        "Address": host,
-        "Datacenter": choice.meshed[0].datacenter,
-        "TaggedAddresses": {},
-        "NodeMeta": {},
-        "ServiceKind": "",
-        "ServiceName": service["Service"],
-        **{f"Service{key}": service[key] for key in prefixed},
-        "ServiceTaggedAddresses": {},
-        "ServiceSocketPath": "",
-        "ServiceLocality": None,
-        "CreateIndex": service["CreateIndex"],
-        "ModifyIndex": service["ModifyIndex"],
-    }
-
-
-def _service(meshed: Sequence[Listed], host: str, port: int) -> dict[str, Any]:
-    """The entry has the tags of any instance, and the metadata that all of them share."""
-    first = meshed[0]
-    return {
-        "ID": f"{first.service}-mesh",
-        "Service": first.service,
-        "Tags": list(dict.fromkeys(tag for listed in meshed for tag in listed.tags)),
-        "Address": host,
-        "Meta": {
-            key: value
-            for key, value in first.meta.items()
-            if all(listed.meta.get(key) == value for listed in meshed)
-        },
-        "Port": port,
-        "Weights": _WEIGHTS,
-        "EnableTagOverride": False,
-        "Proxy": {"Mode": "", "MeshGateway": {}, "Expose": {}},
-        "Connect": {},
-        "PeerName": "",
-        "CreateIndex": min(listed.create_index for listed in meshed),
-        "ModifyIndex": max(listed.modify_index for listed in meshed),
-    }
-
-
-def _status_of(row: Row) -> str:
-    statuses = (check["Status"] if check["Status"] in _BEST_FIRST else CRITICAL for check in row["Checks"])
-    return max(statuses, key=_BEST_FIRST.index, default=PASSING)
+def _status_of_check(check: Entry) -> str:
+    return str(check["Status"]) if check["Status"] in _BEST_FIRST else CRITICAL

@@ -1,15 +1,14 @@
 """Answers /v1/health/service and /v1/catalog/service.
 
-An answer depends on two reads: the instances, which the application's token reads with its own query, and
-their sidecars. The supervisor's token reads those, because an application that may not see a sidecar would
-otherwise be sent past it. Both indexes count the same log, so the answer's index is the greater one.
-The catalog's rows have no checks, so that route also reads the instances' health, which has their index.
+An answer depends on several reads. The application's token reads the instances, with its own query. The
+supervisor's token reads their sidecars, because an application that may not see a sidecar would otherwise be
+sent past it. All indexes count the same log, so the answer's index is the greatest one.
 """
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import aiohttp
 import orjson
@@ -17,20 +16,29 @@ import structlog
 from aiohttp import web
 
 from weft.kernel.aio import run_until_first
+from weft.protocol.peers import qualified
 
 from . import answers
+from .addresses import undeclared_keys
+from .answers import Entry, Found, Sidecars
 from .relay import INDEX, Answer, Relay, Sender
 from .supervised import Supervised
 
 HEALTH = "/v1/health/service/"
 CATALOG = "/v1/catalog/service/"
-ROUNDS_MAX = 3  # of reading both, while the service keeps changing
-RETRY_S = 1.0  # how soon a blocking query returns if it cannot watch the sidecars
+CONNECT = "/v1/health/connect/"
+CHAIN = "/v1/discovery-chain/"
+ROUNDS_MAX = 3  # of reading all, while the service keeps changing
+RETRY_S = 1.0  # how soon a blocking query returns if it cannot watch something
 KNOWN_MAX = 1024
+NO_SUCH_DATACENTER = 500
+_PEER_AGE = "X-Weft-Peer-Age"  # only an established peer's answers have it
 _BLOCKING = ("index", "wait")
-_CONSISTENCY = ("dc", "stale", "max_stale", "consistent", "cached")
+_CONSISTENCY = ("stale", "max_stale", "consistent", "cached")
 _FILTERS = ("tag", "filter", "node-meta")
 _FALSE = ("0", "f", "false")
+
+Query = Sequence[tuple[str, str]]
 
 log = structlog.get_logger(__name__)
 
@@ -39,14 +47,13 @@ class _Known(NamedTuple):
     """The last sidecars read. `name` is the catalog's spelling, which only /v1/health/connect insists on."""
 
     name: str
-    sidecars: answers.Sidecars
+    sidecars: Sidecars
 
 
-class _Reading(NamedTuple):
-    instances: Answer
-    rows: list[answers.Row]
-    sidecars: answers.Sidecars
-    log_index: int
+class _Read(NamedTuple):
+    sender: Sender
+    path: str
+    query: Query
 
 
 class _Refused(Exception):
@@ -54,129 +61,216 @@ class _Refused(Exception):
         self.answer = answer
 
 
+class _Reading:
+    """The reads that one answer is made of, with the index of each, and what they have found."""
+
+    instances: Answer
+
+    def __init__(self, request: web.BaseRequest, relay: Relay, token: str) -> None:
+        self._relay = relay
+        self.query = [pair for pair in request.query.items() if pair[0] not in _BLOCKING]
+        self.application = Sender.of(request)
+        own = Sender.with_token(token)
+        caching = {key: request.headers[key] for key in ("Cache-Control",) if key in request.headers}
+        self.supervisor = own._replace(headers={**own.headers, **caching})
+        self.reads: list[_Read] = []
+        self.indexes: list[int] = []
+        self.entries: list[tuple[Entry, Found | None]] = []
+
+    async def ask(self, sender: Sender, path: str, query: Query) -> Answer:
+        answer = await self._relay.ask(sender, "GET", path, query)
+        if answer.is_ok or answer.status >= 500:  # a refusal of the token would end each blocking query
+            self.reads.append(_Read(sender, path, query))
+            self.indexes.append(answer.log_index)
+        return answer
+
+    def scope(self, peer: str) -> Query:
+        """The query that is as consistent as the application's, and selects nothing."""
+        return [*_only(self.query, _CONSISTENCY), *([("peer", peer)] if peer else [])]
+
+
 class Lookups:
     def __init__(self, relay: Relay, supervised: Supervised) -> None:
         self._relay = relay
         self._supervised = supervised
         self._known: dict[str, _Known] = {}  # by the name asked for; only services with sidecars
-        self._passing: set[str] = set()  # the services whose last answer was a passing entry
         self._warned: set[tuple[str, str]] = set()
         self.is_closing = asyncio.Event()  # ends the blocking queries
 
     async def answer(self, request: web.BaseRequest, route: str) -> web.Response:
-        name = request.path.removeprefix(route)
         try:
-            if request.query.get("index", "0") not in ("", "0"):
-                await run_until_first(
-                    self._read_instances(request, request.query.items()),
-                    self._watch_sidecars(request, name),
-                    self.is_closing.wait(),
-                )
-            reading = await self._read(request, name)
-            statuses: answers.Statuses = {}
-            if route == CATALOG and reading.sidecars:
-                health = await self._read_health(request, name)
-                statuses = answers.read_statuses(orjson.loads(health.body) or ())
-                if health.log_index < reading.instances.log_index:  # stale, so the next query must not block
-                    reading = reading._replace(log_index=health.log_index)
+            reading, index = await self._read_when_changed(request, route)
         except _Refused as refused:
             return refused.answer.to_response()
-        only_passing = route == HEALTH and request.query.get("passing", "0").lower() not in _FALSE
-        choice = answers.choose(reading.rows, reading.sidecars, statuses, only_passing=only_passing)
-        rows = choice.plain
-        is_passing = bool(choice.meshed) and choice.status == answers.PASSING
-        if not is_passing:
-            self._passing.discard(name.lower())
-        if choice.meshed:
-            service = choice.meshed[0].service
-            build = answers.health_entry if route == HEALTH else answers.catalog_entry
-            rows = [build(choice, *await self._supervised.upstream(service))]
-            if is_passing and name.lower() not in self._passing:
-                await self._supervised.await_instance(service)  # the catalog may be ahead of the sidecar
-                self._passing.add(name.lower())
-            if any(map(request.query.get, _FILTERS)) and answers.leaves_some_out(choice, reading.sidecars):
-                self._warn_once(
-                    "the application's filter selects some instances, but its calls go to all",
-                    service,
-                    "select them with a subset of a service-resolver",
-                )
         response = reading.instances.to_response()
-        if rows != reading.rows:
-            response.body = orjson.dumps(rows, option=orjson.OPT_INDENT_2 * ("pretty" in request.query))
-        response.headers[INDEX] = str(reading.log_index)
+        found = [it for _, it in reading.entries if it]
+        if found or len(reading.entries) != len(_body_of(reading.instances)):
+            entries = await self._moved(reading, found) if found else [entry for entry, _ in reading.entries]
+            response.body = orjson.dumps(entries, option=orjson.OPT_INDENT_2 * ("pretty" in request.query))
+        response.headers[INDEX] = str(index)
         return response
 
-    async def _read(self, request: web.BaseRequest, name: str) -> _Reading:
-        """Reads the instances and their sidecars as they were at one moment, so that no change goes unseen.
+    async def _moved(self, reading: _Reading, found: list[Found]) -> list[Entry]:
+        hosts, ports = await self._supervised.addresses(found)
+        remaining = iter(hosts)
+        await self._warn_of_surprises(reading, found[0].row.service)
+        return [
+            answers.moved(entry, it, next(remaining), ports) if it else entry for entry, it in reading.entries
+        ]
 
-        That is so once a read finds nothing newer than the read before it.
-        """
-        query = [pair for pair in request.query.items() if pair[0] not in _BLOCKING]
-        instances = await self._read_instances(request, query)
+    # --- reading ---
+
+    async def _read_when_changed(self, request: web.BaseRequest, route: str) -> tuple[_Reading, int]:
+        seen = request.query.get("index", "0")
+        if seen in ("", "0"):
+            return await self._read_at_one_moment(request, route)
+        reading = await self._read(request, route)
+        if not seen.isdecimal() or max(reading.indexes) <= int(seen[:20]):
+            blocking = _only(request.query.items(), _BLOCKING)
+            own, *others = (read._replace(query=[*read.query, *blocking]) for read in reading.reads)
+            await run_until_first(self._await_own(own), *map(self._watch, others), self.is_closing.wait())
+        return await self._read_at_one_moment(request, route)
+
+    async def _await_own(self, read: _Read) -> None:
+        _checked(await self._relay.ask(read.sender, "GET", read.path, read.query))
+
+    async def _watch(self, read: _Read) -> None:
+        with suppress(aiohttp.ClientError):
+            if (await self._relay.ask(read.sender, "GET", read.path, read.query)).is_ok:
+                return
+        await asyncio.sleep(RETRY_S)
+
+    async def _read_at_one_moment(self, request: web.BaseRequest, route: str) -> tuple[_Reading, int]:
+        """Reads until nothing is newer than an index that was known before, so that no change goes unseen."""
+        index = 0
         for _ in range(ROUNDS_MAX):
-            rows = orjson.loads(instances.body) or []
-            spelling = answers.read_row(rows[0]).service if rows else self._spelling(name)
-            sidecars, index = await self._read_sidecars(request, name, spelling)
-            reading = _Reading(instances, rows, sidecars, instances.log_index)
-            if index <= instances.log_index:
+            reading = await self._read(request, route)
+            before = max(index, reading.indexes[0])
+            index = max(before, *reading.indexes)
+            if index == before:
                 break
-            instances = await self._read_instances(request, query)
-            if instances.log_index <= index:
-                return _Reading(instances, orjson.loads(instances.body) or [], sidecars, index)
-        return reading  # its index is the older one, so the next blocking query returns at once
+        return reading, min(before, max(reading.indexes))  # if older, the next blocking query returns at once
 
-    async def _read_instances(self, request: web.BaseRequest, query: Iterable[tuple[str, str]]) -> Answer:
-        answer = await self._relay.ask(Sender.of(request), "GET", request.path, query)
-        if not answer.is_ok:
-            raise _Refused(answer)
-        return answer
+    async def _read(self, request: web.BaseRequest, route: str) -> _Reading:
+        reading = _Reading(request, self._relay, self._supervised.token)
+        name = request.path.removeprefix(route)
+        reading.instances = await self._read_instances(reading, request.path)
+        peer = next((value for key, value in reading.query if key == "peer" and value != "default"), "")
+        entries = _body_of(reading.instances)
+        spelling = answers.parts_of(entries[0])[1]["Service"] if entries else self._spelling(name, peer)
+        sidecars = await self._read_sidecars(reading, qualified(name, peer), spelling, peer)
+        reading.entries = await self._find(
+            reading, entries, sidecars, spelling, peer, qualified(spelling, peer)
+        )
+        if route == HEALTH and request.query.get("passing", "0").lower() not in _FALSE:
+            reading.entries = _with_passing_sidecars(reading.entries)
+            if not reading.entries and not peer:
+                reading.entries = await self._read_failover(reading, spelling, sidecars)
+        return reading
 
-    async def _read_health(self, request: web.BaseRequest, name: str) -> Answer:
-        """Reads all instances, because a filter for the catalog's rows names other fields."""
-        query = [pair for pair in request.query.items() if pair[0] in _CONSISTENCY]
-        answer = await self._relay.ask(Sender.of(request), "GET", HEALTH + name, query)
-        if not answer.is_ok:
-            raise _Refused(answer)
-        return answer
+    async def _read_instances(self, reading: _Reading, path: str) -> Answer:
+        """If `dc` names a peer, changes the reading's query to say so."""
+        answer = await reading.ask(reading.application, path, reading.query)
+        datacenter = dict(reading.query).get("dc")
+        if answer.status == NO_SUCH_DATACENTER and datacenter and not dict(reading.query).get("peer"):
+            reading.query = [
+                *(it for it in reading.query if it[0] not in ("dc", "peer")),
+                ("peer", datacenter),
+            ]
+            reading.reads.clear()
+            reading.indexes.clear()
+            of_peer = await reading.ask(reading.application, path, reading.query)
+            answer = of_peer if _PEER_AGE in of_peer.headers else answer
+        return _checked(answer)
 
-    async def _read_sidecars(
-        self, request: web.BaseRequest, name: str, spelling: str
-    ) -> tuple[answers.Sidecars, int]:
-        """Returns the sidecars and their index. If the registry refuses, returns the last ones, if any."""
-        answer = await self._ask_for_sidecars(request, spelling, _CONSISTENCY)
-        if not answer.is_ok:
-            if name not in self._known:
-                raise _Refused(answer)
-            return self._known[name].sidecars, 0
+    async def _read_sidecars(self, reading: _Reading, asked: str, spelling: str, peer: str) -> Sidecars:
+        """If the registry refuses, returns the last ones, if any."""
+        answer = await reading.ask(reading.supervisor, CONNECT + spelling, reading.scope(peer))
+        if not answer.is_ok and asked in self._known:
+            return self._known[asked].sidecars
+        sidecars = answers.read_sidecars(_body_of(_checked(answer)))
         if answer.headers.get("X-Consul-Results-Filtered-By-ACLs") == "true":
             self._warn_once(
                 "the token may not see some sidecars, so the application calls past them",
                 spelling,
                 f"give it service:read on {spelling}-sidecar-proxy, and node:read",
             )
-        sidecars = answers.read_sidecars(orjson.loads(answer.body) or ())
-        self._known.pop(name, None)
+        self._known.pop(asked, None)
         if sidecars and len(self._known) < KNOWN_MAX:
-            self._known[name] = _Known(spelling, sidecars)
-        return sidecars, answer.log_index
+            self._known[asked] = _Known(spelling, sidecars)
+        return sidecars
 
-    async def _watch_sidecars(self, request: web.BaseRequest, name: str) -> None:
-        with suppress(aiohttp.ClientError):
-            if (await self._ask_for_sidecars(request, self._spelling(name), _CONSISTENCY + _BLOCKING)).is_ok:
-                return
-        await asyncio.sleep(RETRY_S)
+    async def _find(
+        self, reading: _Reading, entries: list[Entry], sidecars: Sidecars, name: str, peer: str, upstream: str
+    ) -> list[tuple[Entry, Found | None]]:
+        instances: list[Entry] = []
+        if answers.may_have_owner(entries, sidecars):
+            instances = _body_of(
+                _checked(await reading.ask(reading.supervisor, HEALTH + name, reading.scope(peer)))
+            )
+        return [(entry, answers.find(entry, sidecars, instances, upstream)) for entry in entries]
 
-    async def _ask_for_sidecars(self, request: web.BaseRequest, name: str, kept: tuple[str, ...]) -> Answer:
-        query = [pair for pair in request.query.items() if pair[0] in kept]
-        sender = Sender.with_token(self._supervised.token)
-        caching = {key: request.headers[key] for key in ("Cache-Control",) if key in request.headers}
-        sender = sender._replace(headers={**sender.headers, **caching})
-        return await self._relay.ask(sender, "GET", f"/v1/health/connect/{name}", query)
+    async def _read_failover(
+        self, reading: _Reading, name: str, own_sidecars: Sidecars
+    ) -> list[tuple[Entry, Found | None]]:
+        """Returns the rows of the first fail-over target that has any, unless an own instance can serve."""
+        chain = await reading.ask(reading.application, CHAIN + name, reading.scope(""))
+        targets = answers.failover_targets(_body_of(chain)["Chain"]) if chain.is_ok else []
+        if targets:
+            own = _checked(await reading.ask(reading.supervisor, HEALTH + name, reading.scope("")))
+            targets = [] if answers.can_serve(_body_of(own), own_sidecars) else targets
+        for service, peer, subset in targets:
+            scope = reading.scope(peer)
+            query = [*scope, *_only(reading.query, ("passing", *_FILTERS))]
+            entries = _body_of(_checked(await reading.ask(reading.application, HEALTH + service, query)))
+            of_subset = [*scope, *([("filter", subset)] if subset else [])]
+            proxies = _body_of(_checked(await reading.ask(reading.supervisor, CONNECT + service, of_subset)))
+            listed = await self._find(reading, entries, answers.read_sidecars(proxies), service, peer, name)
+            if meshed := [pair for pair in _with_passing_sidecars(listed) if pair[1]]:
+                return [(answers.renamed(entry, name), found) for entry, found in meshed]
+        return []
 
-    def _spelling(self, name: str) -> str:
-        return self._known[name].name if name in self._known else name
+    def _spelling(self, name: str, peer: str) -> str:
+        known = self._known.get(qualified(name, peer))
+        return known.name if known else name
+
+    # --- warnings ---
+
+    async def _warn_of_surprises(self, reading: _Reading, upstream: str) -> None:
+        for entry, found in reading.entries:
+            service = answers.parts_of(entry)[1]
+            if found and (
+                keys := undeclared_keys(service["Tags"] or (), service["Meta"] or {}, found.numbers)
+            ):
+                event = "an instance names a port that it has not declared, so calls to that port are refused"
+                self._warn_once(event, upstream, f"give the port of {keys[0][:128]} to its --port")
+        event = "the application filters instances, but a route, split or fail-over decides before its filter"
+        if _only(reading.query, _FILTERS) and "@" not in upstream and (event, upstream) not in self._warned:
+            chain = await self._relay.ask(reading.supervisor, "GET", CHAIN + upstream, reading.scope(""))
+            if chain.is_ok and answers.is_rerouted(_body_of(chain)["Chain"]):
+                self._warn_once(
+                    event, upstream, "give each of their targets an instance with the same tags and metadata"
+                )
 
     def _warn_once(self, event: str, service: str, remedy: str) -> None:
         if (event, service) not in self._warned and len(self._warned) < KNOWN_MAX:
             self._warned.add((event, service))
             log.warning(event, service=service, remedy=remedy)
+
+
+def _with_passing_sidecars(listed: list[tuple[Entry, Found | None]]) -> list[tuple[Entry, Found | None]]:
+    return [(entry, it) for entry, it in listed if not it or answers.status_of(it.sidecar) == answers.PASSING]
+
+
+def _only(query: Iterable[tuple[str, str]], names: Sequence[str]) -> Query:
+    return [pair for pair in query if pair[0] in names]
+
+
+def _checked(answer: Answer) -> Answer:
+    if not answer.is_ok:
+        raise _Refused(answer)
+    return answer
+
+
+def _body_of(answer: Answer) -> Any:
+    return orjson.loads(answer.body) or []

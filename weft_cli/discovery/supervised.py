@@ -1,7 +1,9 @@
 """What the view needs from the supervisor of its instance."""
 
+from collections.abc import Sequence
 from typing import Any, Protocol
 
+from .answers import Found
 from .registration import Own
 from .state import Registered
 
@@ -46,8 +48,5 @@ class Supervised(Protocol):
     async def adopt(self, registered: Registered) -> None:
         """Gives the instance what the application has registered, and a row to each further registration."""
 
-    async def upstream(self, service: str) -> tuple[str, int]:
-        """Returns the host and the port at which the sidecar takes calls to `service`."""
-
-    async def await_instance(self, service: str) -> None:
-        """Waits briefly until the sidecar knows a healthy instance of `service`. Never raises."""
+    async def addresses(self, found: Sequence[Found]) -> tuple[list[str], Sequence[int]]:
+        """Returns the hosts of one service's rows, and the listeners' ports. The sidecar serves them."""

@@ -87,7 +87,7 @@ class View:
             request.writer.output_size = 0  # the answer has not begun
         as_service = lending.with_local_secret(request, self._supervised)
         route = next(filter(request.path.startswith, (HEALTH, CATALOG)), "")
-        if route and request.method == "GET" and not request.query.get("peer"):
+        if route and request.method == "GET":
             return await self._lookups.answer(as_service, route)
         passed = as_service if lending.is_catalog_read(request) else request
         if not request.path.startswith(_OWN_ROUTES):

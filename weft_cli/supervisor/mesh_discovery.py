@@ -1,6 +1,6 @@
-"""Runs the view of `--mesh-discovery`, and keeps its promise: a port that it has named leads to one service.
+"""Runs the view of `--mesh-discovery`, and keeps its promise: an address that it has named leads to one row.
 
-The ports are ordinary upstreams of the registration, so `upstream_sockets` holds them between two sidecars.
+Each service that the application finds becomes an upstream of the registration. Its rows do not.
 Only a supervisor with the flag imports this module.
 """
 
@@ -10,7 +10,7 @@ import os
 import pwd
 import socket
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from ipaddress import ip_address
@@ -24,12 +24,14 @@ from weft.host.own_address import address_family, is_local_address
 from weft.kernel.addresses import is_ip, is_loopback, split_host_port
 from weft.kernel.aio import Tasks, run_until_first
 from weft.kernel.blocking import on_disk_or
-from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
+from weft.kernel.errors import ConfigError, EnvironmentProblem, Unavailable, WeftError
 from weft.kernel.saver import saver_of
+from weft.protocol.rows import LISTENER_HOST
 
 from ..client.api import ApiError
 from ..client.instances import remove_instance
 from ..discovery import own_rows, warm_up
+from ..discovery.answers import Found
 from ..discovery.registration import Own, lasting_checks
 from ..discovery.relay import Relay
 from ..discovery.state import SERVICES_MAX, Registered, State, restore
@@ -40,15 +42,12 @@ from .core import Core, HealthResult
 from .instance import SHORT_TIMEOUT_S, Instance, Registration, Upstream
 from .live_settings import LiveSettings
 from .picked_ports import pick_port
+from .row_addresses import RowAddresses
+from .rows_channel import RowsChannel
 from .sidecar_process import SidecarProcess
-from .upstream_readiness import fetch_listeners, fetch_unready_upstreams
 
 FILE_NAME = "discovery.json"
 INVALID = 400
-UPSTREAM_S = 10.0  # the longest wait for the sidecar to listen on a new upstream
-INSTANCE_S = 2.0  # the longest wait for it to learn of an instance that the catalog has
-POLL_S = 0.02  # at first; it doubles
-POLL_MAX_S = 0.5
 
 log = structlog.get_logger(__name__)
 
@@ -72,7 +71,6 @@ class MeshDiscovery:
         self.trusted_users = (0, os.geteuid(), *([user.pw_uid] if user else ()))
         self._address = address
         self._registration = registration
-        self._sidecar = sidecar
         self._settings = settings
         self._core = core
         self._is_idle = is_idle
@@ -81,11 +79,11 @@ class MeshDiscovery:
         self._file: Path | None = None
         self._listener: socket.socket | None = None
         self._view: View | None = None
-        self._served: set[Upstream] = set()  # the sidecar has listened on these
-        self._opening: dict[str, asyncio.Task[Exception | None]] = {}  # by service
         self._changing = asyncio.Lock()
         self._tasks = Tasks()
         self._is_closing = asyncio.Event()
+        self.channel = RowsChannel(lambda: sidecar.pid, lambda: self._rows.rows())
+        self._rows: RowAddresses = RowAddresses(self, self.channel.ask, self._tasks)
 
     # --- start and end ---
 
@@ -109,6 +107,11 @@ class MeshDiscovery:
             await asyncio.to_thread(self._remove_leftovers)
         self._warm_up = warm_up.WarmUp(is_over=state.is_warm)
         registration.instance = self._with_state(registration.instance)
+        self.channel.open(self._tasks)
+
+    @property
+    def listener_addresses(self) -> set[str]:
+        return {f"{LISTENER_HOST}:{port}" for port in self._state.listener_ports}
 
     def listen(self) -> None:
         """Connections wait from now on until `serve`. Raises EnvironmentProblem."""
@@ -133,6 +136,7 @@ class MeshDiscovery:
         if view is not None:
             await view.close()
         await self._tasks.close()
+        self.channel.close()
         if view is not None and self._core.is_owner:
             if self._file is not None and self.registered.check_ids:
                 self._state = structs.replace(self._state, statuses=await asyncio.to_thread(self._statuses))
@@ -227,80 +231,50 @@ class MeshDiscovery:
     async def adopt(self, registered: Registered) -> None:
         await self._change(lambda state: structs.replace(state, registered=registered))
 
-    async def upstream(self, service: str) -> tuple[str, int]:
-        """Raises Unavailable, and never names a port on which the sidecar has not listened."""
-        upstream = self._upstream_to(service)
-        if upstream is None or upstream not in self._served:
-            if service not in self._opening:
-                self._opening[service] = self._tasks.spawn(self._try_to_open(service), "upstream")
-            if error := await asyncio.shield(self._opening[service]):
-                raise error
-            return await self.upstream(service)
-        return upstream.host, upstream.port
+    async def addresses(self, found: Sequence[Found]) -> tuple[list[str], Sequence[int]]:
+        return await self._rows.addresses(found)
 
-    async def await_instance(self, service: str) -> None:
-        ends = time.monotonic() + INSTANCE_S
-        while service in await asyncio.to_thread(fetch_unready_upstreams, self._sidecar.ready_file):
-            if time.monotonic() >= ends:
-                return
-            await asyncio.sleep(POLL_S)
+    # --- for `RowAddresses` ---
 
-    # --- upstreams ---
+    @property
+    def state(self) -> State:
+        return self._state
 
-    async def _try_to_open(self, service: str) -> Exception | None:
-        try:
-            await self._open(service)
-        except Replaced as error:
-            return error
-        except WeftError as error:
-            log.warning("failed to open an upstream for mesh discovery", service=service, error=str(error))
-            return Unavailable(str(error))
-        finally:
-            del self._opening[service]
-        return None
+    @property
+    def is_owner(self) -> bool:
+        return self._core.is_owner
 
-    async def _open(self, service: str) -> None:
-        ends = time.monotonic() + UPSTREAM_S
-        if self._upstream_to(service) is None:
-            await self._change(partial(self._with_port, service))
-        upstream = self._upstream_to(service)
-        assert upstream is not None
-        if upstream.socket_path:
-            raise Unavailable(f"the upstream {service} is a Unix socket, which the catalog cannot name")
-        pause_s = POLL_S
-        while True:
-            listeners = await asyncio.to_thread(fetch_listeners, self._sidecar.ready_file)
-            if listeners.get(service) == upstream.address:
-                self._served.add(upstream)
-                return
-            if not self._core.is_owner:
-                raise Replaced
-            if time.monotonic() >= ends:
-                break
-            await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, POLL_MAX_S)
-        if listeners.get(service) != "":
-            raise Unavailable(f"the sidecar has not got its upstream {service}; see: weft proxies")
-        await self._change(lambda state: state.without_port(service))  # the next question picks another
-        raise Unavailable(f"the sidecar cannot listen on {upstream.address} for {service}")
+    def has_upstream(self, service: str) -> bool:
+        return any(upstream.service == service for upstream in self._registration.instance.discovered)
 
-    def _with_port(self, service: str, state: State) -> State:
-        if service in state.ports:  # its registration has failed before
-            return state
-        if len(state.ports) >= SERVICES_MAX:
-            raise Unavailable(f"it leads to {SERVICES_MAX} services already; add --upstream {service}=PORT")
-        purpose = f"{self._registration.instance.id} to {service}"
-        port = pick_port(purpose, {*self._declared_ports(), *state.ports.values()})
-        return structs.replace(state, ports=state.ports | {service: port})
+    def pick_port(self, purpose: str, state: State) -> int:
+        given = {*self._declared_ports(), *state.ports.values(), *state.listener_ports}
+        return pick_port(f"{self._registration.instance.id} to {purpose}", given)
+
+    async def add_upstreams(self, services: Collection[str]) -> None:
+        await self._change(partial(self._with_ports, services))
+
+    async def keep(self, changed: Callable[[State], State]) -> None:
+        """Saves a change that the registration does not show."""
+        async with self._changing:
+            await self.settled()
+            self._state = changed(self._state)
+            await self._save()
+
+    def _with_ports(self, services: Collection[str], state: State) -> State:
+        instance = self._registration.instance
+        declared = (*(it.service for it in instance.upstreams), *(name for _, name in instance.caught))
+        if len({*declared, *state.ports, *services}) > SERVICES_MAX:
+            raise ConfigError(f"the instance has {SERVICES_MAX} upstreams, and can call no further service")
+        for service in services:
+            if service not in state.ports:  # or else its registration has failed before
+                state = structs.replace(state, ports=state.ports | {service: self.pick_port(service, state)})
+        return state
 
     def _declared_ports(self) -> set[int]:
         instance = self._registration.instance
         of_upstreams = (upstream.port for upstream in instance.upstreams)
         return {*instance.ports, *of_upstreams, instance.sidecar_port, instance.redirect_port}
-
-    def _upstream_to(self, service: str) -> Upstream | None:
-        upstreams = self._registration.instance.all_upstreams
-        return next((upstream for upstream in upstreams if upstream.service == service), None)
 
     async def _change(self, changed: Callable[[State], State]) -> None:
         """Saves and registers the changed state. Takes it back if the registry finds it invalid."""

@@ -263,7 +263,8 @@ class InstanceSupervisor:
     def _use_store(self) -> None:
         if self._application is None:  # or else the store is the application's
             upstreams = self._registration.instance.all_upstreams
-            self._sockets.use_store({upstream.address for upstream in upstreams})
+            of_rows = self._discovery.listener_addresses if self._discovery else set()
+            self._sockets.use_store({upstream.address for upstream in upstreams} | of_rows)
 
     def _listen_and_lock_state_dir(self) -> None:
         instance = self._registration.instance
@@ -280,8 +281,9 @@ class InstanceSupervisor:
             if not self._core.is_owner:
                 flags.append("--takeover")
             self._sockets.on_sidecar_starts()
+            of_rows = self._discovery.channel.environment if self._discovery else {}
             await self._sidecar.start(
-                credential, flags, {**self._options.environment, **self._sockets.environment}
+                credential, flags, {**self._options.environment, **self._sockets.environment, **of_rows}
             )
             begun = time.monotonic()
             code = await self._sidecar.wait()

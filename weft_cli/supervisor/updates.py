@@ -20,6 +20,7 @@ from weft.kernel.errors import EnvironmentProblem, WeftError
 
 NAME = "supervisor.sock"
 LINE_BYTES_MAX = 1024 * 1024
+REPLY_BYTES_MAX = 32 * LINE_BYTES_MAX  # an inheritance has the rows of mesh discovery
 TIMEOUT_S = 120.0
 DRAIN_TIMEOUT_S = 3600.0 + TIMEOUT_S  # beyond the longest --drain-timeout
 
@@ -107,7 +108,7 @@ def ask(state_dir: Path, message: Update | Request) -> Reply | None:
             return None
         try:
             supervisor.sendall(msgspec.json.encode(message) + b"\n")
-            reply = msgspec.json.decode(replies.readline(LINE_BYTES_MAX), type=Reply)
+            reply = msgspec.json.decode(replies.readline(REPLY_BYTES_MAX), type=Reply)
         except (OSError, msgspec.DecodeError):
             raise EnvironmentProblem("the running sidecar did not answer; run the command again") from None
     if reply.error:

@@ -44,17 +44,6 @@ def listener_problem(ready: Path, upstreams: Sequence[Upstream]) -> str:
     return ""
 
 
-def fetch_listeners(ready: Path) -> dict[str, str]:
-    """Returns the address of each upstream that the sidecar has, or "" unless all workers listen there."""
-    config = get_admin_json(ready, "/config")
-    switch = config.get("switch") or {}
-    bound = [worker.get("listeners", {}) for worker in switch.get("workers") or [switch]]
-    return {
-        name: upstream["listen"] if all(its.get(name) == upstream["listen"] for its in bound) else ""
-        for name, upstream in (config.get("snapshot") or {}).get("upstreams", {}).items()
-    }
-
-
 def is_dialed_directly(ready: Path) -> bool:
     snapshot = get_admin_json(ready, "/config").get("snapshot")
     return bool(snapshot and snapshot["inbound"].get("dialed_directly"))

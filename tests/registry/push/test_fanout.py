@@ -8,7 +8,7 @@ from registry.catalog.cross_table.registrations import deregister_services, regi
 from registry.catalog.tables.checks import SERVICE_MAINTENANCE, CheckDefinition, update_check
 from registry.catalog.tables.credentials import mint_credential, record_leaf
 from registry.catalog.tables.intentions import set_intention
-from registry.catalog.tables.services import Upstream
+from registry.catalog.tables.services import NamedPort, Upstream
 from registry.catalog.tables.virtual_addresses import enable_reuse_delay
 from registry.mesh import outbound
 from registry.mesh.compile import Settings
@@ -28,7 +28,7 @@ from tests.support.control_plane.catalog import (
 from tests.support.control_plane.delta_subscribers import Followers
 from tests.support.control_plane.proxy_world import add_instance, put
 from tests.support.plugins.tiers import first_seeds
-from weft.protocol.features import ON_DEMAND, SIDECAR_FEATURES
+from weft.protocol.features import ON_DEMAND, ROWS, SIDECAR_FEATURES
 from weft.proxy_rules.budget import Cost
 
 NAMES = ("orders", "stock", "mail")
@@ -95,7 +95,7 @@ def test_incremental_deltas_match_full_recompilation(world, monkeypatch, seed):
         monkeypatch.setattr(outbound, "PROXY_BUDGET", Cost(1900, 100, 100))
     chance, followers = Random(seed), Followers(world.state, Settings(True))
     for key in ("dc1/n1/web-1", "dc1/n2/job-1-sidecar-proxy"):
-        for features in (SIDECAR_FEATURES, ()):
+        for features in (SIDECAR_FEATURES, (), SIDECAR_FEATURES | {ROWS}):
             followers.add(key, features)
     for _ in range(25):
         for _ in range(chance.randint(1, 4)):
@@ -175,6 +175,21 @@ def test_transparent_proxy_gets_updates_only_for_upstreams_it_called(world):
     job.called = frozenset(["orders"])
     assert followers.fanout.resources(job) != followers.held[job]
     set_health(world, "orders", 2, "critical")
+    followers.check(world.state)
+
+
+def test_proxy_with_rows_has_current_endpoints_for_each_port(world):
+    ports = (NamedPort("http", 80), NamedPort("grpc", 90))
+    for number in range(4):
+        add_instance(world, "mail", number)
+        world.register(
+            service(f"mail-{number}", "mail", f"mail{number}", port=80, ports=ports), on=f"mail{number}"
+        )
+    followers = Followers(world.state, Settings(True))
+    web = followers.add("dc1/n1/web-1", SIDECAR_FEATURES | {ON_DEMAND, ROWS})
+    followers.check(world.state)
+    assert "upstream/mail:grpc" in followers.held[web]
+    set_health(world, "mail", 1, "critical")
     followers.check(world.state)
 
 

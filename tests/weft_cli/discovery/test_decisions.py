@@ -1,69 +1,15 @@
-"""The cores of mesh discovery: which entries a client gets, and what becomes of its registration."""
+"""The cores of mesh discovery: what becomes of a client's registration."""
 
 import json
 
 import pytest
 
 from weft.kernel.errors import UsageError
-from weft_cli.discovery import answers, registration, state, warm_up
+from weft_cli.discovery import registration, state, warm_up
 from weft_cli.supervisor.instance import Instance, Upstream
 
 OWN = registration.Own("web", "web-8080", (8080,), "127.0.0.1")
 HOST = {"header": {"Host": ["vm1:8080"]}}
-
-
-def row(instance, status="passing", *, tags=(), meta=None, peer=""):
-    service = {"ID": instance, "Service": "db", "Tags": list(tags), "Meta": meta, "Address": "10.0.0.1"}
-    return {
-        "Node": {"Node": "vm1", "Datacenter": "dc1", "Address": "10.0.0.1", "PeerName": peer},
-        "Service": service | {"CreateIndex": 1, "ModifyIndex": 2, "TaggedAddresses": {"lan": "10.0.0.1"}},
-        "Checks": [{"Status": "passing"}, {"Status": status}],
-    }
-
-
-def chosen(rows, sidecars, *, only_passing=False):
-    by_key = {("vm1", instance): status for instance, status in sidecars.items()}
-    choice = answers.choose(rows, by_key, only_passing=only_passing)
-    return choice.status if choice.meshed else [it["Service"]["ID"] for it in choice.plain]
-
-
-@pytest.mark.parametrize(
-    ("rows", "sidecars", "expected"),
-    [
-        ([], {"a": "passing"}, []),  # the application may not read it
-        ([row("a")], {}, ["a"]),
-        ([row("a", peer="west")], {"a": "passing"}, ["a"]),
-        ([row("a"), row("b")], {"a": "passing"}, "passing"),
-        ([row("a"), row("b")], {"a": "critical", "b": "passing"}, "passing"),
-        ([row("a"), row("b")], {"a": "critical"}, ["b"]),  # it starts
-        ([row("a", "warning"), row("b")], {"a": "passing"}, ["b"]),  # it leaves
-        ([row("a", "warning"), row("b", "critical")], {"a": "warning"}, "warning"),
-        ([row("a")], {"a": "critical"}, "critical"),
-        ([row("a")], {"": "passing"}, "passing"),
-    ],
-)
-def test_mesh_is_chosen_unless_an_instance_outside_is_healthier(rows, sidecars, expected):
-    assert chosen(rows, sidecars) == expected
-
-
-def test_passing_instance_with_dead_sidecar_is_never_named():
-    assert chosen([row("a")], {"a": "critical"}, only_passing=True) == []
-
-
-def test_gateways_and_native_instances_are_no_sidecars():
-    rows = [row("g"), row("n"), row("s", "warning")]
-    rows[0]["Service"] |= {"Kind": "terminating-gateway", "Proxy": {}}
-    rows[2]["Service"] |= {"Kind": "connect-proxy", "Proxy": {"DestinationServiceID": "a"}}
-    assert answers.read_sidecars(rows) == {("vm1", "a"): "warning"}
-
-
-@pytest.mark.parametrize("build", [answers.health_entry, answers.catalog_entry])
-def test_entry_has_all_tags_the_shared_metadata_and_no_real_address(build):
-    rows = [row("a", tags="xy", meta={"p": "1", "q": "1"}), row("b", tags="yz", meta={"p": "1", "q": "2"})]
-    entry = build(answers.choose(rows, {("vm1", ""): "passing"}, only_passing=True), "127.0.0.1", 61000)
-    listed = answers.read_row(entry)
-    assert (listed.id, listed.tags, listed.meta) == ("db-mesh", ["x", "y", "z"], {"p": "1"})
-    assert "10.0.0.1" not in json.dumps(entry)
 
 
 def read(own=OWN, **body):

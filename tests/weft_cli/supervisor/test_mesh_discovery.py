@@ -7,11 +7,13 @@ import click
 import pytest
 
 from weft.kernel.errors import Unavailable
+from weft.protocol.rows import Readiness, Row
 from weft_cli.client.api import ApiError
+from weft_cli.discovery.answers import Found
 from weft_cli.discovery.state import SERVICES_MAX
 from weft_cli.discovery.supervised import Replaced
 from weft_cli.options.discovery import discovery_address, discovery_options
-from weft_cli.supervisor import mesh_discovery
+from weft_cli.supervisor import mesh_discovery, row_addresses
 from weft_cli.supervisor.application_check import Checks
 from weft_cli.supervisor.core import Core, HealthResult
 from weft_cli.supervisor.instance import Instance, Upstream
@@ -21,18 +23,17 @@ class Parts:
     def __init__(self, monkeypatch):
         self.instance = Instance("web", "web", upstreams=(Upstream("local", socket_path="/s"),))
         self.refusal = None
-        self.listens = lambda upstream: upstream.address
+        self.is_up, self.taken = True, []
+        self.registrations = self.questions = 0
         self.core = Core()
         self.is_idle = asyncio.Event()
         self.is_idle.set()
         ports = iter(range(61000, 62000))
         monkeypatch.setattr(mesh_discovery, "pick_port", lambda *_: next(ports))
-        monkeypatch.setattr(mesh_discovery, "fetch_listeners", self._listeners)
-        monkeypatch.setattr(mesh_discovery, "UPSTREAM_S", 0.0)
+        monkeypatch.setattr(mesh_discovery.RowsChannel, "ask", self._ask)
         sidecar = SimpleNamespace(ready_file=None)
         self.checks = Checks()
         self.discovery = mesh_discovery.MeshDiscovery("", self, sidecar, self, self.core, self.is_idle.wait)
-        self.upstream = self.discovery.upstream
 
     def fetch_node_address(self):
         return "the node's"
@@ -40,65 +41,69 @@ class Parts:
     async def change(self, changed):
         if self.refusal:
             raise self.refusal
-        self.instance = changed(self.instance)
+        instance = changed(self.instance)
+        if any(it.service == "bad" for it in instance.discovered):
+            raise ApiError(400, "invalid")
+        self.instance = instance
+        self.registrations += 1
 
-    def _listeners(self, _):
-        found = {it.service: self.listens(it) for it in self.instance.all_upstreams}
-        return {name: address for name, address in found.items() if address is not None}
+    async def upstream(self, service, health_index=1):
+        found = Found("id", Row(service, "dc1/vm1/id", ("",), 0), (80,), {}, health_index)
+        (host,), ports = await self.discovery.addresses([found])
+        return host, ports[0]
+
+    async def _ask(self, hosts):
+        self.questions += 1
+        ports = self.discovery.state.listener_ports
+        return Readiness(ports, [it for it in ports if it in self.taken]) if self.is_up else None
 
 
 @pytest.fixture
-def parts(monkeypatch):
-    return Parts(monkeypatch)
+async def parts(monkeypatch):
+    made = Parts(monkeypatch)
+    yield made
+    await made.discovery.close()
 
 
-async def test_each_service_gets_one_port_up_to_the_bound(parts):
-    names = [f"s{number}" for number in range(SERVICES_MAX)]
+async def test_burst_of_look_ups_costs_one_registration_up_to_the_bound(parts):
+    names = [f"s{number}" for number in range(SERVICES_MAX - 1)]
     found = await asyncio.gather(*map(parts.upstream, names * 2))
-    assert found[:SERVICES_MAX] == found[SERVICES_MAX:] and len(set(found)) == SERVICES_MAX
-    with pytest.raises(Unavailable, match="128 services already; add --upstream more=PORT"):
+    assert found[: len(names)] == found[len(names) :] and len(set(found)) == len(names)
+    assert (parts.registrations, parts.questions) == (1, 1)
+    with pytest.raises(Unavailable, match="256 upstreams"):
         await parts.upstream("more")
-    assert await parts.upstream("s0") == found[0]
+    assert await parts.upstream("s0") == found[0] and await parts.upstream("local")
 
 
-async def test_known_port_is_named_while_sidecar_and_registry_are_down(parts):
+async def test_known_address_is_named_while_sidecar_and_registry_are_down(parts):
     known = await parts.upstream("a")
-    parts.listens = lambda _: None
-    with pytest.raises(Unavailable, match="has not got its upstream b"):
+    parts.is_up = False
+    with pytest.raises(Unavailable, match="does not serve b"):
         await parts.upstream("b")
     parts.refusal = Unavailable("down")
     with pytest.raises(Unavailable, match="down"):
         await parts.upstream("c")
-    assert await parts.upstream("a") == known
-    parts.refusal, parts.listens = None, lambda it: it.address
-    assert [(await parts.upstream(name))[1] for name in "cba"] == [61002, 61001, 61000]
+    assert await parts.upstream("a") == await parts.upstream("a", health_index=2) == known
+    parts.refusal, parts.is_up = None, True
+    assert len({await parts.upstream(name) for name in "cba"}) == 3
 
 
-async def test_refused_upstream_does_not_spoil_the_next(parts):
-    parts.refusal = ApiError(400, "invalid")
-    with pytest.raises(Unavailable, match="invalid"):
-        await parts.upstream("bad")
-    parts.refusal = None
-    await parts.upstream("good")
-    assert [it.service for it in parts.instance.discovered] == ["good"]
+async def test_refused_upstream_does_not_spoil_the_others(parts):
+    found = await asyncio.gather(*map(parts.upstream, ("a", "bad", "b")), return_exceptions=True)
+    assert [type(it) for it in found] == [tuple, Unavailable, tuple]
+    assert [it.service for it in parts.instance.discovered] == ["a", "b"]
 
 
-async def test_port_that_another_program_has_taken_is_never_named(parts):
-    parts.listens = lambda it: "" if it.port == 61000 else it.address
-    with pytest.raises(Unavailable, match="cannot listen"):
-        await parts.upstream("a")
-    assert await parts.upstream("a") == ("127.0.0.1", 61001)
-
-
-async def test_unix_socket_is_not_named(parts):
-    with pytest.raises(Unavailable, match="Unix socket"):
-        await parts.upstream("local")
+async def test_port_that_another_program_has_taken_is_never_named(parts, monkeypatch):
+    monkeypatch.setattr(row_addresses, "TAKEN_S", 0.0)
+    parts.taken = [61001]
+    assert (await parts.upstream("a"))[1] == 61003
 
 
 async def test_no_port_is_made_that_a_successor_would_not_know(parts):
     parts.is_idle.clear()
     asking = asyncio.ensure_future(parts.upstream("a"))
-    await asyncio.sleep(60)
+    await asyncio.sleep(20)
     parts.core.on_replaced()
     parts.is_idle.set()
     with pytest.raises(Replaced):

@@ -2467,7 +2467,7 @@ class Endpoints(_message.Message):
     is_stale: _builtins.bool
     """With gateways: the peering stream is down, so `endpoints` may be outdated."""
     has_stand_ins: _builtins.bool
-    """These two and `Endpoint.likenesses` are set only with the feature "rows".
+    """A proxy gets these two and `Endpoint.likenesses` only with the feature "rows".
     an endpoint may take the calls of one with the same likeness
     """
     filter_digest: _builtins.int
