@@ -165,7 +165,7 @@ class Session:
                 roles = None
                 if held.accepts_roles:
                     roles = RoleOutbox(self._peering, held.acl, self._parts.secret_box)
-                self.outbox = Outbox(self.fence.name, held, self._now(), roles)
+                self.outbox = Outbox(self.fence.name, held, self._now(), roles, is_old=not self.version)
                 self._work.set()
             case "ack" if self.outbox:
                 self.outbox.acknowledge(frame.ack)

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from registry.catalog.cross_table.registrations import register
+from registry.catalog.free_texts import drop_free_texts, free_text_in
 from registry.catalog.health import read_service_nodes
 from registry.catalog.tables.cluster_version import COMMAND_VERSION, PREVIOUS_VERSION
 from registry.catalog.tables.services import MESH_GATEWAY, SERVICES, Service, TaggedAddress
@@ -66,3 +67,10 @@ def test_egress_gateway_gets_only_what_it_can_dial():
 def test_check_with_several_targets_probes_the_one_that_consul_does():
     check = read_check(Fields({"GRPC": "a:1", "TCP": "a:2", "Shell": "sh", "Interval": "1s"}))
     assert (check.type, check.definition.tcp, check.definition.grpc) == ("tcp", "a:2", "")
+
+
+@pytest.mark.parametrize(("on", "row"), FREE)
+def test_old_peer_gets_rows_that_it_accepts(on, row):
+    rows = register(stamp(), on, [row]).register
+    drop_free_texts(rows.node, rows.services[0])
+    assert free_text_in(rows.node) == free_text_in(rows.services[0]) == ""
