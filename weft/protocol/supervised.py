@@ -7,7 +7,7 @@ supervised instance stays registered for that long, even while it is stopped.
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from weft.answers.catalog import ServiceEntry
+    from ..answers.catalog import ServiceEntry
 
 APPLICATION_CHECK = "Application"
 GATEWAY_CHECK = "Gateway"

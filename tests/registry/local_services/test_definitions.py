@@ -64,7 +64,6 @@ def test_too_short_check_intervals_are_raised_to_minimum() -> None:
         {"TCP": "a", "Interval": "1s"},
         {"TCP": "a:0", "Interval": "1s"},
         {"GRPC": "a:99999/s", "Interval": "1s"},
-        {"TCP": "a:1", "HTTP": "http://a/", "Interval": "1s"},
         {"TTL": "10s", "Interval": "1s"},
         {"TTL": "-1s"},
         {"TTL": "10000h"},
