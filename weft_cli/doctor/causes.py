@@ -47,7 +47,8 @@ def run_checks(
 def _keeps_instances(api: ApiClient) -> bool:
     """Whether the client's token, which has ended, still serves instances that it has registered here."""
     with suppress(WeftError):
-        return bool(api.get("/v1/agent/services"))
+        api.get("/v1/agent/checks")  # one of the few routes that know such a token
+        return True
     return False
 
 
