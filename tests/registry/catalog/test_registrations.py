@@ -206,7 +206,7 @@ def test_command_on_missing_row_raises_not_found(world: MemoryCatalog, command: 
     [
         (service("web-1", "web", tags=("x",) * 16_385), "Tags"),
         (service("web-1", "web", address="0.0.0.0"), "Address"),
-        (service("web-1", "web", address="not a host"), "Address"),
+        (service("web-1", "web", address="a\nb"), "Address"),
         (service("web-1", "a/b", connect_native=True), "Service Name"),
         (service("web\n1", "web"), "Service ID"),
         (service("web-1", "web", weight_passing=0), "Weights"),
