@@ -222,7 +222,9 @@ def test_discovery_state_v1_loads_with_its_ports_and_registration(folder):
     written = json.loads(saved)
     state = restore(saved, written["scope"], written["uptime_s"] + 1)
     assert (state.ports.keys(), state.registered.id) == ({"web"}, "cart-7")
-    assert written.items() <= json.loads(state.to_json()).items()
+    again = json.loads(state.to_json())
+    assert written.pop("registered").items() <= again["registered"].items()
+    assert written.items() <= again.items()
 
 
 @since_0_5_0

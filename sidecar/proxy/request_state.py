@@ -47,7 +47,7 @@ class RequestState:
         self.last_progress: object = None  # the byte counts and states at the last idle check
         self.tried: tuple[Instance, ...] = ()
         self.may_be_seen = False  # it was sent on a kept-alive connection that then broke without an answer
-        self.previous_attempts = 0  # of a gRPC call: our attempts that an application may have seen
+        self.previous_attempts = 0  # our attempts that an application may have seen
         self.hash_key: int | None = None  # the hash that picks the instance
         self.retrying = False  # whether the request holds a place in the retry budget
         self.budget_deadline = NEVER  # the deadline of a retry that waits for room in the budget
