@@ -5,6 +5,7 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from weft.kernel.errors import WeftError
+from weft.protocol.supervised import is_further_row
 
 from ..client.api import ApiClient, ApiError
 from .core import Spare
@@ -48,7 +49,8 @@ def has_instance_outside(registration: Registration) -> bool:
     passing: list[ServiceEntry] = api.get(f"/v1/health/service/{service}", passing="")
     sidecars: list[ServiceEntry] = api.get(f"/v1/health/connect/{service}")
     meshed = {(row["Node"]["Node"], row["Service"]["Proxy"].get("DestinationServiceID")) for row in sidecars}
-    return any((row["Node"]["Node"], row["Service"]["ID"]) not in meshed for row in passing)
+    instances = (row for row in passing if not is_further_row(row))
+    return any((row["Node"]["Node"], row["Service"]["ID"]) not in meshed for row in instances)
 
 
 def _own_targets(chain: Mapping[str, Any]) -> Iterator[tuple[Target, list[Target]]]:
