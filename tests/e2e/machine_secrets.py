@@ -18,10 +18,10 @@ import grpc
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from registry.identity.machine_tokens import ENTRY, Claim
 
 from registry.agent_join.files import FILE as MEMBERSHIP_FILE
 from registry.identity.join_text import JoinText
+from registry.identity.machine_tokens import ENTRY, Claim
 from registry.identity.old_key import sign_csr
 from tests.support.sources import PROJECT
 from weft.identity.credential import SUPERVISED_FILE, Credential
