@@ -60,7 +60,9 @@ class Runs:
         if self.is_agent:
             return ""
         if self.entries:
-            return f"a local secret only runs {self.wanted} on {self.node}"
+            return (
+                f"a local secret may register and run instances of {self.wanted} on {self.node}, and no more"
+            )
         return f"{self.node} may not run {self.wanted}; see: weft machine add {self.node} {self.wanted}"
 
 

@@ -241,7 +241,8 @@ class LocalServices:
         Raises UnknownService, PermissionDenied, and what Log.propose raises.
         """
         row = self.service(service_id)
-        require_service_change(caller, row)
+        if not (caller.runs and caller.runs.wanted == row.entry):  # it may clean up after a revocation too
+            require_service_change(caller, row)
         ids = [service_id, *_further_ids(self._view(), row)]
         sidecar = self._view()[SERVICES].get((self.node.name, sidecar_id(service_id)))
         if sidecar and sidecar.proxy and sidecar.proxy.destination_service_id == service_id:

@@ -232,6 +232,11 @@ class HeldToken(TypedDict):
     Ended: NotRequired[Annotated[bool, "The token is gone."]]
     ReadsSecrets: Annotated[bool, "It has `acl:write`."]
     Credentials: Annotated[list[str], "Instance keys, and `service/NAME` for a service's certificate."]
+    FromElsewhere: NotRequired[
+        Annotated[
+            list[str], "The instances that it has registered from another machine, which still need it."
+        ]
+    ]
     Adopted: NotRequired[
         Annotated[list[str], "The instances that it has registered, but that belong to their machines."]
     ]

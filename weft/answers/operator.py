@@ -311,3 +311,4 @@ class Machine(TypedDict):
 class MachineChange(Machine):
     Changed: bool
     Revoked: Annotated[list[str], "The keys of the instances that were deregistered."]
+    WorkingTokens: Annotated[list[str], "The accessor ids of the tokens with which those can register again."]

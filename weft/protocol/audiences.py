@@ -23,6 +23,6 @@ def required_audiences(listed: Sequence[str]) -> tuple[str, ...]:
 
 def audience_fault(listed: Sequence[str]) -> str:
     """Says why a new method or provider may not have this list, or is ""."""
-    if not listed:
+    if not any(listed):
         return NAME_AUDIENCES
     return ANY_STANDS_ALONE if ANY_AUDIENCE in listed and not is_any_audience(listed) else ""

@@ -16,7 +16,7 @@ from ..client import local_secret
 from ..client.api import ApiClient, api_options, reject_cluster_flag
 from ..client.enforcement import Loss, confirm_enforced, enforced_option
 from ..options.machine_list import gateway_option, parse_entries
-from ..views.output import report, show, show_result, takes_format
+from ..views.output import report, say, show, show_result, takes_format
 
 EPILOG = """
 \b
@@ -82,9 +82,18 @@ def remove(
     """Take services or gateways off the list of NODE, and revoke their instances there.
 
     Their open calls fail, so run `weft disable` on NODE first unless you distrust it. The command needs
-    `acl = "write"`. If nothing differs, it prints the line `unchanged`.
+    `acl = "write"`. If nothing differs, it prints the line `unchanged`. It exits with 1 if an instance has a
+    token with which it registers again.
     """
-    _change(api, form, node, {"Remove": _require_entries(services, gateways)})
+    change = _change(api, form, node, {"Remove": _require_entries(services, gateways)})
+    if not change["Changed"]:
+        say(f"the list of {node} had none of these; it has: {_listed(change)}", err=True)
+    if tokens := change["WorkingTokens"]:
+        commands = "; ".join(f"weft acl token delete --revoke-credentials {token}" for token in tokens)
+        raise click.ClickException(
+            f"the list has changed, but these instances have a token of their own, and register again; to "
+            f"end them, and all else that the token has obtained: {commands}"
+        )
     confirm_enforced(api, Loss(revocations=True, tokens=True))  # also if unchanged: a repeat asks again
 
 
@@ -154,11 +163,12 @@ def _require_entries(services: Sequence[str], gateways: Sequence[str]) -> list[s
     return entries
 
 
-def _change(api: ApiClient, form: str, node: str, body: dict[str, list[str]]) -> None:
+def _change(api: ApiClient, form: str, node: str, body: dict[str, list[str]]) -> MachineChange:
     change: MachineChange = api.write("PUT", f"/v1/operator/machine/{node}", None, body)
     lines = [f"Revoked: {key}" for key in change["Revoked"]]
     lines.append(f"{change['Node']} may run: {_listed(change)}")
     report(*lines, has_changed=change["Changed"], form=form, facts=change)
+    return change
 
 
 def _listed(machine: Machine) -> str:

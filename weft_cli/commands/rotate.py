@@ -15,7 +15,9 @@ from weft.kernel.errors import Unavailable, WeftError
 from weft.kernel.files import atomic_write, read_token
 
 from ..client.api import ApiClient, ApiError, api_options
-from ..views.output import show_result, takes_format
+from ..client.holdings import Holder, fetch_holdings
+from ..doctor.finding import format_names
+from ..views.output import say, show_result, takes_format
 
 STATUS = "/v1/operator/secrets"
 ROTATE_TOKEN = "/v1/operator/rotate-management-token"
@@ -70,6 +72,7 @@ def rotate_management_token(api: ApiClient, form: str, out: Path) -> None:
     """
     out = out.resolve()
     pending = out.with_name(f"{out.name}.new")
+    instances = _registered_from_elsewhere(api)
     status = _resume_rotation(api, pending) if pending.exists() else None
     if status is None:
         token = str(uuid.UUID(bytes=os.urandom(16), version=4))
@@ -87,6 +90,21 @@ def rotate_management_token(api: ApiClient, form: str, out: Path) -> None:
     pending.unlink()
     message = f"The management token is now {status['ManagementAccessorID']}, and its secret is in {out}."
     show_result(form, status, f"{message} {NEXT}")
+    if instances:
+        say(
+            f"warning: the old token has registered {format_names(instances)} from another machine. A "
+            "`weft run` there cannot go on without it, so restart each with a token of its service",
+            err=True,
+        )
+
+
+def _registered_from_elsewhere(api: ApiClient) -> list[str]:
+    """Returns the keys of those instances. It is only advice, so an error must not stop the rotation."""
+    with suppress(WeftError):
+        secrets: Secrets = api.get(STATUS)
+        tokens = fetch_holdings(api, Holder(secrets["ManagementAccessorID"], None, None))["Tokens"]
+        return [key for token in tokens for key in token.get("FromElsewhere", ())]
+    return []
 
 
 def _resume_rotation(api: ApiClient, pending: Path) -> Secrets | None:

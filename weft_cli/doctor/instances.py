@@ -40,7 +40,7 @@ def check_statuses(
         elif proxy.status.state == core.OUT_OF_SERVICE:
             yield problem(f"{text}; start or fix the application", *steps, explains=_subjects(node, proxy))
         elif proxy.status.state == core.CUT_OFF:
-            advice = "let this machine reach the servers' ports"
+            advice = "let this machine reach the servers' ports, or restart it if its token is refused"
             yield problem(f"{text}; {advice}", *steps, explains=_subjects(node, proxy))
         elif proxy.status.state == core.STOPPING:
             yield note(text)

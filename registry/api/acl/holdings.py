@@ -17,7 +17,7 @@ from ...acl.secrets import HIDDEN
 from ...catalog.state import State
 from ...catalog.tables import makers
 from ...catalog.tables.acl_tokens import TOKENS, Login
-from ...catalog.tables.holders import adopted_from_token, obtained_by_token
+from ...catalog.tables.holders import adopted_from_token, obtained_by_token, registered_from_elsewhere
 from ...catalog.tables.imported_acl import TOKEN, get_imported
 from ...catalog.tables.join_tokens import JOIN_TOKENS
 from ...catalog.tables.peer_health import health_of
@@ -39,6 +39,7 @@ class _Standing(TypedDict, total=False):
     Blocked: bool
     Ended: bool
     Adopted: list[str]
+    FromElsewhere: list[str]
 
 
 async def read(call: Call) -> Reply:
@@ -57,9 +58,8 @@ async def read(call: Call) -> Reply:
     issuer = query.text("issuer") if query.flag("issuer") else None
     if sum(map(bool, (subject, accessor, orphaned))) != 1:
         raise BadRequest("specify exactly one of subject, accessor and orphaned")
-    unrecorded = holdings.count_unrecorded(
-        state, management.accessor_id if (management := authenticator.management) else ""
-    )
+    management_id = authenticator.management.accessor_id if authenticator.management else ""
+    unrecorded = holdings.count_unrecorded(state, management_id)
     made = list[makers.Maker]()
     methods = list[str]()
     if subject:
@@ -87,7 +87,7 @@ async def read(call: Call) -> Reply:
         "TrustDomain": state.cluster.trust_domain if state.cluster else "",
         "Datacenter": state.datacenter,
         "Tokens": [_render_token(call, state, *holding) for holding in sorted(tokens.items())],
-        "Made": [_render_made(call, state, maker) for maker in made],
+        "Made": [_render_made(call, state, maker) for maker in made if maker.id != management_id],
         "Unrecorded": dict(+unrecorded),
         "AuthMethods": methods,
         "Peers": list(_render_peers(state, homes | holders)),
@@ -117,6 +117,8 @@ def _render_token(call: Call, state: State, accessor: str, login: Login | None) 
         standing["Blocked"] = is_blocked(state, own_id)
     if not (caller or (accessor,) in state[TOKENS] or get_imported(state, TOKEN, accessor)):
         standing["Ended"] = True
+    if elsewhere := registered_from_elsewhere(state, accessor):
+        standing["FromElsewhere"] = [_visible(call, name) for name in elsewhere]
     if adopted := adopted_from_token(state, accessor):
         standing["Adopted"] = [_visible(call, name) for name in adopted]
     return {

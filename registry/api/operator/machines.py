@@ -8,6 +8,7 @@ from ...catalog.state import State
 from ...catalog.tables.holders import instance_names
 from ...catalog.tables.machines import ENTRIES_MAX, MACHINES, WATCH_MACHINES, check_entries, entries_of
 from ...catalog.tables.members import MEMBERS, WATCH_MEMBERS
+from ...catalog.tables.registrants import REGISTRANTS
 from ...catalog.tables.services import watch_service
 from ...local_services.fields import Fields
 from ..http.errors import BadRequest
@@ -29,14 +30,23 @@ async def change(call: Call) -> Reply:
     node = call.require_name("Missing node name")
     add, remove = call.parse_body(_parse_change)
     before = call.parts.log.view()
-    result = await call.parts.writer.propose(lambda stamp: change_machine(stamp, node, add, remove))
+    result = await call.parts.writer.propose(
+        lambda stamp: change_machine(stamp, node, add, remove, call.caller.accessor_id)
+    )
     revoked = instances_of(before, node, set(remove).intersection(entries_of(before, node)))
     shown: answers.MachineChange = {
         **_render(call.parts.log.view(), node),
         "Changed": result.value == CHANGED,
         "Revoked": instance_names(before, [(node, service_id) for service_id in revoked]),
+        "WorkingTokens": _working_tokens(call, before, node, revoked),
     }
     return call.json(shown)
+
+
+def _working_tokens(call: Call, state: State, node: str, service_ids: list[str]) -> list[str]:
+    acl = call.parts.server.authenticator
+    rows = filter(None, (state[REGISTRANTS].get((node, service_id)) for service_id in service_ids))
+    return sorted({row.accessor_id for row in rows if acl and acl.by_accessor(state, row.accessor_id)})
 
 
 def parse_entries(fields: Fields, name: str) -> tuple[str, ...]:

@@ -12,7 +12,7 @@ from ..draft import Draft, on_delete, on_put
 from ..servers import is_server_node
 from ..state import State
 from ..tables.holders import revoke_instance
-from ..tables.machines import MACHINES, check_entries, entries_of, set_entries
+from ..tables.machines import MACHINES, adders_of, check_entries, entries_of, set_entries
 from ..tables.members import MEMBERS, Member
 from ..tables.registrants import REGISTRANTS
 from ..tables.removed_agents import REMOVED_AGENTS, RemovedAgent
@@ -32,10 +32,14 @@ def instances_of(state: State, node: str, entries: Collection[str]) -> list[str]
     return sorted(ids)
 
 
-def change_machine(stamp: Stamp, node: str, add: Iterable[str] = (), remove: Iterable[str] = ()) -> Command:
+def change_machine(
+    stamp: Stamp, node: str, add: Iterable[str], remove: Iterable[str], accessor_id: str
+) -> Command:
     """Builds the command. Its result is CHANGED or "". It fails with NotFound unless `node` is a machine."""
     command = new_command(stamp)
-    command.change_machine.CopyFrom(enrolment_pb2.ChangeMachine(node=node, add=add, remove=remove))
+    command.change_machine.CopyFrom(
+        enrolment_pb2.ChangeMachine(node=node, add=add, remove=remove, accessor_id=accessor_id)
+    )
     return command
 
 
@@ -51,7 +55,9 @@ def _apply_change_machine(draft: Draft, command: enrolment_pb2.ChangeMachine) ->
         return ""
     for service_id in instances_of(draft.state, node, before - after):
         revoke_instance(draft, node, service_id)
-    set_entries(draft, node, after)
+    set_entries(
+        draft, node, after, adders_of(draft.state, node) | dict.fromkeys(after - before, command.accessor_id)
+    )
     return CHANGED
 
 

@@ -14,11 +14,12 @@ from ..state import State
 from ..tables.acl_tokens import TOKENS, get_token
 from ..tables.authority import keep_pending_key
 from ..tables.checks import CHECKS, CHECKS_BY_SERVICE
+from ..tables.cluster_secrets import SECRETS
 from ..tables.credentials import CREDENTIALS, CredentialRecord, delete_credential
 from ..tables.imported_acl import TOKEN, get_imported
 from ..tables.join_tokens import JOIN_TOKENS
 from ..tables.leaves import LEAVES, leaves_of
-from ..tables.machines import entries_of, give_list
+from ..tables.machines import MACHINES, Machine, adders_of, entries_of, give_list, set_entries
 from ..tables.members import MEMBERS, Member, agent_leaf_key, delete_member
 from ..tables.nodes import NODES
 from ..tables.registrants import REGISTRANTS, belongs_to_machine
@@ -26,6 +27,7 @@ from ..tables.removed_agents import REMOVED_AGENTS
 from ..tables.roots import ROOTS, active_root
 from ..tables.services import SERVICES, SERVICES_BY_CONNECT, Service, get_instance
 from ..tables.suspended_credentials import SUSPENDED
+from .machine_lists import is_machine
 
 
 def keep_running(draft: Draft, before: State) -> Iterator[None]:
@@ -43,6 +45,9 @@ def keep_running(draft: Draft, before: State) -> Iterator[None]:
     for member in before[MEMBERS].values():
         if _would_admit(draft.state, before, member):
             _keep_agent(draft, before, member)
+        yield
+    for machine in before[MACHINES].values():
+        _keep_entries(draft, before, machine)
         yield
     for credential in before[CREDENTIALS].values():
         service = get_instance(before, credential.instance_key)
@@ -76,13 +81,13 @@ def _would_issue(saved: State, before: State, credential: CredentialRecord, serv
         return True
     if not accessor_id or get_imported(saved, TOKEN, accessor_id):  # without access control, there is none
         return True
-    then = get_token(saved, accessor_id)
-    now = get_token(before, accessor_id)
-    if now is None:
-        registrant = before[REGISTRANTS].get((service.node, service.id))
-        is_known = then is not None or saved[REGISTRANTS].get((service.node, service.id)) == registrant
-        return is_known and registrant is not None and bool(registrant.proof)
-    return then is not None and then.grants == now.grants
+    if get_token(before, accessor_id):
+        return _has_same_rights(saved, before, accessor_id)
+    registrant = before[REGISTRANTS].get((service.node, service.id))
+    is_known = (
+        get_token(saved, accessor_id) or saved[REGISTRANTS].get((service.node, service.id)) == registrant
+    )
+    return bool(is_known and registrant and registrant.proof)
 
 
 def _keep_agent(draft: Draft, before: State, member: Member) -> None:
@@ -102,6 +107,25 @@ def _keep_agent(draft: Draft, before: State, member: Member) -> None:
         draft.put(MEMBERS, replace(member, accessor_id=known.accessor_id))
     _keep_leaves(draft, before, agent_leaf_key(member.node))
     _keep_node(draft, before, member.node)
+
+
+def _keep_entries(draft: Draft, before: State, machine: Machine) -> None:
+    """Keeps what was added to a list by the management token, or by a token that the snapshot has too."""
+    saved = draft.state
+    added = {
+        entry: accessor_id
+        for entry, accessor_id in machine.added_by.items()
+        if accessor_id == before[SECRETS].accessor_id or _has_same_rights(saved, before, accessor_id)
+    }
+    if added and is_machine(saved, machine.node):
+        entries = (*entries_of(saved, machine.node), *added)
+        set_entries(draft, machine.node, entries, adders_of(saved, machine.node) | added)
+
+
+def _has_same_rights(saved: State, before: State, accessor_id: str) -> bool:
+    then = get_token(saved, accessor_id)
+    now = get_token(before, accessor_id)
+    return then is not None and now is not None and then.grants == now.grants
 
 
 def _keep_node(draft: Draft, before: State, name: str) -> None:

@@ -57,6 +57,11 @@ def adopted_from_token(state: State, accessor_id: str) -> list[str]:
     return instance_names(state, {place for place in places if belongs_to_machine(state, *place)})
 
 
+def registered_from_elsewhere(state: State, accessor_id: str) -> list[str]:
+    rows = state[REGISTRANTS_BY_ACCESSOR].prefix((accessor_id,))
+    return instance_names(state, {(row.node, row.service_id) for row in rows if not row.proof})
+
+
 def instance_names(state: State, places: Collection[Place]) -> list[str]:
     """The sorted instance keys. A service's key stands for its sidecar too."""
     sidecars = {(node, service_id + SIDECAR_SUFFIX) for node, service_id in places}

@@ -134,6 +134,15 @@ async def test_local_secret_runs_its_service_only_while_the_list_names_it(site):
     assert (await site.change(Remove=["web"]))["Revoked"] == [f"dc1/{site.node}/web"]
     await site.forget_tokens()
     assert not (site.accepts(credential) or await site.reports(secret) or site.instances())
+    if site.machine is not site.server:  # its supervisor cleans up
+        await site.machine.told("PUT", "/v1/agent/service/deregister/web", token=secret)
+
+
+async def test_removal_names_the_token_with_which_an_instance_returns(site):
+    await site.change(Add=["web"])
+    token = await site.person()
+    await site.deploy(token["SecretID"])
+    assert (await site.change(Remove=["web"]))["WorkingTokens"] == [token["AccessorID"]]
 
 
 @at_agent
@@ -278,6 +287,8 @@ async def test_instance_from_elsewhere_ends_with_its_token_even_if_it_is_listed(
     await site.change(Add=["web"])
     token = await site.person()
     credential = await site.deploy(token["SecretID"], **ELSEWHERE)
+    (held,) = (await site.server.told("GET", f"/v1/acl/holdings?accessor={token['AccessorID']}"))["Tokens"]
+    assert held["FromElsewhere"] == [f"dc1/{site.node}/web"]
     await site.end(token)
     assert not (site.accepts(credential) or site.instances())
     await site.sync()
@@ -402,18 +413,20 @@ async def test_plain_row_of_the_catalog_outlives_its_writers_token(site):
     assert ("db", "db") in site.state[SERVICES]
 
 
-async def test_restore_brings_back_neither_a_listed_service_nor_a_deleted_tokens_instance(site):
+async def test_restore_undoes_no_revocation_and_keeps_what_the_operator_has_listed(site):
     await site.change(Add=["orders", "billing"])
     token = await site.person()
     await site.deploy(token["SecretID"])
     await site.sync()
     _, _, archive = await site.server.client.call("GET", "/v1/snapshot", X_Consul_Token=MANAGEMENT)
-    await site.change(Remove=["orders"])
+    await site.change(Remove=["orders"], Add=["later"])
+    newer = await site.server.secret('acl = "write"')
+    await site.server.told("PUT", f"/v1/operator/machine/{site.node}", {"Add": ["stolen"]}, newer)
     await site.delete(token)
     secret = await site.secret("billing")
     answer = await site.machine.told("PUT", f"{REGISTER}?credential", {"Name": "billing"}, secret)
 
     await site.server.told("PUT", "/v1/snapshot", archive)
-    assert (await site.change())["Services"] == ["billing"]
+    assert (await site.change())["Services"] == ["billing", "later"]
     assert site.instances() == {"billing"} and site.accepts(Credential.from_json(json.dumps(answer)))
     assert not await site.reports(token["SecretID"])

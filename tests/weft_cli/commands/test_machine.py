@@ -96,9 +96,22 @@ def test_mistake_is_refused_in_one_line(operator, capsys, words, code):
 
 def test_removal_fails_until_it_is_confirmed(fake, monkeypatch):
     monkeypatch.setattr("weft_cli.client.enforcement.REQUIRED_WAIT_S", 0.0)
-    fake.answers({"Node": "n1", "Services": [], "Changed": False, "Revoked": []})
+    fake.answers({"Node": "n1", "Services": [], "Changed": False, "Revoked": [], "WorkingTokens": []})
     fake.answers({"Unconfirmed": [], "HasHidden": True, "Peers": []}, "/v1/mesh/enforcement")
     assert run(["machine", "remove", "n1", "web"]) == 6
+
+
+def test_removal_fails_if_an_instance_has_a_token_of_its_own(fake, capsys):
+    change = {
+        "Node": "n1",
+        "Services": [],
+        "Changed": True,
+        "Revoked": ["dc1/n1/web"],
+        "WorkingTokens": ["t1"],
+    }
+    fake.answers(change)
+    assert run(["machine", "remove", "n1", "web"]) == 1
+    assert "weft acl token delete --revoke-credentials t1" in capsys.readouterr().err
 
 
 def test_join_token_shows_its_services_and_names_the_shorter_way(operator, capsys):
