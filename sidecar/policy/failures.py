@@ -14,7 +14,6 @@ refused stream and an expired attempt always count.
 from dataclasses import replace
 from enum import Enum, auto
 from functools import lru_cache
-from http import HTTPStatus
 from typing import NamedTuple, Protocol
 
 from ..config.traffic import RetryOn, RetryPolicy
@@ -354,7 +353,7 @@ def blameless_verdict(grpc_status: int, http_status: int) -> Verdict:
     """The verdict on an error response that is no failure of the instance."""
     if may_be_shed(grpc_status, http_status) or is_failure(grpc_status, http_status):
         return Verdict.BAD
-    is_unknown_path = grpc_status == UNIMPLEMENTED or http_status == HTTPStatus.NOT_FOUND
+    is_unknown_path = grpc_status == UNIMPLEMENTED or http_status == 404
     return Verdict.NO_SUCH_PATH if is_unknown_path else Verdict.REJECTED
 
 

@@ -71,9 +71,12 @@ def test_agent_settings_beside_service_are_ignored_with_warning(tmp_path):
     assert found.ignored[0].endswith("log_file, watches.type")
 
 
-def test_address_with_port_is_rejected(tmp_path):
+def test_address_with_port_is_rejected_where_a_proxy_dials_it(tmp_path):
     with pytest.raises(InvalidDefinition, match=r'a\.hcl: service "mill": Address'):
-        read(tmp_path, 'service { name = "mill" address = "mill.example:80" }')
+        read(
+            tmp_path,
+            'service { name = "mill" address = "mill.example:80" port = 80 connect { native = true } }',
+        )
 
 
 def test_numeric_interval_is_nanoseconds_and_tiny_value_is_rejected(tmp_path):

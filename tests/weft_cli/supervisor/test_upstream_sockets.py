@@ -32,7 +32,7 @@ class Sidecar:
             self.sockets.get_or_bind(address)
         self.addresses = addresses
         upstreams = {str(it): SimpleNamespace(listen=it, has_listener=True) for it in addresses}
-        self.link.follow(SimpleNamespace(upstreams=upstreams))
+        self.link.follow(SimpleNamespace(upstreams=upstreams, row_listeners=()))
         await asyncio.sleep(1)
 
     async def stop(self):
