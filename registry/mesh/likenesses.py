@@ -29,8 +29,12 @@ def with_likenesses(
     for endpoint in copy.endpoints.endpoints:
         node = endpoint.instance_key.split("/", 2)[1]
         own = _rows_of_instance(by_node[node], endpoint.service_id)
-        endpoint.likenesses[:] = sorted({likeness_of(row.tags, row.meta) for row in own})
+        endpoint.likenesses[:] = sorted(set(map(_likeness, own)))
     return copy
+
+
+def _likeness(row: Service) -> int:
+    return likeness_of(row.tags, row.meta, {port.port: port.name for port in row.ports} | {row.port: ""})
 
 
 def _rows_of_instance(of_node: list[Service], instance_id: str) -> list[Service]:

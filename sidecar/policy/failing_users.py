@@ -43,10 +43,10 @@ class FailingUsers:
     def add_success(self, user: int | None) -> None:
         self._users.pop(user, None)
 
-    def is_away(self, user: int | None, policy: EjectionPolicy, now: float, has_open_calls: bool) -> bool:
-        """Whether the user's calls should go to another instance now. They return one at a time."""
+    def is_away(self, user: int | None, policy: EjectionPolicy, now: float, is_on_trial: bool) -> bool:
+        """Whether the user's calls should go to another instance now. `is_on_trial`: a call is testing it."""
         failures = self._users.get(user, _Failures())
-        must_wait = has_open_calls or now < failures.away_until
+        must_wait = is_on_trial or now < failures.away_until
         return failures.in_a_row >= policy.consecutive_failures and must_wait
 
     def forget_old(self, now: float) -> None:

@@ -209,7 +209,9 @@ class Picker(Generic[H]):
         return other if other is not None and is_fit(other) else None
 
     def _is_user_away(self, host: H, key: int | None, now: float) -> bool:
-        return host.health.failing_users.is_away(key, self.scoreboard.policy, now, _has_open_calls(host))
+        """Open calls keep a user away only while none succeeds. A busy instance always has some."""
+        is_on_trial = host.health.has_streak and _has_open_calls(host)
+        return host.health.failing_users.is_away(key, self.scoreboard.policy, now, is_on_trial)
 
     def _pick_distant(self, key: int | None, now: float) -> H | None:
         standby = self._selection.standby

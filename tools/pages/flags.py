@@ -49,8 +49,9 @@ OTHER_VARIABLES = {
     "JOURNAL_STREAM": "systemd sets it. If it names standard error, each log line gets its priority.",
     "NOTIFY_SOCKET WATCHDOG_USEC MAINPID": "systemd sets these for readiness, its watchdog and reloads.",
     "LISTEN_PID LISTEN_FDS LISTEN_FDNAMES FDSTORE": "systemd sets these when it passes or stores sockets.",
-    "WEFT_SUPERVISOR_PID WEFT_SUPERVISOR_SOCKETS WEFT_SUPERVISOR_ROWS WEFT_IS_SUCCESSOR _WEFT_COMPLETE": "Weft "
-    "sets these itself, for its sidecar, for a hot restart and for completion.",
+    "WEFT_SUPERVISOR_PID WEFT_SUPERVISOR_SOCKETS WEFT_SUPERVISOR_ROWS WEFT_IS_SUCCESSOR _WEFT_COMPLETE": (
+        "Weft sets these itself, for its sidecar, for a hot restart and for completion."
+    ),
     "CC CFLAGS": "The compiler of the sidecar's hot path, and its flags.",
     "WEFT_BUILD_CACHE": "A directory that keeps compiled modules between builds.",
 }

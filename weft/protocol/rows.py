@@ -63,7 +63,17 @@ class Readiness(NamedTuple):
     unknown: Sequence[str] = ()  # it has not learned yet that their instances are healthy
 
 
-def likeness_of(tags: Iterable[str], meta: Mapping[str, str]) -> int:
-    """Returns a number that is equal for rows with the same tags and metadata, in any order."""
-    text = json.dumps([sorted(set(tags)), sorted(meta.items())])
+def likeness_of(tags: Iterable[str], meta: Mapping[str, str], port_names: Mapping[int, str] = {}) -> int:
+    """Returns a number that is equal for rows with the same tags and metadata, in any order.
+
+    The number of one of the row's own ports counts as that port's name, since each instance may have another.
+    """
+    names = {str(number): f"\0{name}" for number, name in port_names.items()}
+
+    def general(text: str) -> str:
+        key, equals, value = text.rpartition("=")
+        return key + equals + names.get(value, value)
+
+    pairs = ((key, general(value)) for key, value in meta.items())
+    text = json.dumps([sorted(set(map(general, tags))), sorted(pairs)])
     return int.from_bytes(hashlib.sha256(text.encode()).digest()[:8], "big") >> 1

@@ -82,7 +82,8 @@ def find(entry: Entry, sidecars: Sidecars, instances: Iterable[Entry], upstream:
     ports = {"": declared["Port"], **dict(sorted(named.items()))}
     datacenter = qualified(node["Datacenter"], node.get("PeerName", ""))
     instance_key = f"{datacenter}/{sidecar['Node']['Node']}/{sidecar['Service']['ID']}"
-    likeness = likeness_of(service["Tags"] or (), service["Meta"] or {})
+    port_names = {port["Port"]: port["Name"] for port in service.get("Ports") or ()} | {service["Port"]: ""}
+    likeness = likeness_of(service["Tags"] or (), service["Meta"] or {}, port_names)
     indexes = (check.get("ModifyIndex", 0) for it in (entry, sidecar) for check in it.get("Checks", ()))
     health_index = 0 if CRITICAL in (status_of(entry), status_of(sidecar)) else max((1, *indexes))
     row = Row(upstream, instance_key, tuple(ports), likeness)

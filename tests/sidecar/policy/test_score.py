@@ -212,6 +212,16 @@ def test_users_return_to_a_slowly_failing_instance_one_call_at_a_time(balance, u
     assert 0 < hosts.slow_traffic(answer, 40, users=keys)[home] <= 8
 
 
+def test_moved_user_returns_to_an_instance_that_is_busy_with_other_users():
+    hosts, (unlucky, *others) = hashed_hosts()
+    home = hosts.pick(unlucky)
+    for _ in range(5):
+        hosts.record(home, 500, user=unlucky)
+    assert hosts.pick(unlucky) != home
+    hosts.slow_traffic(lambda name: (200, 2), 10, users=others)
+    assert hosts.pick(unlucky) == home
+
+
 def test_broken_majority_gets_few_calls_though_only_half_may_be_ejected():
     hosts = Hosts("abcdef")
     hosts.traffic(lambda name: 200 if name == "f" else 500, 10)

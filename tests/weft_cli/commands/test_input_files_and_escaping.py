@@ -79,12 +79,12 @@ def test_file_with_two_services_registers_both(weft):
 
 
 def test_registry_rejection_names_file_and_service(weft):
-    said = weft("services", "register", "FILE", file={"name": "late", "address": "0.0.0.0"}, code=1)
+    said = weft("services", "register", "FILE", file={"name": "late", "address": "a" * 600}, code=1)
     assert 'given: service "late": Address' in said
 
 
 def test_invalid_service_prevents_registration_of_whole_file(weft, dev):
-    text = 'services = [{ name = "early" }, { name = "late" address = "0.0.0.0" }]'
+    text = 'services = [{ name = "early" }, { name = "late" address = "a\\tb" }]'
     assert 'given: service "late": Address' in weft("services", "register", "FILE", file=text, code=2)
     assert "early" not in dev.ok("GET", "/v1/agent/services")
 

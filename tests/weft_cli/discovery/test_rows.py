@@ -87,6 +87,8 @@ def test_row_belongs_to_the_instance_whose_address_and_port_it_names():
 
 def test_likeness_ignores_only_the_order():
     assert likeness_of("ab", {"k": "1", "l": "2"}) == likeness_of("ba", {"l": "2", "k": "1"})
+    one, other = (likeness_of([f"port={port}"], {"http": str(port)}, {port: ""}) for port in (9001, 9002))
+    assert one == other != likeness_of(["port=9002"], {"http": "9002"}, {9001: ""})
     assert len({likeness_of("ab", {}), likeness_of(["ab"], {}), likeness_of("", {"a": "b"})}) == 3
 
 
