@@ -12,7 +12,6 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import NamedTuple
 
 import pytest
-from weft_cli.supervisor.last_instance import has_instance_outside
 
 from bench import procfs
 from tests.e2e.supervised import started
@@ -25,6 +24,7 @@ from weft_cli.client.api import ApiClient
 from weft_cli.program import run
 from weft_cli.supervisor.instance import Instance, Registration
 from weft_cli.supervisor.local_lock import holder_pid
+from weft_cli.supervisor.other_instances import has_instance_outside
 from weft_cli.supervisor.updates import Update, UpdateOutcome, send
 
 MANAGEMENT = "5f0c2c0e-7d0b-4b55-9d6a-0c1f6f3f7a11"
