@@ -17,12 +17,14 @@ def raise_limit() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
-def keeper_of_limit() -> Callable[[], None]:
-    """Returns a function that restores today's limit, for a child to call before it runs another program.
+def restorer_of(soft: int) -> Callable[[], None] | None:
+    """Returns a function that sets this soft limit again, for a child to call before it runs another program.
 
-    A program that uses select(2) fails with descriptors above 1,023.
+    A program that uses select(2) fails with descriptors above 1,023. Returns None if the limit is unchanged,
+    because such a function needs a fork, which disturbs the threads of grpcio.
     """
-    return partial(resource.setrlimit, resource.RLIMIT_NOFILE, resource.getrlimit(resource.RLIMIT_NOFILE))
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return None if soft == limit() else partial(resource.setrlimit, resource.RLIMIT_NOFILE, (soft, hard))
 
 
 def limit() -> int:

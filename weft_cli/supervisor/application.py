@@ -61,7 +61,7 @@ class Application:
         self.is_interrupted = False  # Ctrl-C ended the application while it had the terminal
         # Signals that were already ignored when Weft started, as SIGHUP is under nohup.
         self._ignored = {number for number in FORWARDED if signal.getsignal(number) == signal.SIG_IGN}
-        self._restore_limit = open_files.keeper_of_limit()
+        self._files_max = open_files.limit()
         self._tether: Child | None = None
         self._exited = asyncio.Event()
         self._signalled: set[int] = set()  # groups that have had the stop signal
@@ -91,7 +91,7 @@ class Application:
         is_nohup = signal.SIGHUP in self._ignored and program.stop_signal != signal.SIGHUP
         handler = signal.signal(signal.SIGHUP, signal.SIG_IGN) if is_nohup else None
         try:
-            self._process = _start(program, self._restore_limit)
+            self._process = _start(program, open_files.restorer_of(self._files_max))
         finally:
             if is_nohup:
                 signal.signal(signal.SIGHUP, handler)
@@ -271,7 +271,7 @@ class Application:
         return number == self._program.stop_signal or is_interrupt
 
 
-def _start(program: Program, prepare: Callable[[], None]) -> "subprocess.Popen[bytes]":
+def _start(program: Program, prepare: Callable[[], None] | None) -> "subprocess.Popen[bytes]":
     """Starts the program as a shell would. Raises EnvironmentProblem.
 
     The child first calls `prepare`, which must take no lock: the threads that hold locks are not copied.

@@ -226,7 +226,8 @@ def test_restore_with_old_join_file_keeps_revoked_secrets_revoked(site):
     write_private(site.token, current.encode())
     site.weft(fresh, "join-token", "delete", files[0].split(".")[1])
     accessor = json.loads(fresh.call("GET", "/v1/acl/token/self", None, files[1])[2])["AccessorID"]
-    site.weft(fresh, "acl", "token", "delete", accessor)
+    said = site.weft(fresh, "acl", "token", "delete", accessor, code=1)
+    assert "the revocation may be incomplete" in said  # new servers have no record of the later leaves
     eventually(lambda: not any(kept(fresh, name) for name in FILES), "revoked files go")
     restart(fresh)
     site.weft(fresh, "operator", "rotate-key")
