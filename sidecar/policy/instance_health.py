@@ -265,7 +265,7 @@ class InstanceHealth:
         self.failed_at = now
         self.record.continue_bad_run(now)
         if self.failing_users.add_failure(result.user, policy, now) or breaker.phase.was_ejected:
-            self.record.add_failure()
+            self.record.add_failure(result.part)
             streak.add(result.http_status, result.grpc_status, now)
             if not breaker.phase.has_penalty and streak.is_beyond_chance(policy, usual_failure_rate):
                 breaker.suspect(str(streak), policy, now)

@@ -24,3 +24,8 @@ class Result(NamedTuple):
     user: int | None = None  # the request's hash
     http_status: int = 0  # of a FAILURE; 0 if there was no response
     grpc_status: int = NO_GRPC_STATUS
+
+    @property
+    def part(self) -> float:
+        """How much a failure counts. Calls that were open together and got no response tell the same once."""
+        return 1.0 if self.http_status else 1 / (1 + max(self.open_before, 0))

@@ -64,9 +64,9 @@ class Record:
         self.add_bad(now)
         self.rejected += 1
 
-    def add_failure(self) -> None:
-        """Adds a failure of a streak. It lowers the share only with `score_failures`."""
-        self.unscored += 1
+    def add_failure(self, part: float = 1.0) -> None:
+        """Adds a failure of a streak, as `part` of a call. It lowers the share only with `score_failures`."""
+        self.unscored += part
 
     def continue_bad_run(self, now: float) -> None:
         self.bad_at = now
