@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from .cluster import Cluster
 
 JOIN_S = 5.0  # the operator gives a new machine this long to join
+KILLED_APPLICATION = 128 + 9  # the exit code that `weft run` passes on
 REFUSED = "(403)"
 
 
@@ -200,6 +201,7 @@ class Rights:
         if self.may_exit(instance):
             return True
         said = unit.process.errors.strip()
-        is_ended = self.has_served(instance) or REFUSED in said
+        has_lost_application = instance.is_run and unit.process.exit_code == KILLED_APPLICATION
+        is_ended = (self.has_served(instance) and not has_lost_application) or REFUSED in said
         self._world.check(not is_ended, "ownership", f"nobody has revoked {instance}, but it exits: {said}")
         return False

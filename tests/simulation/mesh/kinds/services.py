@@ -125,7 +125,10 @@ def _take_out(world: World, instance: Instance, command: str) -> bool:
             if instance.host.is_retired:
                 return True
             done = instance.host.run(command)
-            is_gone = instance not in instance.cluster.instances and "(404)" in done.errors
+            may_be_gone = instance not in instance.cluster.instances or instance.cluster.rights.may_exit(
+                instance
+            )
+            is_gone = may_be_gone and "(404)" in done.errors
             return not done.exit_code or is_gone
 
         world.require(has_ended, f"`{command}` succeeds", 120, 5)
