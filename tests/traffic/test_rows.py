@@ -71,7 +71,7 @@ class Site:
     async def dial(self, host, listener=0):
         with suppress(ConnectionError):
             reader, writer = await asyncio.open_connection(host, self.rows.listener_ports[listener])
-            self.mesh.stack.callback(writer.transport.abort)
+            self.mesh.stack.callback(lambda: writer.transport.abort())  # keeps the writer until then
             writer.write(b"\0\0\0\0")
             return (await reader.read(1)).decode()
         return ""
