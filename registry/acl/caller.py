@@ -60,10 +60,10 @@ class Caller:
     def denied_error(self, permission: str, label: str = "") -> PermissionDenied:
         who = "anonymous token" if self.is_anonymous else f"token with AccessorID '{self.accessor_id}'"
         on = f' on "{label[:256]}"' if label else ""
-        dot, hint = (".", _IMPLICIT) if self.is_anonymous else ("", "")
+        hint = f".{_IMPLICIT}" if self.is_anonymous else ""
         if self.runs and self.runs.explanation:
-            dot, hint = ":", f" {self.runs.explanation}"
-        error = PermissionDenied(f"Permission denied: {who} lacks permission '{permission}'{on}{dot}{hint}")
+            hint = f": {self.runs.explanation}"
+        error = PermissionDenied(f"Permission denied: {who} lacks permission '{permission}'{on}{hint}")
         return error.with_code(Code.PERMISSION_DENIED, **({"name": label[:NAME_CHARS_MAX]} if label else {}))
 
 

@@ -225,7 +225,8 @@ class OutboundCompiler:
         stored = caller.state[IMPORTED_SERVICES].get((leg.peer, leg.service))
 
         def make() -> pb.Resource:
-            rows = (service_from_pb(it.service) for it in (stored.decode().instances if stored else ()))
+            instances = stored.decode().instances if stored else ()
+            rows = (service_from_pb(instance.service) for instance in instances)
             told = remote.export.endpoints if remote.export else pb.Endpoints()
             return with_likenesses(
                 imported.endpoints, rows, has_stand_ins=told.has_stand_ins, filter_digest=told.filter_digest

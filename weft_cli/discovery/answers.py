@@ -65,13 +65,15 @@ def read_sidecars(entries: Iterable[Entry]) -> Sidecars:
 def may_have_owner(entries: Iterable[Entry], sidecars: Sidecars) -> bool:
     """Whether `find` needs the service's other instances."""
     nodes = {node for node, _ in sidecars}
-    return any(parts_of(it)[0]["Node"] in nodes and _sidecar_of(it, sidecars) is None for it in entries)
+    without_sidecar = (entry for entry in entries if _sidecar_of(entry, sidecars) is None)
+    return any(node["Node"] in nodes for node, _ in map(parts_of, without_sidecar))
 
 
 def find(entry: Entry, sidecars: Sidecars, instances: Iterable[Entry], upstream: str) -> Found | None:
     """Returns None outside the mesh. An entry that names a port of one of `instances` belongs to it."""
     node, service = parts_of(entry)
-    owners = [entry] if _sidecar_of(entry, sidecars) else (it for it in instances if _has_port_of(it, entry))
+    with_its_port = (instance for instance in instances if _has_port_of(instance, entry))
+    owners = [entry] if _sidecar_of(entry, sidecars) else with_its_port
     for owner in owners:
         if sidecar := _sidecar_of(owner, sidecars):
             break
