@@ -293,8 +293,8 @@ def _agent_status(
     """Collects the facts for a verdict on one agent. A jump of the clock does not count as silence."""
     passed_s = min((now_ms - member.silent_ms) / 1000, max((settled_ms - member.silent_ms) / 1000, unheard_s))
     silent_s = max(0.0, passed_s) if member.silent_ms else None
-    certified = liveness.has_valid_certificate(state, member.node, now_ms)
-    return AgentStatus(unheard_s, silent_s, _catalog_status(state, member.node), certified)
+    may_return = liveness.may_return(state, member, now_ms)
+    return AgentStatus(unheard_s, silent_s, _catalog_status(state, member.node), may_return)
 
 
 def _catalog_status(state: State, node: str) -> CatalogStatus:

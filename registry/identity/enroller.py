@@ -18,6 +18,7 @@ from weft.identity.spiffe import AgentId
 from weft.pb.agent.v1.agent_pb2 import RejoinRequest
 from weft.pb.catalog.v1.enrolment_pb2 import AgentLeaf, Returning
 
+from ..catalog.cross_table.liveness import is_awaited
 from ..catalog.servers import is_server_node
 from ..catalog.state import State
 from ..catalog.tables.acl_roles import Grants, NodeIdentity
@@ -131,6 +132,7 @@ class Enroller:
         row = state[JOIN_TOKENS].get((join.token_id,))
         is_current = old.is_certified and old.not_after_ms > self._writer.now_ms()
         is_proven = member is not None and self._proves_membership(member, old, request.acl_secret)
+        is_expected = old.is_certified and member and is_awaited(state, member, self._writer.now_ms())
         if member is None:
             refuse_removed(state, node, row)
             # Removals before 0.3.0 have no record, so infer one from a valid certificate without a member.
@@ -140,8 +142,8 @@ class Enroller:
                 raise Conflict(f"{REMOVED} of {node}")
         member_index = member.indexes.create if member and is_proven else 0
         returning = Returning(member_index=member_index, is_certified=old.is_certified)
-        # A restore has lost the record of a valid certificate. As in a renewal, no join token is needed.
-        if is_proven and is_current:
+        # A restore has lost the record of a valid certificate, or the machine was off for some days.
+        if is_proven and (is_current or is_expected):
             return await self._redeem(state, "", b"", node, join.csr_der, returning)
         if not join.token_id:
             raise CredentialRefused("the agent has no join token")

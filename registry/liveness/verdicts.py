@@ -6,7 +6,7 @@ yes      otherwise, or not there           ALIVE
 no       not for long                      none
 no       not critical yet                  SILENT
 no       critical, for very long           GONE
-no       not there, and no certificate     GONE
+no       not there, and cannot return      GONE
 
 An ephemeral node whose agent is not heard also gets a verdict on its machine (`machines.py`):
 
@@ -47,7 +47,7 @@ class AgentStatus:
     unheard_s: float
     silent_s: float | None
     listed: CatalogStatus
-    certified: bool  # the agent has a valid certificate
+    may_return: bool  # without a join token
     machine: MachineState = MachineState.UNKNOWN  # known only for an ephemeral node
     is_marked_dead: bool = False
     is_ephemeral: bool = False  # as the agent says with its lease
@@ -72,7 +72,7 @@ def evaluate_agent(status: AgentStatus, timeouts: AgentTimeouts) -> Verdict | No
 def _evaluate_silent_agent(status: AgentStatus, silent_s: float, timeouts: AgentTimeouts) -> Verdict | None:
     is_newly_dead = status.machine in (MachineState.DEAD, MachineState.GONE) and not status.is_marked_dead
     if status.listed is CatalogStatus.ABSENT:
-        return None if status.certified and not is_newly_dead else Verdict.GONE
+        return None if status.may_return and not is_newly_dead else Verdict.GONE
     if status.listed is not CatalogStatus.CRITICAL:
         return Verdict.SILENT  # something else has registered the node meanwhile
     if silent_s >= timeouts.gone_after_s or status.machine is MachineState.GONE:

@@ -22,6 +22,7 @@ from ..tables.checks import (
 )
 from ..tables.leaves import leaves_of
 from ..tables.log_time import settled_ms
+from ..tables.machines import AWAY_MS, entries_of
 from ..tables.members import MEMBERS, Member, agent_leaf_key, delete_member, is_server
 from ..tables.nodes import NODES, Node, node_from_pb, node_to_pb, put_node
 from ..tables.services import SERVICES
@@ -132,17 +133,27 @@ def _prepare_return(draft: Draft, member: Member) -> Member:
 
 
 def _reap_node(draft: Draft, member: Member) -> bool:
-    """Deletes the node. Keeps the Member row while the agent has a valid certificate and so may return."""
+    """Deletes the node. Keeps the Member row while the agent may return."""
     if (member.node,) in draft.state[NODES]:
         draft.delete_key(NODES, member.node)
-    if not has_valid_certificate(draft.state, member.node, draft.now_ms):
+    if not may_return(draft.state, member, draft.now_ms):
         delete_member(draft, member)
     return True
 
 
-def has_valid_certificate(state: State, node: str, now_ms: int) -> bool:
+def may_return(state: State, member: Member, now_ms: int) -> bool:
+    """Whether the agent can still come back without a join token."""
     until_ms = settled_ms(state, now_ms)
-    return any(leaf.not_after_ms > until_ms for leaf in leaves_of(state, agent_leaf_key(node)))
+    leaves = leaves_of(state, agent_leaf_key(member.node))
+    return any(leaf.not_after_ms > until_ms for leaf in leaves) or is_awaited(state, member, now_ms)
+
+
+def is_awaited(state: State, member: Member, now_ms: int) -> bool:
+    """Whether the member outlasts its certificates. A machine with a list does, for AWAY_MS of silence,
+    because its join token has usually worked only once."""
+    if member.is_ephemeral or not entries_of(state, member.node):
+        return False
+    return not member.silent_ms or settled_ms(state, now_ms) < member.silent_ms + AWAY_MS
 
 
 def _serf_health_check(node: str, status: str, output: str) -> Check:

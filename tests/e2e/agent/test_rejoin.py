@@ -109,6 +109,26 @@ def test_expired_agents_rejoin_with_token_unless_removed(tmp_path: Path) -> None
             assert shared.split(".")[2] not in kept.said() + server.said()
 
 
+@pytest.mark.long
+def test_listed_machine_returns_without_token_after_node_and_certificate_end(tmp_path, monkeypatch):
+    monkeypatch.setenv("WEFT_RECONNECT_TIMEOUT", "20s")
+    with running_servers(tmp_path, 1) as cluster:
+        (server,) = cluster.servers
+        server.ok("PUT", "/v1/connect/ca/configuration", {"Config": {"LeafCertTTL": "10s"}})
+        agent = joining_agent(cluster, "vm", text=token(server, Node="vm", Services=["web"]))
+        with ended(agent):
+            agent.start()
+            until(agent, "joined")
+            agent.ok("PUT", "/v1/agent/service/register", WEB)
+            eventually(lambda: listed(server, "vm")[1], "the catalog has web")
+            agent.kill()
+            (tmp_path / "vm.join").unlink()
+            eventually(lambda: server.node("vm") is None, "the servers drop the node", 90)
+            agent.start()
+            until(agent, "joined")
+            eventually(lambda: listed(server, "vm")[1] == {"web", "web-sidecar-proxy"}, "web is back")
+
+
 def test_agents_switch_to_second_cluster_only_after_restore(tmp_path: Path) -> None:
     with running_servers(tmp_path, 1) as cluster:
         (first,) = cluster.servers

@@ -229,7 +229,7 @@ async def test_join_token_gives_its_list_to_a_new_machine_and_not_to_one_that_re
 
     await site.agents.aclose()
     with monkeypatch.context() as patch:
-        patch.setattr(liveness, "has_valid_certificate", lambda *_: False)
+        patch.setattr(liveness, "may_return", lambda *_: False)
         await until(is_reaped)
     await site.start_agent(join_token=token)
     assert (await lists())["vm1"] == ["web"]

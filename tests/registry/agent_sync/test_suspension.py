@@ -99,7 +99,7 @@ async def test_credential_works_again_when_its_agent_rejoins_after_a_long_absenc
         await registry._writer.propose(lambda stamp: liveness.report_agents(stamp, [gone]))
         return not len(registry.log.view()[MEMBERS])
 
-    monkeypatch.setattr(liveness, "has_valid_certificate", lambda *_: False)
+    monkeypatch.setattr(liveness, "may_return", lambda *_: False)
     await until(is_reaped)
     assert may_work_again(registry.log.view(), credential.metadata()[1])
     async with joined_agent(registry, tmp_path / "agent", "vm1"):

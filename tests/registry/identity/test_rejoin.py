@@ -27,6 +27,7 @@ from tests.support.control_plane.registry import Client, running_registry
 from weft.pb.agent.v1 import agent_pb2 as pb
 
 TOKEN = "5a0bbd0e-7c4d-4e0f-9c0a-3f2b1d9e8a77"
+DAY_MS = 24 * 60 * 60 * 1000
 
 
 @pytest.fixture
@@ -103,6 +104,39 @@ async def test_rejoin_with_unexpired_certificate_needs_no_token(client: Client, 
     assert (await again(client, member, None)).acl_secret == member.acl_secret
 
 
+@pytest.mark.invariant("credentials")
+@pytest.mark.parametrize("obstacle", [None, "no list", "removed", "replaced", "other root"])
+async def test_listed_machine_returns_by_its_key_after_its_certificate_has_expired(
+    client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, obstacle: str | None
+) -> None:
+    services = [] if obstacle == "no list" else ["web"]
+    known = await joined(client, tmp_path, text=await token(client, Node="vm-1", Services=services))
+    if obstacle == "removed":
+        await remove(client)
+    elif obstacle == "replaced":
+        await joined(client, tmp_path, text=await token(client, Node="vm-1", Services=services))
+    expired = OldCertificate(obstacle != "other root", issued_ms=1, not_after_ms=2)
+    monkeypatch.setattr(enroller, "verify_old_certificate", lambda *_: expired)
+    if obstacle:
+        with pytest.raises(JoinRefused):
+            await again(client, known, None)
+    else:
+        assert (await again(client, known, None)).acl_secret == known.acl_secret
+
+
+async def test_listed_machine_stays_a_member_for_thirty_days_of_silence(
+    client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await joined(client, tmp_path, text=await token(client, Node="vm-1", Services=["web"]))
+    state = client.registry.log.view()
+    member = state[MEMBERS].get(("vm-1",))
+    silent = replace(member, silent_ms=member.joined_ms)
+    monkeypatch.setattr(liveness, "settled_ms", lambda _, now_ms: now_ms)
+    assert liveness.may_return(state, silent, silent.silent_ms + 29 * DAY_MS)
+    assert not liveness.may_return(state, silent, silent.silent_ms + 30 * DAY_MS)
+    assert not liveness.may_return(state, replace(silent, is_ephemeral=True), silent.silent_ms + 4 * DAY_MS)
+
+
 async def test_replaced_agent_cannot_rejoin(
     client: Client, shared: JoinText, member: Membership, tmp_path: Path
 ) -> None:
@@ -136,7 +170,7 @@ async def test_agent_removed_by_older_servers_cannot_rejoin(
 async def test_reaped_agent_can_rejoin_unless_explicitly_removed(
     client: Client, shared: JoinText, member: Membership, monkeypatch: pytest.MonkeyPatch, is_removed: bool
 ) -> None:
-    monkeypatch.setattr(liveness, "has_valid_certificate", lambda *_: False)
+    monkeypatch.setattr(liveness, "may_return", lambda *_: False)
     gone = liveness.reap_report(client.registry.log.view()[MEMBERS].get(("vm-1",)))
     await client.registry._writer.propose(lambda stamp: liveness.report_agents(stamp, [gone]))
     assert not len(client.registry.log.view()[MEMBERS])
