@@ -158,7 +158,7 @@ sim-changes: setup  ## apply generated changes under `--watch`, and let the clie
 	@$(PY) -m tests.changes $(ARGS)
 
 # Their long tests need only CPU time, so they can run side by side.
-SIMULATED := tests/changes tests/guards/test_model.py tests/registry/access tests/registry/api tests/registry/canary tests/simulation tests/traffic
+SIMULATED := tests/changes tests/guards/test_model.py tests/registry/access tests/registry/api tests/registry/rollouts tests/simulation tests/traffic
 # The tests with the mark `long` that run within one process, and the planted bugs of consensus.
 sim-tests: setup
 	@$(PY) -m pytest --tier long -n 3 $(SIMULATED) $(ARGS)
@@ -234,7 +234,7 @@ fuzz: setup      ## fuzz each of Weft's parsers for ten minutes; needs clang (ON
 	@$(PY) -m tests.fuzz --only '$(ONLY)' $(if $(MINUTES),--minutes $(MINUTES))
 
 sim-canary: setup  ## judge 19,200 simulated canaries, and print how they ended (ARGS='--runs 100')
-	@$(PY) -m tests.registry.canary.simulation $(ARGS)
+	@$(PY) -m tests.registry.rollouts.canary.simulation $(ARGS)
 
 sim-traffic: setup  ## send 1,000 seeds of generated traffic through Weft and directly, then with a request limit; check two properties (ARGS='--seed 7': one timeline)
 	@$(PY) -m tests.traffic.generator --seeds 1000 $(ARGS)

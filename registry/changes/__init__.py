@@ -1,1 +1,1 @@
-"""Sans-IO. Plans a change of many config entries, predicts its effect, and judges it afterwards."""
+"""Sans-IO. Plans a change of many config entries, and predicts its effect."""

@@ -13,11 +13,23 @@ from typing import NamedTuple
 
 from weft.protocol.plaintext import is_plaintext_caller
 
-from .comparison import Share
 from .harm import NONE, Axis, Row, confirmed_bad, failures
 from .tally import Edge
 
 ROWS_MAX = 20_000  # caps Evidence, at 700 bytes a row, since a lying sidecar can invent any number of callers
+
+
+class Share(NamedTuple):
+    bad: int = 0
+    calls: int = 0
+
+    @property
+    def value(self) -> float:
+        return self.bad / max(1, self.calls)
+
+    def without(self, part: "Share") -> "Share":
+        calls = max(0, self.calls - part.calls)
+        return Share(min(calls, max(0, self.bad - part.bad)), calls)
 
 
 class Count(NamedTuple):

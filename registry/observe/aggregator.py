@@ -18,11 +18,11 @@ from weft.pb.server.v1.server_pb2 import ReportRequest
 
 from ..cluster.forward import LeaderClient
 from ..identity.server_proof import ServerProof
+from ..measurements.coverage import Coverage
 from ..measurements.gauges import Sample
 from ..measurements.graph import routed_service, service_and_subset
 from ..measurements.meter import Meter
 from ..measurements.reporter import CatalogCache, Report
-from ..measurements.stop_conditions import Coverage
 from ..measurements.tally import INSTANCE, METHOD, Edge, Part, Tally
 from ..measurements.window import SPAN_S, Batch, Window
 from ..measurements.wire import (

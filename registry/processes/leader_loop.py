@@ -25,10 +25,10 @@ from ..cluster.servers import Members, Server, member_servers
 from ..cluster.session_timers import SessionTimers
 from ..cluster.token_resealer import TokenResealer
 from ..errors import CommandRefused
-from ..observe.experiments import Experiments
 from ..replica.member_rules import FAILED_AFTER_S
 from ..replica.port import Log
 from ..replica.writer import Writer
+from ..rollouts.experiments.runner import Experiments
 from .upgrade import log_changed_rules
 
 log = structlog.get_logger(__name__)

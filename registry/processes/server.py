@@ -76,13 +76,9 @@ from ..measurements.reporter import is_in_mesh
 from ..mesh.compile import ProxyCompiler
 from ..mesh.compile import Settings as CompileSettings
 from ..observe.aggregator import Aggregator
-from ..observe.canaries import Canaries
-from ..observe.experiments import Experiments
-from ..observe.injections import Injections
 from ..observe.proxies import Proxies
 from ..observe.seen_calls import SeenCalls
 from ..observe.taps import TapHub
-from ..observe.watches import Watches
 from ..peering.dependencies import PeeringDeps
 from ..peering.links import PeerLinks
 from ..push.lost_watch import watch_lost_instances
@@ -91,6 +87,10 @@ from ..push.shedding import shed_loop
 from ..replica.membership import Membership
 from ..replica.replica import Replica
 from ..replica.writer import Writer
+from ..rollouts.canary.runner import Canaries
+from ..rollouts.experiments.injections import Injections
+from ..rollouts.experiments.runner import Experiments
+from ..rollouts.watch.runner import Watches
 from ..rpc.drains import Drains
 from ..rpc.interceptor import Interceptor
 from ..rpc.mesh import Mesh

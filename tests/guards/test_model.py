@@ -14,9 +14,9 @@ from registry.catalog.tables.changes import HISTORY_HEAD
 from registry.catalog.tables.intentions import delete_intention
 from registry.changes.access.compare import access_changes
 from registry.changes.access.finding import Level
-from registry.changes.undo import undo_plan
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.mesh.compile import ProxyCompiler, Settings
+from registry.rollouts.watch.undo import undo_plan
 from sidecar.h2.fields import request_head
 from sidecar.policy.admit import admit_request
 from sidecar.policy.authorize import Authorizer

@@ -4,7 +4,7 @@ import pytest
 
 from registry.api.mesh import tap
 from registry.cluster import agents
-from registry.observe import canaries
+from registry.rollouts.canary import runner as canaries
 
 
 @pytest.fixture

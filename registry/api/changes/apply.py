@@ -13,12 +13,12 @@ from weft.protocol.warning_header import warning_header
 from ...acl.access import Access
 from ...catalog.cross_table.entry_sets import apply_entries, refuse_if_changed
 from ...catalog.tables.change_watches import CHANGE_WATCHES, ChangeWatch, Outcome, watch_to_pb
-from ...changes.baseline import EDGES_MAX, baseline_wait_s, build_watch
 from ...changes.drift import adopts_entries, last_change
 from ...changes.plan import Plan, Problem
 from ...errors import Conflict
 from ...measurements.preview import Effect
 from ...observe.traffic import compute_in_slices
+from ...rollouts.watch.baseline import EDGES_MAX, baseline_wait_s, build_watch
 from ..connect import warnings
 from ..http.errors import BadRequest
 from ..http.handling import Call

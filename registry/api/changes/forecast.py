@@ -15,7 +15,6 @@ from ...acl.authorizer import Authorizer
 from ...changes import warnings
 from ...changes.access.finding import Finding, Level, States, format_findings
 from ...changes.access.streams import MAY_BE_HTTP, measured_stream_findings
-from ...changes.baseline import RecentTraffic, baseline_wait_s
 from ...changes.certificates import uncovered_hosts
 from ...changes.impact import Impact, assess_impact, loses_plaintext
 from ...changes.plan import Plan
@@ -26,6 +25,7 @@ from ...measurements.preview import NO_CUTS, Effect
 from ...measurements.report_interval import period_s
 from ...measurements.window import SPAN_S
 from ...observe.traffic import compute_in_slices
+from ...rollouts.watch.baseline import RecentTraffic, baseline_wait_s
 from ..connect.warnings import PROXIES_MAX, visible_findings, xds_gap_warnings, xds_proxies
 from ..http import can_read
 from ..http.handling import Call

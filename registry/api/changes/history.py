@@ -13,10 +13,10 @@ from ...acl.authorizer import Authorizer
 from ...catalog.cross_table.entry_sets import apply_entries
 from ...catalog.state import State
 from ...catalog.tables.changes import CHANGES, REVISIONS, Change, Revision
-from ...changes.undo import is_irreversible, undo_plan
 from ...errors import Conflict
 from ...measurements.flows import Steps
 from ...observe.traffic import compute_in_slices
+from ...rollouts.watch.undo import is_irreversible, undo_plan
 from ..connect import warnings
 from ..connect.config import parse_kind_name
 from ..connect.config_permission import may_access, require_access, require_write

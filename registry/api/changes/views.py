@@ -16,7 +16,7 @@ from ...catalog.tables.changes import Change, Revision
 from ...changes.diff import field_changes
 from ...measurements.flows import Steps
 from ...measurements.preview import Effect
-from ...measurements.sentences import describe_all
+from ...rollouts.judge.sentences import describe_all
 from ..http import can_read
 
 FIELDS_MAX = 30_000  # later entries of a diff have no fields, so that a follower can pass the response on

@@ -36,12 +36,12 @@ from ...local_services.fields import Fields, decode_object, read_strict
 from ...local_services.registrations import LocalServices
 from ...local_services.runner import CheckRunner
 from ...observe.aggregator import Aggregator
-from ...observe.canaries import Canaries
 from ...observe.proxies import Proxies
 from ...observe.taps import TapHub
 from ...peering.links import PeerLinks
 from ...replica.port import Log
 from ...replica.writer import Entropy, Writer
+from ...rollouts.canary.runner import Canaries
 from ...ui.prometheus import Prometheus
 from .errors import BadRequest
 from .query import Query
@@ -60,9 +60,9 @@ if TYPE_CHECKING:  # an agent does not load these
     from ...identity.oidc_providers import OidcProviders
     from ...identity.provider_checks import ProviderChecks
     from ...identity.server_access import ServerAccess
-    from ...observe.injections import Injections
     from ...observe.seen_calls import SeenCalls
     from ...push.pusher import Pusher
+    from ...rollouts.experiments.injections import Injections
 
 T = TypeVar("T")
 AGENT_NODE = "agent-node"

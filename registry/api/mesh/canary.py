@@ -12,8 +12,6 @@ from weft.answers import Json
 from weft.answers import traffic as answers
 
 from ...acl.access import Access
-from ...canary import transition as moves
-from ...canary.transition import Transition
 from ...catalog.apply import dry_run
 from ...catalog.cross_table.canaries import SPLITTER, splitter_and_resolver
 from ...catalog.cross_table.entry_rules import modify_index
@@ -31,8 +29,10 @@ from ...errors import Conflict
 from ...local_services.fields import Fields
 from ...measurements.evidence import Calls
 from ...measurements.monitored import canary_versions
-from ...observe.canaries import Canaries, has_instances, transition_command
 from ...replica.audit_context import clear_audited_command
+from ...rollouts.canary import transition as moves
+from ...rollouts.canary.runner import Canaries, has_instances, transition_command
+from ...rollouts.canary.transition import Transition
 from ..connect.config_permission import may_access
 from ..http.errors import NotFound
 from ..http.handling import Call, CallHandler

@@ -25,9 +25,9 @@ from ...config_entries.inbound import FaultRule
 from ...config_entries.schema import read, to_document
 from ...config_entries.stop_conditions import Condition, parse
 from ...local_services.fields import Fields, decode_object
-from ...measurements.stop_conditions import Finding
 from ...mesh.validation import check_nested_objects
-from ...observe.experiments import evaluate_stop_conditions
+from ...rollouts.experiments.runner import evaluate_stop_conditions
+from ...rollouts.judge.stop_conditions import Finding
 from ..http import can_read
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call

@@ -13,9 +13,9 @@ from ...acl.imports import may_read_imported
 from ...catalog.health import ServiceEntry
 from ...catalog.tables.checks import CRITICAL, PASSING
 from ...catalog.tables.services import split_instance_key
-from ...measurements.culprits import does_worse, failing_operations
 from ...measurements.flows import Callers, Flow, Pair, Steps, merge_figures
 from ...measurements.verdict import Health, failure_level, was_denied
+from ...rollouts.judge.culprits import does_worse, failing_operations
 from ..http import can_read
 from .traffic_view import TrafficView
 

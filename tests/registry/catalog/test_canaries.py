@@ -6,9 +6,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from registry.canary import transition as moves
-from registry.canary.decide import Action, Decision
-from registry.canary.transition import Transition
 from registry.catalog import snapshot
 from registry.catalog.cross_table.canaries import splitter_and_resolver, update_canary
 from registry.catalog.cross_table.entries import delete_config_entry, set_config_entry
@@ -16,6 +13,9 @@ from registry.catalog.tables.config_entries import CONFIG_ENTRIES, ConfigEntry, 
 from registry.config_entries.canary import ServiceCanary
 from registry.config_entries.kinds import encode_entry, entry_from_json
 from registry.errors import Conflict, ImpossibleChain, InvalidCommand
+from registry.rollouts.canary import transition as moves
+from registry.rollouts.canary.decide import Action, Decision
+from registry.rollouts.canary.transition import Transition
 from tests.support.control_plane.catalog import MemoryCatalog, stamp
 
 KIND = ServiceCanary.KIND

@@ -11,9 +11,9 @@ from registry.measurements.errors import InvalidMeasurement
 from registry.measurements.flows import Figures, Flow, LeftOut, Reports, Traffic, sum_reports, to_figures
 from registry.measurements.harm import Row
 from registry.measurements.reasons import REASONS
-from registry.measurements.stop_conditions import app_error_rate
 from registry.measurements.tally import FINE, Edge, Tally
 from registry.measurements.wire import NOT_ALLOWED, parse_sidecar_calls
+from registry.rollouts.judge.stop_conditions import app_error_rate
 from sidecar.policy.local_replies import LOCAL_REPLIES
 from tests.support.control_plane.tallies import WEB, message, tally
 from weft.telemetry.histogram import BOUNDS_S, FINE_BOUNDS_S, FINE_BUCKETS, to_coarse_buckets

@@ -11,7 +11,7 @@ from registry.local_services.alias import aggregate_status
 from registry.measurements.monitored import Version
 from registry.mesh.endpoints import endpoint_health, endpoints
 from registry.mesh.gateways.egress_links import external_endpoints
-from registry.observe.canaries import _serves_unchecked, has_instances
+from registry.rollouts.canary.runner import _serves_unchecked, has_instances
 from tests.registry.mesh.cluster_catalogs import HOME, WEST, ClusterCatalog, Gateway, joined
 from tests.support.control_plane.catalog import check
 from weft.kernel.codes import Code

@@ -22,8 +22,8 @@ def _replace(owner: object, name: str, faulty: Callable) -> None:
 @planted
 def blind_step_back() -> None:
     """A rollback or an undo sent all calls to an old version that had stopped, and left them there."""
-    from registry.changes.destinations import Destination
-    from registry.observe.step_check import StepCheck
+    from registry.rollouts.way_back.destinations import Destination
+    from registry.rollouts.way_back.step_check import StepCheck
 
     _replace(Destination, "can_serve", lambda *_: True)
     _replace(StepCheck, "find_harm", lambda *_: None)
@@ -33,7 +33,7 @@ def blind_step_back() -> None:
 def stop_condition_misses_timeouts() -> None:
     """An injected delay made half of the calls time out quickly, and the experiment ran on."""
     from registry.measurements.tally import Tally
-    from registry.observe import experiments
+    from registry.rollouts.experiments import runner as experiments
 
     _replace(experiments, "callers_view", lambda *_, **__: Tally())
 

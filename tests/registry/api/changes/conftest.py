@@ -2,7 +2,8 @@
 
 import pytest
 
-from registry.observe import seen_calls, watches
+from registry.observe import seen_calls
+from registry.rollouts.watch import runner as watches
 from tests.support.control_plane.changes import running_shop
 
 

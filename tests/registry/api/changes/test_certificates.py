@@ -9,8 +9,8 @@ from registry.catalog.expiry import expire
 from registry.catalog.tables.acme_orders import AcmeOrder, get_order, set_acme_order
 from registry.catalog.tables.changes import REVISIONS
 from registry.catalog.tables.config_entries import get_config
-from registry.changes.undo import is_irreversible
 from registry.config_entries.fields import DAY_MS
+from registry.rollouts.watch.undo import is_irreversible
 from tests.support.control_plane.catalog import stamp
 from tests.support.data_plane.ingress import SHOP, certificate, gateway, listener, route, rule
 

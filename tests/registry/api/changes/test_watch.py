@@ -8,10 +8,10 @@ from registry.catalog.tables.change_watches import CHANGE_WATCHES
 from registry.catalog.tables.cluster_version import COMMAND_VERSION
 from registry.measurements.tally import Edge, Tally
 from registry.measurements.wire import encode_report
-from registry.observe import watches
 from registry.replica.writer import Writer
+from registry.rollouts.watch import runner as watches
 from sidecar.telemetry.stats import Direction
-from tests.registry.canary.simulation import timed
+from tests.registry.rollouts.canary.simulation import timed
 from tests.support.control_plane.changes import GETS, default, entry, intentions, router
 from weft.kernel.outcomes import OUTSIDE
 

@@ -11,8 +11,8 @@ from registry.config_entries.stop_conditions import parse
 from registry.measurements import evidence, report_interval, window
 from registry.measurements.tally import Edge
 from registry.observe import traffic
-from registry.observe.experiments import Experiments, evaluate_stop_condition
 from registry.processes.settings import AclSettings
+from registry.rollouts.experiments.runner import Experiments, evaluate_stop_condition
 from tests.registry.api.mesh.reporting import ReportingSidecars, by, follower_of, to, told
 from tests.support.control_plane.acl_registry import bootstrap, make
 from tests.support.control_plane.canaries import V2

@@ -1,0 +1,165 @@
+"""Turns a decision or an operator's command into a canary's next status and splitter."""
+
+from dataclasses import dataclass, replace
+
+from weft.protocol.automatic_steps import STUCK
+
+from ...config_entries.canary import (
+    ABORTED,
+    ACTIVE,
+    ENDED,
+    PAUSED,
+    PROMOTED,
+    ROLLED_BACK,
+    RUNNING,
+    ServiceCanary,
+    with_event,
+)
+from ...config_entries.canary_splitter import splitter_at_weight, stable_split
+from ...config_entries.kinds import encode_entry, entry_from_json
+from ...config_entries.routing import ServiceResolver, ServiceSplitter
+from ...errors import Conflict
+from .decide import Action, Decision
+
+
+@dataclass(frozen=True, slots=True)
+class Transition:
+    """The writes of one canary state change: the updated canary, and any change to its service-splitter.
+
+    `splitter` is the new splitter's JSON, if any. `drops` deletes the splitter.
+    """
+
+    canary: ServiceCanary
+    splitter: bytes = b""
+    drops: bool = False
+
+
+def apply_decision(
+    canary: ServiceCanary,
+    decision: Decision,
+    now_ms: int,
+    splitter: ServiceSplitter | None,
+    resolver: ServiceResolver | None,
+) -> Transition | None:
+    match decision.act:
+        case Action.ADVANCE:
+            step = canary.state.step + 1
+            return _advance_to_step(canary, step, "step", decision.reason, now_ms, splitter, resolver)
+        case Action.FINISH:
+            return Transition(_end_canary(canary, PROMOTED, decision.reason, now_ms))
+        case Action.ROLL_BACK:
+            return _restore_splitter(canary, ROLLED_BACK, decision.reason, now_ms)
+        case Action.END:
+            return Transition(_end_canary(canary, ENDED, decision.reason, now_ms))
+    return None
+
+
+def with_splitter_cas(move: Transition, splitter: ServiceSplitter | None) -> Transition:
+    """Returns `move` with a compare-and-set on the service-splitter, so that it fails after a user's edit.
+
+    An update that ends the canary without a promotion needs none. The log compares the splitter only for a
+    command that writes it. Any other command adopts the edit, which a later rollback would overwrite. So this
+    update writes the current splitter again, unchanged.
+    """
+    if move.splitter or move.drops or move.canary.state.phase not in (*ACTIVE, PROMOTED):
+        return move
+    return replace(move, splitter=encode_entry(splitter)) if splitter else replace(move, drops=True)
+
+
+def abort_canary(canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
+    """Restores the original splitter. Raises Conflict if the canary has ended."""
+    _check_active(canary)
+    return _restore_splitter(canary, ABORTED, reason, now_ms)
+
+
+def roll_back_canary(
+    canary: ServiceCanary,
+    reason: str,
+    now_ms: int,
+    splitter: ServiceSplitter | None,
+    resolver: ServiceResolver | None,
+) -> Transition:
+    """Sends all calls back to the old version, even after a promotion.
+
+    If the old version is not the DefaultSubset, a splitter stays to send the calls there.
+    """
+    move = _restore_splitter(canary, ROLLED_BACK, reason, now_ms)
+    old = stable_split(canary, splitter).subset
+    if move.drops and resolver and resolver.default_subset != old:
+        all_to_old = splitter_at_weight(replace(canary, stable=old), None, resolver, 0)
+        return Transition(move.canary, encode_entry(all_to_old))
+    return move
+
+
+def pause_canary(canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
+    """Returns the update that pauses the canary. Raises Conflict unless the canary is running."""
+    if canary.state.phase != RUNNING:
+        raise Conflict(f"the canary of {canary.name!r} is {canary.state.phase}, not running")
+    return Transition(with_event(_with_phase(canary, PAUSED), now_ms, "pause", reason))
+
+
+def halt_canary(canary: ServiceCanary, reason: str, now_ms: int, splitter: ServiceSplitter) -> Transition:
+    """Pauses the canary at its step, whose splitter is `splitter`, also if it has just been rolled back."""
+    return Transition(with_event(_with_phase(canary, PAUSED), now_ms, STUCK, reason), encode_entry(splitter))
+
+
+def resume_canary(canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
+    """Resumes the canary by restarting its current rollout step. Raises Conflict unless it is paused."""
+    if canary.state.phase != PAUSED:
+        raise Conflict(f"the canary of {canary.name!r} is {canary.state.phase}, not paused")
+    return Transition(with_event(_with_phase(canary, RUNNING), now_ms, "resume", reason))
+
+
+def promote_canary(
+    canary: ServiceCanary,
+    reason: str,
+    now_ms: int,
+    splitter: ServiceSplitter | None,
+    resolver: ServiceResolver | None,
+) -> Transition:
+    """Jumps to the last step's weight without any check. Raises Conflict if the canary has ended."""
+    _check_active(canary)
+    last = len(canary.steps)
+    move = _advance_to_step(canary, last, "promote", reason, now_ms, splitter, resolver)
+    return replace(move, canary=_with_phase(move.canary, PROMOTED))
+
+
+def _advance_to_step(
+    canary: ServiceCanary,
+    step: int,
+    event: str,
+    reason: str,
+    now_ms: int,
+    splitter: ServiceSplitter | None,
+    resolver: ServiceResolver | None,
+) -> Transition:
+    moved = replace(canary, status=replace(canary.state, step=step))
+    written = encode_entry(splitter_at_weight(canary, splitter, resolver, moved.weight))
+    return Transition(with_event(moved, now_ms, event, reason), written)
+
+
+def _restore_splitter(canary: ServiceCanary, phase: str, reason: str, now_ms: int) -> Transition:
+    ended = _end_canary(canary, phase, reason, now_ms)
+    if not canary.state.step:
+        return Transition(ended)  # the canary has not changed the splitter yet
+    before = canary.state.before
+    if not before:
+        return Transition(ended, drops=True)
+    return Transition(ended, encode_entry(entry_from_json(dict(before))))
+
+
+def _end_canary(canary: ServiceCanary, phase: str, reason: str, now_ms: int) -> ServiceCanary:
+    weight = canary.weight if phase in (PROMOTED, ENDED) else 0.0
+    return with_event(_with_phase(canary, phase), now_ms, phase, reason, weight)
+
+
+def _with_phase(canary: ServiceCanary, phase: str) -> ServiceCanary:
+    baseline = canary.state.baseline if phase in ACTIVE else ()
+    return replace(canary, status=replace(canary.state, phase=phase, baseline=baseline))
+
+
+def _check_active(canary: ServiceCanary) -> None:
+    if canary.state.phase == ENDED:
+        raise Conflict(f"the canary of {canary.name!r} has ended: {canary.state.history[-1].reason}")
+    if not canary.is_active:
+        raise Conflict(f"the canary of {canary.name!r} has ended: {canary.state.phase}")

@@ -1,0 +1,1 @@
+"""Ends experiments, and counts the faults that they inject."""

@@ -1,0 +1,1 @@
+"""Sans-IO. Compares two samples of calls."""

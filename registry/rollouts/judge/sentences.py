@@ -1,0 +1,132 @@
+"""Sans-IO. Puts findings into words, for the API, the log and a canary's history."""
+
+from collections.abc import Sequence
+from itertools import groupby
+
+from weft.kernel.durations import format_duration
+from weft.kernel.grpc_status import FAILED, STATUSES
+from weft.kernel.outcomes import NO_GRPC_STATUS
+from weft.protocol.findings import Doubt, Finding, Kind
+from weft.protocol.stop_conditions import REQUESTS_MIN
+
+from ...measurements.tally import status_bit
+
+NO_DESTINATION = "the old destination has no healthy instance"
+UNLESS_IT_RETURNS = "unless it returns within ten minutes"
+A_PERSON_MUST_DECIDE = "a person must decide"
+
+_DOUBTS: dict[str, str] = {
+    Doubt.ONE_SIDE: ", but only one side reports it",
+    Doubt.UPSTREAM: ", but an unchanged upstream of it is failing too",
+    Doubt.CALLER_STOPPED: ", but the caller may have stopped",
+    Doubt.CHANCE: ", but the figures do not prove harm",
+    Doubt.FIGURES_LOST: ", but the figures that could prove harm were lost",
+    Doubt.FEW_CALLS: ", which are too few calls to be sure",
+    Doubt.NEW_CALLS: ", but such calls were not counted on their own before",
+    Doubt.FAILED_BEFORE: ", but such calls failed before the change too",
+    Doubt.FEWER_CALLS: ", as they would with fewer users",
+    Doubt.OUTSIDE: ", but successful calls did not drop",
+}
+
+
+def describe_all(findings: Sequence[Finding], *, is_undone: bool) -> str:
+    """Findings in a row with the same doubt state it once."""
+    runs = groupby(findings, key=lambda finding: finding.doubt)
+    parts = ["; ".join(map(describe, run)) + _DOUBTS.get(doubt, "") for doubt, run in runs]
+    if is_undone and findings[0].doubt:
+        parts.append("--strict rolls back on unconfirmed harm too")
+    return "; ".join(parts)
+
+
+def describe(finding: Finding, before: str = "before") -> str:
+    """`before` names the old calls at the end of a comparison."""
+    text = _describe(finding, before)
+    return f"{finding.operation}: {text}" if finding.operation and finding.kind != Kind.DENIED else text
+
+
+def _describe(finding: Finding, before: str) -> str:
+    kind, bad, calls, old_bad, old_calls, *_ = finding
+    edges = f"{finding.edges:,} edge{'' if finding.edges == 1 else 's'}"
+    match kind:
+        case Kind.FAILED | Kind.REJECTED | Kind.UNANSWERED | Kind.SLOW:
+            return _describe_shares(finding, before)
+        case Kind.WAITING:
+            return f"calls wait unanswered: {bad} now, {old_bad} before"
+        case Kind.DENIED:
+            were = "1 call was" if bad == 1 else f"{bad:,} calls were"
+            first = f", first for {finding.operation}" if finding.operation else ""
+            return f"{were} denied{first}, although such calls succeeded before the change"
+        case Kind.MISSING | Kind.CLOSED | Kind.UNEXPORTED:
+            return f"successes fell from {old_calls:,} to {calls:,} a minute{_cause_of_loss(finding)}"
+        case Kind.UNUSUAL:
+            return f"about {bad:,} more calls than usual failed, or were refused or redirected"
+        case Kind.UNPARSED:
+            return f"no new call succeeded, and the sidecar could not parse {bad:,} connections"
+        case Kind.NO_WORSE:
+            return f"{calls:,} calls on {edges} failed no more often than before"
+        case Kind.QUIET:
+            return f"{edges} had too little traffic to judge"
+        case Kind.TOO_LITTLE_TRAFFIC:
+            needed = f"{REQUESTS_MIN} confirmed calls both before and after the change"
+            return f"too little traffic to judge: no affected pair of services had {needed}"
+        case Kind.NO_BASELINE:
+            return "the leader had not yet measured the calls before the change"
+        case Kind.REPORTS_LOST:
+            return "measurements were lost"
+        case Kind.NO_DESTINATION:
+            return f"the routing stays, as {NO_DESTINATION}; {UNLESS_IT_RETURNS}, {A_PERSON_MUST_DECIDE}"
+        case Kind.PUT_BACK:
+            return f"the routing was put back after the undo, as {worse_at(finding)}; {A_PERSON_MUST_DECIDE}"
+        case Kind.NO_WAY_BACK:
+            return (
+                f"after the undo, {worse_at(finding)}, and the routing cannot go back; {A_PERSON_MUST_DECIDE}"
+            )
+    return kind
+
+
+def _describe_shares(finding: Finding, before: str) -> str:
+    words = bad_call_words(finding)
+    if finding.operation:
+        old = f"{finding.old_bad:,} of {finding.old_calls:,}" if finding.old_calls else "no calls"
+    else:
+        refused = "were refused or " if finding.kind == Kind.REJECTED else ""
+        words = f"{refused}{words} ({finding.bad / max(1, finding.calls):.1%})"
+        old = f"{finding.old_bad / finding.old_calls:.1%}" if finding.old_calls else "no calls"
+    most = "at most " if finding.kind == Kind.SLOW and not finding.operation else ""
+    where = " on the whole edge" if finding.old_is_edge else ""
+    return f"{finding.bad:,} of {finding.calls:,} calls {words}, against {most}{old}{where} {before}"
+
+
+def bad_call_words(finding: Finding) -> str:
+    """Says what happened to the bad calls, such as "failed with INTERNAL"."""
+    codes = [code for code in range(len(STATUSES)) if finding.statuses & status_bit(code)]
+    if finding.kind == Kind.SLOW:
+        return f"took longer than {format_latency(finding.slow_above_us / 1e6)}"
+    if finding.kind == Kind.UNANSWERED:
+        return "got no answer" if finding.operation else "were cancelled unanswered"
+    if finding.kind == Kind.FAILED:
+        names = [STATUSES[code] for code in codes if code in FAILED]
+        return f"failed with {' or '.join(names)}" if names and finding.operation else "failed"
+    names = [STATUSES[code] for code in codes if code not in FAILED]
+    if not names or finding.statuses & status_bit(NO_GRPC_STATUS):
+        names.append("a 4xx answer")
+    return f"got {' or '.join(names)}"
+
+
+def _cause_of_loss(finding: Finding) -> str:
+    if finding.bad:
+        return ", while more calls failed, or were refused or redirected"
+    if finding.kind == Kind.CLOSED:
+        return ", after their listener changed"
+    return ", after their export ended" if finding.kind == Kind.UNEXPORTED else ""
+
+
+def worse_at(finding: Finding) -> str:
+    """Says how a step has made things worse."""
+    after = finding.bad / max(1, finding.calls)
+    before = finding.old_bad / max(1, finding.old_calls)
+    return f"{after:.0%} of the calls failed with the old routing, against {before:.0%}"
+
+
+def format_latency(seconds: float) -> str:
+    return format_duration(round(seconds, 4 if seconds < 0.01 else 3))

@@ -1,0 +1,328 @@
+"""Prepares the watch of a change: what the touched edges looked like before it."""
+
+import math
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from itertools import dropwhile
+from statistics import fmean, median_low
+from typing import NamedTuple
+
+from weft.kernel.outcomes import OUTSIDE
+from weft.protocol.peers import split_qualified
+from weft.protocol.stop_conditions import REQUESTS_MIN
+
+from ...catalog.state import State
+from ...catalog.tables.change_watches import Baseline, ChangeWatch, Denial, Exposure, Profile
+from ...catalog.tables.changes import CHANGES
+from ...catalog.tables.seen_calls import SEEN_CALLS
+from ...catalog.tables.services import API_GATEWAY, INGRESS_GATEWAY, SERVICES_BY_NAME
+from ...changes.impact import Impact
+from ...changes.plan import Plan
+from ...changes.scope import chain_of
+from ...intentions.match import action_for
+from ...measurements.evidence import Share
+from ...measurements.flows import NO_FIGURES, Figures, Pair, Steps, Traffic
+from ...measurements.history import HOUR_S
+from ...measurements.preview import Effect
+from ...measurements.report_interval import period_s
+from ...measurements.tally import Row, Tally
+from ...measurements.window import SPAN_S
+from ..judge.comparison import LIKELY, Comparison
+from .successes.counts import Counts
+
+EDGES_MAX = 1000  # a watch judges the busiest edges; each takes up to 350 bytes of the command
+MINUTE_CALLS_MIN = 100  # an edge with fewer calls in the last minute is compared with its last hour
+SLICE_S = 5
+BASELINE_SLICES_MIN = 2
+HARM_S = 15  # how long before its undo a change shows in the reports
+RECOVERY_S = 3  # how long after its undo it still does
+HEALTHY_SHARE = 0.9  # below it, an edge's latency is mostly that of its errors
+
+
+class RecentTraffic(NamedTuple):
+    """The measured traffic of the last minute and the last hour, both up to `now_ms`.
+
+    Only the last `complete_s` seconds have the reports of all proxies.
+    """
+
+    minute: Traffic
+    hour: Traffic
+    now_ms: int
+    complete_s: float
+
+
+def build_watch(
+    plan: Plan, reach: Impact, recent: RecentTraffic, duration_s: float, accepts: Callable[[Effect], bool]
+) -> Steps[ChangeWatch]:
+    state = plan.before
+    scope = reach.scope
+    links = recent.minute.links
+    flows = {(flow.source, flow.destination): flow for flow in reach.flows}
+    # The called side counts a call under its own name, so a new route moves it to another edge.
+    unreported = (
+        flow for flow in flows.values() if not flow.by_caller and flow.destination in scope.rerouted
+    )
+    arrivals = {
+        (flow.source, to) for flow in unreported for to in chain_of(plan.after, flow.destination).services
+    }
+    is_early = baseline_wait_s(state, recent) > 0
+    # A new leader may have seen no call of an edge. The scope cannot name a peer's callers, but the log can.
+    recorded = recorded_pairs(state, sorted(scope.called | scope.called_by_peers | scope.rerouted))
+    arrivals |= {
+        edge for edge in recorded if scope.changes_edge(*edge) and (is_early or split_qualified(edge[0])[1])
+    }
+    candidates = dict.fromkeys((*flows, *sorted(arrivals | scope.admitted), *sorted(scope.edges)))
+    pairs = list(candidates)[:EDGES_MAX]
+    entrances = {(OUTSIDE, pair[0]) for pair in pairs if pair in scope.relistened and pair[0] != OUTSIDE}
+    pairs += sorted(entrances - {*pairs})
+    by_called = {
+        pair: pair[0] == OUTSIDE or (not flows[pair].by_caller if pair in flows else pair in arrivals)
+        for pair in pairs
+    }
+    slices, slice_s = yield from _slice_last_minute(state, recent, by_called)
+    exposed = yield from _exposed_services(state, recent.hour)
+    called = sorted(scope.called)[:EDGES_MAX] if len(flows) <= EDGES_MAX else []
+    ports = sorted(set[int]().union(*scope.ports.values()))
+    baselines = []
+    profiles = []
+    closures = []
+    services = set(called)
+    for pair in pairs:
+        now = links[pair].calls if pair in links else Tally()
+        is_direct = is_ingress(state, pair[pair[0] == OUTSIDE])
+        is_unexported = (split_qualified(pair[0])[1], pair[1]) in scope.unexported
+        may_close = pair in scope.relistened or pair in scope.closed or is_unexported
+        profile = Profile(
+            by_called=by_called[pair],
+            only_admitted=pair[0] != OUTSIDE and not (scope.changes_edge(*pair) or pair in arrivals),
+            exposure=Exposure.DIRECT.value if is_direct else int(pair[0] in exposed),
+            was_open=now.open > 0,
+            counts_redirects=pair[0] == OUTSIDE and (may_close or pair in scope.shifted),
+            is_shifted=pair in scope.shifted or (by_called[pair] and pair[1] in scope.rerouted),
+            port_bits=sum({1 << ports.index(port) % 64 for port in scope.ports.get(pair, ())})
+            if is_direct
+            else 1,
+        )
+        per_minute, profile = _steady_state(pair, slices[pair], slice_s, profile)
+        shares = _error_counts(flows[pair].figures if pair in flows else NO_FIGURES, slices[pair])
+        if pair in scope.only_closed and accepts(Effect(*pair, 0, "deny", 0)):
+            per_minute = 0
+            closures.append(Denial(*pair, is_accepted=True))
+        baselines.append(Baseline(*pair, *shares, now.waiting, per_minute, may_close))
+        profiles.append(profile._replace(measured_s=SLICE_S) if is_early else profile)
+        services |= {pair[1], *chain_of(plan.after, pair[1]).services}
+        yield
+    _inherit_baselines(baselines, profiles)
+    rare = (Effect(seen_call.source, seen_call.destination, 0, "deny", 0) for seen_call in reach.rare)
+    denials = [
+        Denial(effect.source, effect.destination, accepts(effect))
+        for effect in (*reach.effects, *rare)
+        if effect.action != "allow" and (accepts(effect) or _had_no_denials(state, effect, recent.minute))
+    ]
+    return ChangeWatch(
+        0,
+        round(duration_s * 1000),
+        tuple(sorted(services)),
+        tuple(baselines),
+        tuple((denials + closures)[:EDGES_MAX]),
+        profiles=tuple(profiles),
+        called=tuple(called),
+    )
+
+
+def _inherit_baselines(baselines: list[Baseline], profiles: list[Profile]) -> None:
+    """Gives each caller-service pair without calls the baseline of the pair whose traffic it may take over.
+
+    That is the caller's busiest pair among those between which the change moves calls. The lists are changed
+    in place.
+    """
+    donors: dict[str, tuple[Baseline, Profile]] = {}
+    for at, (old, own) in enumerate(zip(baselines, profiles, strict=True)):
+        if own.is_shifted and old.source != OUTSIDE:
+            shares, times = donors.setdefault(old.source, (old, own))
+            if not old.calls and own.port_bits & times.port_bits:
+                baselines[at] = shares._replace(destination=old.destination, per_minute=0)
+                profiles[at] = own._replace(p50_us=times.p50_us, p90_us=times.p90_us)
+
+
+def is_ingress(state: State, service: str) -> bool:
+    row = next(state[SERVICES_BY_NAME].prefix((service,)), None)
+    return row is not None and row.kind in (API_GATEWAY, INGRESS_GATEWAY)
+
+
+def baseline_wait_s(state: State, recent: RecentTraffic) -> int:
+    """Returns the seconds to wait until the last minute's traffic is a usable baseline for a change.
+
+    That needs enough seconds in which all proxies reported, and no change was in force that was later undone.
+    """
+    period = period_s(state)
+    disturbed = _undone_change_ages_s(state, recent.now_ms)
+    needed_s = BASELINE_SLICES_MIN * math.ceil(SLICE_S / period) * period
+    usable = [age for age in range(-SPAN_S, SPAN_S) if age + 1 <= recent.complete_s and age not in disturbed]
+    waits = (
+        wait_s for wait_s in range(SPAN_S) if sum(0 <= age + wait_s < SPAN_S for age in usable) >= needed_s
+    )
+    return next(waits, SPAN_S)
+
+
+def lacks_baseline(watch: ChangeWatch) -> bool:
+    """Whether the monitored change was applied before enough traffic had been measured for a baseline.
+
+    That shows in a profile that covers only one time slice. After `baseline_wait_s`, each covers several.
+    """
+    return any(profile.measured_s == SLICE_S for profile in watch.profiles)
+
+
+def recorded_pairs(state: State, services: Iterable[str]) -> Iterator[Pair]:
+    """Yields the (caller, service) pairs that the log records for these services in the last hour.
+
+    A new leader's own measurements may have none of these calls.
+    """
+    for service in services:
+        rows = state[SEEN_CALLS].prefix((service,))
+        yield from ((row.source, service) for row in rows if state.time_ms - row.last_ms <= HOUR_S * 1000)
+
+
+def _undone_change_ages_s(state: State, now_ms: int) -> set[int]:
+    """Returns the ages, in seconds before `now_ms`, of the traffic that a rolled-back change may have harmed.
+
+    With that traffic in its baseline, the same change would pass at the second try.
+    """
+    ages = set[int]()
+    for undo in state[CHANGES].values():
+        if undo.undoes and (change := state[CHANGES].get((undo.undoes,))):
+            first, last = ((now_ms - recorded.time_ms) // 1000 for recorded in (undo, change))
+            ages.update(range(first - RECOVERY_S, min(last, first + HARM_S) + 1))
+    return ages
+
+
+def _slice_last_minute(
+    state: State, recent: RecentTraffic, sides: dict[Pair, bool]
+) -> Steps[tuple[dict[Pair, list[Tally]], int]]:
+    """Splits the last minute's calls of each caller-service pair into time slices, the newest first.
+
+    Also returns the length of a slice in seconds. `sides` is True for the pairs that the called side counts.
+    """
+    minute = recent.minute
+    period = period_s(state)
+    disturbed = _undone_change_ages_s(state, recent.now_ms)
+    periods = math.ceil(SLICE_S / period)
+    ages = range(math.ceil(minute.span_s / period))
+    clean = [age for age in ages if disturbed.isdisjoint(range(age * period, (age + 1) * period))]
+    places = {age: at // periods for at, age in enumerate(clean)}
+    count = max(3, math.ceil(len(clean) / periods))
+    rows: dict[Pair, list[list[Row]]] = {edge: [[] for _ in range(count)] for edge in sides}
+    if minute.reports:
+        for batch in minute.reports.calls:
+            if (place := places.get(int((minute.until_s - batch.at_s) / period))) is not None:
+                for edge, row in zip(batch.edges, batch.rows, strict=True):
+                    if sides.get(pair := (edge.source, edge.destination)) == edge.inbound:
+                        rows[pair][place].append(row)
+            yield
+    slices = {}
+    for pair, own in rows.items():
+        slices[pair] = [Tally.from_rows(slice_rows) if slice_rows else Tally() for slice_rows in own]
+        yield
+    return slices, periods * period
+
+
+def _steady_state(pair: Pair, slices: Sequence[Tally], slice_s: int, profile: Profile) -> tuple[int, Profile]:
+    """Returns a pair's sustained successes per minute, and `profile` with its usual traffic filled in."""
+    counts = list(map(Counts.from_tally, slices))
+    whole = Tally.merge(slices)
+    has_steady = _sustained_rate([tally.good for tally in counts]) > 0
+    profile = profile._replace(
+        counts_redirects=profile.counts_redirects
+        if pair[0] == OUTSIDE
+        else not has_steady and whole.redirected > 0,
+        has_bodies=has_steady and all(tally.response_bytes >= tally.good for tally in counts),
+    )
+    good = [tally.successes(profile) for tally in counts]
+    others = [tally.calls - tally.successes(profile) for tally in counts]
+    usual = max(sum(others) / len(others), sum(others[:2]) / 2)
+    profile = profile._replace(
+        others_per_minute=math.ceil(usual * 60 / slice_s), measured_s=len(_since_first_call(good)) * slice_s
+    )
+    if sum(good) >= max(REQUESTS_MIN, whole.ended * HEALTHY_SHARE):
+        p50_us, p90_us = (round(quantile_s * 1e6) for quantile_s in whole.quantiles_s(0.5, 0.9))
+        profile = profile._replace(p50_us=p50_us, p90_us=p90_us)
+    return round(_sustained_rate(good) * 60 / slice_s), profile
+
+
+def _since_first_call(counts: Sequence[int]) -> Sequence[int]:
+    """Returns the call counts per time slice (newest first) since the traffic began, but at least three.
+
+    It also drops the slice of the first call, which may be half empty.
+    """
+    return counts[: max(3, len(list(dropwhile(lambda count: not count, reversed(counts)))) - 1)]
+
+
+def _sustained_rate(counts: Sequence[int]) -> float:
+    """Returns the mean calls per time slice since the traffic began. `counts` has the newest slice first.
+
+    Bursts, and traffic that has just ended, give less than the mean.
+    """
+    counts = _since_first_call(counts)
+    typical = median_low(counts)
+    mean = fmean(counts)
+    last = fmean(counts[:2])
+    if typical >= SLICE_S and not counts[0]:
+        return 0
+    is_steady = max(abs(count - mean) for count in (typical, last)) <= min(math.sqrt(mean), mean / 2)
+    return mean if is_steady else min(typical, last)
+
+
+def _exposed_services(state: State, hour: Traffic) -> Steps[Collection[str]]:
+    calls = defaultdict[str, set[str]](set)
+    for flow in hour.flows:
+        calls[flow.source].update(service for service, *_ in flow.arrivals)
+        yield
+    exposed = set[str]()
+    news = {service for service in calls if is_ingress(state, service)}
+    while news:
+        exposed |= news
+        news = {service for source in news for service in calls[source]} - exposed
+    return exposed
+
+
+def _had_no_denials(state: State, effect: Effect, minute: Traffic) -> bool:
+    """Whether a single denied call between the effect's caller and service can be blamed on the change.
+
+    If not, the monitoring compares the shares of denied calls before and after the change.
+    """
+    pair = effect.source, effect.destination
+    if effect.action == "deny":
+        return True
+    had_refusals = pair in minute.links and minute.links[pair].calls.refused
+    return action_for(state, *pair, True)[0] == "allow" and not (had_refusals or is_ingress(state, pair[0]))
+
+
+def _error_counts(hour: Figures, slices: Sequence[Tally]) -> tuple[int, int, int, int]:
+    """Returns a pair's baseline counts: (calls, failed calls, calls, rejected calls).
+
+    Rejected calls got a 4xx or a sidecar's refusal. The two halves may cover different spans of time.
+    """
+    moment = Tally.merge(slices[:2])
+    minute = Tally.merge(slices)
+    failed = _failed(minute)
+    if minute.ended < MINUTE_CALLS_MIN and (minute.ended < REQUESTS_MIN or failed.bad or not hour.bad):
+        failed = _choose_window(Share(hour.bad, hour.requests), failed)
+    failed = _choose_window(failed, _failed(moment))
+    rejected = _choose_window(_rejected(minute), _rejected(moment))
+    return failed.calls, failed.bad, rejected.calls, rejected.bad
+
+
+def _choose_window(long: Share, short: Share) -> Share:
+    """Returns the short, recent window if it is likely worse, else the long one.
+
+    An outage that began just before a change is not the change's fault.
+    """
+    return short if Comparison(short, long.without(short)).surprise > LIKELY else long
+
+
+def _failed(tally: Tally) -> Share:
+    return Share(tally.bad, tally.ended)
+
+
+def _rejected(tally: Tally) -> Share:
+    return Share(tally.client_errors + tally.refused, tally.ended)
