@@ -73,10 +73,16 @@ def test_snapshot_loads_and_its_ca_key_opens(commit):
 
 def test_agent_registrations_load_with_their_checks(machine):
     registrations = Store(machine / "agent").load()
-    services = {it.service.id: it.service for it in registrations if it.service}
+    services = {
+        registration.service.id: registration.service
+        for registration in registrations
+        if registration.service
+    }
     assert services.keys() == {"orders", "orders-sidecar-proxy", "web", "web-sidecar-proxy"}
-    assert [it.name for it in services["web-sidecar-proxy"].proxy.upstreams] == ["orders"]
-    assert {"disk", "service:orders"} <= {check.id for it in registrations for check in it.checks}
+    assert [upstream.name for upstream in services["web-sidecar-proxy"].proxy.upstreams] == ["orders"]
+    assert {"disk", "service:orders"} <= {
+        check.id for registration in registrations for check in registration.checks
+    }
 
 
 def test_agent_tokens_and_membership_load(machine):
@@ -231,7 +237,7 @@ def test_discovery_state_v1_loads_with_its_ports_and_registration(folder):
 def test_enabled_instances_are_found_by_their_settings_files(folder, monkeypatch):
     monkeypatch.setattr(systemd, "SETTINGS", folder)
     monkeypatch.setattr(systemd, "UNITS", folder)
-    assert [(it.key, it.id, it.port, it.unit) for it in records.enabled()] == [
+    assert [(record.key, record.id, record.port, record.unit) for record in records.enabled()] == [
         ("till", "till-8081", 8081, ""),
         ("till@blue", "blue", 8082, ""),
         ("web", "web-8080", 8080, "shop.service"),

@@ -48,7 +48,7 @@ def test_pkcs7_gives_the_chain_from_its_leaf_up():
 
 @pytest.mark.parametrize("read", [read_certificates, certificates])
 def test_second_certificate_is_refused_wherever_it_is_cut_off(read):
-    first, second = (pem(it).encode() for it in BOTH)
+    first, second = (pem(given).encode() for given in BOTH)
     for kept in range(len("-----B"), len(second) - 1):
         with pytest.raises(UsageError, match="has no END"):
             read(first + second[:kept], "f")

@@ -114,7 +114,9 @@ def joins(token, membership):
         yield "PUT", "/v1/join", join
         if node != NODE:
             proof = {"signature": encoded(sign_csr(key, csr)), "aclSecret": membership["acl_secret"]}
-            proof["chainDer"] = [encoded(it.public_bytes(serialization.Encoding.DER)) for it in chain]
+            proof["chainDer"] = [
+                encoded(certificate.public_bytes(serialization.Encoding.DER)) for certificate in chain
+            ]
             yield "PUT", "/v1/join/again", {"join": join, **proof}
 
 
@@ -129,7 +131,7 @@ def identity_of_leaf(credential):
             sign(request, CALL_S, metadata=[credential.metadata()]).chain_der[0]
         )
     names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    return [it.rpartition("/")[2] for it in names.get_values_for_type(x509.UniformResourceIdentifier)]
+    return [uri.rpartition("/")[2] for uri in names.get_values_for_type(x509.UniformResourceIdentifier)]
 
 
 def as_agent(server, membership):

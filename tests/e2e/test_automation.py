@@ -77,12 +77,12 @@ def test_ansible_role_idempotently_builds_updates_and_repairs_cluster(playbook):
         edit(playbook, "\n        stock: --port 9003", "\n      weft_disabled_services: [stock]")
         assert [play(site, playbook, "--limit vm1") for _ in range(2)] == [{"vm1": 2}, {}]
         lists = json.loads(operator(site, "machine list --format json"))
-        assert {it["Node"]: it["Services"] for it in lists if it["Services"]} == {
+        assert {machine["Node"]: machine["Services"] for machine in lists if machine["Services"]} == {
             "vm1": ["orders"],
             "vm2": ["web"],
         }
         agents_join = site["s2"].run(f"cat {KEYS}/agents.join").strip()
-        assert not any(agents_join in site[it].run("cat /etc/weft/join-token") for it in ("vm1", "vm2"))
+        assert not any(agents_join in site[vm].run("cat /etc/weft/join-token") for vm in ("vm1", "vm2"))
         site.rebuild("vm2")
         play(site, playbook, "--limit vm2")
         site["vm2"].run("curl --fail 127.0.0.1:9002 && { weft doctor; test $? = 7; }")  # it has no token

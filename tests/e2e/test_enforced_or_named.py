@@ -268,9 +268,12 @@ class Mesh:
         wait(lambda: not api(self.home, "GET", "catalog/service/web"), "web is deregistered")
         answer = api(self.home, "GET", "mesh/enforcement?revocations&tokens")
         lines = [
-            f"not confirmed by {it['Kind']} {it['Name']}: {it['Reason']}" for it in answer["Unconfirmed"]
+            f"not confirmed by {place['Kind']} {place['Name']}: {place['Reason']}"
+            for place in answer["Unconfirmed"]
         ]
-        return "\n".join([*lines, *(f"the servers of {it} have the revocations" for it in answer["Peers"])])
+        return "\n".join(
+            [*lines, *(f"the servers of {peer} have the revocations" for peer in answer["Peers"])]
+        )
 
 
 def exports(service):

@@ -30,7 +30,8 @@ LISTED = ["web", "orders", "behind-envoy", "terminating-gateway/terminating-gate
 
 class Site:
     def __init__(self, server, agent):
-        self.server, self.agent = server, agent
+        self.server = server
+        self.agent = agent
         self.address = f"--http-addr={agent.told['http']}"
 
     @contextmanager
@@ -82,9 +83,9 @@ def environments_below(process):
 def test_listed_service_runs_and_no_child_has_the_secret_unless_asked(site, web):
     with site.running("orders", "--pass-token") as (orders, _):
         await_call(web, "orders")
-        holders = [it for it in environments_below(orders) if LOCAL_PREFIX in it]
+        holders = [environment for environment in environments_below(orders) if LOCAL_PREFIX in environment]
         assert len(holders) == 1 and f"CONSUL_HTTP_TOKEN={LOCAL_PREFIX}orders:" in holders[0]
-    assert not any(LOCAL_PREFIX in it for it in environments_below(web[1]))
+    assert not any(LOCAL_PREFIX in environment for environment in environments_below(web[1]))
     eventually(lambda: not site.server.knows("orders"), "it is deregistered")
 
 
@@ -183,7 +184,7 @@ def test_instances_outlive_their_token_and_then_a_crash_and_a_restart(site, web,
     if end == "out":
         token = login_token(site)
     else:
-        identities = [{"ServiceName": it} for it in services]
+        identities = [{"ServiceName": service} for service in services]
         body = {"ServiceIdentities": identities, "ExpirationTTL": "1m"}
         token = site.server.ok("PUT", "/v1/acl/token", body)["SecretID"]
     with (
@@ -238,8 +239,10 @@ def test_named_user_runs_only_what_root_has_given_it(tmp_path):
     as_user = "setpriv --reuid {} --regid 65534 --clear-groups env --chdir=/ HOME=/nonexistent".format
     with lan(tmp_path) as machines:
         vm = machines.host("vm")
-        folders = {it for path in (PROJECT, Path(sys.executable).resolve()) for it in path.parents}
-        vm.run(f"chmod o+x {' '.join(str(it) for it in folders if it.name and it.name != 'tmp')}")
+        folders = {parent for path in (PROJECT, Path(sys.executable).resolve()) for parent in path.parents}
+        vm.run(
+            f"chmod o+x {' '.join(str(parent) for parent in folders if parent.name and parent.name != 'tmp')}"
+        )
         vm.write("/root/token", TOKEN)
         vm.start("weft dev --acl --management-token-file token --data-dir /var/lib/dev --node-name vm")
         vm.run("weft machine add vm web orders --token-file token")

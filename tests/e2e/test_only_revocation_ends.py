@@ -47,8 +47,11 @@ class Mesh:
         for machine in self.pc, self.vm:
             machine.write("/root/join", join)
             self._start_daemon(machine)
-        for it in self.pc, self.vm:
-            wait(lambda it=it: api(it, "GET", "agent/membership")["State"] == "joined", "the agent joins")
+        for joining in self.pc, self.vm:
+            wait(
+                lambda agent=joining: api(agent, "GET", "agent/membership")["State"] == "joined",
+                "the agent joins",
+            )
         self.server.run("weft intention create web '*'")
         self.vm.write("/root/pages/well", "")
         for name in ENDINGS:
@@ -79,7 +82,9 @@ class Mesh:
 
     def _start_service(self, name):
         self._tokens[name] = self._new_token(name)
-        secret, port, plane = self._tokens[name]["SecretID"], port_of(name), self._planes[name]
+        secret = self._tokens[name]["SecretID"]
+        port = port_of(name)
+        plane = self._planes[name]
         application = f"{sys.executable} -m http.server -d pages -b 127.0.0.1 {port} 2> /dev/null"
         if plane == "run":
             flags = f"--service {name} --port {port} --check-http /well --token {secret}"
@@ -153,7 +158,9 @@ class Mesh:
         wait(lambda: self._passing() == {*ENDINGS} and self.assert_calls(), f"all serve after {after}")
 
     def said(self):
-        return "\n".join(f"--- {it.name}\n{it.said()[-3000:]}" for it in (self.server, self.pc, self.vm))
+        return "\n".join(
+            f"--- {machine.name}\n{machine.said()[-3000:]}" for machine in (self.server, self.pc, self.vm)
+        )
 
 
 def port_of(name):
@@ -179,4 +186,4 @@ def test_instance_outlives_its_token_and_every_later_trouble(tmp_path, seed):
         while time.monotonic() < ends:
             mesh.await_calls("the troubles")
             time.sleep(1)
-        assert [it.exit_code for it in mesh.instances] == [None] * len(ENDINGS), mesh.said()
+        assert [instance.exit_code for instance in mesh.instances] == [None] * len(ENDINGS), mesh.said()

@@ -74,7 +74,7 @@ def left_after_purge(host):
 
 
 def assert_web_obtains_no_other_identity_and_changes_no_rule(mesh):
-    assert not any(it.path(f"{KEYS}/services.token").exists() for it in mesh.servers)
+    assert not any(server.path(f"{KEYS}/services.token").exists() for server in mesh.servers)
     found = machine_secrets.outcomes(mesh.front, mesh.servers[0])
     print(f"{len(found['forbidden'])} forbidden calls")
     assert [f"{status}: {call}" for status, call in found["forbidden"] if status != 403] == []
@@ -179,11 +179,12 @@ def test_an_upgrade_and_the_move_from_services_token_restart_no_application_and_
         return len(json.loads(mesh.get("/v1/health/connect/orders?passing"))) == len(homes)
 
     def processes():
-        return [it.run("systemctl show -p MainPID -p NRestarts orders") for it in homes]
+        return [home.run("systemctl show -p MainPID -p NRestarts orders") for home in homes]
 
     with hosts(image.make_released) as mesh:
         mesh.form()
-        first, caller = mesh.servers[0], mesh.front
+        first = mesh.servers[0]
+        caller = mesh.front
         homes = mesh.back, first, caller
         orders = "orders --port 9001 --unit orders"
         units = {mesh.back: orders, first: orders, caller: "web --upstream orders=9002"}
@@ -201,13 +202,13 @@ def test_an_upgrade_and_the_move_from_services_token_restart_no_application_and_
             for host in mesh.hosts:
                 host.run(block("upgrading.md", "Prepare"), timeout_s=INSTALL_S)
             leader = mesh.leader()
-            for server in sorted(mesh.servers, key=lambda it: it is leader):
+            for server in sorted(mesh.servers, key=lambda candidate: candidate is leader):
                 mesh.restart_server(server)
             for vm in mesh.vms:
                 vm.run("systemctl restart weft-agent")
             for host, typed in units.items():
                 host.run(f"systemctl reload weft-service@{typed.split()[0]}")
-            assert all(it.path(f"{KEYS}/services.token").exists() for it in mesh.servers)
+            assert all(server.path(f"{KEYS}/services.token").exists() for server in mesh.servers)
             mesh.doctor_names("services.token")
 
             for host in homes:
@@ -218,7 +219,8 @@ def test_an_upgrade_and_the_move_from_services_token_restart_no_application_and_
             token = json.loads(mesh.weft("acl token read --token-file services.token --format json"))
             mesh.weft(f"acl token delete {token['AccessorID']}")
             mesh.until(
-                lambda: not any(it.path(f"{KEYS}/services.token").exists() for it in mesh.servers), "gone"
+                lambda: not any(server.path(f"{KEYS}/services.token").exists() for server in mesh.servers),
+                "gone",
             )
             for host in homes:
                 host.run("rm services.token")

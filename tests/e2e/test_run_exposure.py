@@ -40,7 +40,9 @@ def test_open_port_fails_a_start_and_stops_nothing_later(tmp_path, capsys):
 
         def named(*words):
             code = program.run(words)
-            return code, [it.split()[:2] for it in capsys.readouterr().out.splitlines() if "listens on" in it]
+            return code, [
+                line.split()[:2] for line in capsys.readouterr().out.splitlines() if "listens on" in line
+            ]
 
         assert named("doctor", "--http-addr", address) == (7, [])
         problem = (1, [["problem", f"later-{later}"]])

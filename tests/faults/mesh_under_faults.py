@@ -105,8 +105,8 @@ def rules(*, denies: bool) -> list[dict[str, Any]]:
     listener = {"Port": 8080, "Protocol": "http", "Services": services}
     return [
         *(
-            {"Kind": "service-intentions", "Name": it, "Sources": sources}
-            for it in ("orders", "billing", "web")
+            {"Kind": "service-intentions", "Name": service_name, "Sources": sources}
+            for service_name in ("orders", "billing", "web")
         ),
         {"Kind": "service-intentions", "Name": "named", "Sources": [{"Name": "*", "Action": "allow"}]},
         {"Kind": "ingress-gateway", "Name": "gateway", "Listeners": [listener]},
@@ -257,7 +257,7 @@ class MeshUnderFaults:
 
         first = self.machines["s1"].address
         start("s1", "server", f"--bind={first}", "--init")
-        files = [self._keys / it for it in ("servers.join", "agents.join", "management.token")]
+        files = [self._keys / file_name for file_name in ("servers.join", "agents.join", "management.token")]
         wait_for(lambda: "" if all(map(Path.exists, files)) else "s1 has made no keys", START_S)
         self._token = (self._keys / "management.token").read_text().strip()
         for name in SERVERS[1:]:
@@ -275,7 +275,7 @@ class MeshUnderFaults:
             self.illness(name).unlink(missing_ok=True)
             self.api("s1", f"operator/machine/{machine}", {"Add": [service]})
             flags = [f"--service={service}", f"--port={port}", "--check-http=/health"]
-            flags += [*shared(name, machine), *(f"--upstream={it}" for it in upstreams)]
+            flags += [*shared(name, machine), *(f"--upstream={upstream}" for upstream in upstreams)]
             program = (*application, str(port), str(self.illness(name)))
             if name == "web":  # web and billing call each other, so under `weft run` both would wait
                 self._spawn(name, machine, *WEFT, "sidecar", *flags)

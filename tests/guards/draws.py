@@ -175,12 +175,16 @@ def _check(mesh, old, new, said, ports):
     warnings, notes = said
     calls = *CALLS, *PLAINTEXT_CALLS
     gained = [(it, old.admits, True, (service_of(it.place), "*")) for it in calls if new.admits(it)]
-    is_rewritten = any(it.prefix == OLD for it in new.rules)  # otherwise such a visit reaches another path
-    for it in (it for it in VISITS if new.forwards(it) and (is_rewritten or not it.path.startswith(OLD))):
+    is_rewritten = any(
+        routed.prefix == OLD for routed in new.rules
+    )  # otherwise such a visit reaches another path
+    for visit in (
+        visit for visit in VISITS if new.forwards(visit) and (is_rewritten or not visit.path.startswith(OLD))
+    ):
         # A plan names a guard where it stands, and a rewrite may meet one of another listener.
-        listeners = ("plain", "strict") if it.path.startswith(OLD) else ()
-        names = [f":{ports[own]}" for own in (it.listener, *listeners)]
-        gained.append((it, old.forwards, new.forwards(it), names))
+        listeners = ("plain", "strict") if visit.path.startswith(OLD) else ()
+        names = [f":{ports[own]}" for own in (visit.listener, *listeners)]
+        gained.append((visit, old.forwards, new.forwards(visit), names))
     for request, before, result, names in (it for it in gained if it[1](it[0]) != it[2]):
         was_guarded = (
             not before(request)

@@ -44,7 +44,7 @@ FORGED = Received("billing", "root")
 WAYS = ("service", "instance", "tcp", "http")
 OLD = "/old/"  # a rule for this prefix rewrites it to "/"
 PATHS = "/", "/admin/a", "/Admin/a", "/door/a", "/old/Admin/a"
-VISITS = [Visit(*it) for it in product(GATEWAY_OF, PATHS, (False, True), ("", "guest", "admin"))]
+VISITS = [Visit(*fields) for fields in product(GATEWAY_OF, PATHS, (False, True), ("", "guest", "admin"))]
 CALLS = [
     Call(*it) for it in product(("web", "web@west", "edge", "lobby"), PLACES, (False, True), ("", "guest"))
 ]
@@ -170,17 +170,20 @@ class Model:
 
     def _behind_rewrite(self, gateway, rule, path, user):
         """What a visitor needs who asks this place for the new path, here or else at another listener."""
-        doors = [it for it in gateway if it.place == rule.place and path.lower().startswith(it.prefix)]
-        needs, waiting = set(), set()
-        for it in (it for it in doors if it.listener == rule.listener):
-            if user == "admin" or not it.for_admin:
-                needs |= it.needs
-                if path.startswith(it.prefix):
+        doors = [
+            door for door in gateway if door.place == rule.place and path.lower().startswith(door.prefix)
+        ]
+        needs = set()
+        waiting = set()
+        for door in (door for door in doors if door.listener == rule.listener):
+            if user == "admin" or not door.for_admin:
+                needs |= door.needs
+                if path.startswith(door.prefix):
                     return needs
-            elif "cookie" in it.needs:
-                waiting |= it.needs
-        for it in (it for it in doors if it.listener != rule.listener and it.prefix != "/"):
-            needs |= it.needs | ({"certificate"} if self._asks_certificate(it.listener) else set())
+            elif "cookie" in door.needs:
+                waiting |= door.needs
+        for door in (door for door in doors if door.listener != rule.listener and door.prefix != "/"):
+            needs |= door.needs | ({"certificate"} if self._asks_certificate(door.listener) else set())
         return needs | waiting
 
     def has_open_rule(self, visit, place):

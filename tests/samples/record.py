@@ -62,7 +62,7 @@ def record_cluster(folder: Path, commit: str) -> None:
         pairs = json.loads(etcd.ctl("get", "--prefix", ETCD_PREFIX, "--write-out=json"))["kvs"]
     sample = {
         "raft": files_below(on_raft.data),
-        "etcd": {base64.b64decode(it["key"]): base64.b64decode(it.get("value", "")) for it in pairs},
+        "etcd": {base64.b64decode(pair["key"]): base64.b64decode(pair.get("value", "")) for pair in pairs},
         "snapshot": archive,
         "operator_key": (folder / "ca.key").read_bytes(),
     }

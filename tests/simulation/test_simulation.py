@@ -82,7 +82,9 @@ def namespaces() -> dict[int, Mapping[object, object]]:
 
 
 def code_in_force() -> dict[tuple[int, object], object]:
-    return {(owner, name): it for owner, members in namespaces().items() for name, it in members.items()}
+    return {
+        (owner, name): member for owner, members in namespaces().items() for name, member in members.items()
+    }
 
 
 def replaced_since(before: dict[tuple[int, object], object]) -> set[tuple[int, object]]:

@@ -106,7 +106,9 @@ class Ward(BootedMesh):
             else:
                 found.append(Said(host, *line.split(maxsplit=1)))
         assert found, host.run("cat /run/complaint")
-        codes = (1,) if any(it.level == "problem" for it in found) else (0, 7) if has_token else (7,)
+        codes = (
+            (1,) if any(finding.level == "problem" for finding in found) else (0, 7) if has_token else (7,)
+        )
         assert int(code) in codes, host.run("cat /run/complaint")
         return found
 

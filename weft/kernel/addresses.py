@@ -38,7 +38,8 @@ def parse_address(text: str, default_port: int | None = None, *, lowest_port: in
     With `default_port`, a host alone will do.
     """
     if default_port is not None and (":" not in text or is_ip(text.strip("[]"))):
-        host, port = text.strip("[]"), default_port
+        host = text.strip("[]")
+        port = default_port
     else:
         host, port = split_host_port(text, lowest_port=lowest_port)
     return host if _NAME.fullmatch(host) else str(ip_address(host)), port

@@ -123,7 +123,9 @@ def _der_certificates(der: bytes, label: str) -> list[tuple[str, bytes]]:
         if _is_pkcs7(der):
             unordered = pkcs7.load_der_pkcs7_certificates(der)
             issuers = [certificate.issuer for certificate in unordered]
-            found = sorted(unordered, key=lambda it: issuers.count(it.subject))  # TLS needs the leaf first
+            found = sorted(
+                unordered, key=lambda certificate: issuers.count(certificate.subject)
+            )  # TLS needs the leaf first
         else:
             found = [x509.load_der_x509_certificate(der)]
     if not found:

@@ -91,7 +91,7 @@ def test_restored_cluster_can_rotate_back_up_and_restore_again(site: ServerStart
 
         keys = (backup if number == 1 else site.folder / "before") / "backup.keys"  # older keys do too
         server = site.server(f"s{number}", "--init", "--join-file", keys)
-        eventually(lambda it=server: key(it, "agents.join"), "--init has made its tokens")
+        eventually(lambda started=server: key(started, "agents.join"), "--init has made its tokens")
         other = joined(site, server) if number == 2 else server
         assert weft(other, "snapshot", "restore", backup / "backup.snap") == 0
         for each in server, other:

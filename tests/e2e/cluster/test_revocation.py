@@ -165,14 +165,14 @@ def test_sidecar_receives_deny_despite_invalid_route_that_an_old_release_stored(
         server = cluster.servers[0]
         orders = Sidecar(processes, tmp_path, "orders", free_port(), {"stock": free_port()})
         web = Sidecar(processes, tmp_path, "web", free_port(), {"orders": free_port()})
-        for it in (orders, web):
+        for instance in (orders, web):
             processes.start_python(
-                f"{it.service}-app",
+                f"{instance.service}-app",
                 "tests.support.real_processes.matrix_app",
-                f"--listen={HOST}:{it.app_port}",
+                f"--listen={HOST}:{instance.app_port}",
                 "--name=a",
             )
-            it.register(server)
+            instance.register(server)
 
         def intend(action):
             server.ok("PUT", "/v1/connect/intentions/exact?source=web&destination=orders", {"Action": action})
@@ -191,8 +191,8 @@ def test_sidecar_receives_deny_despite_invalid_route_that_an_old_release_stored(
         server.ok("PUT", "/v1/config", {"Kind": "service-router", "Name": "stock", "Routes": [bad]})
         upgrade(server)
         cluster.when_ready()
-        for it in (orders, web):
-            it.start(WEFT)
+        for instance in (orders, web):
+            instance.start(WEFT)
         eventually(lambda: not is_denied(), "the allow")
         intend("deny")
         eventually(is_denied, "the deny")

@@ -243,13 +243,15 @@ def test_only_share_dir_makes_a_token_for_all_services_and_only_once(site):
     server = site.found()
     shared = site.folder / "services.token"
     assert not kept(server, "services.token")
-    assert [it["Name"] for it in ask("GET", "/v1/acl/policies") if "weft server" in it["Description"]] == []
+    assert [
+        policy["Name"] for policy in ask("GET", "/v1/acl/policies") if "weft server" in policy["Description"]
+    ] == []
     tokens = ask("GET", "/v1/acl/tokens")
 
     server.flags += (f"--share-dir={site.folder}",)
     restart(server)
     eventually(lambda: text(shared), "a later start asks for it")
-    (made,) = (it for it in ask("GET", "/v1/acl/tokens") if it not in tokens)
+    (made,) = (listed_token for listed_token in ask("GET", "/v1/acl/tokens") if listed_token not in tokens)
     assert (made["Description"], made["SecretID"]) == ("made by weft server --share-dir", text(shared))
 
     ask("DELETE", f"/v1/acl/token/{made['AccessorID']}")

@@ -106,7 +106,8 @@ def mesh(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[MeshToUpgra
         orders = Sidecar(at_east, tmp_path, "orders", free_port())
         web = Sidecar(at_east, tmp_path, "web", free_port(), {"orders": to_orders, "stock@west": to_stock})
         stock = Sidecar(at_west, peer_folder, "stock", free_port())
-        ours, theirs = tokens = create_services_token(cluster.leader()), create_services_token(west)
+        tokens = [create_services_token(server) for server in (cluster.leader(), west)]
+        ours, theirs = tokens
         for sidecar, registry, token in ((orders, agent, ours), (web, agent, ours), (stock, west, theirs)):
             sidecar.start_application()
             sidecar.register(registry, token["SecretID"])
@@ -118,7 +119,7 @@ def mesh(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[MeshToUpgra
             Gateway(at_west, peer_folder, "mesh", west),
         ]
         starts = [partial(sidecar.start, previous) for sidecar in sidecars]
-        starts += [partial(it.start, released_source(tmp_path)) for it in (ingress, *mesh_gateways)]
+        starts += [partial(gateway.start, released_source(tmp_path)) for gateway in (ingress, *mesh_gateways)]
         with ThreadPoolExecutor() as pool:
             list(pool.map(call, starts))
         ways = {to_orders: "orders", to_ingress: "orders", to_stock: "stock"}
@@ -197,20 +198,21 @@ def upgrade_peer_and_proxies(mesh: MeshToUpgrade) -> None:
 
 def is_peered(mesh: MeshToUpgrade) -> bool:
     ends = (mesh.cluster, "west"), (mesh.peer, "east")
-    return all(it.leader().ok("GET", f"/v1/peering/{peer}")["State"] == "ACTIVE" for it, peer in ends)
+    return all(side.leader().ok("GET", f"/v1/peering/{peer}")["State"] == "ACTIVE" for side, peer in ends)
 
 
 def are_proxies_upgraded(mesh: MeshToUpgrade) -> bool:
     rows = [
         row
-        for it in (mesh.cluster, mesh.peer)
-        for row in it.leader().ok("GET", "/v1/mesh/proxies")["Proxies"]
+        for side in (mesh.cluster, mesh.peer)
+        for row in side.leader().ok("GET", "/v1/mesh/proxies")["Proxies"]
     ]
     return [(row["Version"], row["State"]) for row in rows] == [(__version__, "synced")] * 6
 
 
 def move_from_services_token(mesh: MeshToUpgrade) -> None:
-    east, west = mesh.cluster.leader(), mesh.peer.leader()
+    east = mesh.cluster.leader()
+    west = mesh.peer.leader()
     machines = (east, mesh.agent.name, ["orders", "web"]), (west, west.name, ["stock"])
     for (server, node, services), token in zip(machines, mesh.services_tokens, strict=True):
         server.ok("PUT", f"/v1/operator/machine/{node}", {"Add": services})

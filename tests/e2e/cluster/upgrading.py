@@ -99,7 +99,9 @@ def three_servers(folder: Path, engine: str, weft: tuple[str, ...]) -> Iterator[
         cluster = stack.enter_context(closing(prepare(folder)))
         flags.append("--dns-port=-1")  # servers that start together would race for the default port
         for server in [cluster.add(*flags) for _ in range(3)]:
-            server.flags += tuple(f"--retry-join={it.address}" for it in cluster.servers if engine == "raft")
+            server.flags += tuple(
+                f"--retry-join={member.address}" for member in cluster.servers if engine == "raft"
+            )
         start_all(cluster, weft)
         yield cluster
 

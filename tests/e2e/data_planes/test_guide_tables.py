@@ -3,7 +3,8 @@
 import textwrap
 
 from tests.e2e.data_planes.data_plane_mesh import ENVOY_TO_SERVERS, SERVERS
-from tests.e2e.data_planes.scenarios import CALLERS, SCENARIOS
+from tests.e2e.data_planes.scenarios import SCENARIOS
+from tests.e2e.data_planes.scenarios.shared import CALLERS
 from tests.support.sources import PROJECT
 
 PAGE = PROJECT / "docs/guides/data-planes.md"

@@ -19,15 +19,9 @@ from tests.e2e.data_planes.data_plane_mesh import (
     Column,
     DataPlaneMesh,
 )
-from tests.e2e.data_planes.scenarios import (
-    DENIED,
-    SCENARIOS,
-    UNAVAILABLE,
-    allow,
-    ask_authorizer,
-    deny,
-    header,
-)
+from tests.e2e.data_planes.scenarios import SCENARIOS
+from tests.e2e.data_planes.scenarios.intentions import ask_authorizer
+from tests.e2e.data_planes.scenarios.shared import DENIED, UNAVAILABLE, allow, deny, header
 from tests.sidecar.gateways.jwt_rules import CLAIM_TESTS, CLAIM_VALUES, PROVIDER, bearing, requires
 from tests.support.identity.tokens import jwks, token
 from tests.support.protocols.raw_h2 import Refused, client_context, raw_connection

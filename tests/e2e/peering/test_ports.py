@@ -20,7 +20,8 @@ def answers(port, expected):
 
 def test_named_ports_work_across_peering_with_the_previous_release(tmp_path):
     east, west = SmallCluster(tmp_path, "east", "west"), SmallCluster(tmp_path, "west", "east")
-    old, apps = released_weft(tmp_path), {"http": free_port(), "admin": free_port()}
+    old = released_weft(tmp_path)
+    apps = {"http": free_port(), "admin": free_port()}
     near, far, to_admin = (free_port() for _ in range(3))
     with east.processes, west.processes:
         east.start(old)

@@ -59,7 +59,7 @@ def call(host, uid, target=NAME):
 
 
 def states(host):
-    return {it["Service"]: it["State"] for it in json.loads(host.run("weft redirect list --format json"))}
+    return {row["Service"]: row["State"] for row in json.loads(host.run("weft redirect list --format json"))}
 
 
 def child(host, service, word):

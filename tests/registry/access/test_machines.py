@@ -363,7 +363,8 @@ async def test_instance_reports_in_an_outage_with_a_token_that_its_agent_cannot_
     async def no_answer(*_):
         raise NoServers("No known Consul servers")
 
-    token, other = await site.person(), await site.person()
+    token = await site.person()
+    other = await site.person()
     await site.deploy(token["SecretID"])
     await site.forget_tokens()
     monkeypatch.setattr(site.machine.client.registry.servers, "request", no_answer)

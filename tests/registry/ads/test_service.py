@@ -60,12 +60,14 @@ async def test_clusters_name_a_leaf_that_only_this_credential_has(site):
     async with connected(site, MANAGEMENT) as call:
         leaves = await call.read()
         await call.write(DiscoveryRequest(type_url=CLUSTER))
-        clusters = b"".join(it.value for it in (await call.read()).resources)
+        clusters = b"".join(resource.value for resource in (await call.read()).resources)
         (name,) = set(re.findall(rb"leaf/[0-9a-f]{16}", clusters))
         await call.write(
             DiscoveryRequest(type_url=SECRET, resource_names=[name], response_nonce=leaves.nonce)
         )
-        named, general = (Secret.FromString(it.resources[0].value) for it in (await call.read(), leaves))
+        named, general = (
+            Secret.FromString(response.resources[0].value) for response in (await call.read(), leaves)
+        )
         assert named.tls_certificate == general.tls_certificate
 
 
@@ -183,8 +185,8 @@ def test_each_root_is_trusted_only_for_its_trust_domain():
     roots = {name: Domain(name).root_der for name in ("east", "west")}
     bundles = [TrustBundle(trust_domain=name, roots_der=[der]) for name, der in roots.items()]
     made = {
-        name: Secret.FromString(it).validation_context
-        for name, it in build_secrets(b"", b"", bundles, "east", "1").items()
+        name: Secret.FromString(secret).validation_context
+        for name, secret in build_secrets(b"", b"", bundles, "east", "1").items()
     }
     pems = {name: chain_to_pem([der]) for name, der in roots.items()}
     config = SPIFFECertValidatorConfig.FromString(made["roots"].custom_validator_config.typed_config.value)

@@ -45,7 +45,11 @@ def read_sample(path):
 
 
 def snapshots_of_every_level():
-    return [it for path in sorted(SAMPLES.glob("catalog*")) for it in read_sample(path)["snapshots"].values()]
+    return [
+        archived
+        for path in sorted(SAMPLES.glob("catalog*"))
+        for archived in read_sample(path)["snapshots"].values()
+    ]
 
 
 def python(script, folder, data=b""):
@@ -62,7 +66,7 @@ def test_stored_sample_unwraps():
 @pytest.mark.invariant("versions")
 @pytest.mark.system
 def test_previous_release_verifies_the_backup_of_each_sample(tmp_path):
-    backups = [list(snapshot.encode(snapshot.decode(it))) for it in snapshots_of_every_level()]
+    backups = [list(snapshot.encode(snapshot.decode(stored))) for stored in snapshots_of_every_level()]
     python(VERIFY, released_source(tmp_path, PREVIOUS_RELEASE), msgspec.msgpack.encode(backups))
 
 

@@ -229,9 +229,9 @@ async def test_freshly_initialized_cluster_restores_without_replace_cluster_flag
     assert await restore(new, saved[0]) == (200, "")
 
 
-async def restored_by_command(it: Guarded, archive: bytes, file: Path, *flags: str) -> None:
+async def restored_by_command(guarded: Guarded, archive: bytes, file: Path, *flags: str) -> None:
     await asyncio.to_thread(file.write_bytes, archive)
-    options = ("--http-addr", it.client.registry.http, "--token", MANAGEMENT)
+    options = ("--http-addr", guarded.client.registry.http, "--token", MANAGEMENT)
     assert await asyncio.to_thread(run, ["snapshot", "restore", str(file), *flags, *options]) == 0
 
 
@@ -264,8 +264,8 @@ async def test_revoked_secrets_are_listed_and_work_again_only_on_request(
     assert [await works(new, row) for row in (kept, gone, root)] == [True, revives, revives]
 
 
-async def works(it: Guarded, token: dict[str, str]) -> bool:
-    return (await it.call("GET", "/v1/acl/token/self", token=token["SecretID"]))[0] == 200
+async def works(guarded: Guarded, token: dict[str, str]) -> bool:
+    return (await guarded.call("GET", "/v1/acl/token/self", token=token["SecretID"]))[0] == 200
 
 
 async def test_restore_names_the_tokens_and_instances_that_it_removes(
@@ -291,38 +291,38 @@ async def test_restore_names_the_tokens_and_instances_that_it_removes(
 async def test_two_wrong_restores_are_taken_back_by_the_first_printed_command(
     key_file: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    async with guarded_registry(tmp_path / "data") as it:
-        await it.told("PUT", "/v1/config", intention("deny"))
-        archive = await archive_of(it.client)
-        await it.told("PUT", "/v1/kv/invoices/1", "paid")
-        await it.told("PUT", "/v1/config", intention("allow"))
-        token = await it.token('key_prefix "" { policy = "read" }')
-        await restored_by_command(it, archive, tmp_path / "backup.snap")
+    async with guarded_registry(tmp_path / "data") as guarded:
+        await guarded.told("PUT", "/v1/config", intention("deny"))
+        archive = await archive_of(guarded.client)
+        await guarded.told("PUT", "/v1/kv/invoices/1", "paid")
+        await guarded.told("PUT", "/v1/config", intention("allow"))
+        token = await guarded.token('key_prefix "" { policy = "read" }')
+        await restored_by_command(guarded, archive, tmp_path / "backup.snap")
         place, way_back, hint = capsys.readouterr().out.splitlines()[-3:]
         assert "server n1" in place
         assert "--accept-widening" in hint
-        await it.told("PUT", "/v1/kv/other", "key")
-        await restored_by_command(it, archive, tmp_path / "backup.snap")
-        assert not await works(it, token)
+        await guarded.told("PUT", "/v1/kv/other", "key")
+        await restored_by_command(guarded, archive, tmp_path / "backup.snap")
+        assert not await works(guarded, token)
 
         command = shlex.split(way_back)[1:]
         assert (await asyncio.to_thread(Path(command[2]).stat)).st_mode & 0o777 == 0o600
-        command += ["--http-addr", it.client.registry.http, "--token", MANAGEMENT]
+        command += ["--http-addr", guarded.client.registry.http, "--token", MANAGEMENT]
         assert await asyncio.to_thread(run, command) == 1
         assert await asyncio.to_thread(run, [*command, "--accept-widening"]) == 0
-        assert await it.told("GET", "/v1/kv/invoices/1", None, token["SecretID"])
-        assert await is_allowed(it)
+        assert await guarded.told("GET", "/v1/kv/invoices/1", None, token["SecretID"])
+        assert await is_allowed(guarded)
         assert len(dated_copies(tmp_path / "data/replaced")) == 3, "the refused restore made none"
 
 
 async def test_unused_cluster_keeps_no_copy_and_a_failed_copy_stops_no_restore(
     saved: tuple[bytes, str, str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    async with guarded_registry(tmp_path / "data") as it:
-        await restored_by_command(it, saved[0], tmp_path / "backup.snap")
+    async with guarded_registry(tmp_path / "data") as guarded:
+        await restored_by_command(guarded, saved[0], tmp_path / "backup.snap")
         assert "replaced state" not in "".join(capsys.readouterr())
         await asyncio.to_thread((tmp_path / "data/replaced").touch, exist_ok=False)
-        await restored_by_command(it, saved[0], tmp_path / "backup.snap")
+        await restored_by_command(guarded, saved[0], tmp_path / "backup.snap")
         said = capsys.readouterr()
         assert "no copy of the replaced state" in said.err
         assert "is saved" not in said.out
@@ -348,8 +348,8 @@ def intention(action: str) -> dict[str, object]:
     return {"Kind": "service-intentions", "Name": "db", "Sources": [{"Name": "web", "Action": action}]}
 
 
-async def is_allowed(it: Guarded) -> bool:
-    return (await it.told("GET", "/v1/connect/intentions/check?source=web&destination=db"))["Allowed"]
+async def is_allowed(guarded: Guarded) -> bool:
+    return (await guarded.told("GET", "/v1/connect/intentions/check?source=web&destination=db"))["Allowed"]
 
 
 async def test_restore_that_widens_access_is_refused_until_that_is_accepted(
@@ -388,7 +388,8 @@ async def test_deny_that_is_written_during_a_restore_is_not_erased(
 
 async def test_token_that_restores_stays_with_its_policy_and_other_new_tokens_go(new: Guarded) -> None:
     archive = await archive_of(new.client)
-    own, other = await new.token('acl = "write"'), await new.token("")
+    own = await new.token('acl = "write"')
+    other = await new.token("")
     await new.told("PUT", SNAPSHOT, archive, own["SecretID"])
     assert await new.told("PUT", "/v1/acl/token", {}, own["SecretID"])
     assert not await works(new, other)
@@ -396,17 +397,19 @@ async def test_token_that_restores_stays_with_its_policy_and_other_new_tokens_go
 
 async def test_restore_that_leaves_no_lasting_manager_is_refused() -> None:
     async with running_registry(acl=AclSettings()) as client:
-        it = Guarded(client)
-        first = await bootstrap(it.client)
-        archive = (await it.client.call("GET", SNAPSHOT, X_Consul_Token=first))[2]
+        guarded = Guarded(client)
+        first = await bootstrap(guarded.client)
+        archive = (await guarded.client.call("GET", SNAPSHOT, X_Consul_Token=first))[2]
         manager = {"Policies": [{"Name": "global-management"}]}
-        lasting = (await it.told("PUT", "/v1/acl/token", manager, first))["SecretID"]
-        brief = (await it.told("PUT", "/v1/acl/token", manager | {"ExpirationTTL": "1h"}, first))["SecretID"]
-        accessor = (await it.told("GET", "/v1/acl/token/self", None, first))["AccessorID"]
-        await it.told("DELETE", f"/v1/acl/token/{accessor}", None, lasting)
-        assert "no lasting token" in (await it.call("PUT", SNAPSHOT, archive, brief))[1]
-        await it.told("PUT", SNAPSHOT, archive, lasting)
-        assert await it.told("GET", "/v1/acl/tokens", None, lasting)
+        lasting = (await guarded.told("PUT", "/v1/acl/token", manager, first))["SecretID"]
+        brief = (await guarded.told("PUT", "/v1/acl/token", manager | {"ExpirationTTL": "1h"}, first))[
+            "SecretID"
+        ]
+        accessor = (await guarded.told("GET", "/v1/acl/token/self", None, first))["AccessorID"]
+        await guarded.told("DELETE", f"/v1/acl/token/{accessor}", None, lasting)
+        assert "no lasting token" in (await guarded.call("PUT", SNAPSHOT, archive, brief))[1]
+        await guarded.told("PUT", SNAPSHOT, archive, lasting)
+        assert await guarded.told("GET", "/v1/acl/tokens", None, lasting)
 
 
 @pytest.mark.invariant("versions")

@@ -44,7 +44,8 @@ def state_with(rows):
 
 
 def widenings(present, restored):
-    before, after = state_with(present), state_with(restored)
+    before = state_with(present)
+    after = state_with(restored)
     rights = RightsComparison(before, after, default_allow=False)
     return run_steps(find_widenings(before, after, rights, default_allow=False, now_ms=1000))
 

@@ -149,7 +149,7 @@ def remove_and_join_again(world):
 @pytest.mark.parametrize(
     "event",
     [
-        lambda it: it.do(remove_agent(stamp(), "vm")),
+        lambda site: site.do(remove_agent(stamp(), "vm")),
         remove_and_join_again,
         lambda it: it.do(revoke_by_token(stamp(), accessor(1))),
         lambda it: it.do(expire(stamp(TTL_MS + 2000))),
@@ -199,10 +199,10 @@ def test_credential_works_again_when_its_machine_returns_after_a_week(deployed):
 @pytest.mark.parametrize(
     "event",
     [
-        lambda it: it.do(remove_agent(stamp(), "vm")),
+        lambda site: site.do(remove_agent(stamp(), "vm")),
         join_again,
         lambda it: it.do(revoke_by_token(stamp(), accessor(1))),
-        lambda it: it.do(expire(stamp(2 * FAR_MS + AWAY_MS + 2000))),
+        lambda site: site.do(expire(stamp(2 * FAR_MS + AWAY_MS + 2000))),
     ],
     ids=["removed", "replaced", "token revoked", "expired"],
 )

@@ -37,7 +37,9 @@ def resources(world):
 def dialled(world):
     """Maps `:PORT` of api's virtual address, or "" for all other ports, to the name of a port."""
     address = virtual_address(world.state, "api")
-    upstreams = (it.upstream for it in resources(world).values() if it.upstream.name == "api")
+    upstreams = (
+        resource.upstream for resource in resources(world).values() if resource.upstream.name == "api"
+    )
     return {at.removeprefix(address): it.port for it in upstreams for at in it.original_destinations}
 
 

@@ -14,7 +14,9 @@ def sources(**actions):
 
 
 def exports(**peers):
-    rows = [{"Name": name, "Consumers": [{"Peer": it} for it in to.split()]} for name, to in peers.items()]
+    rows = [
+        {"Name": name, "Consumers": [{"Peer": peer} for peer in to.split()]} for name, to in peers.items()
+    ]
     return {"Services": rows}
 
 

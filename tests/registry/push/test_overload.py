@@ -22,7 +22,9 @@ from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 class Agents:
     def __init__(self, registry):
-        self._registry, self._table, self._leases = registry, registry._agents_port.liveness.leases, {}
+        self._registry = registry
+        self._table = registry._agents_port.liveness.leases
+        self._leases = {}
 
     def connect(self, *numbers):
         for it in numbers:

@@ -61,7 +61,8 @@ def _static_resources(port, app_port):
     yield wire_field(1, listener.SerializeToString())
     yield from (wire_field(2, it) for it in resources[CLUSTER].values())
     yield from (
-        wire_field(3, it) for it in build_secrets(leaf.chain_pem, leaf.key_pem, bundles, "", "1").values()
+        wire_field(3, secret)
+        for secret in build_secrets(leaf.chain_pem, leaf.key_pem, bundles, "", "1").values()
     )
 
 

@@ -42,7 +42,9 @@ class Unit:
         """The main process, and then its children, but not those that `weft run` has for its application."""
         others = self.host.boot.processes if self.is_running else ()
         return [
-            it for it in others if it is self.process or (it.parent is self.process and it.words[0] == "weft")
+            other
+            for other in others
+            if other is self.process or (other.parent is self.process and other.words[0] == "weft")
         ]
 
     def start(self) -> None:

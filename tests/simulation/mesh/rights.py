@@ -58,10 +58,10 @@ class Rights:
 
     def draw_join(self, draw: random.Random, name: str) -> tuple[str, list[str]]:
         """Returns the command that makes a join token for a new machine, and the services that it grants."""
-        services = [it for it in self._cluster.upstreams if draw.random() < 0.6]
+        services = [service for service in self._cluster.upstreams if draw.random() < 0.6]
         reusable = draw.choice(("--node-prefix vm --reusable", "--reusable"))
         scope = draw.choice((f"--node {name}", f"{reusable} --ttl 8760h"))
-        flags = "".join(f" --service {it}" for it in services)
+        flags = "".join(f" --service {service}" for service in services)
         return f"weft join-token create {scope}{flags}", services
 
     def on_joining(self, host: Host, command: str, services: Collection[str]) -> None:
@@ -130,7 +130,7 @@ class Rights:
         return ""
 
     def instances_of(self, token: Token) -> list[Instance]:
-        return [it for it in self._cluster.instances if self.tokens.get(it) is token]
+        return [instance for instance in self._cluster.instances if self.tokens.get(instance) is token]
 
     def may_return(self, instance: Instance) -> bool:
         """Whether a token may register it again, whatever the list says."""
@@ -186,16 +186,18 @@ class Rights:
         return bool(is_stale) and not self.has_served(instance)
 
     def _repair(self) -> None:
-        for instance in [it for it in self._cluster.instances if self.may_exit(it)]:
+        for instance in [leaving for leaving in self._cluster.instances if self.may_exit(leaving)]:
             self.doubt(instance)
-            self._world.require(lambda it=instance: self.hand_over(it), f"{instance} is admitted", 120, 5)
+            self._world.require(
+                lambda ending=instance: self.hand_over(ending), f"{instance} is admitted", 120, 5
+            )
             instance.sidecar.restart()
             self.tokens.pop(instance, None)
         self._doubted.clear()
 
     def excuses(self, unit: Unit) -> bool:
         """Judges a unit that has failed. Returns whether that is for want of a right, as the manual says."""
-        instance = next((it for it in self._cluster.instances if it.sidecar is unit), None)
+        instance = next((running for running in self._cluster.instances if running.sidecar is unit), None)
         if instance is None or unit.may_fail:
             return False
         if self.may_exit(instance):

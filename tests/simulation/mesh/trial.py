@@ -44,7 +44,9 @@ class Trial:
         self.draw = draw
         self.service = service
         self.began = KERNEL.now
-        self.is_steady = not world.has_faults or all(world.contact.is_steady(it.host) for it in self.parties)
+        self.is_steady = not world.has_faults or all(
+            world.contact.is_steady(party.host) for party in self.parties
+        )
         self.switched = math.inf  # when it began to affect calls
         self.cleaned = math.inf
         self.harms_until = 0.0  # calls that begin before this may fail
@@ -167,7 +169,7 @@ class Trial:
         edges = [(self.cluster, *edge) for edge in EDGES if edge[1] == self.service]
         are_sound = all(self.world.promises.is_sound(it, self.switched) for it in edges + self.parties)
         is_spared = self.world.is_calm or all(
-            self.world.contact.is_steady(it.host, self.began) for it in self.parties
+            self.world.contact.is_steady(party.host, self.began) for party in self.parties
         )
         return self.is_steady and is_spared and are_sound and self.is_alone and self.was_well
 

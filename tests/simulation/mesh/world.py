@@ -206,7 +206,7 @@ class World:
 
     def on_crash(self, process: Process, trace: str) -> None:
         """The invariant `crashes`: no exception surprises the code, but for those in EXPECTED_ERRORS."""
-        self.check(any(it in trace for it in EXPECTED_ERRORS), "crashes", f"{process}: {trace}")
+        self.check(any(error in trace for error in EXPECTED_ERRORS), "crashes", f"{process}: {trace}")
 
     def _on_unit_fails(self, unit: Unit) -> None:
         if any(cluster.rights.excuses(unit) for cluster in self.clusters):

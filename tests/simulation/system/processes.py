@@ -74,7 +74,8 @@ class Popen:
         own_limit = parent.files_limit
         if preexec_fn:
             preexec_fn()
-        self._process.files_limit, parent.files_limit = parent.files_limit, own_limit
+        self._process.files_limit = parent.files_limit
+        parent.files_limit = own_limit
         _children.setdefault(parent, []).append(self._process)
         self._process.at_exit.callback(KERNEL.after, 0, parent.signal, signal.SIGCHLD)
 
@@ -148,8 +149,8 @@ def _wait_for_pid(pid: int, _options: int) -> tuple[int, int]:
 def _look_for_change(kind: int, pid: int, _options: int) -> object:
     """Finds any child that has ended, or tells whether a given one is stopped."""
     if kind == os.P_ALL:
-        ended = (it for it in _children.get(KERNEL.process, ()) if it.exit_code is not None)
-        return next((SimpleNamespace(si_pid=it.pid) for it in ended), None)
+        ended = (child for child in _children.get(KERNEL.process, ()) if child.exit_code is not None)
+        return next((SimpleNamespace(si_pid=child.pid) for child in ended), None)
     return SimpleNamespace(si_pid=pid, si_status=signal.SIGSTOP) if _find(pid).is_frozen else None
 
 

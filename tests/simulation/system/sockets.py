@@ -348,7 +348,11 @@ class Poll(dict[int, int]):
         def events_of(end: Endpoint) -> int:
             return select.POLLIN * end.is_readable | select.POLLRDHUP * end.is_at_end
 
-        return [(it, events) for it, wanted in self.items() if (events := events_of(_open[it]) & wanted)]
+        return [
+            (descriptor, events)
+            for descriptor, wanted in self.items()
+            if (events := events_of(_open[descriptor]) & wanted)
+        ]
 
 
 def _socket_pair(family: int = socket.AF_UNIX, kind: int = socket.SOCK_STREAM) -> tuple[Socket, Socket]:

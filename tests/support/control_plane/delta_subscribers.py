@@ -18,7 +18,8 @@ class Followers:
 
     def add(self, key, features):
         proxy = Subscriber(key, frozenset(features))
-        self._sessions[proxy], self.held[proxy] = Session({}), {}
+        self._sessions[proxy] = Session({})
+        self.held[proxy] = {}
         self.fanout.queue.put(proxy, new_ticket(0, 1, is_urgent=False))
         return proxy
 

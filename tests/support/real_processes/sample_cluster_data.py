@@ -89,7 +89,7 @@ def when_set_up(server: Process) -> None:
     """The first release serves before it has written the row of the management token."""
 
     def is_set_up() -> bool:
-        roots, tokens = (server.call("GET", f"/v1/{it}")[2] for it in ("connect/ca/roots", "acl/tokens"))
+        roots, tokens = (server.call("GET", f"/v1/{path}")[2] for path in ("connect/ca/roots", "acl/tokens"))
         return b"BEGIN CERTIFICATE" in roots and b"Initial Management Token" in tokens
 
     eventually(is_set_up, "the server has a root and a token")

@@ -41,7 +41,7 @@ def is_registered(guarded, name):
 def test_token_in_use_stays_and_its_instances_are_named(guarded, weft, team):
     accessor, name = team
     (line,) = weft(f"acl token delete {accessor}", 1).splitlines()
-    assert all(it in line for it in (f"dc1/n1/{name}", "--revoke-credentials", "--keep-credentials"))
+    assert all(word in line for word in (f"dc1/n1/{name}", "--revoke-credentials", "--keep-credentials"))
     assert accessor in weft("acl token list") and is_registered(guarded, name)
 
 
@@ -90,7 +90,7 @@ def test_keeping_sends_a_plain_deletion_only_where_that_keeps(monkeypatch, build
         if method == "DELETE":
             return deletions.append(path)
         if path == "/v1/agent/members":
-            return [{"Tags": {"role": "consul", "build": it}} for it in builds]
+            return [{"Tags": {"role": "consul", "build": build}} for build in builds]
         return {"Tokens": [], "Made": [], "Peers": []}
 
     monkeypatch.setattr(ApiClient, "call", call)

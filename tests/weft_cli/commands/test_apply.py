@@ -115,7 +115,7 @@ def test_invalid_config_error_includes_file_line_and_field(weft, dev, command, t
 )
 def test_istio_file_gets_one_line_that_points_to_migrate(weft, command, code):
     Path("mesh/a.yaml").write_text("apiVersion: networking.istio.io/v1\nkind: VirtualService\n")
-    (line,) = (it for it in weft(command, code=code).splitlines() if "is YAML" in it)
+    (line,) = (line for line in weft(command, code=code).splitlines() if "is YAML" in line)
     assert "a.yaml" in line and "`weft migrate`" in line
 
 

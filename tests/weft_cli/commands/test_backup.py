@@ -201,7 +201,12 @@ async def test_temp_files_of_killed_backup_are_removed(registry: Guarded, folder
     for name in (*scratch, "mine"):
         (folder / name).touch()
     assert await back_up(registry, folder) == 0
-    assert set(content(folder)) == {"backup.snap", "backup.keys", "mine", *(it.name for it in copies(folder))}
+    assert set(content(folder)) == {
+        "backup.snap",
+        "backup.keys",
+        "mine",
+        *(copy.name for copy in copies(folder)),
+    }
 
 
 @pytest.mark.parametrize("with_root", [False, True])

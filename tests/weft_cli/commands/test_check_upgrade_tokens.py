@@ -23,7 +23,7 @@ def get(path, accessor="", policy="", **_):
 
 def test_tokens_that_will_take_instances_with_them_are_noted():
     found = list(tokens.check_ending_tokens(SimpleNamespace(get=get)))
-    assert [(it.name, "dc1/vm1/web" in it.text, it.blocks) for it in found] == [
+    assert [(finding.name, "dc1/vm1/web" in finding.text, finding.blocks) for finding in found] == [
         ("leased", True, False),
         ("login", True, False),
     ]
@@ -31,4 +31,4 @@ def test_tokens_that_will_take_instances_with_them_are_noted():
 
 def test_token_for_all_services_is_noted():
     found = tokens.check_services_token(SimpleNamespace(get=get))
-    assert [(it.name, it.blocks) for it in found] == [("lasting", False)]
+    assert [(finding.name, finding.blocks) for finding in found] == [("lasting", False)]

@@ -163,8 +163,10 @@ def test_each_definition_of_a_file_goes_with_its_own_secret(operator, tmp_path):
 
 def test_agent_names_its_instances_only_to_a_local_secret(operator):
     assert run(["services", "register", "--name=web", "--id=one"]) == 0
-    shown = [operator.with_token(it).get(finder.ROUTE) for it in (secret_of(operator, "web"), "anonymous")]
-    assert [it.get("Instances") for it in shown] == [{"one": "web"}, None]
+    shown = [
+        operator.with_token(secret).get(finder.ROUTE) for secret in (secret_of(operator, "web"), "anonymous")
+    ]
+    assert [answer.get("Instances") for answer in shown] == [{"one": "web"}, None]
 
 
 def test_unlisted_service_is_refused_with_the_remedy(operator, capsys):
@@ -254,7 +256,9 @@ def test_no_secret_is_made_from_another_file_or_for_another_machine(fake, tmp_pa
 @pytest.mark.parametrize("flags", [(), AS_OPERATOR], ids=["no token", "management"])
 def test_enable_moves_a_running_service_to_its_local_secret(operator, machine, units, monkeypatch, flags):
     sent = []
-    monkeypatch.setattr(updates, "send", lambda _, it: sent.append(it.token) or updates.UpdateOutcome.APPLIED)
+    monkeypatch.setattr(
+        updates, "send", lambda _, update: sent.append(update.token) or updates.UpdateOutcome.APPLIED
+    )
     team = token_for(operator, "web")
     assert (run(["enable", "web", "--token", team]), files_of(machine)["web.token"]) == (0, f"{team}\n")
     units.jobs = []

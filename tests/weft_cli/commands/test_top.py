@@ -41,8 +41,8 @@ def mesh() -> dict[str, Any]:
 
 def orders(count: int = 2) -> dict[str, Any]:
     well = [
-        row(ID=f"orders-{it}", Node="n1", Status="passing", EjectedBy=0, CallerStates={})
-        for it in range(1, count)
+        row(ID=f"orders-{number}", Node="n1", Status="passing", EjectedBy=0, CallerStates={})
+        for number in range(1, count)
     ]
     sick = row("failing", 0.4, ID="orders-0", Node="n1", Status="passing", EjectedBy=2, FailingSince=BEGAN)
     sick["CallerStates"] = {"ejected": 2}

@@ -32,4 +32,4 @@ def test_only_a_start_that_may_fail_is_named(monkeypatch, check, servers, comman
     answers = {"/v1/health/state/any": [check], "/v1/agent/condition": {"Servers": servers}}
     monkeypatch.setattr(open_ports, "_local_commands", lambda _: commands)
     found = list(open_ports.check_open_ports(SimpleNamespace(get=answers.get)))
-    assert [it.blocks and said in it.text for it in found] == [True] * bool(said)
+    assert [finding.blocks and said in finding.text for finding in found] == [True] * bool(said)

@@ -75,4 +75,4 @@ async def test_gateways_are_excluded_from_no_allowed_callers_note(capsys):
 def test_warning_that_the_server_calls_a_fault_is_a_problem():
     link = {"ExportedNotAllowed": [], "AllowedNotExported": [], "Warnings": ["a", "b"], "Faults": ["a"]}
     found = check_peering({"Name": "west", "State": "ACTIVE", "Link": link}, Remedies("vm1"))
-    assert [it.level for it in found] == ["ok", "problem", "note"]
+    assert [finding.level for finding in found] == ["ok", "problem", "note"]

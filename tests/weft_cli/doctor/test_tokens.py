@@ -53,7 +53,7 @@ def unit_problems(registry, unit, secret):
     port = int(registry.address.rpartition(":")[2])
     machine = Machine("vm1", units, {"http_port": port}, tokens={unit: secret})
     found = run_checks(machine, ApiClient(machine.registry), "", is_given=False)
-    return [it[1:] for it in told(found) if it[0] == "problem"]
+    return [finding[1:] for finding in told(found) if finding[0] == "problem"]
 
 
 ADD = "on vm1: weft machine add vm1 web"
@@ -97,7 +97,7 @@ def test_gateway_is_admitted_by_its_role_and_name(sound):
 
 def test_registration_that_the_catalog_lacks_is_named_once(sound, capsys, monkeypatch):
     monkeypatch.setattr(queries, "SYNC_S", 0)
-    local = {it: {"ID": it, "Service": it} for it in ("web", "web-sidecar-proxy", "db")}
+    local = {name: {"ID": name, "Service": name} for name in ("web", "web-sidecar-proxy", "db")}
     sound.answers(local, "/v1/agent/services")
     sound.answers({}, "/v1/catalog/services")
     sound.answers({"Services": {"db": {}}}, "/v1/catalog/node/vm1")

@@ -23,7 +23,7 @@ REMOVED_FLAGS = {
 @pytest.mark.parametrize("path", sorted(RELEASED_COMMANDS.keys() - REMOVED_COMMANDS))
 def test_flags_and_arguments_from_previous_release_still_parse(path, monkeypatch):
     context = COMMANDS[path]
-    words = [it for it in RELEASED_COMMANDS[path].split() if it not in REMOVED_FLAGS.get(path, ())]
+    words = [word for word in RELEASED_COMMANDS[path].split() if word not in REMOVED_FLAGS.get(path, ())]
     for it in context.command.params:  # X is no file, port or duration
         if not isinstance(it, FlagAlias):
             monkeypatch.setattr(it, "callback", None)

@@ -67,7 +67,7 @@ async def test_written_permissions_and_wildcards_stay(shop):
 def record_without_methods(stamp, pairs):
     """Builds the command as releases did that knew no methods."""
     command = record_calls(
-        stamp, [NoteCalls.Pair(source=it.source, destination=it.destination) for it in pairs]
+        stamp, [NoteCalls.Pair(source=pair.source, destination=pair.destination) for pair in pairs]
     )
     command.note_calls.by_method = False
     return command

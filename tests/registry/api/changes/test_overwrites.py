@@ -8,7 +8,8 @@ from registry.catalog.cross_table import history
 from tests.support.control_plane.acl_registry import MANAGEMENT
 from tests.support.control_plane.changes import default, entry, intentions, router
 
-OPEN, CLOSED = intentions(web="allow"), intentions(web="deny")
+OPEN = intentions(web="allow")
+CLOSED = intentions(web="deny")
 GIT = {"Owner": "git"}
 EXACT = "/v1/connect/intentions/exact?destination=orders&source="
 DENIALS = {

@@ -26,7 +26,8 @@ class Backup(NamedTuple):
 
 
 def _back_up(world: World, draw: random.Random) -> None:
-    host, began = world.cluster.shell(draw), KERNEL.now
+    host = world.cluster.shell(draw)
+    began = KERNEL.now
     host.file(FOLDER).mkdir(exist_ok=True)
     done = host.run(draw.choice((f"weft backup {FOLDER}", f"weft snapshot save {SNAPSHOT}")))
     if not done.exit_code and not done.errors:  # a backup without a leader warns that it may lack writes
@@ -60,7 +61,7 @@ def _restore(world: World, draw: random.Random, backup: Backup) -> None:
         forget()
     host.write("restored.snap", backup.snapshot)
     done = host.run(RESTORE)
-    reopened = [edge for edge, it in changed.items() if it and before[edge] is False]
+    reopened = [edge for edge, is_allowed in changed.items() if is_allowed and before[edge] is False]
     world.check(bool(done.exit_code) or not reopened, "access", "a restore undid a deny unasked")
     if "--accept-widening" in done.errors:
         done = host.run(f"{RESTORE} --accept-widening")

@@ -18,15 +18,17 @@ DROPPED_S = 200.0  # the servers drop an ephemeral node after three minutes of s
 @operation()
 def take_off_list(world: World, draw: random.Random) -> None:
     """That revokes the service's instances on the machine. One whose token still works may return."""
-    cluster, chosen = world.cluster, any_instance(world, draw)
-    host, service = chosen.host, chosen.service
+    cluster = world.cluster
+    chosen = any_instance(world, draw)
+    host = chosen.host
+    service = chosen.service
     if not cluster.rights.admit(host, service):
         raise NotPossible
     shell = cluster.shell(draw)
     if any(unit.host is host for unit in cluster.agents) and shell is not host and draw.random() < 0.3:
         cut_off(world, draw, host)
-    instances = [it for it in cluster.instances_on(host) if it.service == service]
-    instances = [it for it in instances if not cluster.rights.may_return(it)]
+    instances = [running for running in cluster.instances_on(host) if running.service == service]
+    instances = [running for running in instances if not cluster.rights.may_return(running)]
     for instance in instances:
         revocations.cast_out(world, instance)
     revocations.replace(world, draw, instances)
@@ -57,7 +59,9 @@ def drop_node(world: World, draw: random.Random) -> None:
     if "--ephemeral" not in agent.command:
         cluster.ask(cluster.shell(draw), "PUT", "/v1/catalog/deregister", {"Node": host.name})
         return
-    others = [unit.host for it in world.clusters for unit in it.nodes if unit is not agent]
+    others = [
+        unit.host for other_cluster in world.clusters for unit in other_cluster.nodes if unit is not agent
+    ]
     pairs = [pair for other in others for pair in ((host, other), (other, host))]
 
     def mend() -> None:

@@ -29,7 +29,8 @@ def _any_agent(world: World, draw: random.Random) -> Unit:
 
 def _add_machine(world: World, draw: random.Random, ip: str = "") -> Host:
     """Joins with a new token, or else with agents.join, which grants no service."""
-    cluster, name = world.cluster, world.new_name("vm")
+    cluster = world.cluster
+    name = world.new_name("vm")
     command, services = cluster.rights.draw_join(draw, name)
     may_ask = draw.random() < 0.7 and any(unit.host.boot for unit in cluster.nodes)
     made = cluster.run(draw, command) if may_ask else None

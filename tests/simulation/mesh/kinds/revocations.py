@@ -18,7 +18,8 @@ def is_registered(world: World, shell: Host, instance: Instance, flag: str = "co
 
 def cast_out(world: World, instance: Instance) -> None:
     """The instance is compromised, so it runs on. Before the mesh must heal, the operator removes it."""
-    cluster, host = world.cluster, instance.host
+    cluster = world.cluster
+    host = instance.host
     cluster.instances.remove(instance)
     cluster.rights.revoked[instance] = None
     instance.sidecar.may_fail = True
@@ -65,9 +66,9 @@ def wait_for_push(world: World) -> list[str]:
     began = KERNEL.now
     sleep(PUSH_S)
     return [
-        it.id
-        for it in world.application.instances.values()
-        if not (world.contact.is_steady(it.host) and world.promises.is_sound(it, began))
+        running.id
+        for running in world.application.instances.values()
+        if not (world.contact.is_steady(running.host) and world.promises.is_sound(running, began))
     ]
 
 

@@ -24,11 +24,11 @@ def any_instance(world: World, draw: random.Random) -> Instance:
 
 def before_leaving(world: World, instance: Instance) -> None:
     """Callers learn in time that an instance leaves, unless a fault has touched them or the instance."""
-    everyone = (it for cluster in world.clusters for it in cluster.instances)
-    parties = [it for it in everyone if it is instance or _calls(it, instance.service)]
+    everyone = (member for cluster in world.clusters for member in cluster.instances)
+    parties = [party for party in everyone if party is instance or _calls(party, instance.service)]
     is_heard = world.is_calm or (
-        all(world.contact.is_steady(it.host) for it in parties)
-        and all(it.cluster is instance.cluster for it in parties)
+        all(world.contact.is_steady(party.host) for party in parties)
+        and all(party.cluster is instance.cluster for party in parties)
         and world.promises.is_sound(instance, KERNEL.now)
     )
     (world.promises.disturb if is_heard else world.promises.strike)(instance)
@@ -43,17 +43,19 @@ def leaving(world: World, draw: random.Random, instance: Instance) -> Iterator[N
     """For a stop. Its service gets POSTs meanwhile, and often many long ones, so that some are open."""
     service = instance.service
     is_free = draw.random() < 0.6 and not world.notes.get(f"trials of {service}")
-    slowed = [it for it in instance.cluster.instances_of(service) if it.flaw == NO_FLAW and is_free]
-    for it in slowed:
-        it.flaw = LONG_CALLS
+    slowed = [
+        running for running in instance.cluster.instances_of(service) if running.flaw == NO_FLAW and is_free
+    ]
+    for running in slowed:
+        running.flaw = LONG_CALLS
         world.application.busy.append(service)
     world.application.written.add(service)
     sleep(LONG_CALLS.delay_s * is_free)
     before_leaving(world, instance)
     yield
     world.application.written.remove(service)
-    for it in slowed:
-        it.flaw = NO_FLAW if it.flaw == LONG_CALLS else it.flaw
+    for running in slowed:
+        running.flaw = NO_FLAW if running.flaw == LONG_CALLS else running.flaw
         world.application.busy.remove(service)
 
 

@@ -22,7 +22,7 @@ def route_testers(world: World, draw: random.Random) -> None:
     if service in routed or not instances:
         raise NotPossible
     host = cluster.shell(draw)
-    groups = draw.choice(([[draw.choice(instances)]], [instances], [[it] for it in instances]))
+    groups = draw.choice(([[draw.choice(instances)]], [instances], [[running] for running in instances]))
     subsets = {f"team{at}": {"Filter": _filter_for(group)} for at, group in enumerate(groups)}
     routes = [_route_to(name) for name in subsets]
     entries = {"service-resolver": {"Subsets": subsets}, "service-router": {"Routes": routes}}
@@ -48,7 +48,7 @@ def route_testers(world: World, draw: random.Random) -> None:
 
 
 def _filter_for(instances: list[Instance]) -> str:
-    return " or ".join(f'Service.ID == "{it}-sidecar-proxy"' for it in instances)
+    return " or ".join(f'Service.ID == "{instance_id}-sidecar-proxy"' for instance_id in instances)
 
 
 def _route_to(subset: str) -> dict:

@@ -30,8 +30,10 @@ ANY_SERVICE = 'service_prefix "" { policy = "write" } node_prefix "" { policy = 
 
 def _log_in(world: World, draw: random.Random, service: str) -> Token | None:
     """A person logs in with a JWT, by an auth method of her own."""
-    cluster, name = world.cluster, world.new_name("corp-")
-    shell, key = cluster.shell(draw), Ed25519PrivateKey.from_private_bytes(draw.randbytes(32))
+    cluster = world.cluster
+    name = world.new_name("corp-")
+    shell = cluster.shell(draw)
+    key = Ed25519PrivateKey.from_private_bytes(draw.randbytes(32))
     public = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
     config = {"JWTValidationPubKeys": [public], "JWTSupportedAlgs": ["EdDSA"], "BoundAudiences": ["weft"]}
     for path, body in (
@@ -88,7 +90,8 @@ def _note(world: World, token: Token | None) -> Token | None:
 @operation(weight=1.5)
 def outlive_token(world: World, draw: random.Random) -> None:
     """A person starts an instance. Her token then expires, logs out or is rotated, which costs no call."""
-    cluster, service = world.cluster, _any_service(draw)
+    cluster = world.cluster
+    service = _any_service(draw)
     match draw.choice(("expiry", "logout", "logout", "rotation")):
         case "expiry":
             token = _note(world, create_token(world, draw, f"--service-identity {service} --ttl {TTL_S}s"))
@@ -119,7 +122,8 @@ def _log_out(shell: Host, token: Token) -> bool:
 @operation(weight=1.5)
 def delete_token(world: World, draw: random.Random) -> None:
     """Deletes a token that has started instances, also one that has ended, in any of the manual's ways."""
-    cluster, rights = world.cluster, world.cluster.rights
+    cluster = world.cluster
+    rights = world.cluster.rights
     used = [token for token in world.notes.get("tokens", ()) if rights.instances_of(token)]
     if used and draw.random() < 0.7:
         token = draw.choice(used)
@@ -127,10 +131,11 @@ def delete_token(world: World, draw: random.Random) -> None:
         service = _any_service(draw)
         token = _note(world, create_token(world, draw, f"--service-identity {service}"))
         _start(world, draw, token, service)
-    shell, instances = cluster.shell(draw), rights.instances_of(token)
+    shell = cluster.shell(draw)
+    instances = rights.instances_of(token)
     rights.before_token_ends(token)
     # An instance belongs to its machine if the list names its service.
-    dependent = [it for it in instances if rights.is_listed(it.host, it.service) is False]
+    dependent = [held for held in instances if rights.is_listed(held.host, held.service) is False]
     command = f"weft acl token delete {token.accessor}"
     path = f"/v1/acl/token/{token.accessor}"
     way = draw.choice(("ask", "revoke", "revoke", "keep"))
@@ -143,7 +148,9 @@ def delete_token(world: World, draw: random.Random) -> None:
         return
     if way == "ask" and any(map(rights.has_served, dependent)) and world.is_calm:
         done = shell.run(command)
-        is_named = done.exit_code and all(it.id in done.errors for it in dependent if rights.has_served(it))
+        is_named = done.exit_code and all(
+            held.id in done.errors for held in dependent if rights.has_served(held)
+        )
         world.check(is_named, "ownership", f"`{command}` does not refuse, and name what depends on the token")
         return
     for instance in instances:
@@ -162,7 +169,8 @@ def delete_token(world: World, draw: random.Random) -> None:
 @operation(weight=0.7)
 def move_to_lists(world: World, draw: random.Random) -> None:
     """Instances share a token for all services, and their machines take them over. That costs no call."""
-    cluster, rights = world.cluster, world.cluster.rights
+    cluster = world.cluster
+    rights = world.cluster.rights
     token = world.notes.pop("services token", None)
     if token is None or token.has_ended is not False:
         name = world.new_name("any-service-")
@@ -178,14 +186,17 @@ def move_to_lists(world: World, draw: random.Random) -> None:
         rights.before_token_ends(token)
         done = cluster.run(draw, f"weft acl token delete {token.accessor}")
         token.has_ended = is_stored(done) or None
-        is_refused = any(f"/{it}" in done.errors for it in rights.instances_of(token)) and not is_stored(done)
+        is_refused = any(
+            f"/{instance_id}" in done.errors for instance_id in rights.instances_of(token)
+        ) and not is_stored(done)
         world.check(not is_refused, "ownership", f"a list names the service, but: {done.errors}")
 
 
 @operation(weight=0.5)
 def register_from_elsewhere(world: World, draw: random.Random) -> None:
     """A laptop without an agent runs `web`, which ends with its token."""
-    cluster, server = world.cluster, draw.choice(world.cluster.servers).host
+    cluster = world.cluster
+    server = draw.choice(world.cluster.servers).host
     way = draw.choice(("expiry", "logout", "deletion"))
     flags = "--service-identity web" + f" --ttl {TTL_S}s" * (way == "expiry")
     token = _log_in(world, draw, "web") if way == "logout" else create_token(world, draw, flags)
