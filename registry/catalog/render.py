@@ -5,7 +5,7 @@ The keys, their order and the use of null follow Consul.
 
 from collections.abc import Callable, Container
 from functools import lru_cache, partial
-from typing import Any
+from typing import Any, cast
 
 import orjson
 
@@ -13,6 +13,7 @@ from weft.answers import Json, omit_empty
 from weft.answers import catalog as answers
 from weft.kernel.codes import Code
 from weft.kernel.durations import format_duration
+from weft.protocol.check_kinds import ALIAS, PROBED, SCRIPT
 from weft.protocol.check_outputs import CODED_TYPES, code_of_output
 
 from ..filter.expression import compile_filter
@@ -286,51 +287,25 @@ def render_catalog_check(row: Check, state: State, peer: str = "") -> answers.He
     if peer:
         shown["PeerName"] = peer
         return shown
-    has_target = (
-        definition.http
-        or definition.tcp
-        or definition.udp
-        or definition.grpc
-        or definition.h2ping
-        or definition.os_service
-        or definition.ttl_ms
-    )
-    if has_target and not (row.type and (row.node, SERVER_SERVICE) in state[SERVICES]):
+    monitored = [name for name in definition.types if name not in (SCRIPT, ALIAS)]
+    if monitored and not (row.type and (row.node, SERVER_SERVICE) in state[SERVICES]):
         shown["Definition"] = _render_definition(definition)
-        shown["Type"] = row.type or _infer_check_type(definition)
+        shown["Type"] = row.type or monitored[0]
     return shown
 
 
-def _infer_check_type(definition: CheckDefinition) -> str:
-    """Infers the check's type from its definition, as Consul does."""
-    kinds = {
-        "http": definition.http,
-        "tcp": definition.tcp,
-        "udp": definition.udp,
-        "grpc": definition.grpc,
-        "h2ping": definition.h2ping,
-    }
-    return next(
-        (name for name, target in kinds.items() if target), "os_service" if definition.os_service else "ttl"
-    )
-
-
 def _render_definition(definition: CheckDefinition) -> answers.Probe:
+    targets = cast(answers.Probe, {kind.key: definition.target(kind) for kind in PROBED})
     shown: answers.Probe = {
-        "HTTP": definition.http,
+        **targets,
         "Header": _load_json(definition.header_json),
         "Method": definition.method,
         "Body": definition.body,
         "DisableRedirects": definition.disable_redirects,
         "TLSServerName": definition.tls_server_name,
         "TLSSkipVerify": definition.tls_skip_verify,
-        "TCP": definition.tcp,
         "TCPUseTLS": definition.tcp_use_tls,
-        "UDP": definition.udp,
-        "GRPC": definition.grpc,
         "GRPCUseTLS": definition.grpc_use_tls,
-        "H2PING": definition.h2ping,
-        "OSService": definition.os_service,
         "TTL": definition.ttl_ms * 10**6,
         "Interval": _format_ms(definition.interval_ms),
         "Timeout": _format_ms(definition.timeout_ms),

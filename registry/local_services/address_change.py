@@ -4,13 +4,12 @@ import re
 from dataclasses import replace
 
 from weft.kernel.addresses import bracket_host, join_host_port
+from weft.protocol.check_kinds import DIALLED
 
 from ..catalog.listen_address import ANY_ADDRESS, listener_address
 from ..catalog.tables.checks import Check
 from ..catalog.tables.services import Service
 from .sidecar_service import LISTEN_CHECK_NAME
-
-_TARGETS = ("http", "tcp", "grpc", "udp", "h2ping")
 
 
 def readdress_service(row: Service, lost: str, address: str) -> Service:
@@ -30,11 +29,9 @@ def readdress_check(row: Check, owner: Service | None, lost: str, address: str) 
     definition = row.definition
     if lost:
         host = re.compile(rf"^(\w+://)?{re.escape(bracket_host(lost))}(?=[:/?]|$)")
-        moved = {
-            attribute: host.sub(rf"\g<1>{bracket_host(address)}", getattr(definition, attribute))
-            for attribute in _TARGETS
-        }
-        definition = replace(definition, **moved)  # type: ignore[arg-type]  # all of _TARGETS are texts
+        new_host = rf"\g<1>{bracket_host(address)}"
+        moved = {kind: host.sub(new_host, definition.target(kind)) for kind in DIALLED}
+        definition = definition.with_targets(moved)
     if owner and owner.proxy and row.name == LISTEN_CHECK_NAME and definition.tcp:
         listens = listener_address(owner, address)
         if listens[0] == address != ANY_ADDRESS:

@@ -6,6 +6,7 @@ from urllib.parse import urlsplit
 import orjson
 
 from weft.kernel.addresses import split_host_port
+from weft.protocol.check_kinds import ALIAS, DIALLED, POLLED, PROBED, TTL
 
 from ..catalog.tables.checks import (
     CHECK_ARGS_MAX,
@@ -25,8 +26,6 @@ DURATION_MAX_S = 30 * 24 * 3600.0
 DEREGISTER_AFTER_MIN_S = 60.0  # as in Consul: a shorter outage must not erase the instance
 TIMEOUT_DEFAULT_S = 10.0  # Consul's documented default
 HEADERS_MAX = 64
-POLLED = ("http", "tcp", "grpc", "udp", "h2ping", "os_service", "script")
-"""The check types that the agent probes on an interval."""
 THRESHOLD_MAX = 1000
 _METHODS = frozenset(("GET", "HEAD", "POST", "PUT", "OPTIONS", "PATCH", "DELETE"))
 ARGUMENT_CHARS_MAX = 8192  # per command-line argument
@@ -35,7 +34,6 @@ _UNSUPPORTED = {
     "DockerContainerID": "Docker checks are not supported: use HTTP, TCP, GRPC or TTL",
 }
 _IGNORED = ("Token", "Namespace", "Partition", "SessionName", "Shell")  # only a Docker check has a shell
-_TARGETS = ("http", "tcp", "udp", "grpc", "h2ping")  # of several, Consul probes the first
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,41 +91,35 @@ def read_definition(fields: Fields) -> CheckDefinition:
 
     Raises Undecodable, InvalidDefinition.
     """
-    h2ping = fields.text("H2PING")
+    targets = {kind.name: fields.text(kind.key) for kind in PROBED}
     with_tls = fields.boolean("H2PingUseTLS", True)  # Consul's default
-    return CheckDefinition(
+    settings = CheckDefinition(
         interval_ms=_parse_ms(fields, "Interval"),
         timeout_ms=_parse_ms(fields, "Timeout"),
         ttl_ms=_parse_ms(fields, "TTL"),
         deregister_critical_after_ms=_parse_ms(fields, "DeregisterCriticalServiceAfter"),
-        http=fields.text("HTTP"),
         method=fields.text("Method"),
         header_json=_parse_headers(fields),
         body=fields.text("Body"),
         tls_server_name=fields.text("TLSServerName"),
         tls_skip_verify=fields.boolean("TLSSkipVerify"),
-        tcp=fields.text("TCP"),
         tcp_use_tls=fields.boolean("TCPUseTLS"),
-        grpc=fields.text("GRPC"),
         grpc_use_tls=fields.boolean("GRPCUseTLS"),
         alias_node=fields.text("AliasNode"),
         alias_service=fields.text("AliasService"),
         success_before_passing=_parse_threshold(fields, "SuccessBeforePassing"),
         failures_before_warning=_parse_threshold(fields, "FailuresBeforeWarning"),
         failures_before_critical=_parse_threshold(fields, "FailuresBeforeCritical"),
-        udp=fields.text("UDP"),
-        h2ping=h2ping,
-        h2ping_plaintext=bool(h2ping) and not with_tls,
-        os_service=fields.text("OSService"),
+        h2ping_plaintext=bool(targets["h2ping"]) and not with_tls,
         args=fields.texts("ScriptArgs") or fields.texts("Args"),
         output_bytes_max=_parse_output_size(fields),
         disable_redirects=fields.boolean("DisableRedirects"),
     )
+    return settings.with_targets({kind: targets[kind.name] for kind in PROBED})
 
 
 def _with_one_target(definition: CheckDefinition) -> CheckDefinition:
-    given = [kind for kind in _TARGETS if getattr(definition, kind)]
-    return replace(definition, **dict.fromkeys(given[1:], ""))  # type: ignore[arg-type]  # they are texts
+    return definition.with_targets({kind: "" for kind in DIALLED if kind is not definition.dialled})
 
 
 def _parse_output_size(fields: Fields) -> int:
@@ -166,21 +158,10 @@ def _parse_headers(fields: Fields) -> bytes:
 
 
 def _infer_type(definition: CheckDefinition) -> str:
-    kinds = {
-        "http": definition.http,
-        "tcp": definition.tcp,
-        "grpc": definition.grpc,
-        "udp": definition.udp,
-        "h2ping": definition.h2ping,
-        "os_service": definition.os_service,
-        "script": definition.args,
-        "alias": definition.alias_service or definition.alias_node,
-        "ttl": definition.ttl_ms,
-    }
-    chosen = [kind for kind, value in kinds.items() if value]
-    if "ttl" in chosen and definition.interval_ms:
+    chosen = definition.types
+    if TTL in chosen and definition.interval_ms:
         raise InvalidDefinition("Invalid check: Interval and TTL cannot both be specified")
-    if "alias" in chosen and "ttl" in chosen:
+    if ALIAS in chosen and TTL in chosen:
         raise InvalidDefinition("Invalid check: TTL must not be set for Alias checks")
     if len(chosen) > 1:
         raise InvalidDefinition(f"Invalid check: a check must be of one kind, not {' and '.join(chosen)}")
@@ -197,7 +178,7 @@ def _validate(spec: CheckSpec) -> None:
         raise InvalidDefinition(
             "Invalid check: Interval must be > 0 for Script, HTTP, H2PING, TCP, UDP or OSService checks"
         )
-    if spec.type == "alias" and definition.interval_ms:
+    if spec.type == ALIAS and definition.interval_ms:
         raise InvalidDefinition("Invalid check: Interval cannot be set for Alias checks")
     if not spec.type:
         raise InvalidDefinition("Invalid check: TTL must be > 0 for TTL checks")
@@ -217,12 +198,12 @@ def _validate_target(definition: CheckDefinition) -> None:
         raise InvalidDefinition("Invalid check: OSService must be the name of a systemd unit")
     if definition.args:
         _validate_args(definition.args)
-    for name, target in _host_ports(definition):
-        if target:
+    for kind in DIALLED:
+        if host_port := kind.host_port(definition.target(kind)):
             try:
-                split_host_port(target)
+                split_host_port(host_port)
             except ValueError:
-                raise InvalidDefinition(f"Invalid check: {name} must be host:port") from None
+                raise InvalidDefinition(f"Invalid check: {kind.key} must be host:port") from None
 
 
 def _validate_args(args: tuple[str, ...]) -> None:
@@ -234,15 +215,6 @@ def _validate_args(args: tuple[str, ...]) -> None:
         raise InvalidDefinition(
             f"Invalid check: an item of Args is longer than {ARGUMENT_CHARS_MAX} characters or contains NUL"
         )
-
-
-def _host_ports(definition: CheckDefinition) -> tuple[tuple[str, str], ...]:
-    return (
-        ("TCP", definition.tcp),
-        ("GRPC", definition.grpc.partition("/")[0]),
-        ("UDP", definition.udp),
-        ("H2PING", definition.h2ping),
-    )
 
 
 def _validate_url(url: str) -> None:

@@ -19,6 +19,7 @@ from weft.kernel.outgoing import http1
 from weft.kernel.outgoing.http1 import BadResponse
 from weft.probing import http2
 from weft.probing.rules import AGENT, HTTP_FIELDS, ProbeResult
+from weft.protocol.check_kinds import PROBED, SCRIPT
 from weft.telemetry.logs import without_secrets
 
 from ..catalog.tables.checks import CRITICAL, PASSING, WARNING, Check, CheckDefinition
@@ -47,14 +48,6 @@ class Prober:
         # Checks share their slots only if they look up the same names, so a hanging look-up delays no other.
         self._slots: WeakValueDictionary[frozenset[str], asyncio.Semaphore] = WeakValueDictionary()
         self._script_slots = asyncio.Semaphore(SCRIPTS_AT_ONCE_MAX)
-        self._kinds: dict[str, Callable[[CheckDefinition, AddressPolicy], Awaitable[CheckResult]]] = {
-            "http": _probe_http,
-            "tcp": _probe_tcp,
-            "udp": probe_udp,
-            "grpc": _probe_grpc,
-            "h2ping": _probe_h2ping,
-            "os_service": lambda definition, _: probe_os_service(definition),
-        }
 
     async def probe(self, check: Check, hosts: Collection[str] = ()) -> CheckResult:
         """Runs the check once, and turns an error into a critical result. Raises ProbeCannotRun.
@@ -64,7 +57,7 @@ class Prober:
         """
         try:
             raise_if_short_of_sockets()
-            if check.type == "script":
+            if check.type == SCRIPT:
                 return await self._run_script(check.definition)
             return await self._run_probe(check, hosts)
         except (ForbiddenAddress, InvalidDefinition) as error:
@@ -84,7 +77,7 @@ class Prober:
         async with self._slots.setdefault(names, asyncio.Semaphore(PROBES_AT_ONCE_MAX)):
             try:
                 async with asyncio.timeout(timeout_s):
-                    run_probe = self._kinds[check.type]
+                    run_probe = PROBES[check.type]
                     policy = await address_policy(check, hosts)
                     for definition in preferred:
                         try:
@@ -166,9 +159,8 @@ def _host_port(definition: CheckDefinition) -> str:
 
 
 def _describe_target(definition: CheckDefinition) -> str:
-    texts = (definition.http, definition.tcp, definition.grpc, definition.udp, definition.h2ping)
-    program = definition.args[0] if definition.args else ""
-    return next(filter(None, texts), "") or definition.os_service or program
+    targets = (*map(definition.target, PROBED), *definition.args[:1])
+    return next(filter(None, targets), "")
 
 
 async def _probe_tcp(definition: CheckDefinition, policy: AddressPolicy) -> CheckResult:
@@ -196,3 +188,14 @@ async def _probe_grpc(definition: CheckDefinition, policy: AddressPolicy) -> Che
         return CheckResult(PASSING, f"gRPC check {definition.grpc}: success")
     failure = ": ".join(filter(None, (answer.status, answer.details)))
     return CheckResult(CRITICAL, f"gRPC check {definition.grpc}: {failure}")
+
+
+PROBES: dict[str, Callable[[CheckDefinition, AddressPolicy], Awaitable[CheckResult]]] = {
+    "http": _probe_http,
+    "tcp": _probe_tcp,
+    "udp": probe_udp,
+    "grpc": _probe_grpc,
+    "h2ping": _probe_h2ping,
+    "os_service": lambda definition, _: probe_os_service(definition),
+}
+"""One for each kind in PROBED."""

@@ -3,6 +3,8 @@
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
+from weft.protocol.check_kinds import ALIAS
+
 from ..acl.caller import Caller
 from ..catalog.state import State
 from ..catalog.tables.checks import Check
@@ -38,17 +40,9 @@ class Registrar:
         followed = service(check.definition.alias_service)
         is_here = check.definition.alias_node in ("", check.node)
         follows_itself = own and followed and is_here and followed.name in acl_names(own)
+        is_alias = ALIAS in check.definition.types
         return replace(
             check,
-            from_elsewhere=not self.is_from_here and _is_network_check(check),
-            registered_by="" if follows_itself or not _is_alias(check) else self.caller.accessor_id,
+            from_elsewhere=not self.is_from_here and check.definition.dialled is not None,
+            registered_by="" if follows_itself or not is_alias else self.caller.accessor_id,
         )
-
-
-def _is_network_check(check: Check) -> bool:
-    definition = check.definition
-    return any((definition.http, definition.tcp, definition.udp, definition.grpc, definition.h2ping))
-
-
-def _is_alias(check: Check) -> bool:
-    return bool(check.definition.alias_service or check.definition.alias_node)

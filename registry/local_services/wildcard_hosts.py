@@ -4,9 +4,10 @@ This applies only to the literal target. A name or a redirect that leads to such
 """
 
 import ipaddress
-from dataclasses import replace
 from functools import lru_cache
 from urllib.parse import urlsplit
+
+from weft.protocol.check_kinds import Target
 
 from ..catalog.tables.checks import Check, CheckDefinition
 from .errors import ForbiddenAddress
@@ -19,17 +20,18 @@ def map_to_loopback(check: Check) -> tuple[CheckDefinition, ...]:
     """Returns the definitions to try in order, with loopback in place of a wildcard host. Raises
     ForbiddenAddress if a check with such a host was registered over the network."""
     definition = check.definition
-    target = definition.http or definition.tcp or definition.udp or definition.grpc or definition.h2ping
-    if not target:
+    kind = definition.dialled
+    if kind is None:
         return (definition,)
-    before, host, after = _split_at_host(target, is_url=bool(definition.http))
+    before, host, after = _split_at_host(definition.target(kind), is_url=kind.target is Target.URL)
     hosts = _loopback_hosts(host)
     if hosts and check.from_elsewhere:
         raise ForbiddenAddress(
             f"{host or 'an empty host'} means loopback: a check that was registered over the network "
             "connects only to its service and its node; register it on this machine, or name their address"
         )
-    return tuple(_with_target(definition, before + loopback + after) for loopback in hosts) or (definition,)
+    mapped = tuple(definition.with_targets({kind: before + loopback + after}) for loopback in hosts)
+    return mapped or (definition,)
 
 
 def _split_at_host(target: str, *, is_url: bool) -> tuple[str, str, str]:
@@ -52,14 +54,3 @@ def _loopback_hosts(host: str) -> tuple[str, ...]:
     if not address.is_unspecified:
         return ()
     return (_IPV4,) if address.version == 4 else (_IPV6, _IPV4)
-
-
-def _with_target(definition: CheckDefinition, target: str) -> CheckDefinition:
-    return replace(
-        definition,
-        http=definition.http and target,
-        tcp=definition.tcp and target,
-        udp=definition.udp and target,
-        grpc=definition.grpc and target,
-        h2ping=definition.h2ping and target,
-    )

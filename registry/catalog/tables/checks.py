@@ -1,11 +1,13 @@
 """Health checks of nodes and instances. `cross_table/registrations.py` registers and deregisters them."""
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, fields, replace
 from functools import lru_cache
-from typing import Final
+from typing import Any, Final, Self
 
 from weft.pb.catalog.v1 import command_pb2, state_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
+from weft.protocol.check_kinds import ALIAS, DIALLED, PROBED, SCRIPT, TTL, CheckKind
 
 from ...errors import InvalidCommand, NotFound
 from .. import interning, limits, rules
@@ -71,6 +73,26 @@ class CheckDefinition:
     output_bytes_max: int = 0
     disable_redirects: bool = False
 
+    def target(self, kind: CheckKind) -> str:
+        text: str = getattr(self, kind.name)
+        return text
+
+    def with_targets(self, targets: Mapping[CheckKind, str]) -> Self:
+        changes: dict[str, Any] = {kind.name: target for kind, target in targets.items()}
+        return replace(self, **changes)
+
+    @property
+    def dialled(self) -> CheckKind | None:
+        """The kind whose address a probe connects to."""
+        return next(filter(self.target, DIALLED), None)
+
+    @property
+    def types(self) -> list[str]:
+        """Each type for which the definition has a field. A check that an agent runs has exactly one."""
+        given = {kind.name: self.target(kind) for kind in PROBED}
+        others = {SCRIPT: self.args, ALIAS: self.alias_service or self.alias_node, TTL: self.ttl_ms}
+        return [name for name, value in {**given, **others}.items() if value]
+
 
 NO_DEFINITION = CheckDefinition()
 
@@ -91,7 +113,7 @@ class Check:
     service_id: str = ""
     service_name: str = ""
     service_tags: tuple[str, ...] = ()
-    type: str = ""  # "ttl", "http", "tcp", "grpc", "alias", "maintenance" or ""
+    type: str = ""  # one of `definition.types`, "maintenance" or ""
     exposed_port: int = 0
     definition: CheckDefinition = NO_DEFINITION
     # True if the check was registered over the network. It may then probe only its own service and node.
@@ -279,10 +301,7 @@ def validate_check(row: Check) -> None:
         _validate_definition(row.definition)
 
 
-_DEFINITION_TEXTS = (
-    *("http", "method", "tls_server_name", "tcp", "grpc", "alias_node", "alias_service"),
-    *("udp", "h2ping", "os_service"),
-)
+_DEFINITION_TEXTS = tuple(field.name for field in fields(CheckDefinition) if field.type is str)
 
 
 def _validate_definition(definition: CheckDefinition) -> None:
