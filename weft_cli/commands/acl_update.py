@@ -100,8 +100,7 @@ def update(
             ]
             changes[grant.field] = retained + missing
     body = {name: value for name, value in old.items() if name not in _READ_ONLY_FIELDS} | changes
-    key = old[_ID_FIELDS.get(kind, "ID")]
-    new = api.write("PUT", f"/v1/acl/{kind}/{key}", None, body)
+    new = _replace(api, kind, old, body)
     peers = affected_peers(api)
     if may_lose_rights(api, old, new, changes):
         for peer in unconfirmed_peers(api, peers):
@@ -110,6 +109,19 @@ def update(
     for rule in rules:
         _warn_of_lost_binding(rule, f"update {rule['ID']} --bind-name {changes['Name']}")
     return new
+
+
+def _replace(api: ApiClient, kind: str, old: Json, body: Json) -> Any:
+    """Writes `body` unless the object has changed since `old` was read. Raises ApiError."""
+    path = f"/v1/acl/{kind}/{old[_ID_FIELDS.get(kind, 'ID')]}"
+    try:
+        return api.write("PUT", path, {"cas": old["ModifyIndex"]}, body)
+    except ApiError as error:
+        if error.status == 409 and api.get(path, consistent="")["ModifyIndex"] != old["ModifyIndex"]:
+            raise ApiError(
+                409, f"someone changed the {kind} meanwhile; check it, and update it again"
+            ) from None
+        raise
 
 
 def delete_by_name(api: ApiClient, form: str, kind: str, name: str, *, yes: bool = False) -> None:

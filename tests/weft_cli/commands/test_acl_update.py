@@ -10,6 +10,7 @@ import pytest
 from tests.support.identity import mock_oidc
 from tests.support.identity.tokens import encode_jwt
 from tests.weft_cli.commands.auth_method import KEY, MANAGEMENT, METHOD, guarded
+from weft_cli.client.api import ApiClient
 from weft_cli.program import run
 
 __all__ = ["guarded"]
@@ -215,3 +216,18 @@ def test_create_and_doctor_warn_of_endless_tokens_and_unmapped_name(guarded, tmp
     said("acl", "auth-method", "delete", "open")
     assert len(notes) == 3 and "never expires" in notes[0] and "list.group" in notes[1]
     assert "grants nothing" in notes[2] and "(more such rules: 1)" in notes[2]
+
+
+@pytest.mark.parametrize("kind", BODIES)
+def test_update_that_loses_a_race_changes_nothing(acl, made, monkeypatch, kind):
+    which = made(kind)
+    write = ApiClient.write
+
+    def write_after_another(*arguments):
+        monkeypatch.setattr(ApiClient, "write", write)
+        acl(f"{kind} update {which} --description first")
+        return write(*arguments)
+
+    monkeypatch.setattr(ApiClient, "write", write_after_another)
+    assert "meanwhile" in acl(f"{kind} update {which} --description second", code=1)
+    assert json.loads(acl(f"{kind} read {which} --format json"))["Description"] == "first"

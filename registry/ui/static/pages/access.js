@@ -124,12 +124,15 @@ function rightsOf({ Rules, Policies, Roles, ServiceIdentities, NodeIdentities, D
 async function edit(page, kind, id) {
   const route = routeOf(kind, id);
   const row = await get(route);
+  /** @param {Error} error */
+  async function explain(error) {
+    if ((await get(route)).ModifyIndex === row.ModifyIndex) throw error;
+    throw new Error(`Someone changed this ${kind.noun} meanwhile. Cancel, and edit it again.`);
+  }
   /** @param {Record<string, string>} values */
   async function save(values) {
-    // Checks that nobody has changed it since the dialog opened.
-    if ((await get(route)).Hash !== row.Hash)
-      throw new Error(`Someone changed this ${kind.noun} meanwhile. Cancel, and edit it again.`);
-    const saved = await send("PUT", route, { json: { ...row, ...kind.read(values, row) } });
+    const json = { ...row, ...kind.read(values, row) };
+    const saved = await send("PUT", route, { query: { cas: row.ModifyIndex }, json }).catch(explain);
     if (rightsOf(saved) !== rightsOf(row))
       announce(`Saved the ${kind.noun} ${nameOf(row)}`, { tokens: true });
     await page.refresh();
