@@ -47,7 +47,8 @@ def operator(site, typed):
 
 
 def processes(site):
-    return [it.run("grep -ls '^/opt/wef[t]' /proc/[0-9]*/cmdline") for it in site.values()]
+    """The first grep also fails if some process ends while it reads, so the second decides."""
+    return [host.run("grep -ls '^/opt/wef[t]' /proc/[0-9]*/cmdline | grep .") for host in site.values()]
 
 
 def has_three_voters(site):
