@@ -34,8 +34,10 @@ from weft.mesh_client.renewal import backoff_s
 from weft.mesh_client.session import Session
 from weft.protocol import rows
 from weft.protocol.readiness import healthy_marker
+from weft.protocol.scraping import Source
 
 from .admin.agent_socket import serve_agent_metrics
+from .admin.application_metrics import ApplicationMetrics
 from .admin.pages import Pages
 from .admin.server import Admin
 from .compiled import describe_mode
@@ -154,7 +156,11 @@ class Sidecar:
         self._tasks = Tasks(self._fail)
         self._exporters = Exporters(self._sinks, self._telemetry, self._tasks)
         self._drain_reports = DrainReports(self._telemetry, self._session.report_open)
-        self._reporter = LoadReporter(self._session, self._telemetry, self._open_tap, rng, self._pages.scrape)
+        self._app_metrics = ApplicationMetrics(config.app_metrics) if config.app_metrics else None
+        scrape_app = self._app_metrics.scrape if self._app_metrics else None
+        self._reporter = LoadReporter(
+            self._session, self._telemetry, self._open_tap, rng, self._pages.scrape, scrape_app
+        )
         self._stop_requests = 0
         self._grace_s = config.drain_timeout_s
         self._is_supervised = False
@@ -329,15 +335,19 @@ class Sidecar:
         await self._serving.started.wait()
         self._exporters.start()
         self._tasks.spawn_vital(self._reporter.run, "observation")
-        key = self._credential.instance_key
-        agent_metrics = partial(serve_agent_metrics, key, self._pages.metrics, self._admin.closed)
-        self._tasks.spawn_loop(agent_metrics, "metrics for the agent")
+        self._tasks.spawn_loop(self._serve_agent_metrics, "metrics for the agent")
         self._tasks.spawn_loop(self._drain_reports.run, "reports of a drain")
         address = admin_address or await self._open_admin()
         self._take_over()
         if not is_resuming:
             self._tasks.spawn_loop(systemd.feed_watchdog, "watchdog")
         await self._announce_ready(address)
+
+    async def _serve_agent_metrics(self) -> None:
+        pages = {Source.SIDECAR.value: self._pages.metrics}
+        if self._app_metrics:
+            pages[Source.APPLICATION.value] = self._app_metrics.page
+        await serve_agent_metrics(self._credential.instance_key, pages, self._admin.closed)
 
     def _subscribe(self, svid: Svid, cached: Snapshot | None) -> None:
         self._session.has_unsaved_rules = self._has_unsaved_rules
@@ -352,6 +362,7 @@ class Sidecar:
             cached,
             on_demand=on_demand,
             has_rows=bool(self._rows_address),
+            has_app_metrics=self._app_metrics is not None,
         )
         self._sinks.use_upstream = subscription.called.mark_used
         self._tasks.spawn_vital(subscription.run, "subscription")

@@ -154,7 +154,7 @@ groups:
         annotations:
           summary: "No server leads, so writes and renewals fail."
       - alert: WeftProcessDown
-        expr: up{job=~"weft-.+"} == 0
+        expr: up{job=~"weft-(server|agent|sidecar|gateway)"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:

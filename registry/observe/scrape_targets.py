@@ -1,14 +1,14 @@
 """Builds the target groups for Prometheus's HTTP service discovery, one for each process."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from typing import Any
 
 from weft.kernel.addresses import join_host_port
-from weft.protocol.features import METRICS
+from weft.protocol.features import APP_METRICS, METRICS
 
 from ..catalog.state import State
 from ..catalog.tables.nodes import NODES, Node
-from ..catalog.tables.services import CONNECT_PROXY, SERVICES, Service, instance_key
+from ..catalog.tables.services import CONNECT_PROXY, SERVICES, Service, get_instance, instance_key
 from ..cluster.servers import HTTPS_META, registered_servers
 from .proxies import ConnectedProxy
 
@@ -23,11 +23,37 @@ def agent_meta(address: str, client_address: str, https_port: int) -> dict[str, 
     return {AGENT_HTTPS_META: str(https_port)} if is_reachable else {}
 
 
+class ScrapedApplications:
+    """The instances whose sidecars have --metrics-path, as far as this server has seen.
+
+    Only a connected sidecar tells that. Its application must stay a target while it changes its server, or
+    while only its agent reaches it.
+    """
+
+    def __init__(self) -> None:
+        self._keys: set[str] = set()
+
+    def update(self, state: State, connected: Iterable[ConnectedProxy]) -> frozenset[str]:
+        """Returns the keys that the credentials of these sidecars name."""
+        for key, connection in _newest_by_key(connected).items():
+            if APP_METRICS in connection.proxy.features:
+                self._keys.add(key)
+            else:
+                self._keys.discard(key)
+        self._keys = {key for key in self._keys if get_instance(state, key)}
+        return frozenset(self._keys)
+
+
 def target_groups(
-    state: State, connected: Iterable[ConnectedProxy], plain_host: str, *, use_agents: bool
+    state: State,
+    connected: Iterable[ConnectedProxy],
+    plain_host: str,
+    applications: Container[str],
+    *,
+    use_agents: bool,
 ) -> Iterator[Group]:
-    """Yields a scrape target per server, agent and sidecar. A server without HTTPS is at `plain_host`, which
-    happens in `weft dev`."""
+    """Yields a scrape target per server, agent and sidecar, and for each of the `applications`. A server
+    without HTTPS is at `plain_host`, which happens in `weft dev`."""
     servers: dict[str, str] = {}
     for row in sorted(registered_servers(state), key=lambda registered: not registered.alive):
         if row.server_id:
@@ -40,10 +66,7 @@ def target_groups(
             if origin := _agent_origin(node):
                 agents[node.name, node.address] = agents[node.name, ""] = origin
                 yield _process_target("weft-agent", node, origin)
-    newest = {
-        connection.proxy.instance_key: connection
-        for connection in sorted(connected, key=lambda connection: connection.proxy.since_ms)
-    }
+    newest = _newest_by_key(connected)
     # A disconnected sidecar stays a target, so that its `up` metric is 0.
     any_server = next(iter(servers.values()), "")
     for proxy in state[SERVICES].values():
@@ -54,7 +77,15 @@ def target_groups(
                 continue
             server = servers.get(subscriber.server, any_server) if subscriber else any_server
             if origin := agents.get((proxy.node, proxy.address), server):
-                yield _sidecar_target(proxy, keys[0], origin)
+                job = "weft-gateway" if proxy.is_gateway else "weft-sidecar"
+                yield _instance_target(job, proxy, origin, "/v1/agent/metrics/sidecar")
+                if proxy.connects_to and any(key in applications for key in keys):
+                    yield _instance_target(proxy.connects_to, proxy, origin, "/v1/agent/metrics/application")
+
+
+def _newest_by_key(connected: Iterable[ConnectedProxy]) -> dict[str, ConnectedProxy]:
+    by_age = sorted(connected, key=lambda connection: connection.proxy.since_ms)
+    return {connection.proxy.instance_key: connection for connection in by_age}
 
 
 def _agent_origin(node: Node) -> str:
@@ -74,16 +105,16 @@ def _process_target(job: str, node: Node, origin: str) -> Group:
     return _target_group(origin, "/v1/agent/metrics", labels | {"__param_format": "prometheus"})
 
 
-def _sidecar_target(row: Service, name: str, origin: str) -> Group:
+def _instance_target(job: str, row: Service, origin: str, path: str) -> Group:
     labels = {
-        "job": "weft-gateway" if row.is_gateway else "weft-sidecar",
-        "instance": name,
+        "job": job,
+        "instance": credential_keys(row)[0],
         "datacenter": row.datacenter,
         "node": row.node,
         "service": row.connects_to or row.name,
         "__param_instance": row.instance_key,
     }
-    return _target_group(origin, "/v1/agent/metrics/sidecar", labels)
+    return _target_group(origin, path, labels)
 
 
 def _target_group(origin: str, path: str, labels: dict[str, str]) -> Group:

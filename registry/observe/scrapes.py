@@ -1,46 +1,53 @@
-"""Fetches a sidecar's gzipped metrics, over its stream to this server or over a local Unix socket."""
+"""Fetches gzipped metrics from a sidecar, over its stream to this server or over a local Unix socket."""
 
 import asyncio
 import socket
+from collections import Counter
 from collections.abc import Callable
-from contextlib import closing
+from http import HTTPStatus
 from itertools import count
 
-from weft.kernel.errors import Unavailable
-from weft.kernel.outgoing.bodies import BodyTooLarge, read_all
+from weft.kernel.outgoing.http1 import BadResponse, encode_head, exchange
 from weft.pb.mesh.v1.observe_pb2 import ObservationRequest, Scrape, Scraped
-from weft.protocol.scraping import GZIP_BYTES_MAX, metrics_socket
-from weft.telemetry.exposition import Format
+from weft.protocol.scraping import (
+    GZIP_BYTES_MAX,
+    NO_APP_METRICS,
+    SCRAPES_MAX,
+    MetricsPage,
+    ScrapeFailed,
+    Source,
+    metrics_socket,
+)
+from weft.telemetry.exposition import Format, negotiate
 
-SCRAPES_MAX = 4  # concurrent scrapes per sidecar: enough for two Prometheus servers and manual requests
-
-
-class ScrapeFailed(Unavailable):
-    """Expected. The sidecar gave no metrics."""
+CAUSE_CHARS_MAX = 200  # of a sidecar's words for a failed scrape; its own are shorter
 
 
 class StreamScraper:
-    """Scrapes one sidecar's metrics over its gRPC stream to this server. The caller sets the time-out."""
+    """Scrapes over one sidecar's gRPC stream to this server. The caller sets the time-out."""
 
     def __init__(self, ask: Callable[[ObservationRequest], None]) -> None:
         self._ask = ask
         self._ids = count(1)
         self._waiting: dict[int, asyncio.Future[Scraped]] = {}
+        self._pending = Counter[Source]()  # so that a slow application leaves room for its sidecar's scrapes
 
-    async def scrape(self, form: Format) -> bytes:
-        """Asks the sidecar for its metrics, and returns them gzipped. Raises ScrapeFailed."""
-        if len(self._waiting) >= SCRAPES_MAX:
+    async def scrape(self, source: Source, form: Format) -> MetricsPage:
+        """Raises ScrapeFailed."""
+        if self._pending[source] >= SCRAPES_MAX:
             raise ScrapeFailed(f"{SCRAPES_MAX} scrapes are already pending")
         number = next(self._ids)
         self._waiting[number] = asyncio.get_running_loop().create_future()
+        self._pending[source] += 1
         try:
-            self._ask(ObservationRequest(scrape=Scrape(id=number, accept=form.value)))
+            self._ask(_request(source, Scrape(id=number, accept=form.value)))
             answer = await self._waiting[number]
         finally:
             del self._waiting[number]
+            self._pending[source] -= 1
         if not answer.gzip:
-            raise ScrapeFailed("the metrics page is too large")
-        return answer.gzip
+            raise ScrapeFailed(_one_line(answer.error) or "the metrics page is too large")
+        return MetricsPage(negotiate(answer.content_type or form.value), answer.gzip)
 
     def on_response(self, answer: Scraped) -> None:
         waiting = self._waiting.get(answer.id)
@@ -48,26 +55,34 @@ class StreamScraper:
             waiting.set_result(answer)
 
 
-async def scrape_locally(instance_key: str, form: Format) -> bytes | None:
-    """Returns a local sidecar's gzipped metrics, or None if no such sidecar runs here. Raises ScrapeFailed.
-    The caller sets the time-out."""
-    request = (
-        f"GET /metrics HTTP/1.0\r\nHost: localhost\r\nAccept: {form.value}\r\nAccept-Encoding: gzip\r\n\r\n"
-    )
+def _request(source: Source, scrape: Scrape) -> ObservationRequest:
+    if source is Source.APPLICATION:
+        return ObservationRequest(scrape_application=scrape)
+    return ObservationRequest(scrape=scrape)
+
+
+async def scrape_locally(instance_key: str, source: Source, form: Format) -> MetricsPage | None:
+    """Returns None if no such sidecar runs here. Raises ScrapeFailed. The caller sets the time-out."""
+    fields = {"Host": "localhost", "Accept": form.value, "Accept-Encoding": "gzip"}
     # aiohttp cannot be used: it connects through the loop, and uvloop refuses abstract socket names.
     with socket.socket(socket.AF_UNIX) as connection:
         connection.setblocking(False)
         if connection.connect_ex(metrics_socket(instance_key)):
             return None
-        reader, writer = await asyncio.open_unix_connection(sock=connection.dup())
-    with closing(writer):
-        writer.write(request.encode())
-        try:
-            head, _, page = (await read_all(reader, GZIP_BYTES_MAX)).partition(b"\r\n\r\n")
-        except BodyTooLarge:
-            raise ScrapeFailed("the metrics page is too large") from None
-        except OSError as error:
-            raise ScrapeFailed(f"failed to read the response ({error.strerror})") from None
-    if not head.startswith(b"HTTP/1.1 200 "):
-        raise ScrapeFailed("the sidecar closed the connection without sending metrics")
-    return page
+        opening = asyncio.open_unix_connection(sock=connection.dup())
+    try:
+        async with exchange(opening, encode_head(f"GET {source.value}", fields)) as response:
+            body = await response.read_body(GZIP_BYTES_MAX + 1)
+    except (OSError, BadResponse) as error:
+        raise ScrapeFailed(f"failed to read the sidecar's response ({error})") from None
+    if response.status == HTTPStatus.NOT_FOUND:
+        raise ScrapeFailed(NO_APP_METRICS)
+    if response.status != HTTPStatus.OK:
+        raise ScrapeFailed(_one_line(body.decode(errors="replace")))
+    if len(body) > GZIP_BYTES_MAX:
+        raise ScrapeFailed("the metrics page is too large")
+    return MetricsPage(negotiate(response.fields.get(b"content-type", b"").decode("latin-1")), body)
+
+
+def _one_line(cause: str) -> str:
+    return "".join(filter(str.isprintable, cause[:CAUSE_CHARS_MAX]))

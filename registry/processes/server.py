@@ -80,6 +80,7 @@ from ..observe.canaries import Canaries
 from ..observe.experiments import Experiments
 from ..observe.injections import Injections
 from ..observe.proxies import Proxies
+from ..observe.scrape_targets import ScrapedApplications
 from ..observe.seen_calls import SeenCalls
 from ..observe.taps import TapHub
 from ..observe.watches import Watches
@@ -485,6 +486,7 @@ class Registry:
             session_timers=self.session_timers,
             aggregator=self.aggregator,
             tap_hub=tap_hub,
+            scraped_applications=ScrapedApplications(),
             canaries=self.canaries,
             seen_calls=self.seen_calls,
             injections=Injections(self.log.view, self.aggregator),

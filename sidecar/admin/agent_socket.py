@@ -1,4 +1,4 @@
-"""Serves `/metrics` on a Unix socket for the local agent, which does not know the sidecar's admin port."""
+"""Serves metrics on a Unix socket for the local agent, which does not know the sidecar's admin port."""
 
 import asyncio
 import socket
@@ -6,20 +6,20 @@ import sys
 
 import structlog
 
-from weft.protocol.scraping import metrics_socket
+from weft.protocol.scraping import SCRAPE_TIMEOUT_S, metrics_socket
 
-from .server import Admin, MakePage
+from .server import Admin, Pages
 
 RETRY_DELAY_S = 1.0
 
 log = structlog.get_logger(__name__)
 
 
-async def serve_agent_metrics(instance_key: str, metrics: MakePage, until: asyncio.Event) -> None:
-    """Serves `/metrics` until the event is set. First waits for any previous sidecar to free the socket."""
+async def serve_agent_metrics(instance_key: str, pages: Pages, until: asyncio.Event) -> None:
+    """Serves the pages until the event is set. First waits for any previous sidecar to free the socket."""
     if sys.platform != "linux":  # only Linux has abstract Unix sockets
         return
-    admin = Admin({"/metrics": metrics})
+    admin = Admin(pages, timeout_s=SCRAPE_TIMEOUT_S)
     try:
         while not until.is_set():
             if listening := _bind(metrics_socket(instance_key)):

@@ -61,7 +61,10 @@ Feeds = Mapping[str, Callable[[str], AbstractContextManager[Feed]]]
 
 
 class Admin:
-    def __init__(self, pages: Pages, feeds: Feeds = MappingProxyType({})) -> None:
+    def __init__(
+        self, pages: Pages, feeds: Feeds = MappingProxyType({}), timeout_s: float = READ_TIMEOUT_S
+    ) -> None:
+        self._timeout_s = timeout_s
         self._pages = pages
         self._feeds = feeds
         self._server: asyncio.Server | None = None
@@ -98,7 +101,7 @@ class Admin:
         self._open += 1
         try:
             if self._open <= CONNECTIONS_MAX:
-                async with asyncio.timeout(READ_TIMEOUT_S):
+                async with asyncio.timeout(self._timeout_s):
                     exchange = _Exchange(await reader.readuntil(b"\r\n\r\n"), self._pages, self._feeds)
                     await exchange.finish_page()
                     if writer.transport.is_closing():  # uvloop raises on a write to a closed transport
@@ -145,7 +148,7 @@ class _Exchange:
         try:
             self._page = self._dispatch(head)
         except BadMessage as error:
-            self._page = _text_page(HTTPStatus.BAD_REQUEST, str(error))
+            self._page = text_page(HTTPStatus.BAD_REQUEST, str(error))
 
     async def finish_page(self) -> None:
         if isinstance(self._page, Awaitable):
@@ -161,17 +164,17 @@ class _Exchange:
 
     def error_response(self, error: WeftError) -> bytes:
         status = HTTPStatus.BAD_REQUEST if isinstance(error, UsageError) else HTTPStatus.SERVICE_UNAVAILABLE
-        return self._encode_page(_text_page(status, str(error)))
+        return self._encode_page(text_page(status, str(error)))
 
     def _dispatch(self, head: bytes) -> Page | Awaitable[Page] | None:
         method, target, _version, fields = read_request(head)
         self._method = method.decode()
         headers = {name.decode("latin-1").lower(): value.decode("latin-1") for name, value in fields}
         if self._method not in ("GET", "HEAD"):
-            return _text_page(HTTPStatus.METHOD_NOT_ALLOWED, "use GET")
+            return text_page(HTTPStatus.METHOD_NOT_ALLOWED, "use GET")
         if not is_loopback(split_authority(headers.get("host", ""))[0]):
             # Guards against DNS rebinding, in which a browser sends the attacker's domain as Host.
-            return _text_page(HTTPStatus.MISDIRECTED_REQUEST, "use a loopback address as host")
+            return text_page(HTTPStatus.MISDIRECTED_REQUEST, "use a loopback address as host")
         path, _, self.query = target.decode("latin-1").partition("?")
         path = "/" + path.lstrip("/")  # a script may append a path to a URL that ends in a slash
         if make := self._pages.get(path):
@@ -180,7 +183,7 @@ class _Exchange:
             self.feed = self._feeds[path]
             return None
         paths = ", ".join(sorted((*self._pages, *self._feeds)))
-        return _text_page(HTTPStatus.NOT_FOUND, f"valid paths: {paths}")
+        return text_page(HTTPStatus.NOT_FOUND, f"valid paths: {paths}")
 
     def _encode_page(self, page: Page) -> bytes:
         encoding = ["Content-Encoding: gzip"] if page.is_gzip else []
@@ -200,5 +203,5 @@ def _format_head(status: HTTPStatus, content_type: str, *fields: str) -> bytes:
     return "\r\n".join((*lines, "", "")).encode()
 
 
-def _text_page(status: HTTPStatus, message: str) -> Page:
+def text_page(status: HTTPStatus, message: str) -> Page:
     return Page(status, "text/plain; charset=utf-8", message.encode() + b"\n")

@@ -2,12 +2,20 @@
 
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 
 from weft.kernel.addresses import is_loopback_ip, parse_address
 from weft.kernel.errors import ConfigError
 
 WORKERS_MAX = 64  # a worker takes about 50 MB; a service that needs more should add instances
 DRAIN_TIMEOUT_S_MAX = 3600.0  # a longer drain is pointless: a stream that lasts an hour may never end
+
+
+class MetricsEndpoint(NamedTuple):
+    """Where the application serves its own metrics, on loopback."""
+
+    port: int
+    path: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +37,7 @@ class SidecarConfig:
     workers: int = 1
     log_level: str = "info"  # passed to the workers; this process has already set its own
     log_format: str = "auto"
+    app_metrics: MetricsEndpoint | None = None
 
     def __post_init__(self) -> None:
         if not 0 <= self.drain_timeout_s <= DRAIN_TIMEOUT_S_MAX:

@@ -18,7 +18,7 @@ from weft.mesh_client.errors import RegistryUnreachable
 from weft.mesh_client.renewal import backoff_s
 from weft.mesh_client.session import Session
 from weft.pb.mesh.v1.observe_pb2 import Observation, ObservationRequest, Pace, Scrape, Scraped
-from weft.protocol.scraping import GZIP_BYTES_MAX
+from weft.protocol.scraping import GZIP_BYTES_MAX, NO_APP_METRICS, MetricsPage, ScrapeFailed
 
 from ..telemetry.stats import Telemetry
 from ..telemetry.tap_feed import OpenTap
@@ -37,6 +37,8 @@ log = structlog.get_logger(__name__)
 Handler = Callable[[ObservationRequest], None]
 Render = Callable[[str], Awaitable[bytes]]
 """Takes an Accept header, and returns the gzipped metrics page."""
+ScrapeApplication = Callable[[str], Awaitable[MetricsPage]]
+"""Takes an Accept header, and returns the application's page. Raises ScrapeFailed."""
 
 
 def next_report_time(last: float, period_s: float) -> float:
@@ -59,7 +61,9 @@ class LoadReporter:
         open_tap: OpenTap,
         rng: random.Random,
         render: Render,
+        scrape_application: ScrapeApplication | None = None,
     ) -> None:
+        self._scrape_application = scrape_application
         self._render = render
         self._session = session
         self._meter = LoadMeter(telemetry)
@@ -73,7 +77,7 @@ class LoadReporter:
         """Keeps a reporting stream open, reconnecting for ever. Raises CredentialRejected."""
         self._disconnected_at = time.monotonic()
         while True:
-            stream = _Stream(self._meter, self._open_tap, self._render)
+            stream = _Stream(self._meter, self._open_tap, self._render, self._scrape_application)
             try:
                 await self._session.observe(stream.messages(), self._make_handler(stream))
             except RegistryUnreachable as error:
@@ -110,7 +114,14 @@ class LoadReporter:
 class _Stream:
     """Sends observations and handles the registry's requests, for the life of one stream."""
 
-    def __init__(self, meter: LoadMeter, open_tap: OpenTap, render: Render) -> None:
+    def __init__(
+        self,
+        meter: LoadMeter,
+        open_tap: OpenTap,
+        render: Render,
+        scrape_application: ScrapeApplication | None,
+    ) -> None:
+        self._scrape_application = scrape_application
         self._meter = meter
         self._queue: asyncio.Queue[Observation | None] = asyncio.Queue(QUEUE_MAX)  # None ends the stream
         self._closed = asyncio.Event()
@@ -175,6 +186,16 @@ class _Stream:
             answer = Scraped(id=scrape.id, gzip=page if len(page) <= GZIP_BYTES_MAX else b"")
             await self._queue.put(Observation(scraped=answer))
 
+    async def _answer_for_application(self, scrape: Scrape) -> None:
+        try:
+            if self._scrape_application is None:
+                raise ScrapeFailed(NO_APP_METRICS)
+            page = await self._scrape_application(scrape.accept)
+            answer = Scraped(id=scrape.id, gzip=page.gzip, content_type=page.form.value)
+        except ScrapeFailed as error:
+            answer = Scraped(id=scrape.id, error=str(error))
+        await self._queue.put(Observation(scraped=answer))
+
     def handle(self, request: ObservationRequest) -> None:
         match request.WhichOneof("kind"):
             case "pace":
@@ -188,3 +209,6 @@ class _Stream:
                 self._taps.stop(request.end_tap.id)
             case "scrape" if not self._scrapes.full():
                 self._scrapes.put_nowait(request.scrape)
+            case "scrape_application" if not self._queue.full():  # a slow one must not delay the others
+                answering = self._answer_for_application(request.scrape_application)
+                self._tasks.spawn(answering, "scrape of the application")

@@ -368,7 +368,7 @@ def unlisted() -> list[str]:
     ours |= {route.path for route in ROUTES if route.path.startswith(("/v1/mesh/", "/v1/impact/"))}
     ours |= {"/v1/agent/metrics/sidecar", "/v1/agent/condition", "/v1/agent/machine", "/v1/operator/backup"}
     ours |= {route.path for route in ROUTES if route.path.startswith(("/v1/internal/ui/", "/v1/ui-session"))}
-    ours |= {"/v1/connect/ca/chain", "/v1/connect/ca/csr"}
+    ours |= {"/v1/agent/metrics/application", "/v1/connect/ca/chain", "/v1/connect/ca/csr"}
     ours |= {own_route.path for own_route in (*enrolment.ROUTES, *rejoining.ROUTES)}
     ours |= {
         f"/v1/acl/{suffix}"

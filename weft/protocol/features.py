@@ -13,6 +13,8 @@ SHEDDING = "shedding"  # as a caller, it does not take a shed call for a failure
 METHOD_REPORTS = "method-reports"  # it reports gRPC methods by caller, and the faults that it injects
 METRICS = "metrics"  # it answers the scrapes that an agent or a server relays
 
+APP_METRICS = "app-metrics"  # the sidecar has --metrics-path, and so answers scrapes of its application
+
 # What the proxy asks for on its configuration stream; mesh.proto has the details.
 ON_DEMAND = "on-demand"  # it reports the upstreams that it calls; the others' endpoints are renewed rarely
 ROWS = "rows"  # its application calls rows of the catalog, so it needs all ports and the likenesses

@@ -20,6 +20,7 @@ from ..client.permissions import may_run
 from ..options.basic import GroupedCommand, parse_unit_name, require_single_word
 from ..options.checks import check_options, meta_option, ports_option, public_port_option
 from ..options.discovery import discovery_address, discovery_options
+from ..options.metrics import metrics_options, metrics_variables
 from ..options.redirect import validate_service_name
 from ..supervisor.options import build_checks, build_instance, parse_upstream
 from ..units import application, records, service_token, systemd
@@ -69,6 +70,7 @@ orders listens on port 9001 and calls billing at 127.0.0.1:9002:
 @check_options
 @public_port_option
 @discovery_options
+@metrics_options
 @lazy_api_options
 @takes_format
 def command(
@@ -83,8 +85,8 @@ def command(
 
     The command writes /etc/weft/services/NAME.env, stores the token beside it, and starts weft-service@NAME.
     Run it again with all flags to change them: only a change of the default port, --id, --http-addr,
-    --mesh-discovery or --discovery-addr restarts the sidecar. Your own lines in the file stay. If nothing
-    differs, the command prints the line `unchanged`.
+    --mesh-discovery, --discovery-addr, --metrics-path or --metrics-port restarts the sidecar. Your own lines
+    in the file stay. If nothing differs, the command prints the line `unchanged`.
 
     A run with new values for two of --port, --id and --unit adds a further instance of NAME. Its files and
     its unit are called NAME@ID.
@@ -350,4 +352,5 @@ def _unit_environment(params: dict[str, Any]) -> dict[str, str]:
         "WEFT_META": meta,
         "WEFT_CHECK_HTTP": params["check_http"] or "",
         "WEFT_CHECK_GRPC": "" if grpc is None else require_single_word(grpc, "--check-grpc") or "*",
+        **metrics_variables(params),
     }

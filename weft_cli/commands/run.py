@@ -14,6 +14,7 @@ from weft.kernel.errors import PortTaken
 from ..client import local_secret
 from ..client.api import api_options
 from ..options.basic import GroupedCommand, parse_timeout
+from ..options.metrics import metrics_options
 from ..options.redirect import build_redirect, fail_open_option
 from ..options.sidecar import sidecar_options
 from ..supervisor.options import build_instance, instance_options, supervise
@@ -58,6 +59,7 @@ def _parse_stop_timeout(context: click.Context, option: click.Parameter, text: s
     context_settings={"auto_envvar_prefix": "WEFT", "allow_interspersed_args": False},
 )
 @partial(instance_options, takes_variables=True)
+@metrics_options
 @click.option(
     "--stop-signal",
     default="TERM",

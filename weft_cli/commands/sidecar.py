@@ -13,6 +13,7 @@ from weft.host import linux
 from ..client import local_secret
 from ..client.api import lazy_api_options
 from ..options.basic import GroupedCommand
+from ..options.metrics import metrics_options, metrics_port
 from ..options.sidecar import SUPERVISOR_VARIABLE, linger_option, sidecar_options, silence_grpc
 from ..options.sidecar_environment import restrict_own_environment, warn_of_ignored
 from ..supervisor.options import INSTANCE_OPTIONS, instance_options, run_instance
@@ -55,6 +56,7 @@ option is also read from the environment: WEFT_CREDENTIAL, WEFT_REGISTRY, and so
     "either this or --service.",
 )
 @instance_options
+@metrics_options
 @sidecar_options
 @linger_option
 @click.option(
@@ -112,9 +114,10 @@ def command(
 
 
 def _build_config(credential: Path, takeover: bool, params: Mapping[str, Any]) -> "SidecarConfig":
-    from sidecar.config.options import SidecarConfig, parse_admin_address, parse_registry
+    from sidecar.config.options import MetricsEndpoint, SidecarConfig, parse_admin_address, parse_registry
 
     admin_host, admin_port = parse_admin_address(params["admin_address"])
+    port = metrics_port(params)
     return SidecarConfig(
         credential=credential,
         registry=tuple(parse_registry(address) for address in params["registry"]),
@@ -128,6 +131,7 @@ def _build_config(credential: Path, takeover: bool, params: Mapping[str, Any]) -
         ready_file=params["ready_file"],
         drain_timeout_s=params["drain_timeout"],
         linger_s=params["linger"],
+        app_metrics=MetricsEndpoint(port, params["metrics_path"]) if port else None,
     )
 
 

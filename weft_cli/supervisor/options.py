@@ -33,6 +33,7 @@ from ..options.checks import (
     require_port,
 )
 from ..options.discovery import discovery_address, discovery_options
+from ..options.metrics import metrics_variables
 from ..options.redirect import listener_options, parse_catch_addresses
 from ..options.sidecar_environment import OWN_PREFIX, warn_of_ignored
 
@@ -146,6 +147,7 @@ def supervise(
 
     checks = build_checks(params)
     discovery = discovery_address(params, api.registry)
+    metrics = {name: value for name, value in metrics_variables(params).items() if value}
     fork = fork_sidecar()
     logs.configure(params["log_level"], style=params["log_format"])
     warn_of_ignored(os.environ)
@@ -175,7 +177,7 @@ def supervise(
     plan = SupervisorSettings(
         sidecar=tuple(sidecar_flags(params)),
         application=program,
-        environment={name: value for name, value in inherited.items() if name not in ours},
+        environment={name: value for name, value in inherited.items() if name not in ours} | metrics,
         drain_s=params["drain_timeout"],
         ready_file=params["ready_file"],
         state_dir=params["state_dir"],
@@ -229,6 +231,7 @@ def _reparse_options(
         "WEFT_ID": running.id,
         "WEFT_DISCOVERY_ADDR": discovery,
         "WEFT_MESH_DISCOVERY": discovery and "1",
+        **metrics_variables(params),
     }
     if any(rest.pop(name, value) != value for name, value in fixed.items()):
         return None

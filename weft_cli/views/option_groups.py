@@ -10,6 +10,7 @@ TOPICS = {
     "Health checks": "--check-*",
     "Stopping": "--stop-signal --stop-timeout --drain-timeout --linger",
     "Mesh discovery": "--mesh-discovery --discovery-addr",
+    "The application's metrics": "--metrics-path --metrics-port",
     "Transparent proxy": "--redirect --redirect-port --catch --fail-open",
     "Proxy": "--sidecar-port --registry --admin-* --state-dir --workers --takeover --reload --prometheus-*",
     "Cluster": "--datacenter --node-* --cluster-id --bootstrap-expect --retry-join --share-dir --consensus "

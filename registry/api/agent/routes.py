@@ -56,6 +56,7 @@ LOCAL_ROUTES: tuple[Route, ...] = (
     diagnostic(get_route("/v1/agent/machine", machine.get_machine, OPEN)),
     maintenance(write("PUT", "/v1/agent/maintenance", local.set_node_maintenance, NODE_WRITE)),
     diagnostic(get_route("/v1/agent/metrics", metrics.get_metrics, AGENT_READ)),
+    diagnostic(get_route("/v1/agent/metrics/application", scrape.application_metrics, IN_HANDLER)),
     diagnostic(get_route("/v1/agent/metrics/sidecar", scrape.sidecar_metrics, IN_HANDLER)),
     diagnostic(get_route("/v1/agent/metrics/stream", monitor.metrics_stream, AGENT_READ)),
     diagnostic(get_route("/v1/agent/monitor", monitor.monitor, AGENT_READ)),

@@ -38,6 +38,7 @@ from ...local_services.runner import CheckRunner
 from ...observe.aggregator import Aggregator
 from ...observe.canaries import Canaries
 from ...observe.proxies import Proxies
+from ...observe.scrape_targets import ScrapedApplications
 from ...observe.taps import TapHub
 from ...peering.links import PeerLinks
 from ...replica.port import Log
@@ -88,6 +89,7 @@ class ServerDependencies:
     session_timers: "SessionTimers"
     aggregator: Aggregator
     tap_hub: TapHub
+    scraped_applications: ScrapedApplications
     canaries: Canaries
     seen_calls: "SeenCalls"
     injections: "Injections"

@@ -129,8 +129,17 @@ operations:
     200: text|bytes(application/openmetrics-text) In the format that `Accept` asks for.
     404: text
     503: text The sidecar gives no metrics.
+  GET /v1/agent/metrics/application:
+    summary: Read an application's metrics
+    about: Its sidecar fetches them from `--metrics-path`.
+    rights: '`service:read` on all services, and `node:read` and `agent:read` on all nodes'
+    takes: instance!
+    200: text|bytes(application/openmetrics-text) In the format that the application has chosen.
+    404: text
+    503: text The sidecar or the application gives no metrics.
   GET /v1/mesh/scrape-targets:
     summary: List targets for Prometheus
+    about: Applications are listed only for a token that may read their metrics.
     rights: *all
     takes: via
     200: ScrapeTarget[] In the format of `http_sd_configs`.

@@ -201,6 +201,11 @@ AGENT = (
     put("/v1/agent/maintenance?enable=true", f"node:write {HOME}"),
     get("/v1/agent/metrics", HOME_READ, whole=HOME_READ),
     get("/v1/agent/metrics?format=prometheus", HOME_READ, whole=HOME_READ),
+    get(
+        "/v1/agent/metrics/application?instance=dc1/none/none",
+        "service:read * & node:read * & agent:read *",
+        status=404,
+    ),
     get("/v1/agent/metrics/sidecar?instance=dc1/none/none", "service:read * & node:read *", status=404),
     get("/v1/agent/metrics/stream?seconds=0.001", HOME_READ, whole=HOME_READ),
     get("/v1/agent/monitor?seconds=0.001", HOME_READ, whole=HOME_READ),

@@ -7,9 +7,9 @@ import pytest
 
 from registry.observe.proxies import ConnectedProxy, ProxyStatus
 from registry.observe.scrape_targets import agent_meta, target_groups
-from registry.observe.scrapes import SCRAPES_MAX
 from tests.support.control_plane.mesh_streams import ORDERS, WEB, begun
 from weft.pb.mesh.v1.observe_pb2 import Observation, Scraped
+from weft.protocol.scraping import SCRAPES_MAX
 
 PATH = "/v1/agent/metrics/sidecar?instance=dc1/n1/web"
 PAGE = b"".join(b"weft_x%d 1\n" % it for it in range(2000))
@@ -67,7 +67,7 @@ async def test_scrape_targets_include_disconnected_but_not_outdated_sidecars(cli
     await client.register(WEB)
     await client.register(ORDERS)
     old = ConnectedProxy("n1", ProxyStatus("dc1/n1/orders", "orders", "0.1.0", 0))
-    groups = target_groups(client.registry.log.view(), [old], "localhost:1", use_agents=True)
+    groups = target_groups(client.registry.log.view(), [old], "localhost:1", (), use_agents=True)
     assert [it["labels"]["instance"] for it in groups] == ["dc1/n1", "dc1/n1/web"]
 
 

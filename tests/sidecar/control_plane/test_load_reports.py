@@ -113,7 +113,7 @@ async def test_revoked_credential_is_not_retried(registry: FakeRegistry) -> None
 
 async def test_shorter_reporting_interval_takes_effect_immediately() -> None:
     telemetry = Telemetry()
-    stream = _Stream(LoadMeter(telemetry), None, None)
+    stream = _Stream(LoadMeter(telemetry), None, None, None)
     for period_ms in (60_000, 100):
         stream.handle(ObservationRequest(pace=Pace(period_ms=period_ms)))
         await asyncio.sleep(0)
@@ -126,7 +126,7 @@ async def test_shorter_reporting_interval_takes_effect_immediately() -> None:
 @pytest.mark.parametrize("takes_successes", [False, True])
 async def test_successes_go_as_columns_only_to_a_server_that_takes_them(takes_successes: bool) -> None:
     telemetry = Telemetry()
-    stream = _Stream(LoadMeter(telemetry), None, None)
+    stream = _Stream(LoadMeter(telemetry), None, None, None)
     series = telemetry.series(Direction.OUTBOUND, "web", "orders")
     series.ended[OUTCOME[200] - 1] = series.fine[10] = 1
     stream.handle(ObservationRequest(pace=Pace(period_ms=1000, takes_successes=takes_successes)))
@@ -139,7 +139,7 @@ async def test_successes_go_as_columns_only_to_a_server_that_takes_them(takes_su
 async def test_reports_go_on_after_an_error(virtual_clock) -> None:
     meter = Mock()
     meter.collect.side_effect = chain([None, ValueError("a bug")], repeat(None))
-    stream = _Stream(meter, Mock(), AsyncMock())
+    stream = _Stream(meter, Mock(), AsyncMock(), None)
     stream._period_changed.set()
     await asyncio.sleep(5 * load_reports.PERIOD_S)
     await stream.close()

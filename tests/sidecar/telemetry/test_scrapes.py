@@ -20,7 +20,7 @@ from sidecar.telemetry.prometheus import Exposition
 from sidecar.telemetry.stats import OUTCOME, SERIES_MAX, Direction, Telemetry
 from tests.sidecar.telemetry.samples import used
 from tests.support.waiting import until
-from weft.protocol.scraping import GZIP_BYTES_MAX
+from weft.protocol.scraping import GZIP_BYTES_MAX, Source
 from weft.telemetry.exposition import Exemplar, Format, negotiate
 
 ODD = 'a"} 1\n# EOF\\n é'
@@ -113,14 +113,15 @@ async def hand_over():
     key, running = f"dc1/n1/{uuid.uuid4()}", {}
 
     async def serves(version):
-        page = await scrape_locally(key, Format.TEXT)
-        return page and f'version="{version}"' in gzip.decompress(page).decode()
+        page = await scrape_locally(key, Source.SIDECAR, Format.TEXT)
+        return page and f'version="{version}"' in gzip.decompress(page.gzip).decode()
 
     for version in ("old", "new"):
         telemetry, ends = Telemetry(), asyncio.Event()
         telemetry.config_version = version
         pages = Pages(key, SimpleNamespace(switch=None), telemetry, None)
-        running[version] = ends, asyncio.create_task(serve_agent_metrics(key, pages.metrics, ends))
+        serving = serve_agent_metrics(key, {"/metrics": pages.metrics}, ends)
+        running[version] = ends, asyncio.create_task(serving)
     for version, (ends, task) in running.items():
         await until(lambda it=version: serves(it), f"the {version} sidecar answers")
         ends.set()

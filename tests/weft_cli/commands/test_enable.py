@@ -73,6 +73,9 @@ def machine(tmp_path, monkeypatch, units, fake):
             )
         ),
         *(("enable", "web", "--unit", it) for it in ("../a", "a b", "a\nb", "a%n", "a@", "a.socket", "")),
+        *(("enable", "web", "--port=80", f"--metrics-path={path}") for path in ("", "a", "/a b", "/a\nB=c")),
+        ("enable", "web", "--port=80", "--metrics-port=81"),
+        ("enable", "web", "--metrics-path=/metrics"),
         *(("join", it, "--token-file", "f") for it in ("s1\nb = 1", "s1 s2", "s1\x7f")),
     ],
     ids=ascii,
@@ -94,6 +97,15 @@ def test_invalid_usage_gives_one_line_error_and_writes_nothing(machine, capsys, 
 def test_upstreams_are_quoted_where_systemd_needs_it(machine, upstreams, written):
     assert run(["enable", "web", *(f"--upstream={it}" for it in upstreams)]) == 0
     assert (machine / "weft/services/web.env").read_text().splitlines()[0] == f"WEFT_UPSTREAM={written}"
+
+
+@pytest.mark.parametrize(("flags", "port"), [([], 80), (["--metrics-port=81"], 81)])
+def test_metrics_flags_are_stored_until_a_run_omits_them(machine, flags, port):
+    settings = machine / "weft/services/web.env"
+    assert run(["enable", "web", "--port=80", "--metrics-path=/metrics", *flags]) == 0
+    assert f"WEFT_METRICS_PATH=/metrics\nWEFT_METRICS_PORT={port}\n" in settings.read_text()
+    assert run(["enable", "web", "--port=80"]) == 0
+    assert "METRICS" not in settings.read_text()
 
 
 @pytest.mark.parametrize(

@@ -61,6 +61,7 @@ class ObservationRequest(_message.Message):
     TAP_FIELD_NUMBER: _builtins.int
     END_TAP_FIELD_NUMBER: _builtins.int
     SCRAPE_FIELD_NUMBER: _builtins.int
+    SCRAPE_APPLICATION_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def pace(self) -> Global___Pace: ...
     @_builtins.property
@@ -69,6 +70,8 @@ class ObservationRequest(_message.Message):
     def end_tap(self) -> Global___EndTap: ...
     @_builtins.property
     def scrape(self) -> Global___Scrape: ...
+    @_builtins.property
+    def scrape_application(self) -> Global___Scrape: ...
     def __init__(
         self,
         *,
@@ -76,12 +79,13 @@ class ObservationRequest(_message.Message):
         tap: Global___Tap | None = ...,
         end_tap: Global___EndTap | None = ...,
         scrape: Global___Scrape | None = ...,
+        scrape_application: Global___Scrape | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["end_tap", b"end_tap", "kind", b"kind", "pace", b"pace", "scrape", b"scrape", "tap", b"tap"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["end_tap", b"end_tap", "kind", b"kind", "pace", b"pace", "scrape", b"scrape", "scrape_application", b"scrape_application", "tap", b"tap"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_tap", b"end_tap", "kind", b"kind", "pace", b"pace", "scrape", b"scrape", "tap", b"tap"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_tap", b"end_tap", "kind", b"kind", "pace", b"pace", "scrape", b"scrape", "scrape_application", b"scrape_application", "tap", b"tap"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["pace", "tap", "end_tap", "scrape"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["pace", "tap", "end_tap", "scrape", "scrape_application"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -184,7 +188,7 @@ Global___EndTap: _TypeAlias = EndTap  # noqa: Y015
 
 @_typing.final
 class Scrape(_message.Message):
-    """Asks for the page that the admin port has at /metrics."""
+    """Asks for the page that the admin port has at /metrics, or for the application's at --metrics-path."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -213,18 +217,26 @@ class Scraped(_message.Message):
 
     ID_FIELD_NUMBER: _builtins.int
     GZIP_FIELD_NUMBER: _builtins.int
+    CONTENT_TYPE_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     gzip: _builtins.bytes
     """empty if the page is too large for a message"""
+    content_type: _builtins.str
+    """only of an application's page, which may be in another format than asked"""
+    error: _builtins.str
+    """why the application gave no page"""
     def __init__(
         self,
         *,
         id: _builtins.int = ...,
         gzip: _builtins.bytes = ...,
+        content_type: _builtins.str = ...,
+        error: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["gzip", b"gzip", "id", b"id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["content_type", b"content_type", "error", b"error", "gzip", b"gzip", "id", b"id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
