@@ -1,7 +1,7 @@
 """Finds the measured calls that a plan touches, and those that it would deny."""
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from typing import NamedTuple
 
@@ -10,8 +10,10 @@ from weft.protocol.plaintext import is_plaintext_caller
 
 from ..catalog.state import State
 from ..catalog.tables.intentions import WILDCARD
-from ..catalog.tables.seen_calls import SEEN_CALLS, SeenCall
+from ..catalog.tables.seen_calls import SEEN_CALLS, SEEN_PLAINTEXT, SeenCall
+from ..config_entries.service_defaults import ServiceDefaults
 from ..config_entries.service_intentions import INTENTION_KINDS
+from ..discovery_chain.chain import EntryKey
 from ..intentions.match import action_for
 from ..measurements.flows import Flow, Pair, Steps, Traffic
 from ..measurements.history import Totals
@@ -69,7 +71,10 @@ def assess_impact(
     changed += (Effect(*pair, calls, "deny", 0) for pair, calls in (+rerouted).items() if pair not in known)
     changed = _with_closed_entrances(plan, flows, changed, open_calls)
     called = scope.called | scope.called_by_peers | ruled
-    rare = yield from _rare_denied_calls(plan, called, {effect[:2] for effect in changed}, default_allow)
+    of_hour = {effect[:2] for effect in changed}
+    rare = yield from _rare_denied_calls(plan, called, of_hour, default_allow)
+    cut = cut_plaintext_calls(plan.before, plan.after, (edit.key for edit in plan.edits))
+    rare += (row for row in cut if (row.source, row.destination) not in of_hour)
     return Impact(scope, flows, changed, rare, denied_now)
 
 
@@ -98,8 +103,18 @@ def _loses_export(plan: Plan, source: str, service: str) -> bool:
 
 
 def loses_plaintext(plan: Plan, source: str, service: str) -> bool:
-    was_open = is_plaintext_caller(source) and is_permissive(plan.before, service)
-    return was_open and not is_permissive(plan.after, service)
+    return is_plaintext_caller(source) and _is_closed(plan.before, plan.after, service)
+
+
+def cut_plaintext_calls(before: State, after: State, keys: Iterable[EntryKey]) -> Iterator[SeenCall]:
+    """Yields the remembered plaintext calls to the services that a write of these entries closes."""
+    for kind, service in keys:
+        if kind == ServiceDefaults.KIND and _is_closed(before, after, service):
+            yield from before[SEEN_PLAINTEXT].prefix((service,))
+
+
+def _is_closed(before: State, after: State, service: str) -> bool:
+    return is_permissive(before, service) and not is_permissive(after, service)
 
 
 def _rare_denied_calls(

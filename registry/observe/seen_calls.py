@@ -17,10 +17,20 @@ import structlog
 from weft.kernel.errors import WeftError
 from weft.pb.catalog.v1.change_pb2 import NoteCalls
 from weft.protocol.peers import split_qualified
+from weft.protocol.plaintext import is_plaintext_caller
 
 from ..catalog.state import State
 from ..catalog.tables.last_restore import LAST_RESTORE
-from ..catalog.tables.seen_calls import COUNT_MAX, PAIRS_MAX, SEEN_CALLS, can_add_caller, record_calls
+from ..catalog.tables.seen_calls import (
+    COUNT_MAX,
+    PAIRS_MAX,
+    SEEN_CALLS,
+    SEEN_PLAINTEXT,
+    can_add_caller,
+    record_calls,
+    recorded_plaintext_name,
+)
+from ..catalog.upgrade_gate import is_upgraded
 from ..config_entries.checks import NAME
 from ..config_entries.service_intentions import AUDIT
 from ..errors import OutcomeUnknown
@@ -135,6 +145,11 @@ class SeenCalls:
         for edge, calls in reported.items():
             if (key := (edge, edge in unnamed)) in self._settled:
                 continue
+            if is_plaintext_caller(edge.source):
+                if not self._queue_plaintext(state, edge, now_ms):
+                    self._settled.add(key)
+                yield
+                continue
             pair = source, destination = edge.source, routed_service(edge)
             row = state[SEEN_CALLS].get((destination, source))
             ruling = self._aggregator.rules.decide(state, *pair)
@@ -149,6 +164,15 @@ class SeenCalls:
                 elif pair not in self._due and pair not in self._methods.due.pairs:
                     self._settled.add(key)
             yield
+
+    def _queue_plaintext(self, state: State, edge: Edge, now_ms: int) -> bool:
+        """Returns whether the log lacks a recent call of this plaintext caller, and queues it if so."""
+        source = recorded_plaintext_name(state, edge.destination, edge.source)
+        row = state[SEEN_PLAINTEXT].get((edge.destination, source))
+        is_missing = row is None or now_ms - row.last_ms >= REFRESH_MS
+        if is_missing and len(self._due) < PAIRS_MAX and is_upgraded(state):  # 0.5.0 lacks the table
+            self._due[source, edge.destination] = None
+        return is_missing
 
     def _expire_settled(self, state: State) -> None:
         """Clears the cache of edges that needed no write, if it is old or full, or its inputs have changed.

@@ -56,7 +56,10 @@ def test_plaintext_caller_is_served_shown_and_cut_off(tmp_path, capsys, workers)
             cut = f"cuts off plaintext callers of the last hour: {CALLER} → db"
             eventually(lambda: cut in weft("plan", str(strict))[1], "the plan names the caller")
             assert "would be denied" in weft("plan", str(strict))[1]
-            assert weft("config", "write", str(strict))[0] == 0
+            remembered = f"plaintext callers of the last 32 days: {CALLER} → db"
+            eventually(lambda: remembered in weft("doctor")[1], "doctor names the caller")
+            code, said = weft("config", "write", str(strict))
+            assert code == 0 and remembered in said
             eventually(lambda: is_refused(port), "the port is closed")
 
 

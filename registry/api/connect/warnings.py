@@ -32,6 +32,7 @@ from ...mesh.permissive import describe_opening, is_permissive, permissive_servi
 from ...observe.traffic import compute_in_slices
 from ...xds.planes import Plane
 from ..changes.methods import denial_warnings, rule_warnings
+from ..changes.plaintext import closing_warnings, open_service_notes
 from ..http import can_read
 from ..http.handling import Call
 from ..http.respond import Reply
@@ -65,6 +66,7 @@ async def write_warnings(
     Call this after the commit, so that computing the warnings never delays a new deny rule.
     """
     texts = [*first, *format_findings(await visible_findings(call, states, entries), Level.WARNING)]
+    texts += await compute_in_slices(closing_warnings(call.caller.may, states, entries))
     written = list(filter(None, entries.values()))
     ignored = await compute_in_slices(_find_ignored(call, states.after, written))
     unmatched = await compute_in_slices(rule_warnings(call, states, written))
@@ -108,6 +110,7 @@ async def list_ignored(call: Call) -> Reply:
         *(row.entry for row in list_entries(state).rows),
     ]
     rows = await compute_in_slices(_find_ignored(call, state, entries))
+    rows += await compute_in_slices(open_service_notes(call.caller.may, state))
     readable = call.read_filter.filter(
         rows, lambda may, row: may_access(may, row["Kind"], row["Name"], Access.READ)
     )

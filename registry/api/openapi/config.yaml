@@ -62,6 +62,7 @@ operations:
     200: ConfigEntry[]
   GET /v1/mesh/ignored:
     summary: List settings that have no effect
+    about: It also names each permissive service, and its plaintext callers of the last 32 days.
     sees: *readable
     takes: logins
     200: Finding[]

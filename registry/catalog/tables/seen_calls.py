@@ -1,4 +1,4 @@
-"""Records which services called which in the last month, and which gRPC methods.
+"""Records which services called which in the last month, which gRPC methods, and who called in plaintext.
 
 Learning intentions and planning a change both read this record.
 """
@@ -9,6 +9,7 @@ from functools import lru_cache
 
 from weft.pb.catalog.v1 import change_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
+from weft.protocol.plaintext import OTHER_PLAINTEXT_CALLERS, is_plaintext_caller
 
 from ...config_entries.fields import DAY_MS
 from ..columns import Layout
@@ -25,6 +26,8 @@ COUNT_MAX = 2**53  # the largest exact integer in JSON
 METHODS_MAX = 100_000  # rows of SEEN_METHODS
 METHODS_PER_DESTINATION_MAX = 2048  # about as many permissions fit into one entry
 METHODS_PER_PAIR_MAX = 120  # a caller can invent methods, and its intention holds 128 permissions
+PLAINTEXT_PAIRS_MAX = 20_000  # rows of SEEN_PLAINTEXT that name their caller
+PLAINTEXT_CALLERS_MAX = 256  # of one destination, because anyone may call it, from any address
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +58,11 @@ class SeenCall:
 
 SEEN_CALLS = Table(Layout("seen_call", SeenCall), place=86, key=("destination", "source"))
 _EXPIRY = Expiry(SEEN_CALLS, SEEN_CALLS.index("last_ms", "destination", "source"), RETENTION_DAYS * DAY_MS)
+
+# Apart from SEEN_CALLS, so that strangers cannot fill that, and no intention is learned for them.
+SEEN_PLAINTEXT = Table(Layout("seen_plaintext", SeenCall), place=123, key=("destination", "source"))
+_PLAINTEXT_BY_TIME = SEEN_PLAINTEXT.index("last_ms", "destination", "source")
+_PLAINTEXT_EXPIRY = Expiry(SEEN_PLAINTEXT, _PLAINTEXT_BY_TIME, RETENTION_DAYS * DAY_MS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,9 +103,23 @@ def can_add_caller(state: State, destination: str) -> bool:
     return len(rows) < PAIRS_MAX and len(list(rows.prefix((destination,)))) < CALLERS_MAX
 
 
+def recorded_plaintext_name(state: State, destination: str, source: str) -> str:
+    """Returns the name under which SEEN_PLAINTEXT records the caller. Those beyond the limits share one."""
+    rows = state[SEEN_PLAINTEXT]
+    if (destination, source) in rows:
+        return source
+    is_full = (
+        len(rows) >= PLAINTEXT_PAIRS_MAX or len(list(rows.prefix((destination,)))) >= PLAINTEXT_CALLERS_MAX
+    )
+    return OTHER_PLAINTEXT_CALLERS if is_full else source
+
+
 def record_calls(stamp: Stamp, pairs: Iterable[change_pb2.NoteCalls.Pair]) -> Command:
     command = new_command(stamp)
-    command.note_calls.CopyFrom(change_pb2.NoteCalls(pairs=pairs, by_method=True))
+    noted = command.note_calls
+    noted.by_method = True
+    for pair in pairs:
+        (noted.plaintext if is_plaintext_caller(pair.source) else noted.pairs).append(pair)
     return command
 
 
@@ -117,7 +139,16 @@ def _apply_note_calls(draft: Draft, command: change_pb2.NoteCalls) -> Generator[
                 row = replace(row, by_method=True, unnamed_ms=unnamed_ms)
             draft.put(SEEN_CALLS, row)
         yield
+    for pair in command.plaintext:
+        _put_plaintext(draft, pair)
+        yield
     return ""
+
+
+def _put_plaintext(draft: Draft, pair: change_pb2.NoteCalls.Pair) -> None:
+    key = pair.destination, recorded_plaintext_name(draft.state, pair.destination, pair.source)
+    old = draft.state[SEEN_PLAINTEXT].get(key)
+    draft.put(SEEN_PLAINTEXT, SeenCall(*key, old.first_ms if old else draft.now_ms, draft.now_ms))
 
 
 def _put_methods(draft: Draft, pair: change_pb2.NoteCalls.Pair) -> Generator[None, None, bool]:

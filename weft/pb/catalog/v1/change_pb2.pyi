@@ -450,19 +450,25 @@ class NoteCalls(_message.Message):
 
     PAIRS_FIELD_NUMBER: _builtins.int
     BY_METHOD_FIELD_NUMBER: _builtins.int
+    PLAINTEXT_FIELD_NUMBER: _builtins.int
     by_method: _builtins.bool
     """The proposer records methods. Without this, no call of these pairs has a known method."""
     @_builtins.property
     def pairs(self) -> _containers.RepeatedCompositeFieldContainer[Global___NoteCalls.Pair]: ...
+    @_builtins.property
+    def plaintext(self) -> _containers.RepeatedCompositeFieldContainer[Global___NoteCalls.Pair]:
+        """Calls without a certificate, to permissive services. These pairs have only their two names."""
+
     def __init__(
         self,
         *,
         pairs: _abc.Iterable[Global___NoteCalls.Pair] | None = ...,
         by_method: _builtins.bool = ...,
+        plaintext: _abc.Iterable[Global___NoteCalls.Pair] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by_method", b"by_method", "pairs", b"pairs"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by_method", b"by_method", "pairs", b"pairs", "plaintext", b"plaintext"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
