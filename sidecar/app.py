@@ -37,11 +37,10 @@ from weft.protocol.readiness import healthy_marker
 from weft.protocol.scraping import Source
 
 from .admin.agent_socket import serve_agent_metrics
-from .admin.application_metrics import ApplicationMetrics
 from .admin.pages import Pages
 from .admin.server import Admin
 from .compiled import describe_mode
-from .config.options import SidecarConfig
+from .config.options import MetricsEndpoint, SidecarConfig
 from .config.snapshot import Address, Snapshot
 from .config.state_dir import StateDir, StateWriter
 from .control_plane.drain_reports import DrainReports
@@ -63,6 +62,7 @@ from .telemetry.stats import Telemetry
 from .telemetry.tap_feed import Feed, open_feed
 
 if TYPE_CHECKING:
+    from .admin.application_metrics import ApplicationMetrics
     from .workers.supervisor import WorkerPool
 
 # How long a starting sidecar waits for the registry before it falls back to its cached state.
@@ -118,6 +118,12 @@ def make_worker_pool(
     return WorkerPool(config.workers, style, snapshot, tls, telemetry, sockets)
 
 
+def _application_metrics(endpoint: MetricsEndpoint) -> "ApplicationMetrics":
+    from .admin.application_metrics import ApplicationMetrics  # few sidecars need it
+
+    return ApplicationMetrics(endpoint)
+
+
 class Sidecar:
     """Wires and runs one sidecar.
     Raises ConfigError on an unusable credential, DataDirProblem on an unusable state directory."""
@@ -156,7 +162,7 @@ class Sidecar:
         self._tasks = Tasks(self._fail)
         self._exporters = Exporters(self._sinks, self._telemetry, self._tasks)
         self._drain_reports = DrainReports(self._telemetry, self._session.report_open)
-        self._app_metrics = ApplicationMetrics(config.app_metrics) if config.app_metrics else None
+        self._app_metrics = _application_metrics(config.app_metrics) if config.app_metrics else None
         scrape_app = self._app_metrics.scrape if self._app_metrics else None
         self._reporter = LoadReporter(
             self._session, self._telemetry, self._open_tap, rng, self._pages.scrape, scrape_app
