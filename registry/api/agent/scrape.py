@@ -19,9 +19,8 @@ from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call
 from ..http.respond import Reply
 
-_NO_SNIFFING = {
-    "X-Content-Type-Options": "nosniff"
-}  # an application writes the page, and the UI shares its origin
+# An application writes the page, and the UI shares its origin.
+_NO_SNIFFING = {"X-Content-Type-Options": "nosniff"}
 
 
 async def list_targets(call: Call) -> Reply:
