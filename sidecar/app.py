@@ -327,6 +327,10 @@ class Sidecar:
         if cached:
             await self._fall_back_to_cache(cached, timeout_s=CACHE_FALLBACK_S if fresh else 0.0)
         await self._serving.started.wait()
+        if self._config.catches_catalog:
+            from .lifecycle.address_feed import feed_addresses
+
+            self._tasks.spawn_loop(partial(feed_addresses, self._serving), "addresses for the redirect")
         self._exporters.start()
         self._tasks.spawn_vital(self._reporter.run, "observation")
         key = self._credential.instance_key
@@ -352,6 +356,7 @@ class Sidecar:
             cached,
             on_demand=on_demand,
             has_rows=bool(self._rows_address),
+            catches_catalog=self._config.catches_catalog,
         )
         self._sinks.use_upstream = subscription.called.mark_used
         self._tasks.spawn_vital(subscription.run, "subscription")

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from weft.formats.json_fields import canonical_key
 from weft.protocol.audiences import audience_fault
 from weft.protocol.ports import ANY_PORT
-from weft.protocol.supervised import SUPERVISED_KEY
+from weft.protocol.supervised import PUBLIC_PORTS_KEY, SUPERVISED_KEY
 from weft.proxy_rules.filters import authorizer_headers
 
 from ..catalog.proxy_config import (
@@ -187,7 +187,7 @@ def _check_denied_port(state: State, service: str, part: object, path: str, text
 
 def ignored_config(config: Mapping[str, object]) -> Remarks:
     """Yields (path, message) for each key of a registration's Proxy.Config that has no effect."""
-    return _unknown_keys("Proxy.Config", config, {*ProxySettings.__slots__, SUPERVISED_KEY})
+    return _unknown_keys("Proxy.Config", config, {*ProxySettings.__slots__, SUPERVISED_KEY, PUBLIC_PORTS_KEY})
 
 
 def _unknown_keys(path: str, config: Mapping[str, object], read: set[str]) -> Remarks:

@@ -29,11 +29,11 @@ def with_likenesses(
     for endpoint in copy.endpoints.endpoints:
         node = endpoint.instance_key.split("/", 2)[1]
         own = _rows_of_instance(by_node[node], endpoint.service_id)
-        endpoint.likenesses[:] = sorted(set(map(_likeness, own)))
+        endpoint.likenesses[:] = sorted(set(map(likeness_of_row, own)))
     return copy
 
 
-def _likeness(row: Service) -> int:
+def likeness_of_row(row: Service) -> int:
     return likeness_of(row.tags, row.meta, {port.port: port.name for port in row.ports} | {row.port: ""})
 
 

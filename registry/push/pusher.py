@@ -25,6 +25,7 @@ from ..mesh.compile import ProxyCompiler
 from ..observe.proxies import ProxyStatus
 from ..replica.port import Log
 from ..replica.slicing import run_in_slices
+from .address_book import AddressBook
 from .deltas import OutgoingDelta
 from .fanout import Fanout, Subscriber
 from .lost_instances import LostInstances
@@ -66,6 +67,7 @@ class Pusher:
     ) -> None:
         self.fanout = Fanout(compiler, replica.view())
         self.lost_instances = LostInstances(default_allow=compiler.default_allow)
+        self._addresses = AddressBook(default_allow=compiler.default_allow)
         self.streams: dict[Subscriber, Stream] = {}
         self.pushes = 0
         self._log = replica
@@ -122,7 +124,8 @@ class Pusher:
 
     def on_change(self, keys: Collection[WatchKey]) -> None:
         self._touched.update(dict.fromkeys(keys))
-        if len(self._touched) > TOUCHED_MAX or any(map(self.fanout.is_watched, keys)):
+        is_watched = any(map(self.fanout.is_watched, keys)) or self._addresses.is_affected_by(keys)
+        if is_watched or len(self._touched) > TOUCHED_MAX:
             self._wakeup.set()
 
     @contextlib.contextmanager
@@ -130,6 +133,7 @@ class Pusher:
         self.streams[stream.proxy] = stream
         stream.status.waiting = True
         self._new.append(stream.proxy)
+        self._addresses.add(stream.proxy)
         self._wakeup.set()
         self._refresh_later(stream)
         try:
@@ -183,7 +187,8 @@ class Pusher:
                 except Exception as error:
                     self.end_stream(self.streams[first[0]], error)
                 continue
-            alarms = fanout.next_round_at, merge_until if self._must_advance else None
+            advance_at = merge_until if self._must_advance else self._addresses.next_expiry_at
+            alarms = fanout.next_round_at, advance_at
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(
                     min((max(0.001, alarm - now) for alarm in alarms if alarm is not None), default=None)
@@ -192,7 +197,9 @@ class Pusher:
 
     @property
     def _must_advance(self) -> bool:
-        return bool(self._touched or self._new or self._advanced)
+        expiry_at = self._addresses.next_expiry_at
+        has_expired = expiry_at is not None and expiry_at <= time.monotonic()
+        return bool(self._touched or self._new or self._advanced or has_expired)
 
     async def _advance(self, now: float) -> None:
         touched = self._touched
@@ -202,6 +209,7 @@ class Pusher:
         advanced, self._advanced = self._advanced, None
         try:
             await run_in_slices(self.fanout.advance(self._log.view(), touched, now), SLICE_S, lasting=False)
+            await self._advance_addresses(touched, now)
         except Exception:  # a bug must not leave proxies silently behind
             log.exception("failed to process a catalog change; disconnecting all proxies")
             self.end_all("this server failed to process a catalog change")
@@ -209,6 +217,12 @@ class Pusher:
             self._enqueue(proxy, new_ticket(now, NEWCOMER_PROXIES, is_urgent=False))
         if advanced:
             advanced.set()
+
+    async def _advance_addresses(self, touched: Collection[WatchKey], now: float) -> None:
+        steps = self._addresses.advance(self.fanout.state, touched, now)
+        readers = await run_in_slices(steps, SLICE_S, lasting=False)
+        for proxy in readers:
+            self._enqueue(proxy, new_ticket(now, len(readers), is_urgent=False))
 
     def end_all(self, why: str) -> None:
         for stream in list(self.streams.values()):
@@ -231,6 +245,7 @@ class Pusher:
             return
         resources = self._with_keys(state, self.fanout.resources(proxy))
         resources = self.lost_instances.withhold(state, resources)
+        resources = self._addresses.with_addresses(proxy, resources)
         if delta := session.next_delta(
             resources, state.index, len(proxy.called) if ON_DEMAND in proxy.features else None
         ):
@@ -262,6 +277,7 @@ class Pusher:
         if self.streams.pop(stream.proxy, None) and stream.timer:
             stream.timer.cancel()
             self.fanout.remove(stream.proxy)
+            self._addresses.remove(stream.proxy)
 
 
 def _upstream_names(called: pb.Called) -> frozenset[str]:

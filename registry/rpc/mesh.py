@@ -15,7 +15,15 @@ from weft.kernel.codes import Code
 from weft.kernel.pacing import FIGURES, READS, LoopLag, Pacer
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.mesh.v1 import mesh_pb2_grpc
-from weft.protocol.features import HEARTBEATS, ON_DEMAND, ROWS, SERVERS, SIDECAR_FEATURES, is_proxy_too_old
+from weft.protocol.features import (
+    ADDRESSES,
+    HEARTBEATS,
+    ON_DEMAND,
+    ROWS,
+    SERVERS,
+    SIDECAR_FEATURES,
+    is_proxy_too_old,
+)
 from weft.protocol.lineage import METADATA_KEY as LINEAGE_KEY
 from weft.protocol.releases import too_old
 
@@ -48,7 +56,7 @@ HELLO_TIMEOUT_S = 10.0  # how long a sidecar may take to send Hello after it ope
 STREAMS_PER_INSTANCE_MAX = 4  # one in use, one left by a dead connection, and headroom
 VERSION_CHARS_MAX = 64  # the version text in a sidecar's Hello is cut to this length
 SERVERS_RECHECK_S = 600.0  # only bounds a wait: a change of the servers ends it at once
-_FEATURES = SIDECAR_FEATURES | {ON_DEMAND, ROWS}
+_FEATURES = SIDECAR_FEATURES | {ON_DEMAND, ROWS, ADDRESSES}
 _TAKES_DATA_PLANES = "weft-data-plane", "1"  # an agent of 0.5.0 reports on its xDS clients only after this
 Context = grpc.aio.ServicerContext[Any, Any]
 

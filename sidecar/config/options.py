@@ -27,6 +27,7 @@ class SidecarConfig:
     takeover: bool = False
     linger_s: float = 0.0  # for the process that this one replaces
     workers: int = 1
+    catches_catalog: bool = False
     log_level: str = "info"  # passed to the workers; this process has already set its own
     log_format: str = "auto"
 

@@ -14,6 +14,7 @@ from weft.proxy_rules.inbound import SILENCE_MS_DEFAULT
 
 from ..h2.settings import HEADER_LIST_BYTES_MAX
 from .admission import Admission, Permission, Requirement
+from .catalog_addresses import NO_ADDRESSES, CatalogAddresses
 from .traffic import (
     NO_LOCALITY,
     Address,
@@ -181,6 +182,11 @@ class Snapshot:
     source: Mapping[str, mesh_pb2.Resource] = field(default_factory=dict, compare=False, repr=False)
     draining: bool = False  # if set, the sidecar reports its open requests to the registry
     rows: Rows = NO_ROWS  # from the supervisor's mesh discovery
+    addresses: CatalogAddresses = NO_ADDRESSES  # the real ones that the redirect catches
+
+    @property
+    def has_rows(self) -> bool:
+        return bool(self.rows.by_host or self.addresses.rows)
 
     @property
     def row_listeners(self) -> list[Address]:

@@ -121,7 +121,8 @@ def encode_config(resources: Mapping[str, mesh_pb2.Resource], index: int) -> byt
 
 def _rule_versions(resources: Mapping[str, mesh_pb2.Resource]) -> dict[str, str]:
     """The versions of all resources that may decide on access. Lists of instances do not."""
-    return {name: it.version for name, it in resources.items() if not it.HasField("endpoints")}
+    lists = ("endpoints/", "addresses/")
+    return {name: resource.version for name, resource in resources.items() if not name.startswith(lists)}
 
 
 def _read(path: Path, what: str) -> bytes:

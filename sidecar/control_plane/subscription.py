@@ -13,7 +13,7 @@ from weft.mesh_client.errors import RegistryUnreachable
 from weft.mesh_client.renewal import backoff_s
 from weft.mesh_client.session import Resources, Session, apply_delta, build_ack
 from weft.pb.mesh.v1 import mesh_pb2
-from weft.protocol.features import ON_DEMAND, ROWS, SIDECAR_FEATURES
+from weft.protocol.features import ADDRESSES, ON_DEMAND, ROWS, SIDECAR_FEATURES
 from weft.proxy_rules.usable import InvalidResource
 
 from ..config.snapshot import Snapshot
@@ -44,9 +44,10 @@ class Subscription:
         *,
         on_demand: bool = False,
         has_rows: bool = False,
+        catches_catalog: bool = False,
     ) -> None:
         self.called = CalledUpstreams(session.report_called)
-        optional = {ON_DEMAND: on_demand, ROWS: has_rows}
+        optional = {ON_DEMAND: on_demand, ROWS: has_rows or catches_catalog, ADDRESSES: catches_catalog}
         self._features = sorted(SIDECAR_FEATURES | {name for name, is_on in optional.items() if is_on})
         self._session = session
         self._on_snapshot = take

@@ -88,6 +88,7 @@ class Serving:
         self.snapshot: Snapshot | None = None
         self.switch: Switch | None = None
         self.started = asyncio.Event()
+        self.changed = asyncio.Event()  # set with each snapshot
 
     def use_svid(self, svid: Svid) -> None:
         """From now on new connections show this certificate."""
@@ -140,6 +141,7 @@ class Serving:
         else:
             self._update_switch(self.switch, svid, snapshot)
         self.snapshot = snapshot
+        self.changed.set()
 
     async def _start(self, svid: Svid, snapshot: Snapshot) -> None:
         tls = self._build_tls(svid, snapshot)

@@ -13,6 +13,7 @@ from weft.protocol.transparent import LISTENER_HOST
 from weft.proxy_rules.repair_outbound import Resources
 from weft.proxy_rules.usable import NOTHING, ByKind, group_by_kind, validate_config
 
+from ..config.catalog_addresses import NO_ADDRESSES, parse_addresses
 from ..config.snapshot import KEEP_ALIVE_TIMEOUT_S, Address, Role, Snapshot, TelemetryPolicy
 from ..config.traffic import PeerDomain
 from ..h2.settings import HEADER_LIST_BYTES_MAX
@@ -78,6 +79,7 @@ def compile_snapshot(resources: Resources, index: int, last: Snapshot | None = N
         egress=parse_egress(source["egress"].egress) if "egress" in source else None,
         transparent=Address(LISTENER_HOST, proxy.transparent_port) if proxy.transparent_port else None,
         draining=proxy.draining,
+        addresses=parse_addresses(kinds["addresses"], last.addresses if last else NO_ADDRESSES),
     )
     return _with_role(snapshot, kinds)
 

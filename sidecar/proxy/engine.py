@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import random
+from collections import ChainMap
 from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import TypeVar, cast
@@ -52,7 +53,7 @@ from .plaintext import PlaintextListeners
 from .pool import Pool
 from .redirected import Delayed, Redirected, close_misrouted, upstreams_by_destination
 from .request_observer import RequestObserver
-from .rows import RowListeners
+from .rows import RowListeners, find_pin
 from .service_health import ServiceHealth
 from .sidecar_pool import SidecarPool
 from .target_pool import TargetPool
@@ -236,7 +237,7 @@ class Engine:
                 )
                 self.outbound[name] = manager
             manager.configure(upstream, self.pools)
-            manager.find_pin = self._rows.pin_of if snapshot.rows.by_host else None
+            manager.find_pin = partial(find_pin, lambda: self.snapshot, name) if snapshot.has_rows else None
         self._apply_role(snapshot)
         for served in self._managers():
             served.set_header_limit(snapshot.header_list_max)
@@ -378,12 +379,10 @@ class Engine:
             if upstream.has_listener:
                 wanted[name] = ListenerSpec(upstream.listen, self.outbound[name].accept)
         if snapshot.transparent is not None:
-            acceptors = {
-                at: partial(self._accept_redirected, upstream_name)
-                for at, upstream_name in upstreams_by_destination(snapshot).items()
-            }
+            upstreams = ChainMap(upstreams_by_destination(snapshot), snapshot.addresses.upstreams)
             counted = self.telemetry.connections(Direction.OUTBOUND, OutboundManager.peer_kind)
-            wanted[TRANSPARENT] = ListenerSpec(snapshot.transparent, partial(Redirected, acceptors, counted))
+            accept = partial(Redirected, upstreams, self._accept_redirected, counted)
+            wanted[TRANSPARENT] = ListenerSpec(snapshot.transparent, accept)
         wanted |= self._rows.specs(snapshot)
         if snapshot.egress is not None:
             wanted[EGRESS] = ListenerSpec(snapshot.egress.listen, self.egress.accept, shared=True)

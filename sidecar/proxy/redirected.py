@@ -4,7 +4,7 @@ import asyncio
 import os
 import socket
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TypeVar, cast
+from typing import cast
 
 from weft.kernel.aio import Tasks
 from weft.protocol.ports import without_port
@@ -14,9 +14,8 @@ from ..telemetry.stats import ConnectionSeries
 from .connection_manager import ConnectionManager
 from .socket_options import original_destination
 
-T = TypeVar("T")
-Acceptors = Mapping[str, Callable[[], asyncio.BaseProtocol]]
-"""Protocol factories by original destination: `address:port`, or a bare address for all other ports."""
+Upstreams = Mapping[str, str]
+"""The names of upstreams by original destination: `address:port`, or a bare address for all other ports."""
 
 
 def upstreams_by_destination(snapshot: Snapshot) -> dict[str, str]:
@@ -25,7 +24,7 @@ def upstreams_by_destination(snapshot: Snapshot) -> dict[str, str]:
     }
 
 
-def _lookup(by_destination: Mapping[str, T], transport: asyncio.BaseTransport) -> T | None:
+def _lookup(by_destination: Upstreams, transport: asyncio.BaseTransport) -> str | None:
     host, port = original_destination(transport.get_extra_info("socket")) or ("", 0)
     return by_destination.get(f"{host}:{port}") or by_destination.get(host)
 
@@ -48,17 +47,20 @@ class Redirected(asyncio.Protocol):
     Refuses direct connections, so that a stranger cannot use the service's identity.
     """
 
-    def __init__(self, acceptors: Acceptors, counted: ConnectionSeries) -> None:
-        self._acceptors = acceptors
+    def __init__(
+        self, upstreams: Upstreams, accept: Callable[[str], asyncio.BaseProtocol], counted: ConnectionSeries
+    ) -> None:
+        self._upstreams = upstreams
+        self._accept = accept
         self._counted = counted
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        accept = _lookup(self._acceptors, transport)
-        if accept is None:
+        upstream = _lookup(self._upstreams, transport)
+        if upstream is None:
             self._counted.count_refusal("unknown_destination")
             cast(asyncio.Transport, transport).abort()
             return
-        protocol = accept()
+        protocol = self._accept(upstream)
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
 

@@ -1,4 +1,4 @@
-"""The listeners of mesh discovery. The host that a connection was made to names a row of the catalog."""
+"""Connections that were made to a row of the catalog: their pins, and the listeners of mesh discovery."""
 
 import asyncio
 from collections.abc import Callable, Mapping
@@ -8,11 +8,19 @@ from typing import cast
 from weft.protocol.ports import with_port
 from weft.protocol.rows import NO_ROWS
 
+from ..config.dialled_rows import dialled_row
 from ..config.snapshot import Snapshot
 from ..policy.pins import Pin
 from ..telemetry.stats import Direction, Telemetry
 from .listener_set import ROWS, ListenerSpec
 from .outbound import OutboundManager
+from .socket_options import original_destination
+
+
+def find_pin(snapshot: Callable[[], Snapshot], upstream: str, transport: asyncio.BaseTransport) -> Pin | None:
+    original = partial(original_destination, transport.get_extra_info("socket"))
+    row = dialled_row(snapshot(), upstream, transport.get_extra_info("sockname"), original)
+    return Pin(row.service, row.instance_key, row.likeness) if row else None
 
 
 class RowListeners:
@@ -29,13 +37,6 @@ class RowListeners:
             f"{ROWS}{number}": ListenerSpec(address, partial(_Dialled, partial(self._accept, number)))
             for number, address in enumerate(snapshot.row_listeners)
         }
-
-    def pin_of(self, transport: asyncio.BaseTransport) -> Pin | None:
-        dialled = transport.get_extra_info("sockname")
-        if not isinstance(dialled, tuple) or dialled[1] not in self._rows.listener_ports:
-            return None
-        row = self._rows.by_host.get(dialled[0])
-        return Pin(row.service, row.instance_key, row.likeness) if row else None
 
     def _accept(self, number: int, host: str) -> asyncio.BaseProtocol | None:
         row = self._rows.by_host.get(host)

@@ -25,6 +25,10 @@ def peer_pid(channel: socket.socket) -> int:
     return int(_PEER.unpack(channel.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size))[0])
 
 
+def peer_uid(channel: socket.socket) -> int:
+    return int(_PEER.unpack(channel.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size))[1])
+
+
 async def send(channel: socket.socket, address: str, sockets: Sequence[socket.socket] = ()) -> None:
     """Sends the sockets as they are now, even if their owner closes them meanwhile. Raises OSError."""
     loop = asyncio.get_running_loop()

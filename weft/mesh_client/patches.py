@@ -1,16 +1,19 @@
-"""Sans-IO. Patches turn one version of a list of endpoints, revocations or intentions into another."""
+"""Sans-IO. Patches turn one version of a list, such as endpoints or revocations, into another."""
 
 from collections.abc import Sequence
 from typing import Any
 
 from weft.pb.mesh.v1.mesh_pb2 import Patch, Resource
 
-PATCHED = ("endpoints/", "revocations", "intentions")  # the name prefixes of the resources with such a list
+# The name prefixes of the resources with such a list.
+PATCHED = ("endpoints/", "addresses/", "revocations", "intentions")
 
 
 def items_of(resource: Resource) -> Any:
     if resource.HasField("intentions"):
         return resource.intentions.rules
+    if resource.HasField("addresses"):
+        return resource.addresses.rows
     return resource.endpoints.endpoints if resource.HasField("endpoints") else resource.revocations.leaves
 
 

@@ -16,6 +16,7 @@ METRICS = "metrics"  # it answers the scrapes that an agent or a server relays
 # What the proxy asks for on its configuration stream; mesh.proto has the details.
 ON_DEMAND = "on-demand"  # it reports the upstreams that it calls; the others' endpoints are renewed rarely
 ROWS = "rows"  # its application calls rows of the catalog, so it needs all ports and the likenesses
+ADDRESSES = "addresses"  # its redirect catches the real addresses of instances; it needs ROWS too
 HEARTBEATS = "heartbeats"  # the server may send heartbeats between deltas
 SERVERS = "servers"  # the server may announce the servers' addresses between deltas
 

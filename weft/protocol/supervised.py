@@ -17,6 +17,9 @@ DRAIN_REASON = "draining"
 SUPERVISED_KEY = "weft_supervised"
 """In a sidecar's Proxy.Config: its tags and metadata are the application's, and count only in the mesh."""
 
+PUBLIC_PORTS_KEY = "weft_public_ports"
+"""In a sidecar's Proxy.Config: the numbers of the ports at which the application itself takes calls."""
+
 
 def further_check_id(row_id: str) -> str:
     """The alias check that ties an application's further registration to its supervised instance."""

@@ -15,7 +15,7 @@ from ..kernel.errors import WeftError
 from ..kernel.limits import BUNDLE_ROOTS_MAX
 from ..protocol.peers import cluster_sni
 from ..protocol.ports import without_port
-from ..protocol.transparent import LISTENER_HOST
+from ..protocol.transparent import LISTENER_HOST, parse_real_address
 from . import gateways, trust
 from .filters import authorizers_of
 from .inbound import check_proxy, has_keys
@@ -23,10 +23,10 @@ from .repair_gateways import repair_egress_gateway, repair_ingress, repair_mesh_
 from .repair_inbound import repair_filters, repair_intentions, repair_provider
 from .repair_outbound import Outbound, Resources
 from .report import DENIES, LAST_GOOD, LEFT_OUT, Report, validation_error
-from .values import require
+from .values import Unusable, require
 
 _SINGLE = frozenset(("proxy", "intentions", "revocations", "egress", *gateways.ROLES))
-_NAMED = frozenset(("bundle", "upstream", "target", "endpoints", "jwt-provider", "sni-routes"))
+_NAMED = frozenset(("bundle", "upstream", "target", "endpoints", "addresses", "jwt-provider", "sni-routes"))
 NOTHING: Resources = {}
 
 ByKind = dict[str, dict[str, pb.Resource]]
@@ -94,6 +94,7 @@ class _Validator:
             must_listen = not (role or proxy.transparent_port or name in authorizers or is_further_port)
             outbound.add_upstream(name, resource, taken, must_listen=must_listen)
         self._result |= outbound.result
+        self._validate_addresses()
         self._validate_egress(taken)
         if role:
             self._validate_gateway(role, providers, cluster_sni(proxy.trust_domain), taken)
@@ -186,6 +187,14 @@ class _Validator:
             self._result["intentions"] = pb.Resource(name="intentions", intentions=pb.Intentions())
         return providers
 
+    def _validate_addresses(self) -> None:
+        def repair(copy: pb.Resource) -> None:
+            self._report.drop_invalid(copy.name, copy.addresses.rows, _check_address)
+
+        for upstream, resource in self._kinds["addresses"].items():
+            if f"upstream/{upstream}" in self._result:
+                self._add_standalone(resource, repair)
+
     def _validate_egress(self, taken: set[str]) -> None:
         report = self._report
         resource = self._kinds["egress"].get("")
@@ -215,6 +224,13 @@ class _Validator:
             )
             for routes in self._kinds["sni-routes"].values():
                 self._add_standalone(routes, partial(repair_sni_routes, report, own_suffix))
+
+
+def _check_address(row: pb.Addresses.Row) -> None:
+    try:
+        parse_real_address(row.address)
+    except ValueError as error:
+        raise Unusable(f"address {row.address[:64]!r}: {error}") from None
 
 
 def _repair_provider(report: Report, name: str, resource: pb.Resource) -> None:

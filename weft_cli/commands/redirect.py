@@ -64,7 +64,8 @@ _user = click.option(
 def command() -> None:
     """Send an application's connections to mesh names through its sidecar.
 
-    The rules match only that application's outbound TCP, and only to virtual addresses unless you add others.
+    The rules match only that application's outbound TCP: to virtual addresses, to those at which the catalog
+    lists the instances that it may call, and to those that you add.
     """
 
 
@@ -92,6 +93,7 @@ def on(service: str, unit: tuple[str, ...], dry_run: bool, **params: Any) -> Non
     if unit and params["user"]:
         raise click.UsageError("specify either --unit or --user")
     units = [] if params["user"] else [parse_unit_name(name) for name in unit or (service,)]
+    params["catch_catalog"] = params["catch_catalog"] is not False
     ports = redirects.configured_ports()
     port = params["redirect_port"] or ports.get(service) or machine.free_port(ports.values())
     redirect = build_redirect(service, port, params, redirects.slice_of(service) if units else "")
@@ -205,7 +207,7 @@ async def _hold_rules(rule_holder: controller.RedirectController) -> None:
             if (rule_holder.update() or loop.time() > ready_by) and not is_ready:
                 systemd.notify("READY=1")
                 is_ready = True
-            await asyncio.sleep(controller.POLL_S)
+            await rule_holder.pause()
     finally:
         await tasks.close()
 

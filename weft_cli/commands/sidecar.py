@@ -123,6 +123,7 @@ def _build_config(credential: Path, takeover: bool, params: Mapping[str, Any]) -
         state_dir=params["state_dir"],
         takeover=takeover,
         workers=params["workers"],
+        catches_catalog=bool(params["catch_catalog"]),
         log_level=params["log_level"],
         log_format=params["log_format"],
         ready_file=params["ready_file"],

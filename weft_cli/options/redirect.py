@@ -17,12 +17,18 @@ if TYPE_CHECKING:
 fail_open_option = click.option(
     "--fail-open",
     is_flag=True,
-    help="While the sidecar is down, let connections to --catch addresses pass directly, without mTLS.",
+    help="While the sidecar is down, let connections to caught real addresses pass directly, without mTLS.",
 )
 dry_run_option = click.option("--dry-run", is_flag=True, help="Print the changes, and make none.")
 
 
 def listener_options(function: FC) -> FC:
+    function = click.option(
+        "--catch-catalog/--no-catch-catalog",
+        default=None,
+        help="Also redirect connections to the addresses at which the catalog lists instances of the mesh, "
+        "as in NAME.service.consul.  [default: only in `weft redirect on`]",
+    )(function)
     function = click.option(
         "--catch",
         multiple=True,
@@ -74,8 +80,10 @@ def build_redirect(service: str, port: int, params: Mapping[str, Any], slice_nam
     from ..redirect import machine
     from ..redirect.rules import Redirect
 
-    if params["fail_open"] and not params["catch"]:
-        raise click.UsageError("--fail-open needs --catch: only a sidecar can reach a virtual address")
+    if params["fail_open"] and not (params["catch"] or params["catch_catalog"]):
+        raise click.UsageError(
+            "--fail-open needs --catch or --catch-catalog: only a sidecar can reach a virtual address"
+        )
     return Redirect(
         validate_service_name(service),
         port,
@@ -83,4 +91,5 @@ def build_redirect(service: str, port: int, params: Mapping[str, Any], slice_nam
         cgroup=machine.cgroup_of(slice_name) if slice_name else "",
         addresses=tuple(map(parse_real_address, parse_catch_addresses(params["catch"]))),
         fail_open=params["fail_open"],
+        catches_catalog=bool(params["catch_catalog"]),
     )

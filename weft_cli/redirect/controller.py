@@ -1,6 +1,8 @@
 """Keeps a service's nftables redirect rules active for exactly as long as its sidecar listens."""
 
 import asyncio
+import contextlib
+import time
 from collections.abc import Callable
 
 import structlog
@@ -8,9 +10,12 @@ import structlog
 from weft.kernel.errors import EnvironmentProblem, PortTaken
 
 from . import machine, nft, rules
+from .feed import Addresses, AddressFeed
 from .rules import Redirect
 
 POLL_S = 0.2
+SILENCE_S = 3.0  # a sidecar that listens, and names no addresses for this long, catches none
+PAUSE_MIN_S = 0.01  # so that a flood of connections to the feed takes little CPU
 
 log = structlog.get_logger(__name__)
 
@@ -22,6 +27,7 @@ class RedirectController:
     _session: nft.NftSession
     _is_catching: bool
     _cgroup_id: int
+    _loaded: Addresses
 
     def __init__(self, redirect: Redirect, sidecar_uid: Callable[[], int | None]) -> None:
         self._redirect = redirect
@@ -29,27 +35,59 @@ class RedirectController:
         if any(loaded.is_held and loaded.service == redirect.service for loaded in nft.list_loaded()):
             raise EnvironmentProblem(f"{redirect.service} is redirected already; see: weft redirect list")
         check_conflicts(redirect)
+        self._wanted: Addresses = {}
+        self._heard_at = time.monotonic()  # when a sidecar last named addresses, or none listened
         self._load()
+        try:
+            self._feed = AddressFeed(redirect.port, sidecar_uid) if redirect.catches_catalog else None
+        except EnvironmentProblem:
+            self._session.close()
+            raise
 
     def update(self) -> bool:
-        """Turns the redirect on if the sidecar listens, and off otherwise. Returns whether it is on."""
+        """Turns the redirect on if the sidecar listens, and off otherwise.
+
+        Returns whether it is on, and has the catalog's addresses.
+        """
         redirect = self._redirect
         if not self._session.is_alive() or self._cgroup_id != self._find_cgroup():
             self._session.close()
             self._load()
         uid = machine.listener_uid(redirect.port)
         listens = uid is not None and uid == self._sidecar_uid()
+        has_addresses = self._follow_feed(listens)
         if listens != self._is_catching:
             commands = rules.redirect_rules(redirect) if listens else rules.flush_redirect_rules(redirect)
             self._session.run(commands)
             self._is_catching = listens
             log.info("redirecting" if listens else "not redirecting: no sidecar listens", port=redirect.port)
-        return listens
+        return listens and has_addresses
+
+    async def start(self) -> None:
+        """Waits briefly for the catalog's addresses, so that the application's first calls are caught."""
+        while not self.update() and self._is_catching:
+            await self.pause()
+
+    async def pause(self) -> None:
+        """Returns when the next `update` is due."""
+        if self._feed is None:
+            await asyncio.sleep(POLL_S)
+            return
+        await asyncio.sleep(PAUSE_MIN_S)
+        loop = asyncio.get_running_loop()
+        has_news = asyncio.Event()
+        loop.add_reader(self._feed.fileno(), has_news.set)
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(POLL_S):
+                    await has_news.wait()
+        finally:
+            loop.remove_reader(self._feed.fileno())
 
     async def watch_sidecar(self) -> None:
         while True:
             self.update()
-            await asyncio.sleep(POLL_S)
+            await self.pause()
 
     def close(self) -> None:
         """Ends the redirect, but keeps the guard table, whose rules then reject mesh connections.
@@ -59,13 +97,40 @@ class RedirectController:
         try:
             nft.run(rules.guard_rules(self._redirect))
         finally:
-            self._session.close()
+            self._release()
 
     def remove(self) -> None:
-        self._session.close()
+        self._release()
         nft.remove_guard(self._redirect.service)
 
+    def _release(self) -> None:
+        self._session.close()
+        if self._feed is not None:
+            self._feed.close()
+
+    def _follow_feed(self, listens: bool) -> bool:
+        """Loads the addresses that the sidecar names. Returns False while they are still expected.
+
+        While no sidecar listens, the last ones stay, so that their calls do not leave in the clear.
+        """
+        if self._feed is None:
+            return True
+        named = self._feed.read()
+        if named is not None or not listens:
+            self._heard_at = time.monotonic()
+        elif time.monotonic() - self._heard_at > SILENCE_S:
+            named = {}
+        if named is not None:
+            self._wanted = named
+        if self._wanted is not self._loaded:
+            loaded = set(self._loaded.values())
+            for command in rules.catalog_changes(self._redirect, loaded, set(self._wanted.values())):
+                self._session.run([command])
+            self._loaded = self._wanted
+        return named is not None
+
     def _load(self) -> None:
+        self._loaded = {}
         self._cgroup_id = self._find_cgroup()
         self._is_catching = False
         self._session = nft.NftSession()

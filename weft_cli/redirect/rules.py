@@ -4,6 +4,7 @@ The redirect table belongs to the process that loads it. Others cannot flush it,
 when that process ends. The guard table stays, and refuses the connections that nothing has redirected.
 """
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 from weft.protocol.transparent import VIRTUAL_RANGE
@@ -16,6 +17,10 @@ _PRIORITY = -110  # before the NAT rules of Docker and firewalld, which start at
 # Matches only SYN packets. Loading the first NAT rule turns conntrack on, which would then treat connections
 # that are already open as new, and redirect them.
 _NEW = "tcp flags & (fin|syn|rst|ack) == syn"
+_CATALOG = "catalog"  # the set with the catalog's addresses; only the redirect table has it
+_IN_CATALOG = f"ip daddr . tcp dport @{_CATALOG}"
+_RESET = "counter reject with tcp reset"
+_ELEMENTS_MAX = 500  # of one transaction, which must fit into a socket's buffer
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +36,7 @@ class Redirect:
     cgroup: str = ""
     addresses: tuple[tuple[str, int], ...] = ()  # real addresses to catch, besides the virtual range
     fail_open: bool = False
+    catches_catalog: bool = False  # also the addresses that the sidecar names
 
     @property
     def table(self) -> str:
@@ -74,6 +80,7 @@ def owned_table(redirect: Redirect) -> list[str]:
         f"add chain {table} catch {{ type nat hook output priority {priority}; }}",
         *_dummy_nat_rules(table),
         *_reject_rules(table, redirect),
+        *_catalog_rules(redirect),
     ]
 
 
@@ -92,14 +99,26 @@ def initial_rules(redirect: Redirect) -> list[str]:
 
 def redirect_rules(redirect: Redirect) -> list[str]:
     action = f"counter redirect to :{redirect.port}"
+    of_catalog = [_IN_CATALOG] if redirect.catches_catalog else []
     return [
         f"add rule {redirect.table} catch {to} {_NEW} {_source_match(redirect)} {action}"
-        for to in (f"ip daddr {VIRTUAL_RANGE}", *_address_matches(redirect))
+        for to in (f"ip daddr {VIRTUAL_RANGE}", *_address_matches(redirect), *of_catalog)
     ]
 
 
 def flush_redirect_rules(redirect: Redirect) -> list[str]:
     return [f"flush chain {redirect.table} catch"]
+
+
+def catalog_changes(
+    redirect: Redirect, loaded: set[tuple[str, int]], wanted: set[tuple[str, int]]
+) -> Iterator[str]:
+    """Yields the commands that turn the set of the catalog's addresses from `loaded` into `wanted`."""
+    for verb, addresses in (("add", wanted - loaded), ("delete", loaded - wanted)):
+        elements = [f"{host} . {port}" for host, port in sorted(addresses)]
+        for at in range(0, len(elements), _ELEMENTS_MAX):
+            listed = ", ".join(elements[at : at + _ELEMENTS_MAX])
+            yield f"{verb} element {redirect.table} {_CATALOG} {{ {listed} }}"
 
 
 def all_rules(redirect: Redirect) -> list[str]:
@@ -117,14 +136,21 @@ def _reject_rules(table: str, redirect: Redirect) -> list[str]:
     """Returns rules that reject mesh connections which were not redirected to the sidecar. `weft redirect
     list` parses the nftables comment on the first rule."""
     rule = f"add rule {table} refuse"
-    reset = "counter reject with tcp reset"
     closed = [] if redirect.fail_open else _address_matches(redirect)
     comment = f"port {redirect.port} for {redirect.caught}"[:128]  # nft's limit
     return [
         f"add chain {table} refuse {{ type filter hook output priority 0; }}",
-        f'{rule} ip daddr {VIRTUAL_RANGE} meta l4proto tcp {reset} comment "{comment}"',
-        *(f"{rule} {to} {_NEW} {_source_match(redirect)} {reset}" for to in closed),
+        f'{rule} ip daddr {VIRTUAL_RANGE} meta l4proto tcp {_RESET} comment "{comment}"',
+        *(f"{rule} {to} {_NEW} {_source_match(redirect)} {_RESET}" for to in closed),
     ]
+
+
+def _catalog_rules(redirect: Redirect) -> list[str]:
+    if not redirect.catches_catalog:
+        return []
+    empty_set = f"add set {redirect.table} {_CATALOG} {{ type ipv4_addr . inet_service; }}"
+    refusal = f"add rule {redirect.table} refuse {_IN_CATALOG} {_NEW} {_source_match(redirect)} {_RESET}"
+    return [empty_set] if redirect.fail_open else [empty_set, refusal]
 
 
 def _address_matches(redirect: Redirect) -> list[str]:

@@ -18,7 +18,7 @@ from weft.protocol.check_outputs import is_expired
 from weft.protocol.instance_names import service_of, split_instance
 from weft.protocol.peers import split_qualified
 from weft.protocol.ports import split_port
-from weft.protocol.supervised import APPLICATION_CHECK, DRAIN_REASON, SUPERVISED_KEY
+from weft.protocol.supervised import APPLICATION_CHECK, DRAIN_REASON, PUBLIC_PORTS_KEY, SUPERVISED_KEY
 from weft.protocol.transparent import TRANSPARENT
 
 from ..client.api import ApiClient, ApiError, is_local
@@ -83,6 +83,7 @@ class Instance:
     meta: tuple[tuple[str, str], ...] = ()
     local_address: str = ""  # where the sidecar finds the application, if not on 127.0.0.1
     named_ports: tuple[tuple[str, int], ...] = ()  # one of them is `port`
+    public_ports: tuple[int, ...] = ()
     is_address_given: bool = False  # by --address
     # What mesh discovery adds: upstreams, and what the application has registered. The options above win.
     discovered: tuple[Upstream, ...] = ()
@@ -136,6 +137,8 @@ class Instance:
             sidecar["Proxy"] |= {"Mode": TRANSPARENT, "TransparentProxy": settings}
         if self.tags or self.meta or self.own_tags or self.own_meta:
             sidecar["Proxy"]["Config"] = {SUPERVISED_KEY: True}
+        if self.public_ports:
+            sidecar["Proxy"].setdefault("Config", {})[PUBLIC_PORTS_KEY] = list(self.public_ports)
         if self.local_address:
             sidecar["Proxy"]["LocalServiceAddress"] = self.local_address
         if self.address:

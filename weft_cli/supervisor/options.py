@@ -154,6 +154,10 @@ def supervise(
     inherited = without_working_directory(child_environment(os.environ))
     if linger_s := params.get("linger"):
         inherited["WEFT_LINGER"] = f"{linger_s:f}s"
+    if (catches_catalog := params.get("catch_catalog")) is not None:
+        inherited["WEFT_CATCH_CATALOG"] = str(
+            int(catches_catalog)
+        )  # after a rollback, a flag would be refused
     environment = {
         name: value
         for name, value in child_environment(os.environ).items()
@@ -265,8 +269,9 @@ def build_instance(api: "ApiClient", service: str, params: Mapping[str, Any]) ->
     from .application_check import LOOPBACK
     from .instance import Instance, free_port, own_address
 
-    if params.get("catch") and not params["redirect_port"]:
-        raise click.UsageError("--catch needs --redirect-port, or --redirect of `weft run`")
+    if (params.get("catch") or params.get("catch_catalog")) and not params["redirect_port"]:
+        flag = "--catch" if params["catch"] else "--catch-catalog"
+        raise click.UsageError(f"{flag} needs --redirect-port, or --redirect of `weft run`")
     upstreams = tuple(map(parse_upstream, params["upstream"]))
     named = params.get("named_ports", {})
     bound = [(host, port) for port in named.values() or [params["port"]] for host in LOOPBACK]
@@ -276,6 +281,7 @@ def build_instance(api: "ApiClient", service: str, params: Mapping[str, Any]) ->
             f"port {twice[0]} is given twice; the application and each upstream need their own, or "
             f"another loopback address, as in NAME=127.0.0.2:{twice[0]}"
         )
+    public = public_ports(params.get("public_port", ()), params["port"], named)
     address = own_address(api.registry)
     instance_id = params["id"] or default_id(service, params["port"] or 0, is_remote=bool(address))
     address = params["address"] or address
@@ -284,6 +290,7 @@ def build_instance(api: "ApiClient", service: str, params: Mapping[str, Any]) ->
         id=instance_id,
         port=params["port"] or 0,
         named_ports=tuple(named.items()),
+        public_ports=tuple(sorted(public)),
         address=address,
         is_address_given=bool(params["address"]),
         sidecar_port=params.get("sidecar_port") or (free_port(address) if address else 0),

@@ -182,7 +182,7 @@ class InstanceSupervisor:
         if self._discovery is not None:
             await self._discovery.serve()
         if self._redirect is not None:
-            self._redirect.update()
+            await self._redirect.start()
             self._tasks.spawn_loop(partial(self._watch_redirect, self._redirect), "redirect")
         if self._application is not None:
             await self._await_upstreams()

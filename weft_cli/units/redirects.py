@@ -36,6 +36,7 @@ def render_files(redirect: Redirect, catch: Sequence[str], applications: Sequenc
     unit = unit_of(redirect.service)
     slice_name = slice_of(redirect.service)
     shared = [f"WEFT_REDIRECT_PORT={redirect.port}", f"WEFT_CATCH={' '.join(catch)}"]
+    shared.append(f"WEFT_CATCH_CATALOG={int(redirect.catches_catalog)}")
     caught = f"WEFT_SLICE={slice_name}" if applications else f"WEFT_USER={redirect.uid}"
     contents = {
         _settings_path(service): [*shared, caught, f"WEFT_FAIL_OPEN={int(redirect.fail_open)}"],

@@ -10,7 +10,7 @@ TOPICS = {
     "Health checks": "--check-*",
     "Stopping": "--stop-signal --stop-timeout --drain-timeout --linger",
     "Mesh discovery": "--mesh-discovery --discovery-addr",
-    "Transparent proxy": "--redirect --redirect-port --catch --fail-open",
+    "Transparent proxy": "--redirect --redirect-port --catch --catch-catalog --fail-open",
     "Proxy": "--sidecar-port --registry --admin-* --state-dir --workers --takeover --reload --prometheus-*",
     "Cluster": "--datacenter --node-* --cluster-id --bootstrap-expect --retry-join --share-dir --consensus "
     "--no-peering",

@@ -8,6 +8,7 @@ from click.testing import CliRunner
 from weft_cli.commands.redirect import command
 
 ON = "on web --redirect-port 15001"
+HOLD = "hold --service web --sidecar-user 0"
 
 
 def dry_run(typed):
@@ -16,9 +17,28 @@ def dry_run(typed):
 
 def test_each_nftables_redirect_rule_matches_on_uid_and_destination():
     lines = dry_run(f"{ON} --user 2001 --catch 10.0.0.7:5432=db").output.splitlines()
-    virtual, real = (it for it in lines if "redirect to :15001" in it and "meta skuid 2001" in it)
+    virtual, real, of_catalog = (it for it in lines if "redirect to :15001" in it and "meta skuid 2001" in it)
     assert "ip daddr 240.0.0.0/4" in virtual and "ip daddr 10.0.0.7 tcp dport 5432" in real
+    assert "ip daddr . tcp dport @catalog" in of_catalog
     assert all("hook output" in it for it in lines if "hook" in it)
+
+
+@pytest.mark.parametrize(
+    ("typed", "catches"),
+    [(ON, True), (f"{ON} --no-catch-catalog", False), (HOLD, False), (f"{HOLD} --catch-catalog", True)],
+)
+def test_only_redirect_on_catches_the_catalog_unasked(typed, catches):
+    """So a redirect of an earlier release, whose unit runs `hold`, stays as it is."""
+    output = dry_run(f"{typed} --user 2001").output
+    assert "redirect to :15001" in output
+    assert ("@catalog" in output) is catches
+    assert output.count("WEFT_CATCH_CATALOG=1") == 2 * (typed == ON)
+
+
+@pytest.mark.parametrize(("flags", "refuses"), [("", True), ("--fail-open", False)])
+def test_catalog_addresses_are_refused_without_a_sidecar_unless_they_fail_open(flags, refuses):
+    lines = dry_run(f"{ON} --user 2001 {flags}").output.splitlines()
+    assert any("@catalog" in line and "reject" in line for line in lines) is refuses
 
 
 @pytest.mark.parametrize(
@@ -29,7 +49,7 @@ def test_each_nftables_redirect_rule_matches_on_uid_and_destination():
         (f"{ON} --unit ../a", "not a valid unit name"),
         (f"{ON} --unit a --user 1", "either --unit or --user"),
         (f"{ON} --user no-such-user", "there is no user"),
-        (f"{ON} --fail-open", "needs --catch"),
+        (f"{ON} --no-catch-catalog --fail-open", "needs --catch"),
         (f"{ON} --catch 10.0.0.7:22=a", "SSH is never redirected"),
         (f"{ON} --catch 10.0.0.7:53=a", "DNS is never redirected"),
         (f"{ON} --catch 169.254.0.7:80=a", "link-local"),

@@ -428,7 +428,7 @@ Global___Delta: _TypeAlias = Delta  # noqa: Y015
 
 @_typing.final
 class Patch(_message.Message):
-    """Turns the endpoints, revocations or `Intentions.rules` that a proxy has acknowledged into their next version."""
+    """Turns the endpoints, addresses, revocations or `Intentions.rules` that a proxy has acknowledged into their next version."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -469,7 +469,7 @@ Global___Patch: _TypeAlias = Patch  # noqa: Y015
 class Resource(_message.Message):
     """Names: "proxy", "bundle/<trust domain>", "intentions", "revocations",
     "upstream/<name>", "target/<target id>", "endpoints/<target id>",
-    "jwt-provider/<name>", "egress". Only for gateways: "mesh-gateway",
+    "addresses/<upstream>", "jwt-provider/<name>", "egress". Only for gateways: "mesh-gateway",
     "sni-routes/<service>", "ingress", "terminating-gateway".
 
     A target is what a route, a split or a fail-over list ends at: the instances
@@ -500,6 +500,7 @@ class Resource(_message.Message):
     TERMINATING_GATEWAY_FIELD_NUMBER: _builtins.int
     INGRESS_FIELD_NUMBER: _builtins.int
     SNI_ROUTES_FIELD_NUMBER: _builtins.int
+    ADDRESSES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     version: _builtins.str
     """Equal content has an equal version (a content hash)."""
@@ -529,6 +530,8 @@ class Resource(_message.Message):
     def ingress(self) -> Global___Ingress: ...
     @_builtins.property
     def sni_routes(self) -> Global___SniRoutes: ...
+    @_builtins.property
+    def addresses(self) -> Global___Addresses: ...
     def __init__(
         self,
         *,
@@ -547,12 +550,13 @@ class Resource(_message.Message):
         terminating_gateway: Global___TerminatingGateway | None = ...,
         ingress: Global___Ingress | None = ...,
         sni_routes: Global___SniRoutes | None = ...,
+        addresses: Global___Addresses | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "bundle", b"bundle", "egress", b"egress", "endpoints", b"endpoints", "ingress", b"ingress", "intentions", b"intentions", "jwt_provider", b"jwt_provider", "mesh_gateway", b"mesh_gateway", "proxy", b"proxy", "revocations", b"revocations", "sni_routes", b"sni_routes", "target", b"target", "terminating_gateway", b"terminating_gateway", "upstream", b"upstream"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "body", b"body", "bundle", b"bundle", "egress", b"egress", "endpoints", b"endpoints", "ingress", b"ingress", "intentions", b"intentions", "jwt_provider", b"jwt_provider", "mesh_gateway", b"mesh_gateway", "proxy", b"proxy", "revocations", b"revocations", "sni_routes", b"sni_routes", "target", b"target", "terminating_gateway", b"terminating_gateway", "upstream", b"upstream"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "bundle", b"bundle", "egress", b"egress", "endpoints", b"endpoints", "ingress", b"ingress", "intentions", b"intentions", "jwt_provider", b"jwt_provider", "mesh_gateway", b"mesh_gateway", "name", b"name", "proxy", b"proxy", "revocations", b"revocations", "sni_routes", b"sni_routes", "target", b"target", "terminating_gateway", b"terminating_gateway", "upstream", b"upstream", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "body", b"body", "bundle", b"bundle", "egress", b"egress", "endpoints", b"endpoints", "ingress", b"ingress", "intentions", b"intentions", "jwt_provider", b"jwt_provider", "mesh_gateway", b"mesh_gateway", "name", b"name", "proxy", b"proxy", "revocations", b"revocations", "sni_routes", b"sni_routes", "target", b"target", "terminating_gateway", b"terminating_gateway", "upstream", b"upstream", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_body: _TypeAlias = _typing.Literal["proxy", "bundle", "intentions", "revocations", "upstream", "endpoints", "target", "jwt_provider", "egress", "mesh_gateway", "terminating_gateway", "ingress", "sni_routes"]  # noqa: Y015
+    _WhichOneofReturnType_body: _TypeAlias = _typing.Literal["proxy", "bundle", "intentions", "revocations", "upstream", "endpoints", "target", "jwt_provider", "egress", "mesh_gateway", "terminating_gateway", "ingress", "sni_routes", "addresses"]  # noqa: Y015
     _WhichOneofArgType_body: _TypeAlias = _typing.Literal["body", b"body"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_body) -> _WhichOneofReturnType_body | None: ...
 
@@ -2501,6 +2505,55 @@ class Endpoints(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Endpoints: _TypeAlias = Endpoints  # noqa: Y015
+
+@_typing.final
+class Addresses(_message.Message):
+    """The real addresses at which the catalog lists an upstream's instances. The proxy's redirect catches them.
+    Only with the feature "addresses".
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Row(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        ADDRESS_FIELD_NUMBER: _builtins.int
+        INSTANCE_KEY_FIELD_NUMBER: _builtins.int
+        LIKENESS_FIELD_NUMBER: _builtins.int
+        address: _builtins.str
+        """"<IPv4 address>:<port>" """
+        instance_key: _builtins.str
+        """the instance may have gone"""
+        likeness: _builtins.int
+        def __init__(
+            self,
+            *,
+            address: _builtins.str = ...,
+            instance_key: _builtins.str = ...,
+            likeness: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "instance_key", b"instance_key", "likeness", b"likeness"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    ROWS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def rows(self) -> _containers.RepeatedCompositeFieldContainer[Global___Addresses.Row]: ...
+    def __init__(
+        self,
+        *,
+        rows: _abc.Iterable[Global___Addresses.Row] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["rows", b"rows"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Addresses: _TypeAlias = Addresses  # noqa: Y015
 
 @_typing.final
 class GatewayAddress(_message.Message):
