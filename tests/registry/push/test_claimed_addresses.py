@@ -1,0 +1,159 @@
+"""Which addresses of the catalog a redirect catches, and the rows that they lead to."""
+
+from dataclasses import replace
+
+import pytest
+
+from registry.catalog.named_ports import NamedPort
+from registry.catalog.tables.services import INGRESS_GATEWAY, TaggedAddress
+from sidecar.config.dialled_rows import dialled_row
+from tests.registry.push.caught_addresses import Site
+from tests.support.control_plane.catalog import proxy, server, service
+from tests.support.control_plane.proxy_world import put
+from weft.protocol.rows import Row, likeness_of
+
+HTTP = "10.1.0.1:8080"
+ADMIN = "10.1.0.1:9090"
+PORTS = NamedPort("admin", 9090), NamedPort("http", 8080)
+TRANSPARENT = ("127.0.0.1", 15001)
+
+
+@pytest.fixture
+def site():
+    return Site()
+
+
+def dial(site, upstream, host, port):
+    return dialled_row(site.snapshot(), upstream, TRANSPARENT, lambda: (host, port))
+
+
+def test_each_port_leads_to_its_upstream_with_a_likeness_that_the_endpoint_has(site):
+    site.add(1, ports=PORTS, tags=("primary",))
+    assert site.caught() == {HTTP: "orders", ADMIN: "orders:admin"}
+    snapshot = site.snapshot()
+    (instance,) = snapshot.targets[snapshot.upstreams["orders:admin"].default_target].instances
+    assert dial(site, "orders:admin", "10.1.0.1", 9090) == Row(
+        "orders", instance.key, (), *instance.likenesses
+    )
+
+
+def test_a_further_row_gives_its_port_its_own_likeness(site):
+    site.add(1, ports=PORTS, tags=("http",))
+    site.put(1, service("further", "orders", port=9090, tags=("grpc",)))
+    assert dial(site, "orders:admin", "10.1.0.1", 9090).likeness == likeness_of(["grpc"], {})
+    assert dial(site, "orders", "10.1.0.1", 8080).likeness == likeness_of(["http"], {})
+
+
+def test_virtual_and_explicitly_caught_addresses_name_no_row(site):
+    site.add(1)
+    settings = b'{"TransparentProxy":{"Addresses":{"10.1.0.1:8080":"orders"}}}'
+    site.world.register(proxy("web-1", "web", mode="transparent", rest_json=settings))
+    assert dial(site, "orders", "10.1.0.1", 8080) is None
+    assert dial(site, "orders", "240.0.0.2", 8080) is None
+
+
+def test_an_address_that_was_released_before_the_first_byte_leads_to_no_instance(site):
+    site.add(1)
+    assert dial(site, "orders", "10.1.0.2", 8080) == Row("orders", "", (), 0)
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"address": "10.1.0.1"},
+        {"address": "vm1.example.org"},
+        {"of_node": {"address": "fd00::1", "tagged_addresses": {"lan_ipv4": "10.1.0.1"}}},
+        {"tagged_addresses": {"lan_ipv4": TaggedAddress("10.9.9.9", 8080)}, "address": "10.1.0.1"},
+        {"of_proxy": {"config_json": b'{"weft_public_ports":"8080"}'}},
+    ],
+)
+def test_only_the_own_nodes_address_is_caught(site, fields):
+    site.add(1, **fields)
+    assert site.caught() == {HTTP: "orders"}
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"address": "10.1.0.2"},
+        {"address": "localhost"},
+        {"of_node": {"address": "127.0.0.1"}},
+        {"of_node": {"address": "169.254.0.7"}},
+        {"of_node": {"address": "fd00::1"}},
+        {"of_proxy": {"config_json": b'{"weft_public_ports":[8080]}'}},
+        {"of_proxy": {"local_address": "10.1.0.1"}},
+        *({"port": port} for port in (0, 22, 53, 8300, 8501, 8502, 8600, 21000)),
+    ],
+    ids=str,
+)
+def test_foreign_public_and_reserved_addresses_are_not_caught(site, fields):
+    site.add(1, **fields)
+    site.add(3)
+    assert site.caught() == {"10.1.0.3:8080": "orders"}
+
+
+def test_an_instance_without_a_sidecar_is_not_caught(site):
+    site.add(1)
+    site.put(2, service("orders-2", "orders"))
+    assert site.caught() == {HTTP: "orders"}
+
+
+@pytest.mark.parametrize(
+    ("number", "rival"),
+    [
+        (1, service("db")),
+        (1, service("db", port=1, ports=(NamedPort("a", 1), NamedPort("b", 8080)))),
+        (2, service("db", address="10.1.0.1")),
+        (1, replace(proxy("db", "db"), name="orders", port=8080)),
+    ],
+)
+def test_an_address_is_not_caught_while_another_service_claims_it(site, number, rival):
+    site.add(1)
+    assert site.caught()
+    site.put(number, rival)
+    assert site.caught() == {}
+    site.remove(number, rival.id)
+    assert site.caught() == {HTTP: "orders"}
+
+
+def test_ports_of_servers_and_of_an_ingress_are_not_caught(site):
+    site.add(1, ports=PORTS)
+    site.put(1, service("edge", kind=INGRESS_GATEWAY, port=0))
+    assert len(site.caught()) == 2
+    put(site.world, "ingress-gateway", "edge", Listeners=[{"Port": 9090, "Services": [{"Name": "orders"}]}])
+    assert site.caught() == {HTTP: "orders"}
+    row = server("s1")
+    site.put(1, replace(row, port=8300, meta={**row.meta, "grpc_tls_port": "8080"}))
+    assert site.caught() == {}
+
+
+def test_an_address_that_has_passed_to_a_new_node_leads_to_the_new_instance(site):
+    site.add(2, of_node={"address": "10.1.0.1"})
+    site.add(1)
+    assert dial(site, "orders", "10.1.0.1", 8080).instance_key == "dc1/vm1/orders-1-sidecar-proxy"
+
+
+@pytest.mark.parametrize(
+    ("rule", "caught"),
+    [
+        ({"Action": "deny"}, set()),
+        ({"Permissions": [{"Action": "allow", "Port": "admin"}]}, {ADMIN}),
+        ({"Permissions": [{"Action": "deny", "Port": "http"}, {"Action": "allow", "Port": "*"}]}, {ADMIN}),
+        (
+            {
+                "Permissions": [
+                    {"Action": "deny", "Port": "http", "HTTP": {"PathPrefix": "/x"}},
+                    {"Action": "allow", "Port": "http"},
+                ]
+            },
+            {HTTP},
+        ),
+    ],
+)
+def test_only_ports_that_intentions_allow_are_caught_also_of_a_declared_upstream(site, rule, caught):
+    site.add(1, ports=PORTS)
+    settings = b'{"TransparentProxy":{"Addresses":{"10.7.7.7:80":"orders"}}}'
+    site.world.register(proxy("web-1", "web", mode="transparent", rest_json=settings))
+    assert len(site.caught()) == 2
+    put(site.world, "service-intentions", "orders", Sources=[{"Name": "web", **rule}])
+    assert set(site.caught()) == caught
