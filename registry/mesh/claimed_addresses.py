@@ -17,8 +17,9 @@ from ..catalog.proxy_config import parse_object
 from ..catalog.rules import host_in
 from ..catalog.servers import SERVER_SERVICE
 from ..catalog.state import State
+from ..catalog.tables.checks import CRITICAL, checks_of, worst_status
 from ..catalog.tables.nodes import NODES, Node
-from ..catalog.tables.services import SERVICES, Proxy, Service
+from ..catalog.tables.services import SERVICES, Proxy, Service, get_instance
 from ..catalog.tables.spare_certificates import gateway_entries
 from ..intentions.match import check
 from .endpoints import application_of
@@ -41,6 +42,7 @@ class Listing(NamedTuple):
 class Claim(NamedTuple):
     address: str  # `IP:PORT`
     service: str
+    row_key: str  # the instance key of the row that claims it
     listing: Listing | None = None  # set for a port of an instance in the mesh, at its own node's address
 
 
@@ -54,6 +56,12 @@ def listing_of(claims: Sequence[Claim]) -> Listing | None:
     return max((claim.listing for claim in claims if claim.listing), default=None)
 
 
+def serves_before_its_sidecar(state: State, listing: Listing, claims: Sequence[Claim]) -> bool:
+    """Whether a row at the address passes while the sidecar does not, as when a running program gets one."""
+    is_listed = any(_passes(state, claim.row_key) for claim in claims)
+    return is_listed and not _passes(state, listing.instance_key)
+
+
 def claims_of_node(state: State, name: str) -> Iterator[Claim]:
     node = state[NODES].get((name,))
     if node is None:
@@ -63,7 +71,7 @@ def claims_of_node(state: State, name: str) -> Iterator[Claim]:
         is_wefts = bool(row.kind) or row.name == SERVER_SERVICE
         for host in _hosts_of(row, node):
             for port in _claimed_ports(state, row):
-                yield Claim(f"{host}:{port}", NOBODY if is_wefts else row.name)
+                yield Claim(f"{host}:{port}", NOBODY if is_wefts else row.name, row.instance_key)
         if row.proxy and (application := application_of(state, row)):
             yield from _claims_in_mesh(node, application, row, rows)
 
@@ -80,6 +88,11 @@ def may_call(state: State, source: str, service: str, port: str, *, default_allo
     return False
 
 
+def _passes(state: State, instance_key: str) -> bool:
+    row = get_instance(state, instance_key)
+    return row is not None and worst_status(checks_of(state, row)) != CRITICAL
+
+
 def _claims_in_mesh(
     node: Node, application: Service, sidecar: Service, rows: list[Service]
 ) -> Iterator[Claim]:
@@ -89,12 +102,12 @@ def _claims_in_mesh(
         for port, name in names.items():
             address = f"{host}:{port}"
             if _is_public(sidecar.proxy, host, port) or port in _USUAL_PORTS or not _may_be_caught(address):
-                yield Claim(address, NOBODY)
+                yield Claim(address, NOBODY, application.instance_key)
                 continue
             upstream = with_port(application.name, name)
             likeness = likeness_of_row(_row_with_port(application, port, rows))
             listing = Listing(sidecar.indexes.create, upstream, sidecar.instance_key, likeness)
-            yield Claim(address, application.name, listing)
+            yield Claim(address, application.name, application.instance_key, listing)
 
 
 def _row_with_port(application: Service, port: int, of_node: list[Service]) -> Service:

@@ -16,10 +16,17 @@ from weft.protocol.ports import split_port
 from ..catalog.state import WATCH_EVERYTHING, State, WatchKey
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, watch_config_kind
 from ..catalog.tables.nodes import NODES, watch_node
-from ..catalog.tables.services import SERVICES, SERVICES_BY_KIND
+from ..catalog.tables.services import SERVICES, SERVICES_BY_KIND, split_instance_key
 from ..config_entries.ingress_gateways import ApiGateway, IngressGateway
 from ..intentions.match import policy_tables
-from ..mesh.claimed_addresses import Claim, Listing, claims_of_node, listing_of, may_call
+from ..mesh.claimed_addresses import (
+    Claim,
+    Listing,
+    claims_of_node,
+    listing_of,
+    may_call,
+    serves_before_its_sidecar,
+)
 from ..mesh.memo import Memo, versioned_resource
 from .fanout import Subscriber
 
@@ -44,6 +51,7 @@ class AddressBook:
         self._present: dict[str, Listing] = {}
         self._gone: dict[str, _Gone] = {}  # the first ends first
         self._caught: dict[str, Listing] = {}
+        self._waiting: dict[str, WatchKey] = {}  # addresses whose sidecars are not up yet, with their nodes
         self._by_upstream = defaultdict[str, dict[str, Listing]](dict)
         self._resources: dict[str, pb.Resource] = {}  # by upstream
         self._memo = Memo()
@@ -70,14 +78,14 @@ class AddressBook:
         """Moves to `state` in steps, and returns the proxies that need a push."""
         if self._state is None and not self._readers:
             return []
-        addresses = self._expire(now)
+        addresses = self._expire(now) | self._waiting_at(touched)
         for node in self._changed_nodes(state, touched):
             addresses |= self._replace_claims(node, frozenset(claims_of_node(state, node)))
             yield
         self._state = state
         upstreams = set[str]()
         for address in addresses:
-            upstreams |= self._settle(address, now)
+            upstreams |= self._settle(state, address, now)
             yield
         for upstream in upstreams:
             self._rebuild(upstream)
@@ -131,16 +139,25 @@ class AddressBook:
                 del self._claims[claim.address]
         return {claim.address for claim in claims ^ old}
 
+    def _waiting_at(self, touched: Collection[WatchKey]) -> set[str]:
+        is_all = WATCH_EVERYTHING in touched
+        return {address for address, node in self._waiting.items() if is_all or node in touched}
+
     def _expire(self, now: float) -> set[str]:
         addresses = {address for address, gone in self._gone.items() if gone.until <= now}
         for address in addresses:
             del self._gone[address]
         return addresses
 
-    def _settle(self, address: str, now: float) -> set[str]:
+    def _settle(self, state: State, address: str, now: float) -> set[str]:
         """Decides anew where the address leads. Returns the upstreams whose lists change by that."""
         claims = self._claims.get(address, [])
         listing = listing_of(claims)
+        self._waiting.pop(address, None)
+        if listing and address not in self._present and serves_before_its_sidecar(state, listing, claims):
+            _, node, _ = split_instance_key(listing.instance_key)
+            self._waiting[address] = watch_node(node)
+            listing = None
         self._remember(address, listing, claims, now)
         if not claims and address in self._gone:
             listing = self._gone[address].listing

@@ -16,7 +16,7 @@ from registry.push.fanout import Subscriber
 from registry.push.pusher import Stream
 from registry.push.session import Session
 from tests.registry.push.caught_addresses import FEATURES, Site
-from tests.support.control_plane.catalog import check, service, stamp
+from tests.support.control_plane.catalog import check, proxy, service, stamp
 from tests.support.control_plane.registry import running_registry
 from weft.mesh_client.session import apply_delta
 from weft.pb.mesh.v1 import mesh_pb2 as pb
@@ -63,6 +63,21 @@ def test_a_gone_instance_is_forgotten_once_another_service_has_its_address(site)
     assert SECOND not in site.caught()
 
 
+@pytest.mark.parametrize(("application", "is_caught_at_once"), [("passing", False), ("critical", True)])
+def test_a_running_program_is_caught_only_once_its_new_sidecar_is_up(site, application, is_caught_at_once):
+    def is_caught_with_sidecar(status):
+        sidecar = proxy("new", "orders", "vm1")
+        site.world.register(sidecar, check("listens", sidecar.id, status, "vm1"), on="vm1")
+        return "10.1.0.1:81" in site.caught()
+
+    site.world.register(
+        service("new", "orders", "vm1", port=81), check("app", "new", application, "vm1"), on="vm1"
+    )
+    assert is_caught_with_sidecar("critical") is is_caught_at_once
+    assert is_caught_with_sidecar("passing")
+    assert is_caught_with_sidecar("critical")
+
+
 def test_health_and_strangers_cause_no_push(site):
     site.world.register(check("alive", "orders-1", "critical", "vm1"), on="vm1")
     site.put(3, service("db"))
@@ -73,12 +88,12 @@ def test_health_and_strangers_cause_no_push(site):
 
 def test_the_book_stays_shut_while_no_proxy_asks(site):
     book = AddressBook(default_allow=True)
-    proxy = Subscriber(site.web.key, SIDECAR_FEATURES)
-    book.add(proxy)
+    plain = Subscriber(site.web.key, SIDECAR_FEATURES)
+    book.add(plain)
     touched = [key for key, _ in site.world.state.moved.items()]
     assert list(book.advance(site.world.state, touched, 0.0)) == []
     assert not book.is_affected_by(touched)
-    assert book.with_addresses(proxy, site.web.resources) is site.web.resources
+    assert book.with_addresses(plain, site.web.resources) is site.web.resources
 
 
 def test_a_long_list_cannot_crowd_out_the_others(site, monkeypatch):
@@ -141,10 +156,10 @@ async def test_a_server_pushes_a_claim_by_a_stranger_and_the_end_of_a_memory(vir
                 held.update((resource.name, resource) for resource in delta.upserts)
                 pusher.on_ack(stream, pb.Ack(nonce=delta.nonce))
 
-        proxy = {"DestinationServiceName": "orders", "DestinationServiceID": "orders"}
+        behind = {"DestinationServiceName": "orders", "DestinationServiceID": "orders"}
         for number in (1, 2, 3):
             await put(number, "orders")
-            await put(number, "sidecar", Kind="connect-proxy", Port=21000, Proxy=proxy)
+            await put(number, "sidecar", Kind="connect-proxy", Port=21000, Proxy=behind)
         await put(4, "db")
         await client.put("/v1/connect/intentions/exact?source=web&destination=orders", {"Action": "allow"})
         web = {"Name": "web", "Port": 1, "Connect": {"SidecarService": {"Proxy": {"Mode": "transparent"}}}}
