@@ -171,6 +171,7 @@ async def test_a_server_pushes_a_claim_by_a_stranger_and_the_end_of_a_memory(vir
         held = {}
         with pusher.subscribe(stream):
             await wait_until_caught(FIRST, SECOND, "10.1.0.3:8080")
+            await asyncio.sleep(2)  # on the virtual clock, until the pusher is idle
             await put(4, "db", Address="10.1.0.3")
             with virtual_clock.within(1):
                 await wait_until_caught(FIRST, SECOND)
