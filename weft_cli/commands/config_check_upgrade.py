@@ -10,7 +10,7 @@ import click
 from weft.protocol.releases import THIS_RELEASE
 
 from ..client.api import ApiClient, ApiError, api_options
-from ..upgrade_checks import access, entries, guards, logins, open_ports, tokens, versions
+from ..upgrade_checks import access, discovery, entries, guards, logins, open_ports, tokens, versions
 from ..upgrade_checks.finding import Finding
 from ..views.output import say, show_json, takes_format
 
@@ -29,6 +29,7 @@ CHECKS: dict[str, Check] = {
     "config entries": entries.check_entries,
     "folders": entries.check_folders,
     "registrations": entries.check_registrations,
+    "callers by mesh discovery": discovery.check_hosts_of_rows,
     "default tokens": access.check_default_tokens,
     "token for all services": tokens.check_services_token,
     "tokens that end": tokens.check_ending_tokens,

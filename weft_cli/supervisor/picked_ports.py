@@ -134,11 +134,15 @@ def pick_port(purpose: str, given: Collection[object]) -> int:
     The search begins at a hash of `purpose`. So a service usually gets its ports and its id back, and a port
     that has just become free rarely goes to another service.
     """
-    first = zlib.crc32(purpose.encode(errors="replace")) % len(PORTS)
+    first = PORTS.index(first_choice(purpose))
     for port in chain(PORTS[first:], PORTS[:first]):
         if _reserve(port, given):
             return port
     raise EnvironmentProblem(f"no port from {PORTS[0]} to {PORTS[-1]} is free; give numbers instead of env:")
+
+
+def first_choice(purpose: str) -> int:
+    return PORTS[zlib.crc32(purpose.encode(errors="replace")) % len(PORTS)]
 
 
 def _reserve(port: int, given: Collection[object]) -> bool:
