@@ -42,6 +42,7 @@ DEBIAN_PACKAGES = {
     "nft": "nftables",
     "iptables": "iptables",
     "conntrack": "conntrack",
+    "ss": "iproute2",
     "tinyproxy": "tinyproxy-bin",
     "aarch64-linux-gnu-gcc": "crossbuild-essential-arm64",
     "qemu-aarch64-static": "qemu-user-static",
@@ -54,6 +55,8 @@ BUILT = {
     "busy-grpc-go": "tests/interop/build-grpc-go",
     "honcho": "tests/interop/install-honcho",
     "spring-consul": "tests/interop/build-spring-consul",
+    "spring-shop": "tests/interop/build-spring-consul",
+    "upstream-prometheus": "tests/interop/install-consul-peers upstream-prometheus",
     "oidc-provider": "tests/interop/install-oidc-provider",
     **{
         f"{kind}-{language}": f"tests/interop/build-grpc-programs {kind}-{language}"

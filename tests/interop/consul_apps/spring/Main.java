@@ -51,6 +51,7 @@ public class Main {
         "--spring.application.name=" + args[0],
         "--server.address=" + args[2],
         "--server.port=" + args[4],
+        "--grpc.server.port=-1",
         "--spring.cloud.consul.host=127.0.0.1",
         "--spring.cloud.consul.port=" + args[6],
         "--spring.cloud.loadbalancer.cache.ttl=2s",
