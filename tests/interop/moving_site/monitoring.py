@@ -9,6 +9,7 @@ from tests.support.plugins import external_programs
 from tests.support.waiting import eventually
 
 PORT = 9095
+INTERVAL = "10s"  # also the time-out of a scrape and of a look-up
 READ = '"" { policy = "read" }'
 RULES = f'peering = "read" agent_prefix {READ} node_prefix {READ} service_prefix {READ}'
 
@@ -27,18 +28,18 @@ class Prometheus:
         of_applications = {"source_labels": ["job"], "regex": "weft-.*", "action": "drop"}
         self._of_mesh = {
             "job_name": "weft",
-            "http_sd_configs": [{"url": url, "refresh_interval": "2s", **access}],
+            "http_sd_configs": [{"url": url, "refresh_interval": INTERVAL, **access}],
             "relabel_configs": [of_applications],
             **access,
         }
-        catalog = {"server": f"127.0.0.1:{API_PORT}", "token": token, "refresh_interval": "2s"}
+        catalog = {"server": f"127.0.0.1:{API_PORT}", "token": token, "refresh_interval": INTERVAL}
         of_catalog = {"job_name": "consul", "consul_sd_configs": [catalog | {"services": [*PORTS]}]}
         self._configure(of_catalog, self._of_mesh)
         program = external_programs.require("upstream-prometheus")
         self._program = Program(host, "prometheus", [program, f"--web.listen-address=127.0.0.1:{PORT}"])
 
     def _configure(self, *jobs):
-        settings = {"global": {"scrape_interval": "2s"}, "scrape_configs": jobs}
+        settings = {"global": {"scrape_interval": INTERVAL}, "scrape_configs": jobs}
         self._host.write("/root/prometheus.yml", json.dumps(settings))
 
     def scrape_only_the_mesh(self):
