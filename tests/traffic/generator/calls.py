@@ -95,7 +95,7 @@ class Traffic:
         return f"{count} mistakes ({abs(status) if status else 'gRPC'}) in {for_s} s at {at_s:.0f} s"
 
     def add_unlucky_user(self, user: int, noise: Noise, count: int) -> str:
-        """Adds a user who has nothing but noise, in a burst or all the time."""
+        """Gives a user calls of noise, in a burst or all the time."""
         first = len(self._calls)
         from_s = self._rng.uniform(0, self._duration_s / 2)
         self.add_noise(noise, count, from_s, self._rng.choice((from_s + 2, self._duration_s)))

@@ -32,6 +32,7 @@ OBSERVED_S = 40.0  # the time after that in which shares and failures are compar
 
 BRISK_S = 60.0
 BRISK_CALLS = 200, 800
+HASHED_USERS = 1, 2, 4, 8, 30, 5000, 5000  # a key may be a tenant or a caller's address, so there may be few
 REJECTIONS = 400, 401, 403, 403, NOT_FOUND_404
 
 # A fifth must be within reach. A freeze may stay unknown for 10 s, and errors for five calls of each caller.
@@ -281,7 +282,7 @@ def _draw_named_policy(seed: int, rng: random.Random, service: Service) -> Scene
     service = _roomy(rng, service, policy=policy, choice_count=rng.choice((2, 3)))
     traffic = _brisk_traffic(rng, service, log_uniform(rng, 0.02, 0.5))
     if is_hashed:
-        traffic.deal_to_hashed_users(rng.choice((1, 8, 30, 5000, 5000)), share=rng.choice((0.7, 1.0)))
+        traffic.deal_to_hashed_users(rng.choice(HASHED_USERS), share=rng.choice((0.7, 1.0, 1.0)))
     events = Events(rng, service.instances)
     fault = rng.choice((*_VISIBLE_FAULTS, Action.FAIL_SLOWLY, Action.FAIL_SLOWLY, Action.FAIL_SLOWLY))
     return traffic.scene(seed, kind, events, _add_fault(rng, events, fault, rng.uniform(0, 8)))
@@ -289,12 +290,13 @@ def _draw_named_policy(seed: int, rng: random.Random, service: Service) -> Scene
 
 def _draw_unlucky_users(seed: int, rng: random.Random, service: Service) -> Scene:
     service = _roomy(rng, service, policy=rng.choice(HASH_POLICIES))
-    traffic = Traffic(rng, service, BRISK_S, 1, 150, load=0, is_plain=True, mean_cost_s=0.05)
+    mean_cost_s = log_uniform(rng, 0.05, 8)
+    traffic = Traffic(rng, service, BRISK_S, 1, 150, load=0, is_plain=True, mean_cost_s=mean_cost_s)
     users = rng.choice((4, 10, 30))
     traffic.deal_to_hashed_users(users, share=1)
     events = Events(rng, service.instances)
     noise = rng.choice((Noise.BROKEN_PAGE, Noise.BROKEN_PAGE, Noise.THROTTLED, Noise.POLLS))
-    for user in range(users, users + rng.randint(1, 3)):
+    for user in rng.sample(range(users + 2), rng.randint(1, 3)):  # the last two make no other calls
         events.words.append(traffic.add_unlucky_user(user, noise, rng.randint(15, 50)))
     return traffic.scene(seed, SceneKind.UNLUCKY_USERS, events, is_lasting=False)
 

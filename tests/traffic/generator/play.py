@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import statistics
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from itertools import pairwise
@@ -24,6 +24,7 @@ CLOSING_S = 2.0  # for the shutdown of TLS connections
 CRASH_NOTICED_S = 1.5
 RESTART_S = 3.0
 START_NOTICED_S = 1.0
+USER_RETURN_S = 15.0  # so long after the last call that went wrong, a user must be back at its instance
 STARVED_ROUNDS = 12  # by chance, an instance gets none of so many calls for each about once in a million
 
 MakeSide = Callable[[Scene, Sequence[int]], Side]
@@ -59,22 +60,27 @@ def misplaced_calls(scene: Scene, run: Run) -> int:
 
     Only scenes of mistakes and of unlucky users have such a claim, since nothing happens to their instances.
     """
-    pairs = zip(scene.calls, run.outcomes, strict=True)
-    served = [(call, it.instance) for call, it in pairs if not call.is_noise and call.due_status == 200]
+    sent = [(call, outcome.instance) for call, outcome in zip(scene.calls, run.outcomes, strict=True)]
     if scene.kind is SceneKind.UNLUCKY_USERS:
-        return _moved_calls(served)
+        return _moved_calls(sent)
     if scene.kind is SceneKind.MISTAKES:
-        return _starved_calls([instance for _, instance in served], scene.service.instances)
+        order = [instance for call, instance in sent if not call.is_noise and call.due_status == 200]
+        return _starved_calls(order, scene.service.instances)
     return 0
 
 
-def _moved_calls(served: list[tuple[Call, int | None]]) -> int:
-    """The calls that went to another instance than most calls of their user."""
-    by_user: defaultdict[int, Counter[int | None]] = defaultdict(Counter)
-    for call, instance in served:
-        if call.hashed_user is not None:
-            by_user[call.hashed_user][instance] += 1
-    return sum(counts.total() - max(counts.values()) for counts in by_user.values())
+def _moved_calls(sent: list[tuple[Call, int | None]]) -> int:
+    """The calls that went to another instance than their user's first, unless noise excuses that."""
+    homes: dict[int | None, int | None] = {}
+    excused_until_s: dict[int | None, float] = {}
+    moved = 0
+    for call, instance in sent:
+        home = homes.setdefault(call.hashed_user, instance)
+        if call.is_noise:
+            excused_until_s[call.hashed_user] = call.at_s + USER_RETURN_S
+        elif call.at_s >= excused_until_s.get(call.hashed_user, 0):
+            moved += instance != home
+    return moved
 
 
 def _starved_calls(order: list[int | None], instances: int) -> int:
