@@ -210,7 +210,7 @@ def application_inherits_limit() -> None:
     """The application got the supervisor's raised limit of files, which breaks select(2)."""
     from weft.host import open_files
 
-    _replace(open_files, "keeper_of_limit", lambda: None)
+    _replace(open_files, "restorer_of", lambda _limit: None)
 
 
 @planted
