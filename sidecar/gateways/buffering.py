@@ -19,7 +19,7 @@ from ..h2.stream import CLOSED, ON_DISK, RECV_DONE, Stream
 from ..policy.local_replies import LOCAL_REPLIES, LocalReply
 from ..policy.response_filter import LENGTH
 from ..proxy.cuts import log_throttled
-from ..proxy.exchange import Exchange, attach_placeholder, count_call, needs_placeholder, reply_locally
+from ..proxy.exchange import Exchange, count_call, ensure_placeholder, reply_locally
 from ..proxy.http1_downstream import Http1Downstream
 from ..proxy.request_state import RequestState
 from .temp_file import PAGE_BYTES, TempFile
@@ -140,8 +140,7 @@ class BodyBuffer:
         if not self._buffering:
             send(exchange)
             return
-        if needs_placeholder(exchange):
-            attach_placeholder(exchange)
+        ensure_placeholder(exchange)
         exchange.request_state = Upload(exchange, self._buffers.collecting, uploaded)
         if not is_whole and (exchange.block.head.value(b"expect") or b"").lower() == b"100-continue":
             exchange.conn.write_block(exchange.sid, exchange.conn.encoder.encode(_CONTINUE), 0)

@@ -12,7 +12,7 @@ from weft.proxy_rules.inbound import ANY_SERVICE
 
 from ..config.admission import Admission, JwtProvider
 from ..config.snapshot import Rule
-from .permissions import RequestAuthorizer
+from .permissions import RequestAuthorizer, action_text
 from .tokens import KeySet, Verifier, inline_keys
 
 _NO_CHECKS = Admission()
@@ -67,7 +67,7 @@ class Authorizer:
     def _compile_rule(self, rule: Rule, admission: Admission) -> Verdict:
         name = f"intention {rule.name or rule.id}"
         if not (rule.permissions or (rule.allow and (rule.jwt or admission.jwt))):
-            return Verdict(rule.allow, f"{name} {'allows' if rule.allow else 'denies'}")
+            return Verdict(rule.allow, f"{name} {action_text(rule.allow)}")
         per_request = RequestAuthorizer(
             name, rule.allow, rule.permissions, (admission.jwt, rule.jwt), self.verifiers
         )

@@ -72,7 +72,7 @@ class RoundRobin:
     def pick(self, endpoints: Sequence[E]) -> E:
         """The endpoint whose turn it is. `endpoints` must not be empty."""
         turns = self._turns
-        if self._planned_for is not endpoints or not turns:
+        if self._planned_for is not endpoints:
             turns = self._turns = build_schedule([endpoint.weight for endpoint in endpoints])
             self._planned_for = endpoints
         self._next = turn = (self._next + 1) % len(turns)

@@ -12,7 +12,7 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from weft.proxy_rules.targets import RING_POINTS_MAX
 
-from ..config.traffic import Target
+from ..config.traffic import HashPolicy, Target
 from .balance import RoundRobin, less_loaded
 from .hash_balancers import HashedHost, MaglevBalancer, RingHashBalancer
 from .instance_health import InstanceHealth
@@ -65,12 +65,14 @@ def balancer_for(target: Target, old: Balancer | None, random: Callable[[], floa
     """Returns the target's balancer, reusing `old` if it is equivalent.
     Returns None for the default policy (least request with two choices), which needs no balancer object."""
     balancer = POLICIES[target.balance].make(target, random)
-    if balancer is None:
-        return None
-    return old if type(old) is type(balancer) and old is not None and is_same(old, balancer) else balancer
+    return old if type(old) is type(balancer) and _has_same_settings(old, balancer) else balancer
 
 
-def is_same(one: Balancer, other: Balancer) -> bool:
+def hash_policy_of(target: Target) -> HashPolicy:
+    return target.hash if target.balance in HASHED else ()
+
+
+def _has_same_settings(one: Balancer | None, other: Balancer | None) -> bool:
     settings = getattr(one, "settings", None)
     return settings == getattr(other, "settings", None)
 

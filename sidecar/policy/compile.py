@@ -35,13 +35,14 @@ COMPILERS: dict[str, Callable[[ByKind, Snapshot], Role]] = {
 def compile_snapshot(resources: Resources, index: int, last: Snapshot | None = None) -> Snapshot:
     """Builds a Snapshot. If a resource is unchanged or invalid, uses its version in the snapshot `last`.
     Raises InvalidResource only if the proxy's identity, roots or revocations have no valid version."""
-    source, problems = validate_config(resources, last.source if last else NOTHING)
+    before = last.source if last else NOTHING
+    source, problems = validate_config(resources, before)
     kinds = group_by_kind(source)
     proxy = source["proxy"].proxy
     bundles = {name: resource.bundle for name, resource in kinds["bundle"].items()}
 
     def is_same(*names: str) -> bool:
-        return last is not None and all(source[name] == last.source.get(name) for name in names)
+        return all(source[name] == before.get(name) for name in names)
 
     snapshot = Snapshot(
         index=index,

@@ -24,8 +24,12 @@ def preflight_method(head: Head) -> bytes:
     return method if method and _is_method(method) else b""
 
 
+def _text_of(head: Head, name: bytes) -> str:
+    return (head.value(name) or b"").decode("latin-1")
+
+
 def allows_origin(cors: Cors, head: Head) -> bool:
-    origin = (head.value(ORIGIN) or b"").decode("latin-1")
+    origin = _text_of(head, ORIGIN)
     return bool(origin) and any(_matches_origin(pattern, origin) for pattern in cors.origins)
 
 
@@ -51,7 +55,7 @@ def preflight(cors: Cors, head: Head) -> Answer:
     if not allows_origin(cors, head) or not {_ANY, method}.intersection(cors.methods):
         return fixed(REFUSED, Response(403, (vary,)))
     # A browser takes `*` literally if it sends cookies, so the answer repeats what it has asked for.
-    asked = (head.value(HEADERS) or b"").decode("latin-1")
+    asked = _text_of(head, HEADERS)
     grants = {
         "allow-methods": method if _ANY in cors.methods else ", ".join(cors.methods),
         "allow-headers": asked.strip() if _ANY in cors.headers else ", ".join(cors.headers),
@@ -61,6 +65,6 @@ def preflight(cors: Cors, head: Head) -> Answer:
 
 
 def _allow_headers(cors: Cors, head: Head, grants: dict[str, str]) -> list[Field]:
-    origin = _ANY if _ANY in cors.origins else (head.value(ORIGIN) or b"").decode()
+    origin = _ANY if _ANY in cors.origins else _text_of(head, ORIGIN)
     grants = {"allow-origin": origin, "allow-credentials": "true" * cors.credentials, **grants}
     return [(PREFIX + name.encode(), value.encode("latin-1")) for name, value in grants.items() if value]

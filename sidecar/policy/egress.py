@@ -2,16 +2,15 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
+from ipaddress import IPv4Network, IPv6Network, ip_network
 
 from weft.pb.mesh.v1 import mesh_pb2
 from weft.proxy_rules.values import PORT_MAX
 
 from ..config.snapshot import Address, Egress, EgressRule
+from .addresses import IpAddress, parse_ip
 
 DEFAULT_RULE = "default"  # the rule name for a destination that is allowed by default
-
-IpAddress = IPv4Address | IPv6Address
 
 
 def parse_egress(egress: mesh_pb2.Egress) -> Egress | None:
@@ -38,11 +37,10 @@ class EgressPolicy:
     """The egress allow-list. Matches host names by name and IP addresses by CIDR, without DNS look-ups."""
 
     def __init__(self, egress: Egress | None) -> None:
-        self._default = egress is not None and egress.default_allow
+        egress = egress or Egress(Address())
+        self._default = egress.default_allow
         self._names: list[EgressRule] = []
         self._networks: list[tuple[IPv4Network | IPv6Network, EgressRule]] = []
-        if egress is None:
-            return
         for rule in egress.rules:
             network = _parse_cidr(rule.host)
             if network is None:
@@ -66,7 +64,7 @@ class EgressPolicy:
 
     def _rules_for_ip(self, address: IpAddress) -> Iterator[EgressRule]:
         for network, rule in self._networks:
-            if address.version == network.version and address in network:
+            if address in network:
                 yield rule
 
 
@@ -88,11 +86,9 @@ def parse_destination(authority: bytes, default_port: int = 0) -> Address | None
 
 def _parse_ip(host: str) -> IpAddress | None:
     try:
-        address = ip_address(host)
+        return parse_ip(host)
     except ValueError:
         return None
-    mapped = address.ipv4_mapped if isinstance(address, IPv6Address) else None
-    return mapped or address
 
 
 def _parse_cidr(host: str) -> IPv4Network | IPv6Network | None:

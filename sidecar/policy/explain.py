@@ -5,7 +5,7 @@ choices appear as shares. Live load and ejections are not known here.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from weft.identity.spiffe import SpiffeId
@@ -13,12 +13,12 @@ from weft.protocol.peers import qualified
 
 from ..config.admission import Admission, Fault, RateLimit
 from ..config.snapshot import Snapshot
-from ..config.traffic import HashPolicy, Instance, Locality, Protocol, Route, Target, Upstream
+from ..config.traffic import Instance, Locality, Protocol, Route, Target, Upstream
 from ..h2.block import NO_EXTRA, Block, Field, Head
 from ..h2.fields import request_head
 from .admit import RefusalKind, admit_request, clean_head, depends_on_path, matching_rules, untrusted_headers
 from .authorize import Authorizer
-from .balancers import HASHED, balancer_for
+from .balancers import HASHED, balancer_for, hash_policy_of
 from .failover import load_shares
 from .failures import policy_for_method
 from .hashing import caller_key, hash_connection, hash_request, route_hashes
@@ -85,7 +85,8 @@ class OutboundExplanation:
     tried: tuple[TriedRoute, ...]
     route: Route | None
     splits: tuple[ExplainedSplit, ...] = ()
-    statuses: Mapping[str, TargetStatus] | None = None  # by target id, including fail-overs and mirrors
+    # By target id, including fail-overs and mirrors.
+    statuses: Mapping[str, TargetStatus] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,19 +121,19 @@ def explain_outbound(
         split = ExplainedSplit(
             1.0, False, upstream.default_target, ((b":method", b"CONNECT"), (b":authority", head.authority))
         )
-        key = hash_connection(_hash_policy(snapshot.targets[split.target]), source)
+        key = hash_connection(hash_policy_of(snapshot.targets[split.target]), source)
         statuses = _target_statuses(snapshot, {split.target: key})
         return OutboundExplanation((), Route("", ()), (split,), statuses)
     tried = []
     for rule in map(RouteRule, upstream.routes):
         lacks = rule.matcher.first_mismatch(head)
-        if not lacks and rule.escapes_prefix(head):
-            unmet = "rewritten path has no dot segment"
-            tried.append(TriedRoute(rule.route.name, rule.matcher.conditions, unmet))
-            break
         tried.append(TriedRoute(rule.route.name, rule.matcher.conditions, lacks))
-        if not lacks:
-            return _explain_route(snapshot, tuple(tried), rule, head, source)
+        if lacks:
+            continue
+        if rule.escapes_prefix(head):
+            tried[-1] = replace(tried[-1], unmet="rewritten path has no dot segment")
+            break
+        return _explain_route(snapshot, tuple(tried), rule, head, source)
     return OutboundExplanation(tuple(tried), None)
 
 
@@ -142,7 +143,7 @@ def _explain_route(
     block = Block(head, NO_EXTRA)
     targets = [split.target for split in rule.splits]
     hashes = route_hashes(
-        rule.route.sticky, [_hash_policy(snapshot.targets[target_id]) for target_id in targets]
+        rule.route.sticky, [hash_policy_of(snapshot.targets[target_id]) for target_id in targets]
     )
     splits = tuple(_explain_splits(rule, head, hash_request(hashes.sticky, block, source, SPLIT_SALT).key))
     policies = dict(zip(targets, hashes.targets, strict=True))
@@ -153,10 +154,6 @@ def _explain_route(
     return OutboundExplanation(
         tried, replace(rule.route, retry=retry), splits, _target_statuses(snapshot, keys)
     )
-
-
-def _hash_policy(target: Target) -> HashPolicy:
-    return target.hash if target.balance in HASHED else ()
 
 
 def _explain_splits(rule: RouteRule, head: Head, key: int | None) -> Iterator[ExplainedSplit]:
@@ -218,7 +215,7 @@ def _failover_shares(snapshot: Snapshot, target: Target) -> tuple[tuple[str, flo
     return tuple((name, share) for name, share in spread if 0 < share < 1)
 
 
-def _may_serve(instance: Instance) -> bool:
+def may_serve(instance: Instance) -> bool:
     """Whether the explanation counts the instance as usable: it is healthy, or its health is unknown.
 
     Only a running sidecar can find out whether an instance of unknown health answers.
@@ -229,9 +226,7 @@ def _may_serve(instance: Instance) -> bool:
 def _healthy_fraction(target: Target) -> float:
     whole = sum(instance.weight for instance in target.instances)
     return (
-        sum(instance.weight for instance in target.instances if _may_serve(instance)) / whole
-        if whole
-        else 0.0
+        sum(instance.weight for instance in target.instances if may_serve(instance)) / whole if whole else 0.0
     )
 
 
@@ -243,7 +238,7 @@ def _target_status(
             instance.key,
             instance.weight,
             instance.weight,
-            InstanceHealth(_may_serve(instance)),
+            InstanceHealth(may_serve(instance)),
             instance.locality,
         )
         for instance in target.instances
@@ -261,18 +256,17 @@ def _target_status(
 
 
 def _exclusion_reason(instance: Instance, here: Locality) -> str:
-    if not _may_serve(instance):
+    if not may_serve(instance):
         return "not healthy"
     where = "zone" if instance.locality.region == here.region else "region"
     return f"nearer instances take the requests: it is in another {where}"
 
 
 def _instance_by_hash(target: Target, live: list[_Host], key: int | None) -> str:
-    if target.balance not in HASHED or not live:
+    if target.balance not in HASHED or not live or key is None:
         return ""
     balancer = balancer_for(target, None, _forbid_random)
-    if key is None or balancer is None:
-        return ""
+    assert balancer is not None
     balancer.rebuild(live)
     return balancer.pick(live, key).key
 

@@ -9,7 +9,14 @@ from weft.protocol.ports import without_port
 
 from ..config.admission import Delay, Distribution, Fault, RateLimit
 from ..config.traffic import RetryPolicy, Route, Target
-from .explain import ExplainedSplit, InboundExplanation, OutboundExplanation, TargetStatus, list_conditions
+from .explain import (
+    ExplainedSplit,
+    InboundExplanation,
+    OutboundExplanation,
+    TargetStatus,
+    list_conditions,
+    may_serve,
+)
 from .score import HALF_LIFE_MIN_S
 
 Json = dict[str, Any]
@@ -35,7 +42,7 @@ def outbound_json(upstream: str, result: OutboundExplanation, origins: Origins) 
         "Route": _route_json(upstream, result.route, origins) if result.route else None,
         "Sides": [_split_json(split) for split in result.splits],
         "SplitFrom": _origins_of(origins, f"split/{upstream}/{result.route.name}") if result.route else [],
-        "Targets": {name: _target_json(status, origins) for name, status in (result.statuses or {}).items()},
+        "Targets": {name: _target_json(status, origins) for name, status in result.statuses.items()},
     }
 
 
@@ -96,9 +103,7 @@ def _target_json(status: TargetStatus, origins: Origins) -> Json:
                 "Weight": row.instance.weight,
                 "Takes": not row.out,
                 "Out": row.out,
-                "Rank": "excluded"
-                if row.out and not (row.instance.healthy or row.instance.is_unknown)
-                else "",
+                "Rank": "excluded" if row.out and not may_serve(row.instance) else "",
                 "Unknown": row.instance.is_unknown,
             }
             for row in status.instances

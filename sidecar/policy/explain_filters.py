@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from ..config.admission import ExtAuthz
-from ..config.ingress import IngressPort
+from ..config.ingress import IngressPort, IngressRule, PortTls
 from ..config.snapshot import Inbound
 from . import cors, grpc_web
 from .ingress_routing import Routed
@@ -15,27 +15,36 @@ def describe_ingress(port: IngressPort, routed: Routed) -> Iterator[str]:
         yield f"only {senders} may connect, and a PROXY header names the client"
     if port.server_name:
         yield f"TLS for {port.server_name} passes through unread"
-    if port.tls and port.tls.certificates:
-        yield f"the gateway shows {' or '.join(certificate.name for certificate in port.tls.certificates)}"
-    if port.tls and port.tls.client_roots_pem:
-        yield f"the client {'may show' if port.tls.is_client_optional else 'must show'} a certificate"
-    rule = routed.rule and routed.rule.config
+    if port.tls:
+        yield from _describe_tls(port.tls)
+    if routed.rule:
+        yield from _describe_rule(routed.rule.config, routed)
+
+
+def _describe_tls(tls: PortTls) -> Iterator[str]:
+    if tls.certificates:
+        yield f"the gateway shows {' or '.join(certificate.name for certificate in tls.certificates)}"
+    if tls.client_roots_pem:
+        yield f"the client {'may show' if tls.is_client_optional else 'must show'} a certificate"
+
+
+def _describe_rule(rule: IngressRule, routed: Routed) -> Iterator[str]:
     head = routed.head
-    if rule and rule.cors and head.value(cors.ORIGIN):
+    if rule.cors and head.value(cors.ORIGIN):
         yield f"CORS {'allows' if cors.allows_origin(rule.cors, head) else 'does not allow'} this origin"
-    elif rule and rule.cors:
+    elif rule.cors:
         yield f"CORS allows {', '.join(rule.cors.origins)}"
-    if rule and rule.grpc_web:
+    if rule.grpc_web:
         which = "this request" if grpc_web.detect_dialect(head) else "a request in gRPC-Web"
         yield f"the gateway translates {which} to gRPC"
     yield from map(_describe_authorizer, routed.authorizers)
-    if rule and rule.host_rewrite:
+    if rule.host_rewrite:
         yield f"the host becomes {rule.host_rewrite}"
-    if rule and rule.path_rewrite:
+    if rule.path_rewrite:
         yield f"the path becomes {rule.path_rewrite}"
-    if rule and rule.request_bytes_max:
+    if rule.request_bytes_max:
         yield f"a body of more than {rule.request_bytes_max} bytes gets 413, except in gRPC"
-    if rule and rule.buffering:
+    if rule.buffering:
         yield "the gateway buffers request and response, except in gRPC and WebSockets"
 
 

@@ -71,9 +71,7 @@ def explain_ingress(
         "VirtualHost": host.pattern if host else None,
         "Rule": {"Name": rule.route.name, "Asks": list(rule.matcher.conditions)} if rule else None,
         "Services": [
-            {"Name": split.target, "Percent": round(100 * split.weight / total, 2)}
-            for split in splits
-            if total
+            {"Name": split.target, "Percent": round(100 * split.weight / total, 2)} for split in splits
         ],
         "RateLimits": [rate_limit_json(limit, origins) for limit in limits_for(admission, routed.head, "")],
         "Filters": list(describe_ingress(port, routed)),

@@ -185,8 +185,8 @@ class Explainer:
         abroad = {crossing["Target"] for crossing in crossings}
         arrivals = {}
         for target, fields in sent.items():
-            spread = (result.statuses or {})[target]
-            to = (result.statuses or {})[spread.instead].target if spread.instead else spread.target
+            spread = result.statuses[target]
+            to = result.statuses[spread.instead].target if spread.instead else spread.target
             if without_port(to.id) in abroad or to.peer:
                 arrival = _peer_decision_hint(source, to.service, to.peer, to.id)
             else:

@@ -198,13 +198,8 @@ def _target_nodes(document: Json, target: Json, arrival: list[Node]) -> Iterator
     yield f"the sidecar balances by {target['Balance']}{weighed}{_cite(target['PolicyFrom'])}", rules
     yield _instances_node(target)
     instead = target["Instead"]
-    if not instead and _live_count(target):
-        yield from arrival
-    elif not instead:
-        yield (
-            "no instance is available, so the caller gets 503 or UNAVAILABLE",
-            [("if there were one:", arrival)],
-        )
+    if not instead:
+        yield from arrival if _live_count(target) else [_no_instance_node(arrival)]
 
     def steps_of(name: str) -> list[Node]:
         if name == instead:
@@ -225,6 +220,11 @@ def _target_nodes(document: Json, target: Json, arrival: list[Node]) -> Iterator
         else:
             verb = "would" if _live_count(other) else "cannot"
             yield f"the sidecar {verb} fail over to {name}", steps_of(name)
+
+
+def _no_instance_node(arrival: list[Node]) -> Node:
+    line = "no instance is available, so the caller gets 503 or UNAVAILABLE"
+    return line, [("if there were one:", arrival)]
 
 
 def _other_target_nodes(document: Json, name: str, shown: Json | None = None) -> list[Node]:

@@ -148,14 +148,16 @@ def _encode_check_request(check: ExtAuthz, request: CheckInput) -> bytes:
     values[b":authority"] = [head.authority]
     for name, own in values.items():
         # Protobuf refuses text that is not UTF-8, and a client must not be able to make a check fail.
-        http.headers[name.decode()] = (
-            (b"; " if name == b"cookie" else b",").join(own).decode(errors="replace")
-        )
+        http.headers[name.decode()] = _joined(name, own).decode(errors="replace")
     http.method, http.host, http.path = (http.headers[name] for name in (":method", ":authority", ":path"))
     http.scheme = http.headers.get(PROTO.decode(), "http")
     http.size = min(head.content_length, 2**63 - 1)
     http.protocol = request.protocol
     return message.SerializeToString()
+
+
+def _joined(name: bytes, values: Iterable[bytes]) -> bytes:
+    return (b"; " if name == b"cookie" else b",").join(values)
 
 
 def parse_http_response(check: ExtAuthz, status: int, fields: Iterable[Field], body: bytes) -> CheckResult:
@@ -204,7 +206,7 @@ def _parse_ok_response(check: ExtAuthz, asked: Head, ok: "OkHttpResponse") -> Al
     for name, value in (_parse_header(option) for option in ok.headers if option.append.value):
         old = [values[name]] if name in values else [own for key, own in asked.fields if key == name]
         if old:
-            values[name] = (b"; " if name == b"cookie" else b",").join((*old, value))
+            values[name] = _joined(name, (*old, value))
     target = {
         pseudo_header: values.pop(pseudo_header)
         for pseudo_header in (b":authority", b":path")

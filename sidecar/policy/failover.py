@@ -7,7 +7,8 @@ returns, it therefore gets a third of the load. All of the load might kill it ag
 from collections.abc import Sequence
 
 from ..config.traffic import RetryPolicy
-from .failures import UNAVAILABLE, FailureKind, can_retry
+from .failures import FailureKind, can_retry
+from .local_replies import UNAVAILABLE
 from .retry import ATTEMPTS_MAX, NO_POLICY
 
 OUTAGE_S = 30.0  # instances lost within this time of each other belong to one outage

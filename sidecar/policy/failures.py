@@ -30,7 +30,7 @@ from ..errors import (
     UpstreamLost,
 )
 from ..h2.errors import ErrorCode
-from .local_replies import LOCAL_REPLIES, RESOURCE_EXHAUSTED, UNIMPLEMENTED, LocalReply
+from .local_replies import INTERNAL, LOCAL_REPLIES, RESOURCE_EXHAUSTED, UNAVAILABLE, UNIMPLEMENTED, LocalReply
 from .results import Verdict
 from .retry import ATTEMPTS_MAX, GOAWAY_ATTEMPTS_MAX, NO_POLICY, NO_RETRY, pushback_s
 
@@ -50,8 +50,6 @@ _NO_ANSWER = frozenset((RetryOn.SERVER_ERROR, RetryOn.GATEWAY_ERROR, RetryOn.RES
 # gRPC status codes that count as failures of the instance. Servers answer UNKNOWN when a handler raises.
 # DEADLINE_EXCEEDED is left out, because the caller chose the deadline.
 UNKNOWN = 2
-INTERNAL = 13
-UNAVAILABLE = 14
 DATA_LOSS = 15
 FAILURE_STATUSES = frozenset((UNKNOWN, INTERNAL, UNAVAILABLE, DATA_LOSS))
 HTTP_SERVER_ERROR = 500
@@ -122,7 +120,8 @@ _RETRY_CONDITIONS: dict[FailureKind, frozenset[RetryOn]] = {
     FailureKind.TIMED_OUT: _NO_ANSWER | {RetryOn.DEADLINE_EXCEEDED},
     FailureKind.MALFORMED: frozenset(),
 }
-_OF_THE_CONNECTION = (FailureKind.ABOVE_GOAWAY, FailureKind.STALE)  # the instance is not to blame
+# These failures do not count against an instance, because a healthy one closes connections too.
+ROUTINE = FailureKind.ABOVE_GOAWAY, FailureKind.STALE
 
 
 class Failure(NamedTuple):
@@ -271,7 +270,7 @@ def _retry_action(attempt: Attempt, failure: Failure) -> Action | None:
     status = grpc_status_of(failure)
     if not can_retry(attempt.number, kind, attempt.replayable, attempt.answered, policy or NO_POLICY, status):
         return None
-    blameless = kind in _OF_THE_CONNECTION
+    blameless = kind in ROUTINE
     candidate = attempt.pick_other_instance()
     if candidate is Candidate.NONE:
         # With no other instance, retry the same one only under a retry policy or if it was not at fault.

@@ -7,11 +7,11 @@ from typing import NamedTuple
 from weft.kernel.token_bucket import Bucket
 from weft.pb.mesh.v1 import mesh_pb2
 from weft.proxy_rules.inbound import DELAY_MS_MAX
+from weft.proxy_rules.values import PPM_MAX
 
 from ..config.admission import Abort, Delay, Distribution, Fault
-from .match import parse_match
+from .match import match_of
 
-PPM = 1_000_000
 _LEAST_DRAW = 2.0**-53  # random numbers stay this far from 0 and 1, where a delay would be infinite
 
 # gRPC's http-grpc-status-mapping, for answers that were not made by a gRPC server.
@@ -32,7 +32,7 @@ def parse_fault(fault: mesh_pb2.Fault) -> Fault:
     return Fault(
         name=fault.name,
         ppm=fault.ppm,
-        match=parse_match(fault.match) if fault.HasField("match") else None,
+        match=match_of(fault),
         delay=_parse_delay(fault.delay) if fault.HasField("delay") else None,
         abort=make_abort(fault.abort.http_status, fault.abort.grpc_status)
         if fault.HasField("abort")
@@ -85,7 +85,7 @@ def sample_faults(faults: Iterable[Fault], wall: float, random: Callable[[], flo
     abort: Abort | None = None
     reset = False
     for fault in faults:
-        if wall >= fault.ends_s or random() * PPM >= fault.ppm:
+        if wall >= fault.ends_s or random() * PPM_MAX >= fault.ppm:
             continue
         names.append(fault.name)
         if fault.delay is not None:

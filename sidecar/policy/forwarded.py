@@ -2,13 +2,14 @@
 
 from collections.abc import Container
 from functools import lru_cache
-from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+from ipaddress import ip_network
 from typing import NamedTuple
 
 from weft.proxy_rules.headers import FOR, FORWARDED, PROTO
 
 from ..config.ingress import Networks
 from ..h2.block import Field, Head
+from .addresses import IpAddress, parse_ip
 
 HOPS_MAX = 16  # only the last this many addresses in x-forwarded-for are read
 SUBNET_BITS = 64  # an IPv6 client is identified by its /64, since it can use any address in it
@@ -65,7 +66,7 @@ def _without_port(hop: str) -> str:
 
 
 class _Address(NamedTuple):
-    ip: IPv4Address | IPv6Address
+    ip: IpAddress
     text: str
     key: str
 
@@ -73,10 +74,9 @@ class _Address(NamedTuple):
 @lru_cache(4096)
 def _parse_address(text: str) -> _Address | None:
     try:
-        ip = ip_address(text.partition("%")[0])
+        ip = parse_ip(text.partition("%")[0])
     except ValueError:
         return None
-    ip = (ip.ipv4_mapped or ip) if isinstance(ip, IPv6Address) else ip
     text = str(ip)
     return _Address(ip, text, text if ip.version == 4 else str(ip_network((ip, SUBNET_BITS), strict=False)))
 

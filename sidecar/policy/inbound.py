@@ -27,7 +27,7 @@ from ..config.admission import (
 )
 from ..config.snapshot import Address, AppPolicy, Inbound, Rule
 from .faults import parse_fault
-from .match import parse_match
+from .match import match_of
 from .rate_limit import parse_limit
 from .targets import parse_health_check
 from .upstreams import PROTOCOLS
@@ -105,7 +105,7 @@ def _parse_rule(rule: mesh_pb2.Intentions.Rule) -> Rule:
         permissions=tuple(
             Permission(
                 permission.allow,
-                parse_match(permission.match) if permission.HasField("match") else None,
+                match_of(permission),
                 parse_requirement(permission.jwt),
                 tuple(permission.excepted),
                 permission.is_implied,

@@ -10,6 +10,7 @@ from weft.guards.kinds import INVALID_ROUTE, Authorizer, Guards, Jwt, missing_gu
 from weft.proxy_rules.matches import TextKind
 
 from ..config.admission import ExtAuthz
+from ..config.ingress import DirectResponse, IngressRule
 from ..config.traffic import HttpMatch
 from ..errors import CallerDenied, NotParsed, TokenRefused
 from ..h2.block import Block, Field, Head
@@ -104,6 +105,10 @@ def evaluate_guards(
 @lru_cache(256)
 def authorizer_settings(guard: Authorizer) -> ExtAuthz | None:
     return parse_ext_authz(guard.message)
+
+
+def hides_path(rule: IngressRule) -> bool:
+    return isinstance(rule.answer, DirectResponse) and rule.answer.status // 100 == 4
 
 
 def loose_matchers(match: HttpMatch) -> list[Matcher]:

@@ -15,12 +15,12 @@ from weft.proxy_rules.hosts import HostTable
 from weft.proxy_rules.matches import TextKind
 
 from ..config.admission import PathPolicy
-from ..config.ingress import DirectResponse, IngressListener, IngressPort, IngressRule, Inherited
+from ..config.ingress import IngressListener, IngressPort, IngressRule, Inherited
 from ..config.traffic import HttpMatch, Route
 from ..h2.block import Head
 from ..h2.fields import request_head
 from ..h2.placement import WHOLE_PATH, path_prefix_keys, prefixes_before_rewrite
-from .ingress_guards import loose_matchers, pre_auth_matcher
+from .ingress_guards import hides_path, loose_matchers, pre_auth_matcher
 from .match import Matcher, matcher_inputs
 from .multi_value import OnAmbiguity
 from .normalize import normalize_head, path_variants
@@ -37,8 +37,8 @@ class _Door:
     def __init__(self, rule: IngressRule, port_guards: Guards) -> None:
         self.rule = rule
         self.guards = (*port_guards, *rule.guards)
-        self.hides = isinstance(rule.answer, DirectResponse) and rule.answer.status // 100 == 4
-        self.rewrites = bool(rule.path_rewrite or rule.route.prefix_rewrite)
+        self.hides = hides_path(rule)
+        self.rewrites = _rewrites_path(rule)
         self.match = _backend_match(rule)
         self.is_closed = bool(self.guards) or self.hides
         self.matcher = Matcher(self.match, OnAmbiguity.HOLDS if self.is_closed else OnAmbiguity.JOINED)
@@ -53,6 +53,10 @@ class _Door:
             kind is TextKind.REGEX,
             len(self.match.path) * (kind is TextKind.PREFIX),
         )
+
+    def concerns(self, rule: IngressRule) -> bool:
+        """Whether this door leads to one of the rule's backends, or may hide one of their paths."""
+        return self.hides or not self.rule.backends.isdisjoint(rule.backends)
 
     def is_alternative_to(self, rule: IngressRule, prefix: str) -> bool:
         """Whether `rule`, which rewrites paths to `prefix`, guards this door's paths in a way of its own."""
@@ -104,13 +108,11 @@ class RewriteGuards:
                 self._guarded.update(*(door.rule.backends for door in site if door.guards or has_hidden))
         for rule in rewriting:
             if not rule.backends.isdisjoint(self._guarded):
-                self._add_reads(
-                    rule, (door for door in doors if door.hides or door.rule.backends & rule.backends)
-                )
+                self._add_reads(rule, (door for door in doors if door.concerns(rule)))
 
     def _may_rewrite(self, rule: IngressRule) -> bool:
         routers = (self._routers.get(split.target) for split in rule.route.splits)
-        return bool(rule.route.prefix_rewrite or rule.path_rewrite or rule.host_rewrite or any(routers))
+        return _rewrites(rule) or any(routers)
 
     def _add_reads(self, rule: IngressRule, doors: Iterable[_Door]) -> None:
         reads = matcher_inputs(matcher for door in doors for matcher in (door.matcher, *door.loose_matchers))
@@ -132,7 +134,7 @@ class RewriteGuards:
         """
         if rule.backends.isdisjoint(self._guarded):
             return
-        if rule.route.prefix_rewrite or rule.path_rewrite or rule.host_rewrite:
+        if _rewrites(rule):
             yield from self._judge(rule, _backend_match(rule).path, head, hosts, matches)
         route = next((own for own in self._routers.get(upstream, ()) if matches(own.matcher, head)), None)
         if route and route.route.prefix_rewrite:
@@ -165,6 +167,14 @@ class RewriteGuards:
                     yield Rewritten(read, guards)
 
 
+def _rewrites_path(rule: IngressRule) -> bool:
+    return bool(rule.path_rewrite or rule.route.prefix_rewrite)
+
+
+def _rewrites(rule: IngressRule) -> bool:
+    return _rewrites_path(rule) or bool(rule.host_rewrite)
+
+
 def _guards_of(doors: Sequence[_Door], head: Head, matches: _Matches) -> tuple[Guards, bool]:
     """Returns the guards that these doors give the request, and whether one of them takes it."""
     guards: Guards = ()
@@ -191,7 +201,7 @@ def _doors_to(rule: IngressRule, site: Iterable[_Door], prefix: str) -> list[_Do
     return [
         door
         for door in site
-        if (door.hides or door.rule.backends & rule.backends)
+        if door.concerns(rule)
         and not (door.rewrites and (door.rule.route == rule.route or door.is_alternative_to(rule, prefix)))
     ]
 

@@ -31,7 +31,7 @@ from .decisions import RequestValues
 from .ext_authz import Allowed
 from .forwarded import Client
 from .header_edits import make_editor, with_path
-from .ingress_guards import authorizer_settings, evaluate_guards, loose_matchers, pre_auth_matcher
+from .ingress_guards import authorizer_settings, evaluate_guards, hides_path, loose_matchers, pre_auth_matcher
 from .ingress_rewrites import RewriteGuards
 from .local_replies import LOCAL_REPLIES, LocalReply
 from .match import Matcher, matcher_inputs
@@ -86,6 +86,7 @@ class HostRule(RouteRule):
         "in_head",
         "keeps_slashes",
         "loose_matchers",
+        "match",
         "pre_auth_matcher",
     )
 
@@ -100,11 +101,11 @@ class HostRule(RouteRule):
             self.in_head |= cors.READS
         if config.grpc_web:
             self.in_head |= grpc_web.READS
-        match = route.match or HttpMatch()
-        self.blocks_path = isinstance(config.answer, DirectResponse) and config.answer.status // 100 == 4
-        self.loose_matchers = loose_matchers(match) if config.guards or self.blocks_path else []
+        self.match = route.match or HttpMatch()
+        self.blocks_path = hides_path(config)
+        self.loose_matchers = loose_matchers(self.match) if config.guards or self.blocks_path else []
         self.reads |= matcher_inputs(self.loose_matchers) | self.in_head
-        self.pre_auth_matcher = pre_auth_matcher(match, config.guards)
+        self.pre_auth_matcher = pre_auth_matcher(self.match, config.guards)
         if config.guards or config.answer:
             # A duplicate header must not let a request skip this rule and match an unguarded one.
             self.matcher = Matcher(route.match, OnAmbiguity.HOLDS)
@@ -157,8 +158,7 @@ class _VirtualHost(NamedTuple):
             alike += (
                 earlier_rule
                 for earlier_rule in self.rules[:at]
-                if earlier_rule.loose_matchers
-                and any(matches(own, head_variant) for own in earlier_rule.loose_matchers)
+                if any(matches(own, head_variant) for own in earlier_rule.loose_matchers)
             )
         # A fixed answer may hide a path, so it takes all readings.
         fixed = (candidate for candidate in taking if isinstance(candidate.config.answer, DirectResponse))
@@ -266,8 +266,10 @@ class IngressRouter:
 
     def virtual_host(self, head: Head) -> _VirtualHost | None:
         host = host_of(head)
-        hosts = None if host is None else self._listeners.find(host)
-        return hosts.find(host or "") if hosts else None
+        if host is None:
+            return None
+        hosts = self._listeners.find(host)
+        return hosts.find(host) if hosts else None
 
     def route(
         self, head: Head, values: RequestValues, client: Client, granted: Allowed | None = None
@@ -282,9 +284,9 @@ class IngressRouter:
         if self._is_passed and self._is_passed.find(host_of(head) or ""):
             return Routed(head, answer=direct_responses.MISDIRECTED)
         host = self.virtual_host(head)
-        if host is None and host_of(head) is None:
-            return Routed(head, refusal=_local_reply(AmbiguousRequest, "the host is malformed"))
         if host is None:
+            if host_of(head) is None:
+                return Routed(head, refusal=_local_reply(AmbiguousRequest, "the host is malformed"))
             return Routed(head, refusal=_local_reply(NoRoute, "the gateway does not serve this host"))
         request = _Request(head, values, self._verified if client.has_certificate else (), granted)
         fields = (
@@ -430,8 +432,7 @@ class IngressRouter:
         fields = rule.rewrite_prefix(head)
         config = rule.config
         if config.host_rewrite:
-            others = (field for field in fields if field[0] not in (b":authority", b"host"))
-            fields = (b":authority", config.host_rewrite.encode()), *others
+            fields = _with_authority(fields, config.host_rewrite.encode())
         if config.path_rewrite:
             _, question, query = head.path.partition(b"?")
             fields = with_path(fields, config.path_rewrite.encode() + question + query)
@@ -453,9 +454,13 @@ def _with_target(head: Head, rewritten: Head) -> Head:
     """Returns the client's request with the host and path of `rewritten`."""
     fields = with_path(head.fields, rewritten.path)
     if rewritten.authority != head.authority:
-        others = (field for field in fields if field[0] not in (b":authority", b"host"))
-        fields = (b":authority", rewritten.authority), *others
+        fields = _with_authority(fields, rewritten.authority)
     return request_head(fields)
+
+
+def _with_authority(fields: tuple[Field, ...], authority: bytes) -> tuple[Field, ...]:
+    others = (field for field in fields if field[0] not in (b":authority", b"host"))
+    return (b":authority", authority), *others
 
 
 @lru_cache(256)
@@ -504,7 +509,7 @@ def _add_direct_response(
 
 def _matched_length(rule: HostRule, head: Head) -> int:
     """The length of the part of the path that a rewrite replaces. Raises AmbiguousPath."""
-    match = rule.route.match or HttpMatch()
+    match = rule.match
     if match.path_kind is not TextKind.PREFIX:
         return sys.maxsize  # the whole path, of which the head has only a part
     if not head.path.lower().startswith(prefix := match.path.lower().encode()):
@@ -518,7 +523,7 @@ def _equivalent_request(rule: HostRule, head: Head) -> Head | None:
     If `/api` is rewritten to `/`, then `/apiadmin` becomes the same as `/api/admin`. Returns None for a
     request without such an equivalent.
     """
-    match = rule.route.match or HttpMatch()
+    match = rule.match
     if (
         not rule.route.prefix_rewrite.endswith("/")
         or match.path_kind is not TextKind.PREFIX
@@ -539,7 +544,7 @@ def _path_variants(head: Head) -> list[bytes]:
 
 
 def _depends_on_path(rule: HostRule) -> bool:
-    match = rule.route.match or HttpMatch()
+    match = rule.match
     takes_all = not matches_on_path(match) or (match.path_kind, match.path) == (TextKind.PREFIX, "/")
     return (
         not takes_all

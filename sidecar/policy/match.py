@@ -40,6 +40,17 @@ def parse_match(match: mesh_pb2.HttpMatch) -> HttpMatch:
     )
 
 
+def match_of(
+    rule: mesh_pb2.Route | mesh_pb2.Fault | mesh_pb2.RateLimit | mesh_pb2.Permission,
+) -> HttpMatch | None:
+    """Returns None for a rule that takes every request."""
+    return parse_match(rule.match) if rule.HasField("match") else None
+
+
+def names_grpc_call(match: HttpMatch) -> bool:
+    return match.grpc_service is not None or match.grpc_method is not None
+
+
 def _parse_term(message: mesh_pb2.HeaderMatch | mesh_pb2.QueryMatch) -> tuple[TextKind, str]:
     kind = TextKind(message.WhichOneof("kind"))
     return kind, "" if kind is TextKind.PRESENT else getattr(message, kind.value)
@@ -96,9 +107,8 @@ class Matcher:
 
 
 def _path_inputs(match: HttpMatch) -> Iterator[bytes]:
-    is_grpc = match.grpc_service is not None or match.grpc_method is not None
     is_literal = match.path_kind in (TextKind.EXACT, TextKind.PREFIX)
-    if match.query or is_grpc or (match.path_kind and not is_literal):
+    if match.query or names_grpc_call(match) or (match.path_kind and not is_literal):
         yield WHOLE_PATH
     if is_literal:
         for path in (match.path, unquote(match.path)):
@@ -193,7 +203,7 @@ def matcher_inputs(matchers: Iterable[Matcher]) -> frozenset[bytes]:
 
 
 def _path_test(match: HttpMatch, on_ambiguity: OnAmbiguity) -> tuple[str, Test] | None:
-    if match.grpc_service is not None or match.grpc_method is not None:
+    if names_grpc_call(match):
         service = match.grpc_service or ""
         method = match.grpc_method or ""
         return f"gRPC call is {service or '*'}/{method or '*'}", _grpc_test(service, method)

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from ..config.admission import Permission, Requirement
 from ..config.traffic import HttpMatch
 from ..h2.block import NO_EXTRA, Block, Head
-from .match import Matcher, matcher_inputs
+from .match import Matcher, matcher_inputs, names_grpc_call
 from .multi_value import OnAmbiguity
 from .normalize import path_variants
 from .tokens import TokenResult, Verifier
@@ -125,7 +125,7 @@ class RequestAuthorizer:
             if error := check.jwt_error(requirement):
                 return check.make_verdict(False, f"{self._name}: {error}", unproven=True)
         if not self._permissions:
-            return check.make_verdict(self._allow, f"{self._name} {_action_text(self._allow)}")
+            return check.make_verdict(self._allow, f"{self._name} {action_text(self._allow)}")
         verdicts = [self._match_permissions(check, variant, source) for variant in path_variants(head)]
         allowed, reason, unproven = next((verdict for verdict in verdicts if not verdict[0]), verdicts[0])
         return check.make_verdict(allowed, reason, unproven=unproven)
@@ -148,7 +148,7 @@ class RequestAuthorizer:
                 continue
             if permission.is_implied:
                 return True, f"{self._name} allows a method, and so health checks", False
-            action = _action_text(permission.allow)
+            action = action_text(permission.allow)
             return permission.allow, f"permission {at} of {self._name} {action}", False
         if lacking:
             return False, f"{self._name}: {lacking}", True
@@ -156,10 +156,8 @@ class RequestAuthorizer:
 
 
 def matches_on_path(match: HttpMatch | None) -> bool:
-    return match is not None and (
-        match.path_kind is not None or match.grpc_service is not None or match.grpc_method is not None
-    )
+    return match is not None and (match.path_kind is not None or names_grpc_call(match))
 
 
-def _action_text(allow: bool) -> str:
+def action_text(allow: bool) -> str:
     return "allows" if allow else "denies"

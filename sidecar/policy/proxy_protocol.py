@@ -1,8 +1,10 @@
 """Sans-IO. The header of HAProxy's PROXY protocol, versions 1 and 2, which names a connection's two ends."""
 
 import struct
-from ipaddress import IPv4Address, IPv6Address, ip_address
+from ipaddress import ip_address
 from typing import NamedTuple
+
+from .addresses import IpAddress, parse_ip
 
 HEADER_BYTES_MAX = 4096  # of version 2; load balancers add less than 1 kB of extensions
 ENDS = b"x-weft-ends"  # the field of a CONNECT in which an ingress gateway names the ends
@@ -134,6 +136,5 @@ def build_header(version: int, ends: Addresses | None = None) -> bytes:
     return _V2 + struct.pack("!BBH", _PROXY, 0x11 if client.version == 4 else 0x21, len(body)) + body
 
 
-def _parse_ip(host: str) -> IPv4Address | IPv6Address:
-    address = ip_address(host.partition("%")[0])
-    return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address
+def _parse_ip(host: str) -> IpAddress:
+    return parse_ip(host.partition("%")[0])

@@ -7,7 +7,7 @@ from weft.kernel.token_bucket import Buckets
 from weft.pb.mesh.v1 import mesh_pb2
 
 from ..config.admission import RateLimit
-from .match import parse_match
+from .match import match_of
 
 CALLERS_MAX = 4096  # the most per-caller buckets of one limit; mesh callers cannot invent new names
 WAIT_S_MAX = 2**31 - 1  # the largest Retry-After, since clients parse it as a 32-bit integer
@@ -18,7 +18,7 @@ def parse_limit(limit: mesh_pb2.RateLimit) -> RateLimit:
         name=limit.name,
         per_second=limit.requests_per_second,
         burst=float(limit.burst or max(1, math.ceil(limit.requests_per_second))),
-        match=parse_match(limit.match) if limit.HasField("match") else None,
+        match=match_of(limit),
         per_caller=limit.per_caller,
     )
 

@@ -3,7 +3,7 @@
 from weft.pb.mesh.v1 import mesh_pb2
 
 from ..config.traffic import NO_EDITS, HeaderEdits, Mirror, RetryOn, RetryPolicy, Route, Split
-from .match import parse_match
+from .match import match_of
 from .targets import parse_hash_policy
 
 _DEFAULT = RetryPolicy()
@@ -12,7 +12,7 @@ _DEFAULT = RetryPolicy()
 def parse_route(route: mesh_pb2.Route) -> Route:
     return Route(
         name=route.name,
-        match=parse_match(route.match) if route.HasField("match") else None,
+        match=match_of(route),
         splits=tuple(
             Split(
                 split.weight,

@@ -34,8 +34,8 @@ def record_metrics(exchange: Exchange, seconds: float) -> None:
     endpoint = exchange.endpoint
     if endpoint is not None:
         evidence.record_end(exchange, endpoint)
-    if endpoint is not None and plan.is_tunnel and seconds < open_streams.LONG_S:
-        evidence.record_short_connection(exchange, endpoint)
+        if plan.is_tunnel and seconds < open_streams.LONG_S:
+            evidence.record_short_connection(exchange, endpoint)
     if plan.is_tunnel or seconds >= open_streams.LONG_S:
         open_streams.count_bytes(exchange)
     result = outcome_of(exchange, seconds)
@@ -51,8 +51,8 @@ def record_metrics(exchange: Exchange, seconds: float) -> None:
             if series := plan.paths.series_for(caller, block.head.method, block.path(), is_served):
                 _add_to_series(series, exchange, result, seconds)
     elif result.is_bad:
-        notes = exchange.details
-        if (tried := endpoint or (notes and notes.waited_for)) and not (notes and notes.is_drained):
+        tried = endpoint or exchange.details.waited_for
+        if tried and not exchange.details.is_drained:
             tried.count_failure()
 
 
@@ -60,11 +60,10 @@ def statuses_of(exchange: Exchange) -> tuple[int, int]:
     http_status = exchange.http_status
     grpc_status = exchange.grpc_status
     is_grpc = exchange.plan.grpc
-    if (notes := exchange.details) is not None:
-        if notes.is_cut and not (is_grpc and grpc_status in FAILED):
-            return _DENIED if exchange.reason == DENIED.reason else _CUT_OFF
-        if notes.is_stalled and grpc_status == CANCELLED:
-            return NO_STATUS_CLASS, CANCELLED
+    if exchange.details.is_cut and not (is_grpc and grpc_status in FAILED):
+        return _DENIED if exchange.reason == DENIED.reason else _CUT_OFF
+    if exchange.details.is_stalled and grpc_status == CANCELLED:
+        return NO_STATUS_CLASS, CANCELLED
     if is_grpc and http_status == 200 and grpc_status == NO_GRPC_STATUS:  # the trailers are missing
         return _CUT_OFF
     return outcomes.class_of(http_status), grpc_status
@@ -75,7 +74,7 @@ def outcome_of(exchange: Exchange, seconds: float) -> Outcome:
     if recount := _recount_of(exchange):
         return outcomes.outcome(*recount.reported)
     is_tcp = exchange.plan.is_tunnel and exchange.conn.is_tcp_tunnel(exchange)
-    is_lost_hedge = exchange.details is not None and exchange.details.is_lost_hedge
+    is_lost_hedge = exchange.details.is_lost_hedge
     return outcomes.outcome(*statuses_of(exchange), 0.0 if is_tcp or is_lost_hedge else seconds)
 
 
@@ -92,7 +91,7 @@ def _recount_of(exchange: Exchange) -> Recount | None:
 
 def display_grpc_status(exchange: Exchange) -> int:
     """Returns the gRPC status to display. A non-gRPC call has one only if its response did (gRPC-Web)."""
-    is_ours = exchange.grpc_status == CANCELLED or (exchange.details is not None and exchange.details.is_cut)
+    is_ours = exchange.grpc_status == CANCELLED or exchange.details.is_cut
     return NO_GRPC_STATUS if is_ours and not exchange.plan.grpc else exchange.grpc_status
 
 

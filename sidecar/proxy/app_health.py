@@ -80,7 +80,7 @@ class AppHealth:
         while True:
             result = await self._run_check(check, client)
             sick = record.add_result(check, result, is_busy=self._liveness.is_under_load)
-            if sick is not None and sick is not (check in self._failing):
+            if sick is not None:
                 (self._failing.add if sick else self._failing.discard)(check)
                 self._update_status()
             await asyncio.sleep(check.interval_s)

@@ -62,6 +62,6 @@ async def is_listening(address: Address, timeout_s: float) -> bool:
 
 def _has_listener(address: Address) -> bool:
     """Whether the kernel lists a listener at `address`. This spares the application an empty connection."""
-    if address.host not in ("127.0.0.1", "::1") or address.path:
+    if address.host not in ("127.0.0.1", "::1"):
         return False
     return any(listener.accepts_host(address.host) for listener in listeners(address.port))

@@ -247,7 +247,7 @@ class AppPools:
     @property
     def is_on_loopback(self) -> bool:
         address = self.address
-        return address.host in ("127.0.0.1", "::1") and address.port > 0 and not address.path
+        return address.host in ("127.0.0.1", "::1") and address.port > 0
 
     def endpoints(self) -> list[Endpoint]:
         return [endpoint for pool in (self.http2, self.http1) for endpoint in pool.endpoints.values()]

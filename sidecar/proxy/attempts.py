@@ -24,8 +24,7 @@ from .exchange import (
     DENIAL_CODE,
     DENIED,
     Exchange,
-    attach_placeholder,
-    needs_placeholder,
+    ensure_placeholder,
     reply_locally,
     reset_caller,
     respond,
@@ -40,8 +39,6 @@ if TYPE_CHECKING:
 
 _TIMEOUT = LOCAL_REPLIES[DeadlineExceeded]
 _LOST = LOCAL_REPLIES[UpstreamLost]
-# These failures do not count against an instance, because a healthy one closes connections too.
-_ROUTINE = FailureKind.ABOVE_GOAWAY, FailureKind.STALE
 
 
 def _pool_of(exchange: Exchange) -> "Pool":
@@ -108,12 +105,9 @@ class _Attempt:
 
     def has_budget(self) -> bool:
         self.needs_budget = True
-        request_state = self.exchange.request_state
-        plan = self.exchange.plan
-        pool = _pool_of(self.exchange)
-        retrying = request_state is not None and request_state.retrying
-        if plan.budget is None or plan.budget.has_room(plan.series, pool.outbox.clock(), retrying=retrying):
+        if _budget_has_room(self.exchange):
             return True
+        pool = _pool_of(self.exchange)
         failed = None if self.link_lost or self.endpoint is None else self.endpoint.pool
         self.deferred = self.gone and self.policy is not None and pool.has_healthy_failover(failed)
         if not self.deferred:
@@ -121,8 +115,15 @@ class _Attempt:
         return self.deferred
 
 
+def _budget_has_room(exchange: Exchange) -> bool:
+    plan = exchange.plan
+    now = exchange.conn.outbox.clock()
+    retrying = request_state_of(exchange).retrying
+    return plan.budget is None or plan.budget.has_room(plan.series, now, retrying=retrying)
+
+
 def _is_repeated_by_client(exchange: Exchange) -> bool:
-    is_our_mark = exchange.request_state is not None and exchange.request_state.previous_attempts > 0
+    is_our_mark = request_state_of(exchange).previous_attempts > 0
     return exchange.plan.grpc and not is_our_mark and is_repetition(exchange.block)
 
 
@@ -199,12 +200,11 @@ def on_connection_lost(upstream: "Upstream", stream: Stream) -> None:
 
 
 def _classify_loss(exchange: Exchange, was_idle: bool) -> FailureKind:
-    state = exchange.request_state
     return failures.classify_loss(
         exchange.block.head.method,
         was_idle=was_idle,
         held_whole=exchange.replay is not None and bool(exchange.state & RECV_DONE),
-        may_be_seen=state is not None and state.may_be_seen,
+        may_be_seen=request_state_of(exchange).may_be_seen,
     )
 
 
@@ -269,8 +269,7 @@ def retry_on_error(upstream: "Upstream", stream: Stream, error: Block, end: int)
         return False  # return early, so that an ordinary 404 stays cheap
     attempt = _Attempt(exchange, upstream.endpoint, gone=is_unavailable_status(head.status, head.grpc_status))
     pushback = head.value(PUSHBACK) if plan.grpc else None
-    deadline = exchange.due if exchange.request_state is None else exchange.request_state.deadline
-    left_s = deadline - upstream.outbox.clock()
+    left_s = request_state_of(exchange).deadline - upstream.outbox.clock()
     decision = failures.evaluate_response(attempt, head.status, head.grpc_status, pushback, left_s)
     if decision.action is Action.PASS_ON:
         return False
@@ -326,7 +325,7 @@ def _retry_or_fail(exchange: Exchange, endpoint: "Endpoint | None", failure: Fai
         exchange.endpoint = None
     is_last = decision.reply is not None or decision.action is Action.PASS_ON
     is_counted_at_end = is_last and exchange.endpoint is endpoint
-    if endpoint is not None and not is_counted_at_end and failure.kind not in _ROUTINE:
+    if endpoint is not None and not is_counted_at_end and failure.kind not in failures.ROUTINE:
         endpoint.count_failure()
     if decision.reply is not None:
         send_reply = _reply_with_body if failure.kind is FailureKind.MALFORMED else reply_locally
@@ -391,8 +390,8 @@ def _start_retry(attempt: _Attempt) -> RequestState:
     exchange.attempts += 1
     if not attempt.unprocessed:
         request_state.previous_attempts += 1
-    if exchange.plan.grpc and not attempt.unprocessed:
-        exchange.block = with_previous_attempts(exchange.block, request_state.previous_attempts)
+        if exchange.plan.grpc:
+            exchange.block = with_previous_attempts(exchange.block, request_state.previous_attempts)
     exchange.endpoint = None
     exchange.http_status = 0
     exchange.grpc_status = -1
@@ -405,8 +404,7 @@ def _start_retry(attempt: _Attempt) -> RequestState:
             exchange.plan.budget.running -= 1
     else:
         _count_retry(exchange, request_state, is_free=not attempt.needs_budget)
-    if needs_placeholder(exchange):
-        attach_placeholder(exchange)
+    ensure_placeholder(exchange)
     return request_state
 
 
@@ -429,7 +427,7 @@ def _count_retry(exchange: Exchange, request_state: RequestState, *, is_free: bo
 def _acquire_retry_budget(exchange: Exchange, request_state: RequestState) -> bool:
     """Whether the budget admits a deferred retry now. If not, the retry waits again or finally fails."""
     plan = exchange.plan
-    if plan.budget is None or plan.budget.has_room(plan.series, exchange.conn.outbox.clock(), retrying=False):
+    if _budget_has_room(exchange):
         request_state.budget_deadline = NEVER
         _count_retry(exchange, request_state)
         return True

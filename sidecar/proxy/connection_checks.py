@@ -38,7 +38,7 @@ def tick(conn: Downstream | Upstream, wall: float, tls: TlsContexts, silence_max
     else:
         control.tick(conn)
         if conn.tls_peer is not None:
-            _check_certificates(conn, wall, tls)
+            _check_certificates(conn, conn.tls_peer, wall, tls)
             if conn.silent_s and _has_lost_local_ip(conn, int(wall)):
                 _abort(conn, "peer_silent", problem="this machine's address has changed")
             else:
@@ -58,8 +58,8 @@ def _check_close_timeout(conn: Downstream | Upstream) -> None:
         conn.abort()
 
 
-def _check_certificates(conn: Downstream | Upstream, wall: float, tls: TlsContexts) -> None:
-    problem = _verify_renewal(conn, tls)
+def _check_certificates(conn: Downstream | Upstream, known: Peer, wall: float, tls: TlsContexts) -> None:
+    problem = _verify_renewal(conn, known, tls)
     peer = conn.tls_peer
     assert peer is not None
     if wall >= tls.not_after:
@@ -75,14 +75,14 @@ def _check_certificates(conn: Downstream | Upstream, wall: float, tls: TlsContex
             close_gracefully(conn)
 
 
-def _verify_renewal(conn: Downstream | Upstream, tls: TlsContexts) -> str:
+def _verify_renewal(conn: Downstream | Upstream, peer: Peer, tls: TlsContexts) -> str:
     """Verifies the renewed certificate in the peer's last RENEWAL frame. Returns the error, or "".
 
     A failed proof is checked again each second, because we may not have its root certificate yet.
     """
-    if conn.renewal and conn.tls_peer is not None:
+    if conn.renewal:
         try:
-            conn.tls_peer = renewal.verify_proof(conn.tls_peer, conn.renewal, tls, client=not conn.is_client)
+            conn.tls_peer = renewal.verify_proof(peer, conn.renewal, tls, client=not conn.is_client)
         except UntrustedPeer as error:
             return str(error)
         conn.renewal = b""
@@ -159,8 +159,8 @@ def drop_revoked(connections: Iterable[VerifiedConnection], snapshot: Snapshot) 
 
 def drop_untrusted(connections: Iterable[VerifiedConnection], tls: TlsContexts) -> None:
     """Ends connections whose peer is no longer trusted, or whose peer's cluster was renamed."""
-    for conn, _ in connections:
-        _verify_renewal(conn, tls)
+    for conn, known in connections:
+        _verify_renewal(conn, known, tls)
         peer = conn.tls_peer
         assert peer is not None
         try:

@@ -8,7 +8,8 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Hashable
 
-from ..config.traffic import Address
+from weft.kernel.addresses import join_host_port
+
 from ..errors import MalformedRequest
 from ..h2.block import Head
 from ..h2.decoder import HEAD_BYTES_MAX
@@ -16,6 +17,7 @@ from ..h2.errors import ErrorCode
 from ..h2.frames import rst_stream
 from ..h2.outbox import Outbox
 from ..h2.settings import APP_CALLER_STREAMS_MAX, HEADER_LIST_BYTES_MAX, STREAMS_MAX
+from ..policy.grpc_web import GRPC
 from ..policy.local_replies import LOCAL_REPLIES
 from ..policy.pins import Pin
 from ..policy.tunnels import TunnelCleaner
@@ -30,7 +32,6 @@ CONNECTIONS_MAX = 16_384  # the default of `MaxInboundConnections`
 PLANS_MAX = 1024  # cached plans per listener; a full cache is emptied
 POLL_INTERVAL_S = 0.1  # the interval at which a drain polls for closed connections
 _MALFORMED = LOCAL_REPLIES[MalformedRequest]._replace(reset_code=ErrorCode.PROTOCOL_ERROR)
-_GRPC = b"application/grpc"
 
 
 class ConnectionManager:
@@ -92,10 +93,7 @@ class ConnectionManager:
         """Handles a QUEUE frame. Does nothing here, because only the inbound listener queues requests."""
 
     def caller_name(self, conn: Downstream) -> str:
-        if conn.tls_peer is not None:
-            return conn.tls_peer.name
-        address = conn.aio.get_extra_info("peername") if conn.aio is not None else None
-        return str(Address(*address[:2])) if isinstance(address, tuple) else ""
+        return peer_address(conn) if conn.tls_peer is None else conn.tls_peer.name
 
     def tunnel_cleaner(self, conn: Downstream) -> TunnelCleaner | None:
         """Returns the filter that removes reserved headers from a new TCP stream, or None for no filter."""
@@ -180,9 +178,6 @@ class ConnectionManager:
         self.epoch = object()
         self._plans.clear()
 
-    def set_observer(self, observer: Callable[[Exchange], None] | None) -> None:
-        self.observer = observer
-
     def build_plan(self, conn: Downstream, head: Head) -> Plan:
         raise NotImplementedError
 
@@ -193,6 +188,12 @@ def _host_matches_authority(head: Head) -> bool:
     return len(authorities) <= 1
 
 
+def peer_address(conn: Downstream) -> str:
+    """The caller's host and port, or "" if it has none."""
+    name = conn.aio.get_extra_info("peername") if conn.aio is not None else None
+    return join_host_port(name[0], name[1]) if isinstance(name, tuple) else ""
+
+
 def is_grpc(head: Head) -> bool:
     content_type = head.value(b"content-type") or b""
-    return content_type[: len(_GRPC)] == _GRPC and content_type[len(_GRPC) : len(_GRPC) + 1] in b"+;"
+    return content_type[: len(GRPC)] == GRPC and content_type[len(GRPC) : len(GRPC) + 1] in b"+;"

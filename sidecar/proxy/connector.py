@@ -29,7 +29,7 @@ from . import attempts
 from .connection_manager import CONNECTIONS_MAX
 from .cuts import report_fd_limit
 from .endpoint import ConnectionGroup, Dialer, Endpoint, SharedGroup
-from .exchange import Exchange, attach_placeholder, needs_placeholder, reply_locally
+from .exchange import Exchange, ensure_placeholder, reply_locally
 from .overflow import OverflowUpstream
 from .upstream import Upstream
 
@@ -121,8 +121,7 @@ class Connector:
 
     def enqueue(self, exchange: Exchange, endpoint: Endpoint) -> None:
         """Queues the request until a connection to `endpoint` has room. A full queue refuses one request."""
-        if needs_placeholder(exchange):
-            attach_placeholder(exchange)
+        ensure_placeholder(exchange)
         if self.series.pending >= self.pending_max:
             self.series.count_overflow("pending")
             last = self._pick_request_to_shed(endpoint, exchange)
@@ -288,10 +287,14 @@ class Connector:
             else:
                 self.enqueue(exchange, other)
 
-    async def _connect(self, endpoint: Endpoint, group: ConnectionGroup) -> None:
+    def _begin_connection(self, endpoint: Endpoint, group: ConnectionGroup) -> Upstream:
         kind = Upstream if isinstance(group, SharedGroup) else OverflowUpstream
         upstream = kind(self.outbox, self.pool, endpoint, group)
         self.handshaking.add(upstream)
+        return upstream
+
+    async def _connect(self, endpoint: Endpoint, group: ConnectionGroup) -> None:
+        upstream = self._begin_connection(endpoint, group)
         began = self.outbox.clock()
         try:
             async with asyncio.timeout(self.connect_timeout_s):
@@ -416,23 +419,23 @@ class Connector:
                     upstream.retire()
 
     def on_retired(self, upstream: Upstream) -> None:
-        group = upstream.group
-        if upstream in group.conns:
-            group.conns.remove(upstream)
         self._draining.add(upstream)
-        if group.pending:
-            self.dispatch_pending(upstream.endpoint)
+        self._withdraw(upstream)
 
     def on_connection_lost(self, upstream: Upstream) -> None:
         endpoint = upstream.endpoint
-        group = upstream.group
         endpoint.opened_before += upstream.streams_opened
-        if upstream in group.conns:
-            group.conns.remove(upstream)
         self._draining.discard(upstream)
         endpoint.is_full = False  # the word that it has room would have come on this connection
+        self._withdraw(upstream)
+
+    def _withdraw(self, upstream: Upstream) -> None:
+        """Gives the connection no further request. Those that wait need another one."""
+        group = upstream.group
+        if upstream in group.conns:
+            group.conns.remove(upstream)
         if group.pending:
-            self.dispatch_pending(endpoint)
+            self.dispatch_pending(upstream.endpoint)
 
     def connections(self) -> list[Upstream]:
         """All open connections, including retired ones."""

@@ -1,5 +1,6 @@
 """Counts and logs the traffic that the sidecar itself ends or refuses."""
 
+import math
 import time
 from weakref import WeakKeyDictionary
 
@@ -37,7 +38,7 @@ def log_throttled(telemetry: Telemetry, event: str, about: str, **fields: object
 def _should_log(telemetry: Telemetry, key: str, pause_s: float) -> bool:
     logged_at = _logged_at.setdefault(telemetry, {})
     now = time.monotonic()
-    if key in logged_at and now - logged_at[key] < pause_s:
+    if now - logged_at.get(key, -math.inf) < pause_s:
         return False
     logged_at[key] = now
     return True

@@ -429,8 +429,7 @@ class Downstream(Connection, asyncio.Protocol):
             get_details(exchange).is_lost_hedge = True
         self._on_cancelled(exchange, code)
         self._count_reset(cost)
-        if self.flood_guard.resets > OVERFLOW_RESETS:
-            self.shared_max = 0
+        self.update_stream_quota()
 
     def _is_lost_hedge(self, exchange: Exchange, code: int) -> bool:
         """Whether a cancelled call is a gRPC hedge that lost to another attempt.
@@ -476,9 +475,10 @@ class Downstream(Connection, asyncio.Protocol):
             self.send_final_goaway()
 
     def on_stream_fault(self, stream: Stream, code: ErrorCode, reason: str) -> None:
-        # ENHANCE_YOUR_CALM means that our buffers are full. The caller broke no rule.
-        self._count_reset(1 if code == ErrorCode.ENHANCE_YOUR_CALM else FAULT_COST)
-        if code != ErrorCode.ENHANCE_YOUR_CALM:
+        if code == ErrorCode.ENHANCE_YOUR_CALM:  # our buffers are full, and the caller broke no rule
+            self._count_reset()
+        else:
+            self._count_reset(FAULT_COST)
             self.report("malformed", problem=reason)
         self.update_stream_quota()
         exchange = cast(Exchange, stream)
@@ -509,9 +509,9 @@ class Downstream(Connection, asyncio.Protocol):
 
     def send_final_goaway(self) -> None:
         """Sends the final GOAWAY with the last stream that we serve. The caller may retry later ones."""
-        flood = self.flood_guard.resets > abuse.RESETS_MAX
-        code = ErrorCode.ENHANCE_YOUR_CALM if flood else ErrorCode.NO_ERROR
-        if flood:
+        code = ErrorCode.NO_ERROR
+        if self.flood_guard.resets > abuse.RESETS_MAX:
+            code = ErrorCode.ENHANCE_YOUR_CALM
             self.manager.conn_stats.count_refusal(code.name.lower())
             self.report("flood", problem="too many streams reset")
         self.draining = DRAIN_FINAL
@@ -549,11 +549,7 @@ class Downstream(Connection, asyncio.Protocol):
 
 
 def _forwarded_code(cancelled: Exchange, code: int) -> ErrorCode:
-    if (
-        cancelled.grpc_status == CANCELLED
-        and cancelled.details is not None
-        and cancelled.details.is_lost_hedge
-    ):
+    if cancelled.grpc_status == CANCELLED and cancelled.details.is_lost_hedge:
         return ErrorCode.LOST_HEDGE
     return ErrorCode.NO_ERROR if code == ErrorCode.NO_ERROR else ErrorCode.CANCEL
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol
 
@@ -103,9 +104,10 @@ class Endpoint(SharedGroup):
     def all_conns(self) -> list["Upstream"]:
         return [upstream for group in self.groups for upstream in group.conns]
 
-    def waiting(self) -> list["Exchange"]:
-        """The requests that wait for a connection."""
-        return [exchange for group in self.groups for exchange in group.pending]
+    def waiting(self) -> Iterator["Exchange"]:
+        """Yields the requests that wait for a connection now, unless one is pushed out before its turn."""
+        queued = [exchange for group in self.groups for exchange in group.pending]
+        return (exchange for exchange in queued if exchange.queued_on is self)
 
     def group_of(self, caller: str) -> SharedGroup:
         """Returns the connection group of a calling service, and creates it if necessary.

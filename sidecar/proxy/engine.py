@@ -254,8 +254,7 @@ class Engine:
         wanted = policy.has_tracing or policy.has_access_log or bool(self.sinks.taps)
         observer = RequestObserver(policy, self.sinks, self._rng, self._clock).on_start if wanted else None
         for manager in self._managers():
-            if manager.observer is not None or observer is not None:
-                manager.set_observer(observer)
+            manager.observer = observer
 
     def _apply_egress(self, snapshot: Snapshot) -> None:
         self.egress.configure(snapshot.egress)

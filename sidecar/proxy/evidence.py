@@ -9,11 +9,11 @@ from weft.kernel.outcomes import CANCELLED, NO_GRPC_STATUS
 from ..errors import DeadlineExceeded
 from ..h2.stream import RECV_DONE
 from ..policy import failures, grpc_health
-from ..policy.local_replies import LOCAL_REPLIES
+from ..policy.local_replies import INTERNAL, LOCAL_REPLIES
 from ..policy.results import Result, Verdict
 from ..policy.retry import NO_RETRY
 from ..policy.timeouts import request_timeout
-from .exchange import Exchange, Instance
+from .exchange import Exchange, Instance, hash_of
 
 # A call that ends without an answer is a failure only if it has waited for WAITED_MIN_S, and its instance has
 # answered nothing for SILENT_S. That is longer than a pause for garbage collection or a live migration.
@@ -44,7 +44,7 @@ def record_end(exchange: Exchange, instance: Instance) -> None:
         _record_unanswered(exchange, instance)
     elif exchange.http_status < 400 and grpc_status <= CANCELLED and not exchange.reason:
         record(exchange, instance, Verdict.GOOD)  # a caller may cancel a stream when it has had enough
-    elif grpc_status == failures.INTERNAL and is_http_to_grpc(exchange):
+    elif grpc_status == INTERNAL and is_http_to_grpc(exchange):
         record(exchange, instance, Verdict.REJECTED)
     else:
         record_error(exchange, instance, grpc_status, exchange.http_status, exchange.reason)
@@ -79,7 +79,7 @@ def _record_unanswered(exchange: Exchange, instance: Instance) -> None:
         return
     now = exchange.conn.outbox.clock()
     is_silent = instance.health.answered_at < min(exchange.started, now - SILENT_S)
-    is_hashed = exchange.request_state is not None and exchange.request_state.hash_key is not None
+    is_hashed = hash_of(exchange) is not None
     has_hung = is_silent and now - exchange.started >= WAITED_MIN_S and not is_hashed
     record(exchange, instance, Verdict.FAILURE if has_hung else Verdict.BAD)
 
@@ -99,7 +99,7 @@ def record(
             exchange.started,
             exchange.conn.outbox.clock(),
             exchange.open_before,
-            None if exchange.request_state is None else exchange.request_state.hash_key,
+            hash_of(exchange),
             http_status,
             grpc_status if exchange.plan.grpc else NO_GRPC_STATUS,
         )

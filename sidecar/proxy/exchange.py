@@ -29,7 +29,7 @@ from ..policy.local_replies import (
     LocalReply,
     Response,
 )
-from ..policy.response_filter import ResponseFilter
+from ..policy.response_filter import ResponseEdit, ResponseFilter
 from ..policy.results import Result
 from ..policy.retry import RetryBudget
 from ..policy.trace_context import SpanIds
@@ -146,6 +146,9 @@ class CallDetails:
         self.sent_at = -NEVER  # when the request's bytes were last seen to grow
 
 
+NO_DETAILS = CallDetails()  # shared, so write only to what `get_details` returns
+
+
 class Exchange(Stream):
     """The caller's stream of one proxied request; its `peer` is the stream to the instance."""
 
@@ -175,7 +178,7 @@ class Exchange(Stream):
     request_state: "RequestState | None"
     on_end: OnEnd | None
     span: SpanIds | None  # the request's ids in a sampled trace; set together with `on_end`
-    details: CallDetails | None
+    details: CallDetails
     response_filter: ResponseFilter | None
 
     def __init__(
@@ -212,7 +215,7 @@ class Exchange(Stream):
         self.due = NEVER  # when its next timer expires
         self.request_state = None  # only for requests with time-outs, retries or mirrors
         self.on_end = None
-        self.details = None
+        self.details = NO_DETAILS
         self.response_filter = None
         self.reason = ""  # why a sidecar (ours or the called one) answered the request itself
 
@@ -224,9 +227,19 @@ def count_call(exchange: Exchange) -> None:
 
 
 def get_details(exchange: Exchange) -> CallDetails:
-    if exchange.details is None:
+    if exchange.details is NO_DETAILS:
         exchange.details = CallDetails()
     return exchange.details
+
+
+def hash_of(exchange: Exchange) -> int | None:
+    return None if exchange.request_state is None else exchange.request_state.hash_key
+
+
+def edit_response(exchange: Exchange, edits: tuple[ResponseEdit, ...]) -> None:
+    if exchange.response_filter is None:
+        exchange.response_filter = ResponseFilter()
+    exchange.response_filter.edits += edits
 
 
 def keep_grpc_message(exchange: Exchange, message: bytes) -> None:
@@ -268,26 +281,29 @@ def reply_locally(exchange: Exchange, reply: LocalReply, message: str = "", *, s
     if exchange.state & SENT_DONE:  # the response is complete, so only stop the upload
         exchange.conn.reset_stream(exchange, ErrorCode.NO_ERROR)
         return
+    message = message or reply.grpc_message
     breaks_off = exchange.responded and not exchange.conn.closing
     # A deadline that the caller has set is not reported as a cut.
     if setting or (breaks_off and reply.grpc_status != DEADLINE_EXCEEDED):
-        cause = {"setting": setting} if setting else {"problem": message or reply.grpc_message}
+        cause = {"setting": setting} if setting else {"problem": message}
         exchange.conn.report(reply.reason, destination=exchange.plan.series.call.destination, **cause)
     if exchange.responded and is_grpc_web(exchange):
         exchange.grpc_status = reply.grpc_status
         exchange.reason = reply.reason
-        end_grpc_web(exchange, _local_reply_fields(exchange, reply, message or reply.grpc_message))
+        end_grpc_web(exchange, _local_reply_fields(exchange, reply, message))
         return
     drop_parked(exchange, exchange.conn.outbox)
     exchange.grpc_status = reply.grpc_status
     exchange.reason = reply.reason
     if not exchange.responded:
-        if not exchange.plan.grpc:
+        if exchange.plan.grpc:
+            exchange.http_status = 200
+        else:
             exchange.grpc_status = -1
-        exchange.http_status = 200 if exchange.plan.grpc else reply.http_status
+            exchange.http_status = reply.http_status
     if reply.reset_code != NOT_RESET and not exchange.responded:
         exchange.conn.reset_stream(exchange, reply.reset_code)
-    elif fields := _local_reply_fields(exchange, reply, message or reply.grpc_message):
+    elif fields := _local_reply_fields(exchange, reply, message):
         write_local_head(exchange, fields, frames.END_STREAM)
         exchange.state |= SENT_DONE
         if exchange.state == CLOSED:
@@ -388,9 +404,10 @@ def release_replay(exchange: Exchange) -> None:
         exchange.conn.outbox.buffered -= exchange.replay_bytes
 
 
-def needs_placeholder(exchange: Exchange) -> bool:
+def ensure_placeholder(exchange: Exchange) -> None:
     upstream = exchange.peer
-    return upstream.conn is not None or upstream.parked is None or upstream.state != 0
+    if upstream.conn is not None or upstream.parked is None or upstream.state != 0:
+        attach_placeholder(exchange)
 
 
 def attach_placeholder(exchange: Exchange) -> None:

@@ -29,12 +29,12 @@ from ..policy.local_replies import (
     UNAVAILABLE,
     Response,
 )
-from ..policy.response_filter import ResponseFilter, all_fields
+from ..policy.response_filter import all_fields
 from ..telemetry.counters import AUTHORIZATIONS
 from .connection_manager import ConnectionManager
 from .cuts import log_throttled
 from .downstream import Downstream
-from .exchange import Exchange, count_call, reply_locally, respond
+from .exchange import Exchange, count_call, edit_response, reply_locally, respond
 from .holding import hold_request
 from .http1_downstream import Http1Downstream
 from .internal_downstream import FieldRecorder
@@ -146,7 +146,7 @@ def _check_result(call: Exchange, check: _Check) -> CheckResult:
         return Failed("intentions deny this service's calls to the authoriser; allow them", is_down)
     if call.reason:  # a sidecar has answered, not the authoriser
         return Failed(f"a proxy ended the call: {call.reason}", is_down and call.reason not in _OVER_LIMIT)
-    if not check.fields or (call.details and call.details.is_cut):
+    if not check.fields or call.details.is_cut:
         return Failed("the call was reset; check that Protocol fits the authoriser", is_down)
     if not check.authorizer.is_grpc:
         if call.grpc_status >= 0:
@@ -222,8 +222,7 @@ class Authorizers:
         self._telemetry.count(AUTHORIZATIONS, name, result).value += 1
         if isinstance(verdict, Allowed):
             if verdict.response:
-                exchange.response_filter = exchange.response_filter or ResponseFilter()
-                exchange.response_filter.edits += verdict.response
+                edit_response(exchange, verdict.response)
             return verdict
         count_call(exchange)
         if isinstance(verdict, Response):

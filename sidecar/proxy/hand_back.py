@@ -57,9 +57,8 @@ class HandBacks:
 
     def tick(self) -> None:
         """Forgets ended requests, and offers the others to instances that have joined or recovered."""
-        if self._waiting or self._recalled:
-            self._waiting = {stream: None for stream in self._waiting if stream.state != CLOSED}
-            self._recalled = {stream: to for stream, to in self._recalled.items() if stream.state != CLOSED}
+        self._waiting = {stream: None for stream in self._waiting if stream.state != CLOSED}
+        self._recalled = {stream: to for stream, to in self._recalled.items() if stream.state != CLOSED}
         if (oldest := next(iter(self._waiting), None)) is not None:
             self._recall_oldest(self._picker.pick_with_room(_endpoint_of(oldest)))
 
@@ -113,5 +112,5 @@ def _may_move(stream: Stream) -> bool:
         return False
     if pin_of(exchange):
         return False
-    state = exchange.request_state
-    return state is None or (state.hash_key is None and state.moves < MOVES_MAX)
+    state = request_state_of(exchange)
+    return state.hash_key is None and state.moves < MOVES_MAX

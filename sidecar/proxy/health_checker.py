@@ -62,11 +62,12 @@ class ProbeClient:
         self._outbox = outbox
         self._waiting: dict[Exchange, asyncio.Future[ProbeResult]] = {}
         self._series = Series(CallLabels(Direction.OUTBOUND, "", authority))  # not exported
-        grpc = check.kind is ProbeKind.GRPC
-        self._body = [request_body(check.what)] if grpc else []
-        self._fields = (
-            request_fields(b"http", authority, _USER_AGENT) if grpc else _get_fields(authority, check.what)
-        )
+        if check.kind is ProbeKind.GRPC:
+            self._body = [request_body(check.what)]
+            self._fields = request_fields(b"http", authority, _USER_AGENT)
+        else:
+            self._body = []
+            self._fields = _get_fields(authority, check.what)
 
     def __len__(self) -> int:
         return len(self._waiting)
@@ -78,8 +79,7 @@ class ProbeClient:
         exchange = self.downstream.new_exchange(plan, block, self._body, now)
         exchange.attempts = NO_RETRY
         exchange.due = now + self._check.timeout_s
-        if exchange.due < self._outbox.due:
-            self._outbox.arm_timer(exchange.due)
+        self._outbox.schedule_timer(exchange.due)
         answer = self._waiting[exchange] = asyncio.get_running_loop().create_future()
         pool.enqueue(exchange, endpoint)
         self._outbox.flush()

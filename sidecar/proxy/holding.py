@@ -5,7 +5,7 @@ from functools import partial
 
 from ..h2.stream import CLOSED
 from ..policy.tokens import KeySet
-from .exchange import Exchange, attach_placeholder, needs_placeholder
+from .exchange import Exchange, ensure_placeholder
 
 Step = Callable[[], None]
 
@@ -28,8 +28,7 @@ def hold_request(exchange: Exchange) -> Callable[[Step], None]:
         proceed()
         outbox.flush()
 
-    if needs_placeholder(exchange):
-        attach_placeholder(exchange)
+    ensure_placeholder(exchange)
     series.active += 1
     return release
 

@@ -72,6 +72,8 @@ class Http1Downstream(Downstream):
         "read_paused", "reader", "receiving", "response_done", "sid", "tunnel", "until_close", "waited_s",
     )  # fmt: skip
 
+    aio: asyncio.Transport
+
     def __init__(self, outbox: "Outbox", manager: "ConnectionManager") -> None:
         super().__init__(outbox, manager)
         self.reader = Reader(cast(Decoder, self.decoder))
@@ -123,7 +125,7 @@ class Http1Downstream(Downstream):
 
     def eof_received(self) -> bool:
         """Returns True, which keeps the connection open, if a half-closed caller still awaits a response."""
-        if self.closing or self.message is None or self.aio is None:
+        if self.closing or self.message is None:
             return False
         if not self.tunnel and not is_peer_reading(self.aio):
             return False
@@ -156,7 +158,7 @@ class Http1Downstream(Downstream):
             self._refuse_message(bad)
         except ConnectionFault as fault:
             self.fail(fault)
-        if self.aio is not None and not self.closing:
+        if not self.closing:
             waiting = self.reader.unread_bytes()
             self._set_read_paused(waiting > UNREAD_BYTES_MAX and not self._needs_more_input(waiting))
 
@@ -169,7 +171,7 @@ class Http1Downstream(Downstream):
         return is_wanted and waiting <= self.header_list_max + UNREAD_BYTES_MAX
 
     def _set_read_paused(self, stop: bool) -> None:
-        if stop != self.read_paused and self.aio is not None:
+        if stop != self.read_paused:
             self.read_paused = stop
             if stop:
                 small_reads.pause_reading(self.aio)
@@ -276,10 +278,10 @@ class Http1Downstream(Downstream):
         self.receiving = False
 
     def _send_error(self, status: int, reason: str, problem: str) -> None:
-        if self.transport is not None and not self.closing and not self.head_sent:
+        if not self.closing and not self.head_sent:
             body = f"weft: {problem}\n".encode()
             last = b"x-weft-reason: %b\r\n%b" % (reason.encode(), CLOSE)
-            self.transport.write(
+            self.aio.write(
                 b"HTTP/1.1 %d %b\r\ncontent-type: text/plain\r\ncontent-length: %d\r\ndate: %b\r\n%b\r\n%b"
                 % (status, REASONS.get(b"%d" % status, b""), len(body), http_date(), last, body)
             )
@@ -291,7 +293,7 @@ class Http1Downstream(Downstream):
     def _lingering_close(self) -> None:
         """Half-closes, and drops input until the caller closes or `CLOSING_S` pass. A full close could
         destroy our last response (RFC 9112 section 9.6)."""
-        if self.aio is None or self.closing:
+        if self.closing:
             return
         self._set_read_paused(False)
         self.closing = True
@@ -315,7 +317,7 @@ class Http1Downstream(Downstream):
 
     def flush(self) -> None:
         out, self.out = self.out, []
-        if self.closing or self.transport is None:
+        if self.closing:
             return
         parts: list[bytes] = []
         credited = False
@@ -424,7 +426,7 @@ class Http1Downstream(Downstream):
     def _on_response_end(self) -> None:
         self.response_done = True
         if self.tunnel:
-            if self.receiving and self.aio is not None and self.aio.can_write_eof():
+            if self.receiving and self.aio.can_write_eof():
                 self.aio.write_eof()
             else:
                 self.flush_and_close()
@@ -469,12 +471,12 @@ class Http1Downstream(Downstream):
         self._send_error(status, reason, "the request was not served")
 
     def _write_and_abort(self, parts: list[bytes]) -> None:
-        if parts and self.transport is not None:
-            self.transport.write(b"".join(parts))
+        if parts:
+            self.aio.write(b"".join(parts))
         self.abort()
 
     def abort(self) -> None:
-        if self.aio is not None and self.until_close and (not self.response_done or self.unsent_bytes()):
+        if self.until_close and (not self.response_done or self.unsent_bytes()):
             reset_at_close(self.aio)
         super().abort()
 
@@ -486,9 +488,7 @@ class Http1Downstream(Downstream):
 
     def has_caller_closed(self, tunnel: Exchange) -> bool:
         """Whether the caller has closed. A local caller that has only half-closed counts as still there."""
-        return self.got_eof and not (
-            self.manager.is_local and self.aio is not None and is_peer_reading(self.aio)
-        )
+        return self.got_eof and not (self.manager.is_local and is_peer_reading(self.aio))
 
     def drain(self) -> None:
         """Closes after the next response. Closing now could lose a request (RFC 9112 section 9.6)."""
@@ -507,7 +507,7 @@ class Http1Downstream(Downstream):
 
     def on_tick(self) -> None:
         self.waited_s += 1
-        if self.got_eof and not self.tunnel and self.aio is not None and not is_peer_reading(self.aio):
+        if self.got_eof and not self.tunnel and not is_peer_reading(self.aio):
             self.abort()  # the half-closed caller has gone
         elif self.message is None:
             if self.draining and not self.reader.unread_bytes() and self.waited_s > DRAIN_IDLE_S:

@@ -98,9 +98,7 @@ class Http1Upstream(Upstream):
         self._set_idle_timer(self.outbox.clock() + (self.pool.connector.keep_alive_s or IDLE_S))
 
     def connection_lost(self, error: Exception | None) -> None:
-        if self.timer is not None:
-            self.timer.cancel()
-            self.timer = None
+        self._cancel_idle_timer()
         super().connection_lost(error)
 
     def data_received(self, data: bytes) -> None:
@@ -148,7 +146,7 @@ class Http1Upstream(Upstream):
             self._on_malformed(sid, bad.reason)
         except ConnectionFault as fault:
             self._on_malformed(sid, fault.reason)
-        if self.closing or self.transport is None:
+        if self.closing:
             return
         stop = self.reader.unread_bytes() > UNREAD_BYTES_MAX and not self._needs_more_input()
         if stop != self.read_paused:
@@ -167,11 +165,15 @@ class Http1Upstream(Upstream):
     def _on_malformed(self, sid: int, reason: str) -> None:
         stream = self.streams.get(sid)
         self.keep_alive = False
-        if stream is not None and self.protocol and self._speaks_http2():
-            attempts.on_wrong_protocol(self.pool, cast(Exchange, stream.peer), "an upgrade needs HTTP/1.1")
-        elif stream is not None:
-            self.on_stream_fault(stream, ErrorCode.PROTOCOL_ERROR, reason)
+        if stream is not None:
+            self._fail_stream(stream, reason)
         self.abort()
+
+    def _fail_stream(self, stream: Stream, reason: str) -> None:
+        if self.protocol and self._speaks_http2():
+            attempts.on_wrong_protocol(self.pool, cast(Exchange, stream.peer), "an upgrade needs HTTP/1.1")
+        else:
+            self.on_stream_fault(stream, ErrorCode.PROTOCOL_ERROR, reason)
 
     def _speaks_http2(self) -> bool:
         return not self.served and not self.reader.raw and self.reader.buffer[3:9] == _SETTINGS
@@ -312,7 +314,7 @@ class Http1Upstream(Upstream):
 
     def flush(self) -> None:
         out, self.out = self.out, []
-        if self.closing or self.transport is None:
+        if self.closing:
             return
         parts: list[bytes] = []
         credited = False
@@ -378,10 +380,8 @@ class Http1Upstream(Upstream):
             if until < self.timer_at:  # an earlier timer stays, and re-arms itself when it fires
                 self._set_idle_timer(until)
             self.endpoint.conns.insert(0, self)  # reuse the newest first, so that the others time out
-        elif not self.retired:
-            self.retired = True
-            self.stream_limit = 0
-            self.pool.connector.on_retired(self)
+        else:
+            self._stop_taking_streams()
         super().on_stream_closed(stream)
 
     def abort(self) -> None:
@@ -431,9 +431,13 @@ class Http1Upstream(Upstream):
     def _close_gracefully(self) -> None:
         self.flush_and_close()
 
-    def _set_idle_timer(self, moment: float) -> None:
+    def _cancel_idle_timer(self) -> None:
         if self.timer is not None:
             self.timer.cancel()
+            self.timer = None
+
+    def _set_idle_timer(self, moment: float) -> None:
+        self._cancel_idle_timer()
         self.timer_at = moment
         self.timer = asyncio.get_running_loop().call_later(moment - self.outbox.clock(), self._on_idle_timer)
 

@@ -84,7 +84,6 @@ _REPLIES = {
     RefusalKind.UNPROVEN: LOCAL_REPLIES[TokenRefused],
     RefusalKind.AMBIGUOUS: _AMBIGUOUS,
 }
-_NO_PATHS = PathPolicy()
 
 
 class InboundManager(ConnectionManager):
@@ -136,6 +135,8 @@ class InboundManager(ConnectionManager):
         self._strict = False  # limits or faults depend on how paths are spelled
         self._distrusted = frozenset[bytes]()
         self._unhealthy = False
+        self._is_dialed_directly = False
+        self._paths = PathPolicy()
         self._turns_away_until = LONG_AGO
         self._route = ""  # the label that names the port in metrics
         self.limit: RequestLimit | None = None
@@ -161,8 +162,7 @@ class InboundManager(ConnectionManager):
 
         An instance that is dialled directly takes calls anyway, as a cluster's members need a quorum.
         """
-        is_dialed_directly = self._configured is not None and self._configured.app_policy.dialed_directly
-        return self._unhealthy and not is_dialed_directly
+        return self._unhealthy and not self._is_dialed_directly
 
     def tick(self, tasks: Tasks, silence_max_s: float) -> None:
         self.liveness.tick(tasks, silence_max_s)
@@ -260,7 +260,7 @@ class InboundManager(ConnectionManager):
         forwarded = self._xfcc_value(caller)
         clean = read = clean_head(head, self._distrusted, forwarded)
         with suppress(AmbiguousPath):  # `_evaluate_request` refuses it
-            read = normalize_request(verdict, clean, self._path_policy(), self._strict)
+            read = normalize_request(verdict, clean, self._paths, self._strict)
         fields = tuple(self._headers_for_app(read))
         if forwarded:
             fields += ((CALLER, forwarded),)
@@ -316,7 +316,7 @@ class InboundManager(ConnectionManager):
 
         Also returns the results of the JWT checks. `head` must hold every field that a matcher reads.
         """
-        arrived = admit_request(verdict, head, source, wall, self._path_policy(), self._strict, sent)
+        arrived = admit_request(verdict, head, source, wall, self._paths, self._strict, sent)
         findings = arrived.request_verdict.findings if arrived.request_verdict else ()
         refusal = _refusal_reply(arrived)
         if verdict.allowed and head.method == b"CONNECT" and self._http_only:
@@ -346,17 +346,14 @@ class InboundManager(ConnectionManager):
         return f"By={self.own};Hash={caller.fingerprint};URI={caller.identity}".encode() if caller else b""
 
     def _headers_for_app(self, head: Head) -> Iterator[Field]:
-        drops_underscored = self._path_policy().underscored is UnderscoreAction.DROP
+        drops_underscored = self._paths.underscored is UnderscoreAction.DROP
         for field in head.fields:
             if field[0] not in self.reserved_headers and not (drops_underscored and b"_" in field[0]):
                 yield field
 
-    def _path_policy(self) -> PathPolicy:
-        return self._configured.admission.paths if self._configured is not None else _NO_PATHS
-
     def check_underscores(self, exchange: Exchange) -> LocalReply | None:
         """Handles underscores in the uncached (`extra`) header names: drops them or returns a refusal."""
-        underscored = self._path_policy().underscored
+        underscored = self._paths.underscored
         extra = exchange.block.extra
         if underscored is UnderscoreAction.ALLOW or not any(b"_" in literal.name for literal in extra):
             return None
@@ -366,7 +363,7 @@ class InboundManager(ConnectionManager):
         return None
 
     def bans_underscore(self) -> bool:
-        return self._path_policy().underscored is not UnderscoreAction.ALLOW
+        return self._paths.underscored is not UnderscoreAction.ALLOW
 
     # --- configuration -------------------------------------------------------------------------------
 
@@ -378,6 +375,8 @@ class InboundManager(ConnectionManager):
         if self._configured is not None and self._configured.app != inbound.app:
             self.liveness.reset()
         self._configured = inbound
+        self._is_dialed_directly = inbound.app_policy.dialed_directly
+        self._paths = inbound.admission.paths
         self._route = inbound.port and f"port/{inbound.port}"
         self._authorizer = Authorizer(
             inbound.rules,
@@ -446,9 +445,7 @@ class InboundManager(ConnectionManager):
             return None
         began = self._clock.wall() - (self.outbox.clock() - exchange.started)
         head = clean_head(full_head(exchange.block), self._distrusted, self._xfcc_value(conn.tls_peer))
-        admitted = admit_request(
-            verdict, head, self._source_of(conn), began, self._path_policy(), self._strict
-        )
+        admitted = admit_request(verdict, head, self._source_of(conn), began, self._paths, self._strict)
         return _refusal_reply(admitted)
 
 

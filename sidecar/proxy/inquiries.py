@@ -11,8 +11,9 @@ from ..h2.stream import CLOSED, Stream
 from ..policy.grpc_health import Answer
 from ..policy.retry import NO_RETRY
 from .exchange import Exchange, Plan, cancel_upstream
-from .internal_downstream import WINDOW, FieldRecorder, InternalDownstream
+from .internal_downstream import FieldRecorder, InternalDownstream
 from .request_state import arm_timer, request_state_of
+from .unframed import OPEN_WINDOW
 
 
 @dataclass(slots=True, eq=False)
@@ -55,7 +56,7 @@ class InquiryDownstream(InternalDownstream):
         self._inquiries[sid].answer.add_block(cast(FieldRecorder, self.encoder).last)
 
     def send_frame(self, kind: int, flags: int, sid: int, payload: bytes) -> None:
-        self.window = WINDOW
+        self.window = OPEN_WINDOW
         if kind == DATA:
             self._inquiries[sid].answer.add_data(payload)
             self._inquiries[sid].on_change()

@@ -9,14 +9,13 @@ from ..h2.connection import Connection
 from ..h2.decoder import Decoder
 from ..h2.errors import ErrorCode
 from ..h2.flow import drop_parked
-from ..h2.frames import DATA, FRAME_BYTES_MAX, HEADER
+from ..h2.frames import DATA, HEADER
 from ..h2.outbox import Outbox
 from ..h2.stream import CLOSED, CLOSED_STREAM, RECV_DONE, Stream
 from ..policy.response_filter import all_fields
 from .exchange import Exchange, Plan, cancel_upstream, release_replay
+from .unframed import OPEN_WINDOW
 
-# A practically unlimited flow-control window, because the responses are discarded.
-WINDOW = 1 << 30
 BODY_BYTES_MAX = 256  # how much of each response body is kept; a health check needs only a few bytes
 
 Ended = Callable[[Exchange, bytes], None]
@@ -42,14 +41,14 @@ class InternalDownstream(Connection):
 
     def __init__(self, outbox: Outbox, ended: Ended) -> None:
         super().__init__(outbox, Decoder(requests=True), NullEncoder())
-        self.window = self.stream_window = WINDOW
+        self.window = self.stream_window = OPEN_WINDOW
         self.aio = None
         self._ended = ended
         self._bodies: dict[int, bytes] = {}
 
     def new_exchange(self, plan: Plan, block: Block, body: list[bytes], now: float) -> Exchange:
         self.next_sid += 2
-        exchange = Exchange(self, self.next_sid, WINDOW, plan, block, now)  # type: ignore[arg-type]
+        exchange = Exchange(self, self.next_sid, OPEN_WINDOW, plan, block, now)  # type: ignore[arg-type]
         exchange.state = RECV_DONE
         exchange.body_left = -1
         exchange.replay = list(body)
@@ -63,23 +62,20 @@ class InternalDownstream(Connection):
     def flush(self) -> None:
         written = b"".join(self.out)
         self.out.clear()
-        self.window = WINDOW
+        self.window = OPEN_WINDOW
         at = 0
         while len(written) - at >= 9:
             high, low, kind, _, sid = HEADER.unpack_from(written, at)
             end = at + 9 + (high << 16 | low)
-            if kind == DATA:
+            if kind == DATA and sid in self.streams:
                 body = self._bodies.get(sid, b"")
-                if sid in self.streams or sid in self._bodies:
-                    self._bodies[sid] = body + written[at + 9 : min(end, at + 9 + BODY_BYTES_MAX - len(body))]
-                if (stream := self.streams.get(sid)) is not None:
-                    stream.window = WINDOW
+                self._bodies[sid] = body + written[at + 9 : min(end, at + 9 + BODY_BYTES_MAX - len(body))]
+                self.streams[sid].window = OPEN_WINDOW
             at = end
 
     def on_stream_closed(self, stream: Stream) -> None:
         exchange = cast(Exchange, stream)
-        if self.out:
-            self.flush()
+        self.flush()
         self.streams.pop(exchange.sid, None)
         body = self._bodies.pop(exchange.sid, b"")
         if exchange.request_state is not None:
@@ -106,6 +102,3 @@ class InternalDownstream(Connection):
             if exchange.state != CLOSED:
                 exchange.state = CLOSED
                 self.on_stream_closed(exchange)
-
-
-assert FRAME_BYTES_MAX < WINDOW

@@ -7,11 +7,11 @@ import ssl
 from collections.abc import Callable
 
 from ..config.snapshot import Address
-from ..lifecycle.sockets import BACKLOG, Binder, Sockets, address_of
+from ..lifecycle.sockets import BACKLOG, Binder, address_of
+from .dial import TLS_SHUTDOWN_S
 from .socket_options import tune_socket
 
 TLS_HANDSHAKE_S = 10.0
-TLS_SHUTDOWN_S = 1.0
 
 
 class Refused(asyncio.Protocol):
@@ -22,22 +22,19 @@ class Refused(asyncio.Protocol):
 class Listener:
     """Accepts connections for one connection manager, on sockets of `binder`."""
 
-    def __init__(
-        self, address: Address, accept: Callable[[], asyncio.BaseProtocol], binder: Binder | None = None
-    ) -> None:
+    def __init__(self, address: Address, accept: Callable[[], asyncio.BaseProtocol], binder: Binder) -> None:
         self.declared = address
         self.address = address  # port 0 is replaced by the bound port
         self.accept = accept
         self.tls: ssl.SSLContext | None = None
-        self._binder = binder or Sockets()
+        self._binder = binder
         self._sockets: list[socket.socket] = []
         self.servers: list[asyncio.AbstractServer] = []
 
     async def start(self, tls: ssl.SSLContext | None) -> None:
         """Binds and accepts. Raises PortTaken or EnvironmentProblem."""
-        if not self._sockets:
-            self._sockets = await self._binder.bind(self.address)
-            self.address = address_of(self._sockets[0], self.address)
+        self._sockets = await self._binder.bind(self.address)
+        self.address = address_of(self._sockets[0], self.address)
         await self._serve(tls)
 
     async def _serve(self, tls: ssl.SSLContext | None) -> None:

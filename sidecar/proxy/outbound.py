@@ -19,7 +19,7 @@ from ..policy.grpc_health import WATCH
 from ..policy.hashing import RouteHashes, caller_key, hash_connection, route_hashes
 from ..policy.header_edits import HeaderEditor, make_editor
 from ..policy.hedging import RecentAnswers
-from ..policy.local_replies import LOCAL_REPLIES
+from ..policy.local_replies import LOCAL_REPLIES, LocalReply
 from ..policy.match import Matcher
 from ..policy.normalize import full_head
 from ..policy.pins import Pin
@@ -224,8 +224,8 @@ class OutboundManager(ConnectionManager):
         """
         fields = (*head.fields, *extra)
         send = send_pinned if is_pinned else _send
-        route = self._routes[-1] if self._routes else None
-        if route and len(route.splits) > 1:
+        if self._routes and len(self._routes[-1].splits) > 1:
+            route = self._routes[-1]
             plans = [Plan(fields, split.pool, split.series, False, False) for split in route.splits]
             plans[0].on_request = partial(self._send_to_split, route, plans, source, send)
             return plans[0]
@@ -260,11 +260,16 @@ class OutboundManager(ConnectionManager):
         return self._plan_route_at(conn, head, at, self._hashed_source(conn))
 
     def _plan_route_at(self, conn: Downstream, head: Head, at: int, source: str) -> Plan:
-        routes = self._routes
-        if at < len(routes) and not routes[at].rule.escapes_prefix(head):
-            return self._plan_route(conn, routes[at], head, source)
+        if at == len(self._routes):
+            return self._plan_refusal(head, _NO_ROUTE)
+        route = self._routes[at]
+        if route.rule.escapes_prefix(head):
+            return self._plan_refusal(head, _NO_ROUTE.with_detail(LEAVES_PREFIX))
+        return self._plan_route(conn, route, head, source)
+
+    def _plan_refusal(self, head: Head, refusal: LocalReply) -> Plan:
         plan = Plan(head.fields, self.pool, self._unrouted, is_grpc(head), head_only=False)
-        plan.refusal = _NO_ROUTE.with_detail(LEAVES_PREFIX) if at < len(routes) else _NO_ROUTE
+        plan.refusal = refusal
         return plan
 
     def _plan_route(self, conn: Downstream, compiled: CompiledRoute, head: Head, source: str) -> Plan:

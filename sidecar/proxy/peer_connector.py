@@ -16,7 +16,6 @@ from ..policy.peer_link import REDIAL_S, DirectPath, GatewaySet
 from . import attempts
 from .connector import Connector
 from .endpoint import ConnectionGroup, Dialer, Endpoint
-from .overflow import OverflowUpstream
 from .pool import Pool
 from .upstream import Upstream
 
@@ -126,8 +125,10 @@ class PeerConnector(Connector):
         return result
 
     def has_reached_another_instance(self, upstream: Upstream) -> bool:
-        has_left_choice = bool(upstream.sni) and upstream.sni == self.target_sni  # to the peer's gateway
-        return not has_left_choice and super().has_reached_another_instance(upstream)
+        return not self.lets_gateway_pick(upstream.sni) and super().has_reached_another_instance(upstream)
+
+    def lets_gateway_pick(self, sni: str) -> bool:
+        return bool(sni) and sni == self.target_sni
 
     def is_gateway_picked(self, endpoint: Endpoint) -> bool:
         return any(self.paths[conn].is_gateway_picked for conn in endpoint.all_conns() if conn in self.paths)
@@ -178,10 +179,8 @@ class PeerConnector(Connector):
     async def _dial(
         self, endpoint: Endpoint, group: ConnectionGroup, address: Address, sni: str
     ) -> Upstream | DialFailure:
-        kind = OverflowUpstream if group is endpoint.overflow else Upstream
-        upstream = kind(self.outbox, self.pool, endpoint, group)
+        upstream = self._begin_connection(endpoint, group)
         upstream.sni = sni
-        self.handshaking.add(upstream)
         try:
             await self.dialer.dial(address, upstream)
             # Time the round trip after the dial, which may have waited for a broken link to recover.
@@ -195,9 +194,7 @@ class PeerConnector(Connector):
             self.drop_connection(upstream)
             raise
         if upstream.transport is not None:
-            self.paths[upstream] = Path(
-                address, self.outbox.clock() - began, bool(sni) and sni == self.target_sni
-            )
+            self.paths[upstream] = Path(address, self.outbox.clock() - began, self.lets_gateway_pick(sni))
         return upstream
 
     def drop_connection(self, upstream: Upstream) -> None:

@@ -47,10 +47,10 @@ class PeerPool(TargetPool):
         self._failure = DialFailure("")
 
     def configure(self, wanted: Collection[Endpoint], target: Target, here: Locality = NO_LOCALITY) -> None:
+        self.connector.configure(target)
         # An endpoint whose instance the peer's gateway picks takes no request until a probe reaches it.
         for endpoint in wanted:
-            endpoint.health.set_reachable(not endpoint.sni or endpoint.sni != target.sni)
-        self.connector.configure(target)
+            endpoint.health.set_reachable(not self.connector.lets_gateway_pick(endpoint.sni))
         super().configure(wanted, target, here)
         self._probed_at = {
             endpoint: self._probed_at.get(endpoint, LONG_AGO) for endpoint in self.endpoints.values()
@@ -104,8 +104,6 @@ class PeerPool(TargetPool):
 
     def _reroute_pending(self, endpoint: Endpoint) -> None:
         for exchange in endpoint.waiting():
-            if exchange.queued_on is not endpoint:  # another request has pushed it out of the queue
-                continue
             self.connector.dequeue(exchange, endpoint)
             if exchange.attempts >= NO_RETRY:  # a health check or a mirror, meant for this instance
                 attempts.on_connect_failed(exchange, endpoint, self._failure.why, False)
@@ -189,13 +187,11 @@ class PeerPool(TargetPool):
                 self._check_silence(upstream, path)
         self._probe_unreachable()
         for endpoint in self.endpoints.values():
-            if endpoint.health.is_eligible and (endpoint.conns or not endpoint.health.is_reachable):
+            if not endpoint.health.is_eligible:
+                continue
+            if endpoint.conns or not endpoint.health.is_reachable:
                 self.connector.probe_direct(endpoint)
-            if (
-                self.connector.target_sni
-                and endpoint.health.is_eligible
-                and self._needs_gateway_pick(endpoint, monotonic)
-            ):
+            if self.connector.target_sni and self._needs_gateway_pick(endpoint, monotonic):
                 self._probe(endpoint, replaces=True)
         if self.connector.is_stale and self.connector.target_sni:
             self._check_one_route(monotonic)

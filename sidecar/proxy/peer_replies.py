@@ -38,7 +38,7 @@ def is_cancelled_by_server(exchange: Exchange) -> bool:
 
     A call that its caller cancels is recorded with the same status, but has no message.
     """
-    return exchange.grpc_status == CANCELLED and bool(exchange.details and exchange.details.grpc_message)
+    return exchange.grpc_status == CANCELLED and bool(exchange.details.grpc_message)
 
 
 def own_reply_reason(error: Block) -> str:

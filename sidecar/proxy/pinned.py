@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, cast
 from ..policy.pins import Pin
 from .downstream import Downstream
 from .endpoint import Endpoint
-from .exchange import Exchange, Instance
-from .request_state import RequestState
+from .exchange import Exchange, Instance, hash_of
+from .request_state import RequestState, request_state_of
 
 if TYPE_CHECKING:
     from .target_pool import TargetPool
@@ -21,8 +21,7 @@ def pin_of(exchange: Exchange) -> Pin | None:
 def send_pinned(exchange: Exchange) -> None:
     """Like `Pool.send`, but always through `enqueue`, which applies the pin."""
     pool = cast("TargetPool", exchange.plan.pool)
-    state = exchange.request_state
-    pool.enqueue(exchange, pool.pick(None if state is None else state.hash_key))
+    pool.enqueue(exchange, pool.pick(hash_of(exchange)))
 
 
 def narrow(exchange: Exchange, pin: Pin, picked: Endpoint | None, failed: Endpoint | None) -> Endpoint | None:
@@ -33,12 +32,12 @@ def narrow(exchange: Exchange, pin: Pin, picked: Endpoint | None, failed: Endpoi
     routed = cast("TargetPool", exchange.plan.pool)
     pool = routed if picked is None else cast("TargetPool", picked.pool)
     is_home = pool.pins.is_home_of(pin)
-    state = exchange.request_state
-    tried = (failed, *(() if state is None else state.tried))
+    state = request_state_of(exchange)
+    tried = (failed, *state.tried)
     seen_by = _seen_by(state)
     if is_home and seen_by is not None and seen_by.pool is pool:
         return None if seen_by is failed else pool.pins.last_resort(seen_by.key)
-    balance = partial(pool.picker.pick_among, key=None if state is None else state.hash_key)
+    balance = partial(pool.picker.pick_among, key=state.hash_key)
     if chosen := pool.pins.pick(pin, is_home, tried, balance):
         return chosen
     if not is_home:
@@ -49,8 +48,8 @@ def narrow(exchange: Exchange, pin: Pin, picked: Endpoint | None, failed: Endpoi
     return next((own for own in owners if own is not None and own is not failed), None)
 
 
-def _seen_by(state: RequestState | None) -> Instance | None:
+def _seen_by(state: RequestState) -> Instance | None:
     """The instance whose application may have got the request already."""
-    if state is None or not state.tried or not (state.previous_attempts or state.may_be_seen):
+    if not state.tried or not (state.previous_attempts or state.may_be_seen):
         return None
     return state.tried[-1]

@@ -100,9 +100,8 @@ class Pool:
             for upstream in endpoint.all_conns():
                 upstream.retire()
             for exchange in endpoint.waiting():
-                if exchange.queued_on is endpoint:  # another request may have pushed it out of the queue
-                    self.connector.dequeue(exchange, endpoint)
-                    self.send(exchange)
+                self.connector.dequeue(exchange, endpoint)
+                self.send(exchange)
 
     # --- requests ------------------------------------------------------------------------------------
 

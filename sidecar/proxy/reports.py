@@ -1,8 +1,7 @@
 """The HTTP/2 extension frames in which a sidecar reports its application's state to calling sidecars.
 
-The payload is the value of a `State`. A state that callers should avoid travels in an AVOID frame, which
-sidecars before 0.4 obey too, and send without a payload. The others travel in a REPORT frame, which they
-ignore.
+The payload is the value of a `State`. It travels in a REPORT frame. A sidecar of 0.5.0 sends some states in
+an AVOID frame, which means the same.
 
 The payload APP_DOWN says that the sidecar refuses all requests, because the application does not listen or
 fails a check. It does not change the instance's rank. It only lets callers distinguish those refusals from
@@ -22,13 +21,12 @@ if TYPE_CHECKING:
 APP_DOWN = b"app_down"
 APP_DOWN_FRAME = frames.header(len(APP_DOWN), frames.REPORT, 0, 0) + APP_DOWN
 _REPORTED = State.SERVING, State.BUSY, State.NOT_RESPONDING, State.CHECK_FAILED
-_BY_PAYLOAD = {b"": State.NOT_RESPONDING} | {state.encode(): state for state in _REPORTED}
+_BY_PAYLOAD = {state.encode(): state for state in _REPORTED}
 
 
 def frame(state: State) -> bytes:
     payload = state.encode()
-    kind = frames.AVOID if state.rank else frames.REPORT
-    return frames.header(len(payload), kind, 0, 0) + payload
+    return frames.header(len(payload), frames.REPORT, 0, 0) + payload
 
 
 def send(conns: Iterable["Downstream"], report: bytes) -> None:

@@ -22,9 +22,8 @@ from .evidence import is_health_check
 from .exchange import (
     HANDED_BACK,
     Exchange,
-    attach_placeholder,
     cancel_upstream,
-    needs_placeholder,
+    ensure_placeholder,
     reply_locally,
 )
 from .request_state import arm_timer, request_state_of
@@ -124,8 +123,7 @@ class RequestLimit:
         series = exchange.plan.series
         series.queued += 1
         series.requests -= 1  # until it is sure that no other instance will count it
-        if needs_placeholder(exchange):
-            attach_placeholder(exchange)
+        ensure_placeholder(exchange)
         if exchange.plan.grpc and (timeout_s := parse_timeout(exchange.block.extra.timeout or b"")):
             state = request_state_of(exchange)
             state.deadline = min(state.deadline, exchange.started + timeout_s)

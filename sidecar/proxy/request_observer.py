@@ -7,9 +7,9 @@ import random
 from dataclasses import replace
 from urllib.parse import unquote_to_bytes
 
-from weft.kernel.addresses import join_host_port
 from weft.kernel.clock import Clock
 from weft.kernel.outcomes import OK, Outcome
+from weft.proxy_rules.values import PPM_MAX
 
 from ..config.snapshot import TelemetryPolicy
 from ..policy.trace_context import SpanIds, extract, get_tracestate
@@ -17,9 +17,9 @@ from ..telemetry.calls import EndedCall, redacted_headers, strip_query, to_text
 from ..telemetry.sinks import Sinks
 from ..telemetry.tap import Tap
 from .abnormal_completion import display_grpc_status, outcome_of
-from .downstream import Downstream
+from .connection_manager import peer_address
 from .exchange import Exchange
-from .tracing import PPM, Tracer
+from .tracing import Tracer
 
 _OK = Outcome.OK
 
@@ -34,7 +34,7 @@ class RequestObserver:
         self._random = rng.random
         self._clock = clock
         # If only tracing is on, `on_start` is the tracer's own method, which saves a call.
-        alone = self.tracer is not None and not policy.has_access_log and not sinks.taps
+        alone = not policy.has_access_log and not sinks.taps
         self.on_start = self.tracer.join_trace if self.tracer is not None and alone else self._on_start
 
     def _on_start(self, exchange: Exchange) -> None:
@@ -74,7 +74,7 @@ class RequestObserver:
 
     def _should_log(self, failed: bool) -> bool:
         policy = self._policy
-        return (failed and policy.access_log_errors) or self._random() * PPM < policy.access_log_ppm
+        return (failed and policy.access_log_errors) or self._random() * PPM_MAX < policy.access_log_ppm
 
     def _build_record(self, exchange: Exchange, outcome: Outcome, seconds: float) -> EndedCall:
         head = exchange.block.head
@@ -96,18 +96,16 @@ class RequestObserver:
             attempts=exchange.attempts,
             instance=endpoint.key if endpoint else "",
             instance_address=str(endpoint.address) if endpoint else "",
-            peer_address=_peer_address(exchange.conn),
+            peer_address=peer_address(exchange.conn),
             trace_id=ids.trace_id,
-            span_id=ids.span_id if exchange.span else "",
-            parent_id=ids.parent if exchange.span else "",
+            span_id=ids.span_id,
+            parent_id=ids.parent,
             headers=redacted_headers(exchange.block),
             trace_state=get_tracestate(exchange.block.extra) if exchange.span else "",
         )
 
 
 def _with_message(ended: EndedCall, exchange: Exchange) -> EndedCall:
-    if exchange.details is None:
-        return ended
     return replace(ended, grpc_message=to_text(unquote_to_bytes(exchange.details.grpc_message)))
 
 
@@ -122,10 +120,3 @@ def _is_error(outcome: Outcome, exchange: Exchange) -> bool:
 def _unsampled_ids(exchange: Exchange) -> SpanIds:
     context = extract(exchange.block.extra)
     return SpanIds(context.trace_id if context else "", "", "")
-
-
-def _peer_address(conn: Downstream) -> str:
-    name = conn.aio.get_extra_info("peername") if conn.aio else None
-    if not isinstance(name, tuple):
-        return ""
-    return join_host_port(name[0], name[1])

@@ -15,7 +15,7 @@ from ..h2.stream import CLOSED
 from ..policy.local_replies import LocalReply
 from ..policy.retry import NO_RETRY
 from ..policy.timeouts import format_timeout, with_timeout
-from .exchange import Exchange, Instance, Plan, attach_placeholder, needs_placeholder, reply_locally
+from .exchange import Exchange, Instance, Plan, ensure_placeholder, reply_locally
 from .throttle import ResponseThrottle
 
 if TYPE_CHECKING:
@@ -164,8 +164,7 @@ def delay_request(exchange: Exchange, seconds: float, then: LocalReply | None) -
     """Delays the request. Afterwards it is sent, or answered with `then` if that is set."""
     request_state = request_state_of(exchange)
     request_state.delayed_reply = then
-    if needs_placeholder(exchange):
-        attach_placeholder(exchange)
+    ensure_placeholder(exchange)
     schedule_attempt(exchange, request_state, seconds)
 
 

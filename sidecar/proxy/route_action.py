@@ -5,23 +5,24 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
+from weft.proxy_rules.values import PPM_MAX
+
 from ..config.traffic import HashInput, HashPolicy
 from ..errors import RequestsFull
 from ..h2.block import Block, Head
 from ..h2.outbox import NEVER
 from ..policy.hashing import NO_COOKIES, Cookies, Hash, RouteHashes, format_set_cookie, hash_request
 from ..policy.local_replies import LOCAL_REPLIES
-from ..policy.response_filter import ResponseEdit, ResponseFilter
+from ..policy.response_filter import ResponseEdit
 from ..policy.routing import SPLIT_SALT, RouteRule
 from ..policy.timeouts import TIMEOUT, format_timeout, parse_timeout, with_timeout
 from .downstream import Downstream
-from .exchange import Exchange, Plan, count_call, reply_locally
+from .exchange import Exchange, Plan, count_call, edit_response, reply_locally
 from .mirror import MirrorSender, MirrorStats
 from .pool import Pool
 from .request_state import IDLE_CHECKS, RequestState, arm_timer
 
 _FULL = LOCAL_REPLIES[RequestsFull]
-PPM = 1_000_000
 _COOKIE_VALUES = 2.0**64
 
 
@@ -132,16 +133,14 @@ class RouteAction:
         The response filter sets the header, since it runs after a route's edits and sees local replies too.
         """
         value = b"%016x" % int(self._random() * _COOKIE_VALUES)
-        if exchange.response_filter is None:
-            exchange.response_filter = ResponseFilter()
-        exchange.response_filter.edits += (ResponseEdit((b"set-cookie", format_set_cookie(cookie, value))),)
+        edit_response(exchange, (ResponseEdit((b"set-cookie", format_set_cookie(cookie, value))),))
         return value
 
     def _sample_mirrors(self) -> list[tuple[Pool, MirrorStats]]:
         return [
             (target.pool, target.counters)
             for target in self._mirror_targets
-            if self._random() * PPM < target.ppm
+            if self._random() * PPM_MAX < target.ppm
         ]
 
     def _set_timeouts(self, exchange: Exchange, request_state: RequestState) -> None:

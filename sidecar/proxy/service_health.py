@@ -26,10 +26,9 @@ from .exchange import (
     GRPC_HEAD,
     Exchange,
     Plan,
-    attach_placeholder,
     cancel_upstream,
+    ensure_placeholder,
     is_grpc_web,
-    needs_placeholder,
     reset_caller,
     respond,
 )
@@ -79,8 +78,7 @@ class ServiceHealth:
         if is_grpc_web(exchange):
             exchange.plan.pool.send(exchange)
             return
-        if needs_placeholder(exchange):
-            attach_placeholder(exchange)
+        ensure_placeholder(exchange)
         exchange.buffer = _RequestReader(exchange, partial(self._start, plans))
         exchange.buffer.on_parked(exchange)
 

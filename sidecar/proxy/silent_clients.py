@@ -25,7 +25,7 @@ class AwaitedRequest(Http1Downstream):
         self._choose = choose
 
     def data_received(self, data: bytes) -> None:
-        if self.closing or self.aio is None:
+        if self.closing:
             return
         self.reader.feed(data)
         if (detected := detect_protocol(self.reader.buffer)) is not None:
@@ -51,26 +51,25 @@ class PresumedTcp(TcpDownstream):
         super().write(data)
 
     def data_received(self, data: bytes) -> None:
-        if self._is_silent and not self.closing and (transport := self.aio) is not None:
+        if self._is_silent and not self.closing:
             self._is_silent = False
             if (detected := detect_protocol(data)) in (DetectedProtocol.HTTP1, DetectedProtocol.HTTP2):
-                self.aio = None
                 self.connection_lost(None)
-                switch_protocol(transport, self._choose(detected), data)
+                switch_protocol(self.aio, self._choose(detected), data)
                 return
         if not self.head_sent:
             self._early_bytes += data
         super().data_received(data)
 
     def _write_head(self, encoded: bytes, end: int, parts: list[bytes]) -> None:
-        if _ONLY_HTTP not in encoded or self.aio is None or self.got_eof or self.read_paused:
+        if _ONLY_HTTP not in encoded or self.closing or self.got_eof or self.read_paused:
             self._early_bytes = b""
             super()._write_head(encoded, end, parts)
             return
         # Deferred, because this method runs inside a flush.
         asyncio.get_running_loop().call_soon(self._await_request, self.aio)
         self.closing = True
-        self.aio = None
+        self.receiving = False  # or the end of the refusal would half-close the connection
 
     def _await_request(self, transport: asyncio.Transport) -> None:
         if not transport.is_closing():

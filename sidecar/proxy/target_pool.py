@@ -13,7 +13,7 @@ from weft.protocol.instance_states import State
 from ..config.traffic import NO_LOCALITY, Address, Locality, Target
 from ..h2.outbox import NEVER
 from ..h2.stream import Stream
-from ..policy.balancers import HASHED
+from ..policy.balancers import hash_policy_of
 from ..policy.failures import NO_RESPONSE, no_instance_reply
 from ..policy.instance_health import LONG_AGO
 from ..policy.instance_wait import PAUSE_S
@@ -23,7 +23,7 @@ from ..policy.results import Result, Verdict
 from ..policy.retry import NO_RETRY
 from . import idle_streams, pinned, pool_states
 from .endpoint import Endpoint
-from .exchange import Exchange, Plan, reply_locally
+from .exchange import Exchange, Plan, hash_of, reply_locally
 from .hand_back import HandBacks
 from .pool import Pool
 from .request_state import request_state_of
@@ -62,7 +62,7 @@ class TargetPool(Pool):
         self._is_configured = True
         self.is_one_instance = target.subset.startswith(ONE_INSTANCE)
         self.requests_max = target.requests_max
-        self.hash = target.hash if target.balance in HASHED else ()
+        self.hash = hash_policy_of(target)
         self.connector.pending_max = target.pending_max
         self.connector.connect_timeout_s = target.connect_timeout_s
         self.connector.connections_max = target.connections_max
@@ -133,7 +133,7 @@ class TargetPool(Pool):
 
     def _pick_elsewhere(self, exchange: Exchange) -> Endpoint | NoInstance:
         self._dial_unknown()
-        return self.picker.pick_elsewhere(_hash_of(exchange), exchange.started, self.outbox.clock())
+        return self.picker.pick_elsewhere(hash_of(exchange), exchange.started, self.outbox.clock())
 
     def unreachable_reason(self) -> str:
         """Returns why healthy instances are unreachable, or "". Only `PeerPool` ever has a reason."""
@@ -143,9 +143,9 @@ class TargetPool(Pool):
         return self.picker.has_other_instances(failed)
 
     def pick_for_retry(self, exchange: Exchange, failed: Endpoint | None, number: int) -> Endpoint | None:
-        tried = exchange.request_state.tried if exchange.request_state is not None else ()
+        tried = request_state_of(exchange).tried
         picked = self.picker.pick_for_retry(
-            failed, tried, _hash_of(exchange), number, exchange.plan.retry, self.outbox.clock()
+            failed, tried, hash_of(exchange), number, exchange.plan.retry, self.outbox.clock()
         )
         pin = pinned.pin_of(exchange)
         return pinned.narrow(exchange, pin, picked, failed) if pin else picked
@@ -198,9 +198,7 @@ class TargetPool(Pool):
         self._is_resend_scheduled = False
         reachable = self.picker.reachable_host()
         for exchange in self._unassigned.waiting():
-            if exchange.queued_on is not self._unassigned:  # another request has pushed it out of the queue
-                continue
-            endpoint = self.picker.pick_after_wait(_hash_of(exchange), reachable, self.outbox.clock())
+            endpoint = self.picker.pick_after_wait(hash_of(exchange), reachable, self.outbox.clock())
             if endpoint is not None and endpoint.is_app_down and endpoint.pool.expects_app(exchange):
                 self._schedule_resend()  # its sidecar will say when the application is back
             else:
@@ -256,8 +254,7 @@ class TargetPool(Pool):
             self.refresh()
         if state.rank and endpoint not in self.live:
             for exchange in endpoint.waiting():
-                # Another request may have pushed it out of the queue.
-                if exchange.attempts < NO_RETRY and exchange.queued_on is endpoint:
+                if exchange.attempts < NO_RETRY:
                     self.connector.dequeue(exchange, endpoint)
                     exchange.plan.pool.send(exchange)
 
@@ -296,10 +293,6 @@ class TargetPool(Pool):
 def target_pool_of(plan: Plan) -> TargetPool:
     """The pool of a plan that an outbound route has made."""
     return cast(TargetPool, plan.pool)
-
-
-def _hash_of(exchange: Exchange) -> int | None:
-    return exchange.request_state.hash_key if exchange.request_state is not None else None
 
 
 def _has_lost_all(before: list[bool], now: list[bool]) -> bool:

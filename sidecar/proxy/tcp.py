@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from .pool import Pool
 
 _OK = Message(response_head(((b":status", b"200"),)), NO_EXTRA, b"1.1")
+_UNCOUNTED = Count(())  # stands for the counters of bytes until the call is known
 
 
 def byte_counters(telemetry: "Telemetry", call: CallLabels) -> tuple[Count, Count]:
@@ -66,8 +67,8 @@ class TcpDownstream(Http1Downstream):
         super().__init__(outbox, manager)
         self.allows_connect = True
         self.present_until = NEVER  # TCP delivers what a caller has written before it closed
-        self.read_count: Count | None = None
-        self.write_count: Count | None = None
+        self.read_count: Count = _UNCOUNTED
+        self.write_count: Count = _UNCOUNTED
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -87,13 +88,11 @@ class TcpDownstream(Http1Downstream):
         self.outbox.flush()
 
     def data_received(self, data: bytes) -> None:
-        if self.read_count is not None:
-            self.read_count.value += len(data)
+        self.read_count.value += len(data)
         super().data_received(data)
 
     def write(self, data: bytes) -> None:
-        if self.write_count is not None:
-            self.write_count.value += len(data)
+        self.write_count.value += len(data)
         super().write(data)
 
     def _write_head(self, encoded: bytes, end: int, parts: list[bytes]) -> None:
@@ -101,9 +100,8 @@ class TcpDownstream(Http1Downstream):
         a refusal, and a client would take a plain close for success."""
         self.head_sent = self.until_close = encoded[10:11] == b"2"
         if not self.head_sent:
-            if self.aio is not None:
-                reset_at_close(self.aio)
-                self.receiving = False  # or a FIN goes first, because uvloop aborts only in its next turn
+            reset_at_close(self.aio)
+            self.receiving = False  # or a FIN goes first, because uvloop aborts only in its next turn
             self.abort()
 
     def _translate_reset(self, code: int, parts: list[bytes]) -> None:
@@ -127,8 +125,8 @@ class TcpUpstream(Http1Upstream):
         super().__init__(outbox, pool, endpoint)
         self.cleaner: TunnelCleaner | None = None  # None: the caller's bytes pass unread
         self.early_data = b""
-        self.read_count: Count | None = None
-        self.write_count: Count | None = None
+        self.read_count: Count = _UNCOUNTED
+        self.write_count: Count = _UNCOUNTED
 
     def open_stream(self, exchange: Exchange, endpoint: "Endpoint") -> None:
         super().open_stream(exchange, endpoint)
@@ -157,8 +155,7 @@ class TcpUpstream(Http1Upstream):
     def data_received(self, data: bytes) -> None:
         """Forwards the application's bytes. A greeting that comes before the stream opens is buffered."""
         if self.sid in self.streams:
-            if self.read_count is not None:
-                self.read_count.value += len(data)
+            self.read_count.value += len(data)
             if self.cleaner is not None:
                 self.cleaner.on_reply(data)
             super().data_received(data)
@@ -166,8 +163,7 @@ class TcpUpstream(Http1Upstream):
             self.early_data += data
 
     def write(self, data: bytes) -> None:
-        if self.write_count is not None:
-            self.write_count.value += len(data)
+        self.write_count.value += len(data)
         self.received_since_tick = True  # a byte in either direction ends the silence
         self.responded = False
         if self.cleaner is not None:

@@ -45,8 +45,7 @@ class Timers:
 
     def arm(self, due: float) -> None:
         self._outbox.due = due
-        if self._handle is not None:
-            self._handle.cancel()
+        self.close()
         now = self._outbox.clock()
         delay = min(max(due - now, self._next_scan_at - now, TICK_S), LONGEST_S)
         self._handle = self._loop.call_later(delay, self._fire_due)
@@ -79,6 +78,5 @@ class Timers:
                 log.exception("failed to time out a request")
             if exchange.due == due:
                 exchange.due = NEVER
-        if earliest < outbox.due:
-            self.arm(earliest)
+        outbox.schedule_timer(earliest)
         outbox.flush()

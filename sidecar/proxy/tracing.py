@@ -8,13 +8,13 @@ context, and that we do not sample, goes on without one.
 
 import random
 
+from weft.proxy_rules.values import PPM_MAX
+
 from ..h2.block import Block, Literal
 from ..h2.primitives import encode_raw
 from ..policy import trace_context
 from ..policy.trace_context import TRACEPARENT, Context, SpanIds, is_unsampled
 from .exchange import Exchange, OnEnd
-
-PPM = 1_000_000
 
 
 class Tracer:
@@ -41,7 +41,7 @@ class Tracer:
 
         A calling sidecar has drawn already. A second draw would double the share, with half a trace each.
         """
-        return not exchange.conn.peer_is_sidecar and self._rng.random() * PPM < self._ppm
+        return not exchange.conn.peer_is_sidecar and self._rng.random() * PPM_MAX < self._ppm
 
     # --- sampled and unusual contexts ----------------------------------------------------------------
 

@@ -57,7 +57,7 @@ PEER_RESETS_PER_S = abuse.RESETS_PER_S * 3 // 4
 # below the 1000 resets that nghttp2 tolerates.
 APP_STREAMS_MAX = 512
 # A peer that announces this stream limit and window is a sidecar. We send it no WebSocket key, because
-# sidecars make their own, and older ones would forward both keys.
+# sidecars make their own.
 SIDECAR_SETTINGS = 2048, 65_535
 # Why a connection never became ready.
 NO_SETTINGS = "the connection was closed before SETTINGS"
@@ -286,7 +286,7 @@ class Upstream(Connection, asyncio.Protocol):
         head = decoded.head
         size = decoded.size()
         if size > HEADER_LIST_BYTES_MAX and size > downstream.peer_header_list_max:
-            # An older sidecar that received this head would end the connection, with all its streams.
+            # A caller that received this head might end the connection, with all its streams.
             self.on_stream_fault(stream, ErrorCode.CANCEL, "the headers exceed the caller's size limit")
             return
         if stream.headers_received:
@@ -405,7 +405,7 @@ class Upstream(Connection, asyncio.Protocol):
         self.resets_sent += 1
         self.cancelled_at = self.outbox.clock()
         maximum = RESETS_ROLL if self.tls_peer is None else PEER_RESETS_ROLL
-        if self.resets_sent > maximum and not self.retired:
+        if self.resets_sent > maximum:
             self.retire()
         elif self.resets_sent == maximum // 2:
             self.pool.connector.preconnect(self.endpoint, self.group)
@@ -483,12 +483,15 @@ class Upstream(Connection, asyncio.Protocol):
 
     def retire(self) -> None:
         """Takes no new streams, and closes after the open ones have ended."""
+        self._stop_taking_streams()
+        if not self.streams:
+            self._close_gracefully()
+
+    def _stop_taking_streams(self) -> None:
         if not self.retired:
             self.retired = True
             self.stream_limit = 0
             self.pool.connector.on_retired(self)
-        if not self.streams:
-            self._close_gracefully()
 
     def _close_gracefully(self) -> None:
         if not self.closing and not self.close_pending:

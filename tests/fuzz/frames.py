@@ -79,7 +79,7 @@ def switch(outbox, telemetry, kinds):
     pool.set_address(Address("", 0))
     endpoint = pool.only_live
     manager = OutboundManager(outbox, pool, telemetry, "caller")
-    manager.set_observer(Tracer(0, random.Random(0)).join_trace)
+    manager.observer = Tracer(0, random.Random(0)).join_trace
     caller = (Http1Downstream if kinds & 1 else Downstream)(outbox, manager)
     app = (Http1Upstream if kinds & 2 else Upstream)(outbox, pool, endpoint)
     endpoint.conns.append(app)

@@ -51,7 +51,7 @@ async def logged(tmp_path: Path) -> Logged:
 
 
 async def call(plain: Plain, policy: TelemetryPolicy, sinks: Sinks, *, status: int = 0) -> None:
-    plain.manager.set_observer(RequestObserver(policy, sinks, random.Random(5), SystemClock()).on_start)
+    plain.manager.observer = RequestObserver(policy, sinks, random.Random(5), SystemClock()).on_start
     caller = await plain.caller()
     fields = (*GRPC[:1], (":path", "/s/m?token=s3cret"), *[f for f in GRPC[1:] if f[0] != ":path"])
     fields = (*fields, ("authorization", "Bearer s3cret"), ("x-request-id", "r-1"))

@@ -45,9 +45,8 @@ class Traced:
         self.sinks = Sinks(Telemetry(), SystemClock())
 
     def use(self, policy: TelemetryPolicy) -> None:
-        self.plain.manager.set_observer(
-            RequestObserver(policy, self.sinks, random.Random(5), SystemClock()).on_start
-        )
+        observer = RequestObserver(policy, self.sinks, random.Random(5), SystemClock())
+        self.plain.manager.observer = observer.on_start
 
     async def asked(self, *extra: Header, indexed: bool = False) -> tuple[Wire, Wire, int]:
         """One request with these fields: the caller, the application and the stream's id there."""
@@ -231,7 +230,7 @@ async def test_sampled_new_trace_gets_root_span(traced: Traced) -> None:
 async def test_no_trace_headers_are_added_when_tracing_is_disabled(traced: Traced) -> None:
     traced.use(TelemetryPolicy())
     assert await traced.forwarded() == {}
-    traced.plain.manager.set_observer(None)
+    traced.plain.manager.observer = None
     came = {"traceparent": f"00-{TRACE}-{SPAN}-01"}
     assert await traced.forwarded(*came.items(), indexed=True) == came
 
@@ -244,7 +243,7 @@ async def test_indexed_traceparent_is_still_forwarded_after_tracing_is_disabled(
     caller.headers(1, fields, end=True)
     app = await traced.plain.app.wire()
     await app.asked(1)
-    traced.plain.manager.set_observer(None)
+    traced.plain.manager.observer = None
     for sid in (3, 5):
         caller.headers(sid, fields, end=True)
     last = (await app.asked(3))[-1]
