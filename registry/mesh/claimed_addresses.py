@@ -5,6 +5,7 @@ address is caught only if all claims to it agree.
 """
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from ipaddress import ip_address
 from typing import NamedTuple
 
@@ -18,11 +19,16 @@ from ..catalog.rules import host_in
 from ..catalog.servers import SERVER_SERVICE
 from ..catalog.state import State
 from ..catalog.tables.checks import CRITICAL, checks_of, worst_status
+from ..catalog.tables.config_entries import get_config
 from ..catalog.tables.nodes import NODES, Node
 from ..catalog.tables.services import SERVICES, Proxy, Service, get_instance
 from ..catalog.tables.spare_certificates import gateway_entries
+from ..discovery_chain.chain import TargetRef
+from ..discovery_chain.compile import compile_chain
+from ..errors import ImpossibleChain
 from ..intentions.match import check
 from .endpoints import application_of
+from .exports import sameness_groups
 from .likenesses import likeness_of_row
 
 NOBODY = ""  # the service of a claim that keeps its address from being caught
@@ -60,6 +66,22 @@ def serves_before_its_sidecar(state: State, listing: Listing, claims: Sequence[C
     """Whether a row at the address passes while the sidecar does not, as when a running program gets one."""
     is_listed = any(_passes(state, claim.row_key) for claim in claims)
     return is_listed and not _passes(state, listing.instance_key)
+
+
+def is_serving(state: State, listing: Listing, claims: Sequence[Claim]) -> bool:
+    """Whether the instance and its sidecar pass. Until then, its program may not have registered its tags."""
+    own_rows = (claim.row_key for claim in claims if claim.listing == listing)
+    return all(_passes(state, key) for key in (listing.instance_key, *own_rows))
+
+
+def is_rerouted(state: State, service: str) -> bool:
+    """Whether an operator's route, split or fail-over may send the service's calls to another target."""
+    lookup = partial(get_config, state)
+    try:
+        chain = compile_chain(service, state.datacenter, lookup, groups=sameness_groups(state))
+    except ImpossibleChain:
+        return False
+    return any(target.leg != TargetRef(service, "", state.datacenter) for target in chain.targets.values())
 
 
 def claims_of_node(state: State, name: str) -> Iterator[Claim]:

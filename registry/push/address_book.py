@@ -12,17 +12,21 @@ from typing import NamedTuple
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.protocol.features import ADDRESSES
 from weft.protocol.ports import split_port
+from weft.protocol.rows import UNLIKE_ANY
 
 from ..catalog.state import WATCH_EVERYTHING, State, WatchKey
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, watch_config_kind
 from ..catalog.tables.nodes import NODES, watch_node
 from ..catalog.tables.services import SERVICES, SERVICES_BY_KIND, split_instance_key
+from ..catalog.tables.virtual_addresses import is_dialed_directly
 from ..config_entries.ingress_gateways import ApiGateway, IngressGateway
 from ..intentions.match import policy_tables
 from ..mesh.claimed_addresses import (
     Claim,
     Listing,
     claims_of_node,
+    is_rerouted,
+    is_serving,
     listing_of,
     may_call,
     serves_before_its_sidecar,
@@ -51,7 +55,7 @@ class AddressBook:
         self._present: dict[str, Listing] = {}
         self._gone: dict[str, _Gone] = {}  # the first ends first
         self._caught: dict[str, Listing] = {}
-        self._waiting: dict[str, WatchKey] = {}  # addresses whose sidecars are not up yet, with their nodes
+        self._waiting: dict[str, WatchKey] = {}  # addresses that wait for a check to pass, with their nodes
         self._by_upstream = defaultdict[str, dict[str, Listing]](dict)
         self._resources: dict[str, pb.Resource] = {}  # by upstream
         self._memo = Memo()
@@ -82,15 +86,20 @@ class AddressBook:
         for node in self._changed_nodes(state, touched):
             addresses |= self._replace_claims(node, frozenset(claims_of_node(state, node)))
             yield
-        self._state = state
         upstreams = set[str]()
+        if self._state is not None and self._state[CONFIG_ENTRIES] is not state[CONFIG_ENTRIES]:
+            upstreams.update(gone.listing.upstream for gone in self._gone.values())
+        self._state = state
         for address in addresses:
             upstreams |= self._settle(state, address, now)
             yield
+        names = set[str]()
         for upstream in upstreams:
-            self._rebuild(upstream)
+            before = self._resources.get(upstream)
+            self._rebuild(state, upstream)
+            if self._resources.get(upstream) != before:
+                names.add(f"upstream/{upstream}")
             yield
-        names = {f"upstream/{upstream}" for upstream in upstreams}
         return [proxy for proxy in self._readers if not proxy.resources.keys().isdisjoint(names)]
 
     def with_addresses(self, proxy: Subscriber, resources: dict[str, pb.Resource]) -> dict[str, pb.Resource]:
@@ -150,14 +159,17 @@ class AddressBook:
         return addresses
 
     def _settle(self, state: State, address: str, now: float) -> set[str]:
-        """Decides anew where the address leads. Returns the upstreams whose lists change by that."""
+        """Decides anew where the address leads. Returns the upstreams whose lists may change by that."""
         claims = self._claims.get(address, [])
         listing = listing_of(claims)
         self._waiting.pop(address, None)
-        if listing and address not in self._present and serves_before_its_sidecar(state, listing, claims):
-            _, node, _ = split_instance_key(listing.instance_key)
-            self._waiting[address] = watch_node(node)
+        was_present = address in self._present
+        if listing and not was_present and serves_before_its_sidecar(state, listing, claims):
+            self._wait_for_checks(address, listing)
             listing = None
+        if listing and not is_serving(state, listing, claims):
+            self._wait_for_checks(address, listing)
+            listing = listing._replace(likeness=self._last_likeness(address, listing.upstream))
         self._remember(address, listing, claims, now)
         if not claims and address in self._gone:
             listing = self._gone[address].listing
@@ -167,7 +179,18 @@ class AddressBook:
         if listing:
             self._caught[address] = listing
             self._by_upstream[listing.upstream][address] = listing
-        return set() if listing == old else {changed.upstream for changed in (old, listing) if changed}
+        is_same = listing == old and was_present == (address in self._present)
+        return set() if is_same else {changed.upstream for changed in (old, listing) if changed}
+
+    def _wait_for_checks(self, address: str, listing: Listing) -> None:
+        _, node, _ = split_instance_key(listing.instance_key)
+        self._waiting[address] = watch_node(node)
+
+    def _last_likeness(self, address: str, upstream: str) -> int:
+        """The likeness with which the address has last served, which is what its callers have chosen."""
+        gone = self._gone.get(address)
+        last = gone.listing if gone else self._present.get(address)
+        return last.likeness if last and last.upstream == upstream else UNLIKE_ANY
 
     def _remember(self, address: str, listing: Listing | None, claims: list[Claim], now: float) -> None:
         """The memory outlasts the service's own claim, because a sidecar may leave before its instance."""
@@ -182,10 +205,25 @@ class AddressBook:
             if any(claim.service != service for claim in claims):
                 del self._gone[address]
 
-    def _rebuild(self, upstream: str) -> None:
+    def _listings_to_catch(self, state: State, upstream: str) -> dict[str, Listing]:
+        """Leaves out gone instances whose calls nothing can take, so that their callers are refused."""
         listings = self._by_upstream[upstream]
-        if not listings:
+        present = {address: listing for address, listing in listings.items() if address in self._present}
+        service, _ = split_port(upstream)
+        if len(present) == len(listings) or is_rerouted(state, service):
+            return listings
+        if is_dialed_directly(state, service):
+            return present
+        alike = {listing.likeness for listing in present.values()} - {UNLIKE_ANY}
+        return present | {
+            address: listing for address, listing in listings.items() if listing.likeness in alike
+        }
+
+    def _rebuild(self, state: State, upstream: str) -> None:
+        listings = self._listings_to_catch(state, upstream)
+        if not self._by_upstream[upstream]:
             del self._by_upstream[upstream]
+        if not listings:
             self._resources.pop(upstream, None)
             return
         resource = pb.Resource()

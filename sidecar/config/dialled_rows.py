@@ -4,7 +4,7 @@ from collections.abc import Callable
 from ipaddress import IPv4Address
 
 from weft.protocol.ports import without_port
-from weft.protocol.rows import Row
+from weft.protocol.rows import UNLIKE_ANY, Row
 from weft.protocol.transparent import VIRTUAL_RANGE
 
 from .snapshot import Snapshot
@@ -36,5 +36,5 @@ def _caught_row(snapshot: Snapshot, upstream: str, destination: Destination) -> 
     row = snapshot.addresses.rows.get(address)
     if row is None or row.upstream != upstream:
         # The address has gone before the connection's first byte. Not just any instance may take the call.
-        return Row(service, "", (), 0)
+        return Row(service, "", (), UNLIKE_ANY)
     return Row(service, row.instance_key, (), row.likeness)

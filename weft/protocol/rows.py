@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 VARIABLE = "WEFT_SUPERVISOR_ROWS"  # the abstract address at which the supervisor listens, without its NUL
 LISTENER_HOST = "0.0.0.0"
 LINE_BYTES_MAX = 16 * 1024 * 1024
+UNLIKE_ANY = 0  # the likeness of a row for which no instance may stand in
 
 
 class Row(NamedTuple):

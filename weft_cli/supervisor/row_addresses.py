@@ -14,7 +14,7 @@ import structlog
 
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import Unavailable, WeftError
-from weft.protocol.rows import Readiness, Rows
+from weft.protocol.rows import UNLIKE_ANY, Readiness, Row, Rows
 
 from ..discovery.answers import Found
 from ..discovery.state import State, host_for, with_rows
@@ -88,9 +88,10 @@ class RowAddresses:
 
     async def addresses(self, found: Sequence[Found]) -> tuple[list[str], Sequence[int]]:
         """Returns the host of each row, and the listeners' ports. Raises Unavailable, Replaced."""
-        wish = _Wish(found)
         rows = self._keeper.state.rows
         hosts = [host_for(rows, it.id, it.row) for it in found]
+        found = list(map(_with_proven_likeness, found, map(rows.get, hosts)))
+        wish = _Wish(found)
         pairs = list(zip(hosts, found, strict=True))
         if all(host in self._given and rows.get(host) == it.row for host, it in pairs) and self._listens(
             wish
@@ -215,6 +216,13 @@ class RowAddresses:
         count = _listeners_for(wish)
         ports = self._keeper.state.listener_ports[:count]
         return len(ports) == count and all(port in self._bound for port in ports)
+
+
+def _with_proven_likeness(found: Found, known: Row | None) -> Found:
+    """A critical row keeps its last likeness, because a starting program has not registered its tags."""
+    if found.health_index:
+        return found
+    return found._replace(row=found.row._replace(likeness=known.likeness if known else UNLIKE_ANY))
 
 
 def _listeners_for(wish: _Wish) -> int:

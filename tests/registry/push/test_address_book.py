@@ -17,10 +17,12 @@ from registry.push.pusher import Stream
 from registry.push.session import Session
 from tests.registry.push.caught_addresses import FEATURES, Site
 from tests.support.control_plane.catalog import check, proxy, service, stamp
+from tests.support.control_plane.proxy_world import put
 from tests.support.control_plane.registry import running_registry
 from weft.mesh_client.session import apply_delta
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.protocol.features import SIDECAR_FEATURES
+from weft.protocol.rows import UNLIKE_ANY, likeness_of
 
 FIRST = "10.1.0.1:8080"
 SECOND = "10.1.0.2:8080"
@@ -45,6 +47,45 @@ def test_a_gone_instance_keeps_its_row_for_a_while(site):
     assert site.advance() == [site.web]
     assert set(site.caught()) == {FIRST}
     assert site.book.next_expiry_at is None
+
+
+def test_an_address_takes_a_likeness_only_from_a_row_that_passes(site):
+    def likeness_with(status, *tags):
+        rows = service("new", "orders", "vm1", port=81, tags=tags), proxy("new", "orders", "vm1")
+        site.world.register(*rows, check("app", "new", status, "vm1"), on="vm1")
+        return site.snapshot().addresses.rows["10.1.0.1:81"].likeness
+
+    primary = likeness_of(["primary"], {})
+    assert likeness_with("critical") == likeness_with("critical", "primary") == UNLIKE_ANY
+    assert likeness_with("passing", "primary") == likeness_with("critical") == primary
+    site.remove(1, "new-sidecar-proxy", "new")
+    site.advance()
+    assert likeness_with("critical") == primary
+    assert likeness_with("passing") == likeness_of([], {})
+
+
+def test_a_gone_instance_is_caught_only_while_it_has_a_stand_in(site):
+    site.add(1, tags=("other",))
+    site.advance()
+    site.remove(2, SIDECAR, "orders-2")
+    assert site.advance() == [site.web]
+    assert set(site.caught()) == {FIRST}
+    site.add(1)
+    assert set(site.caught()) == {FIRST, SECOND}
+    put(site.world, "service-defaults", "orders", TransparentProxy={"DialedDirectly": True})
+    assert set(site.caught()) == {FIRST}
+
+
+@pytest.mark.parametrize(
+    ("resolver", "caught"),
+    [({"Failover": {"*": {"Service": "spare"}}}, {FIRST, SECOND}), ({"ConnectTimeout": "1s"}, set())],
+)
+def test_the_last_instances_stay_caught_only_if_their_calls_can_go_elsewhere(site, resolver, caught):
+    for number in (1, 2):
+        site.remove(number, f"orders-{number}-sidecar-proxy", f"orders-{number}")
+    assert site.caught() == {}
+    put(site.world, "service-resolver", "orders", **resolver)
+    assert set(site.caught()) == caught
 
 
 def test_an_instance_that_leaves_the_mesh_is_released_at_once(site):

@@ -7,7 +7,7 @@ import click
 import pytest
 
 from weft.kernel.errors import Unavailable
-from weft.protocol.rows import Readiness, Row
+from weft.protocol.rows import UNLIKE_ANY, Readiness, Row
 from weft_cli.client.api import ApiError
 from weft_cli.discovery.answers import Found
 from weft_cli.discovery.state import SERVICES_MAX
@@ -47,8 +47,8 @@ class Parts:
         self.instance = instance
         self.registrations += 1
 
-    async def upstream(self, service, health_index=1):
-        found = Found("id", Row(service, "dc1/vm1/id", ("",), 0), (80,), {}, health_index)
+    async def upstream(self, service, health_index=1, likeness=0):
+        found = Found("id", Row(service, "dc1/vm1/id", ("",), likeness), (80,), {}, health_index)
         (host,), ports = await self.discovery.addresses([found])
         return host, ports[0]
 
@@ -86,6 +86,12 @@ async def test_known_address_is_named_while_sidecar_and_registry_are_down(parts)
     assert await parts.upstream("a") == await parts.upstream("a", health_index=2) == known
     parts.refusal, parts.is_up = None, True
     assert len({await parts.upstream(name) for name in "cba"}) == 3
+
+
+async def test_row_takes_a_likeness_only_while_it_passes(parts):
+    for health_index, listed, kept in (0, 7, UNLIKE_ANY), (1, 8, 8), (0, 7, 8), (2, 9, 9):
+        host, _ = await parts.upstream("a", health_index, listed)
+        assert parts.discovery.state.rows[host].likeness == kept
 
 
 async def test_refused_upstream_does_not_spoil_the_others(parts):
