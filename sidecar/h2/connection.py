@@ -194,6 +194,9 @@ class Connection:
     def report(self, reason: str, **fields: object) -> None:
         """Counts and logs traffic that we end or refuse."""
 
+    def on_unserved(self, destination: str, problem: str) -> None:
+        """Called before we answer a request ourselves, because no application does."""
+
     # --- receiving -----------------------------------------------------------------------------------
 
     def data_received(self, data: bytes) -> None:

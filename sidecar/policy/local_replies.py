@@ -117,6 +117,11 @@ LOCAL_REPLIES: Mapping[type[RequestRefused], LocalReply] = MappingProxyType(
         ),
     }
 )
+# The reasons of the replies that stand for a refused or broken connection to an application.
+UNSERVED = frozenset(
+    LOCAL_REPLIES[error_type].reason
+    for error_type in (NoInstance, ConnectFailed, AppUnreachable, UpstreamLost)
+)
 # The reply, in place of REFUSED_STREAM, to a request that a lost HTTP/1.1 connection may have carried to the
 # application. Its header lets the caller's sidecar make the one retry that such a request gets.
 STALE_HEADER = b"x-weft-stale"

@@ -86,6 +86,10 @@ class ConnectionManager:
         """Authenticates the caller. Loopback listeners accept everyone."""
         return True
 
+    def has_dialled_instance(self, conn: Downstream) -> bool:
+        """Whether the caller takes this connection for one to an instance itself."""
+        return conn in self.pins
+
     def greet(self, conn: Downstream) -> None:
         """A hook for sending further frames after our HTTP/2 preface on a new connection."""
 

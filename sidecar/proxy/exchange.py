@@ -26,6 +26,7 @@ from ..policy.local_replies import (
     LOCAL_REPLIES,
     NOT_RESET,
     STALE,
+    UNSERVED,
     LocalReply,
     Response,
 )
@@ -296,6 +297,8 @@ def reply_locally(exchange: Exchange, reply: LocalReply, message: str = "", *, s
     exchange.grpc_status = reply.grpc_status
     exchange.reason = reply.reason
     if not exchange.responded:
+        if reply.reason in UNSERVED:
+            exchange.conn.on_unserved(exchange.plan.series.call.destination, message)
         if exchange.plan.grpc:
             exchange.http_status = 200
         else:

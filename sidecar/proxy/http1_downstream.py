@@ -36,6 +36,7 @@ from ..http1.message import Message
 from ..http1.reader import Reader
 from ..http1.statuses import REASONS
 from . import small_reads
+from .cuts import log_throttled
 from .dates import http_date
 from .downstream import DRAIN_ANNOUNCED, NOT_DRAINING, Downstream
 from .exchange import Exchange, cancel_upstream, reset_caller
@@ -269,6 +270,17 @@ class Http1Downstream(Downstream):
                 reset_caller(exchange, ErrorCode.CANCEL, CANCELLED)
         self._end_exchange()
         self._send_error(status, _REFUSALS.get(status, "malformed"), reason)
+
+    def on_unserved(self, destination: str, problem: str) -> None:
+        """Resets a caller that has dialled an instance. It would take a 503 for that one's own answer, and
+        not try its next address."""
+        if not self.tunnel and self.manager.has_dialled_instance(self):
+            event = "reset a connection, because its instance does not serve"
+            log_throttled(
+                self.manager.telemetry, event, destination, destination=destination, problem=problem
+            )
+            reset_at_close(self.aio)
+            self.abort()
 
     def _end_exchange(self) -> None:
         for stream in list(self.streams.values()):

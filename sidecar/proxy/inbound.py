@@ -219,6 +219,9 @@ class InboundManager(ConnectionManager):
             return TcpDownstream(self.outbox, self)
         return self.sniff(self._choose_protocol)
 
+    def has_dialled_instance(self, conn: Downstream) -> bool:
+        return conn.tls_peer is None
+
     def drain_plaintext(self) -> None:
         """Asks the plaintext callers to leave. Their open requests finish."""
         for conn in list(self.connections):

@@ -104,6 +104,15 @@ async def test_plaintext_bypasses_intentions_until_strict_ends_its_connections(s
     assert await site.status() == 0
 
 
+async def test_caller_of_a_crashed_application_gets_no_answer(site):
+    await site.open()
+    async with calling(site.application.port, ADDRESS) as (reader, writer):
+        await site.application.stop()
+        writer.write(b"GET / HTTP/1.1\r\nHost: api\r\n\r\n")
+        with pytest.raises(ConnectionResetError):
+            await reader.read()
+
+
 async def test_http2_caller_is_served_without_its_claimed_identity(site):
     await site.open(DENY)
     client = H2Connection()

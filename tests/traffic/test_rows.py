@@ -4,6 +4,7 @@ import asyncio
 from contextlib import suppress
 from dataclasses import replace
 
+import aiohttp
 import pytest
 
 from registry.mesh.compile import ProxyCompiler, Settings
@@ -18,6 +19,7 @@ from weft.protocol.rows import Row, Rows, likeness_of
 
 HOSTS = {name: f"127.200.0.{number}" for number, name in enumerate("pqrc", 1)}
 TAGS = {"p": ["primary"], "q": ["replica"], "r": ["replica"], "c": ["canary"]}
+NO_ANSWER = "no answer"
 HTTP = entry("defaults", "api", Protocol="http")
 SUBSETS = {"old": {"Filter": '"canary" not in Service.Tags'}, "new": {"Filter": '"canary" in Service.Tags'}}
 
@@ -62,8 +64,11 @@ class Site:
 
     async def call(self, row, listener=0, path="/"):
         url = f"http://{HOSTS[row]}:{self.rows.listener_ports[listener]}{path}"
-        async with self.mesh.http.get(url) as answer:
-            return answer.headers.get("x-weft-reason") or (await answer.text())[0]
+        try:
+            async with self.mesh.http.get(url) as answer:
+                return answer.headers.get("x-weft-reason") or (await answer.text())[0]
+        except aiohttp.ClientConnectionError:
+            return NO_ANSWER
 
     async def served(self, row, **how):
         return {await self.call(row, **how) for _ in range(24)}
@@ -109,7 +114,7 @@ async def test_only_an_instance_with_the_same_tags_stands_in(site, how):
             await site.change(how.format(name))
     await asyncio.sleep(1)
     assert await site.served("q") == {await site.dial(HOSTS["q"])} == {"r"}
-    assert not await site.served("p") & set("pqr")
+    assert await site.served("p") == {NO_ANSWER}
     assert await site.dial(HOSTS["p"]) == ""
 
 
@@ -124,7 +129,7 @@ async def test_member_that_is_dialled_directly_has_no_stand_in(site):
     await site.mesh.write(entry("defaults", "api", TransparentProxy={"DialedDirectly": True}))
     assert await site.served("q") == {"q"}
     await site.change("deregister/q")
-    assert await site.served("q") == {"no_instance"}
+    assert await site.served("q") == {NO_ANSWER}
 
 
 async def test_request_that_was_sent_is_retried_only_at_its_own_instance(site):
@@ -142,7 +147,7 @@ async def test_split_decides_first_and_the_row_within_its_subset(site):
     )
     assert await site.served("p") | await site.served("p") == set("pc")
     await site.change("deregister/p")
-    assert await site.served("p") | await site.served("p") == {"no_instance", "c"}
+    assert await site.served("p") | await site.served("p") == {NO_ANSWER, "c"}
 
 
 async def test_row_follows_a_subset_that_has_moved_on(site):
