@@ -12,6 +12,10 @@ _AUTHORITY = re.compile(
 _PORT = re.compile(r"(:?)([1-9][0-9]{0,4})")
 _PORT_OF_SCHEME = {"http://": 80, "ws://": 80, "https://": 443, "wss://": 443}
 _HOST_OR_PORT = re.compile("host|address|addr|ip$|port")
+_WORD = re.compile("[A-Z]?[a-z]+|[A-Z]+(?![a-z])")  # of a key such as `gRPC_port` or `grpcPort`
+_NO_PORT = re.compile(
+    "(un)?(sup|re|ex|im|trans|pass|air|view|tele|op)port(?!.*port)|port(al|ab|ion|fol|rait)"
+)
 # grpc-spring, Spring Boot Admin and Traefik dial these ports at the row's host.
 _DIALLED_KEY = re.compile(r"grpc.port|management.port|.*\.loadbalancer\.server\.port", re.IGNORECASE)
 _OF_THE_MACHINE = ("lan", "wan")  # how these tagged addresses begin
@@ -75,7 +79,7 @@ def _moved_value(key: str, value: str, pairs: Mapping[str, str], move: Move) -> 
         return move.host if all(port in move.ports for port in ports if port) else value
     if not (port := _port_in(value)):
         return _moved_text(value, move)
-    if port in move.ports and ("port" in key.lower() or key in move.port_names or value[0] == ":"):
+    if port in move.ports and (_names_a_port(key) or key in move.port_names or value[0] == ":"):
         if all(_port_in(partner) or move.is_own(partner) for partner in _partners(key, pairs)):
             return value.replace(str(port), str(move.ports[port]))
     elif _DIALLED_KEY.fullmatch(key):
@@ -83,6 +87,11 @@ def _moved_value(key: str, value: str, pairs: Mapping[str, str], move: Move) -> 
             move.closed_port
         )  # or else the client would call whatever has that port on its own machine
     return value
+
+
+def _names_a_port(key: str) -> bool:
+    words = (word.lower() for word in _WORD.findall(key))
+    return any("port" in word and not _NO_PORT.match(word) for word in words)
 
 
 def _partners(key: str, pairs: Mapping[str, str]) -> list[str]:

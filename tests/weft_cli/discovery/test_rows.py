@@ -59,6 +59,22 @@ def test_only_own_host_with_a_declared_port_is_replaced(meta, changed):
     assert service["Tags"] == [f"{key}={value}" for key, value in (meta | changed).items()]
 
 
+def test_key_names_a_port_only_by_that_word():
+    ports = (
+        "grpcPort",
+        "admin.port",
+        "PORT",
+        "httpport",
+        "HTTPPort",
+        "portNumber",
+        "exporter_port",
+        "httpsport",
+    )
+    others = ("support", "Report", "EXPORT", "transport", "import", "max_reports", "isSupported", "portal")
+    meta = {key: moved(entry(Meta={key: "9090"}))["Service"]["Meta"][key] for key in ports + others}
+    assert meta == dict.fromkeys(ports, "61001") | dict.fromkeys(others, "9090")
+
+
 def test_tagged_address_keeps_its_form():
     given = {"grpc": ("grpc://10.0.0.1:9090", 9090), "wan": ("198.51.100.1", 80), "jmx": ("10.0.0.1", 1)}
     tagged = {tag: {"Address": address, "Port": port} for tag, (address, port) in given.items()}
