@@ -275,6 +275,8 @@ def test_own_registration_is_the_supervised_instance(dev, tmp_path, own_id):
                 {"k": "v"},
             )
         assert ask(view, f"/v1/agent/service/{own_id}").json["Port"] == port
+        assert ask(view, "/v1/agent/services").json[own_id]["ID"] == own_id
+        assert ask(view, "/v1/agent/checks").json["up"]["ServiceID"] == own_id
         assert not dev.passing("shop")
         assert ask(view, f"/v1/agent/check/pass/service:{own_id}:1", b"").status == 200
         eventually(is_passing, "its TTL check and its HTTP check pass")

@@ -13,11 +13,11 @@ from .supervised import Supervised
 
 _TOKEN_HEADERS = ("X-Consul-Token", "Authorization")
 _READS = ("/v1/catalog/", "/v1/health/", "/v1/agent/health/")
-_LISTS = ("/v1/agent/services", "/v1/agent/checks")
+LISTS = ("/v1/agent/services", "/v1/agent/checks")
 
 
 def is_catalog_read(request: web.BaseRequest) -> bool:
-    return request.method == "GET" and (request.path.startswith(_READS) or request.path in _LISTS)
+    return request.method == "GET" and (request.path.startswith(_READS) or request.path in LISTS)
 
 
 def with_local_secret(request: web.BaseRequest, supervised: Supervised) -> web.BaseRequest:

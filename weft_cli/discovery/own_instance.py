@@ -8,11 +8,13 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any
 
+import orjson
 import structlog
 from aiohttp import web
 from msgspec.structs import replace
 
 from . import own_rows, registration
+from .lending import LISTS
 from .relay import Answer, Relay, Sender
 from .state import Registered
 from .supervised import Supervised
@@ -45,6 +47,8 @@ class OwnInstance:
         is_write = request.method == "PUT"
         if path != REGISTER and (route := next(filter(path.startswith, BY_SERVICE_ID), "")):
             return await self._answer_by_id(request, route, body)
+        if request.method == "GET" and path in LISTS:
+            return await self._list(request)
         if not is_write:
             return None
         if route := next(filter(path.startswith, REPORTS), ""):
@@ -78,6 +82,14 @@ class OwnInstance:
         if request.method == "PUT" and route == MAINTENANCE and is_valid and is_instance:
             return await self._in_turn(self._set_maintenance(request))
         return await self._forward(request, route + self._row_id(found), body)
+
+    async def _list(self, request: web.BaseRequest) -> Answer:
+        answer = await self._forward(request, request.path, b"")
+        if not answer.is_ok:
+            return answer
+        listed = orjson.loads(answer.body)
+        renamed = own_rows.with_own_ids(listed, self._supervised.registered, self._supervised.own)
+        return answer if renamed == listed else answer._replace(body=orjson.dumps(renamed))
 
     async def _in_turn(self, change: Coroutine[Any, Any, Answer | None]) -> Answer | None:
         try:

@@ -86,6 +86,21 @@ def further_definition(
     }
 
 
+def with_own_ids(listed: Mapping[str, Fields], registered: Registered, own: Own) -> dict[str, Fields]:
+    """Returns the agent's services or checks, with the ids that the application has given to its rows."""
+    ids = {own.row_id_for(further.id): further.id for further in registered.further}
+    if registered.id and own.left_check_id not in registered.checks:
+        ids[own.id] = registered.id
+    result = dict(listed)
+    for key, entry in listed.items():
+        if entry.get("ServiceID") in ids:
+            result[key] = entry | {"ServiceID": ids[entry["ServiceID"]]}
+        elif entry.get("ID") in ids:
+            del result[key]
+            result[ids[key]] = entry | {"ID": ids[key]}
+    return result
+
+
 def notes_on(registered: Registered) -> str:
     """Returns the notes of the supervisor's check. They tell the next supervisor whose checks are whose."""
     ids = list(registered.checks)

@@ -22,7 +22,7 @@ from .supervised import Replaced, Supervised
 REQUESTS_MAX = 1024  # open ones; each takes up to three descriptors
 BODY_BYTES_MAX = 1024 * 1024  # of a request that the view reads
 CLOSE_S = 1.0  # how long open requests may take when the view closes
-_OWN_ROUTES = ("/v1/agent/service/", "/v1/agent/check/", "/v1/agent/health/service/id/")
+_OWN_ROUTES = ("/v1/agent/service/", "/v1/agent/check/", "/v1/agent/health/service/id/", *lending.LISTS)
 
 
 class View:

@@ -90,3 +90,12 @@ def test_leftovers_are_only_what_an_earlier_run_has_made():
     checks[alias["checkid"]] = {"ServiceID": "b", "Name": alias["name"]}
     assert own_rows.leftovers(checks, state.Registered(), OWN) == (["service:a"], ["b"])
     assert own_rows.leftovers(checks, earlier, OWN) == ([], [])
+
+
+@pytest.mark.parametrize(("steps", "shown"), [("", "web-80"), ("a:80", "a"), ("a:80 -a", "web-80")])
+def test_agents_lists_show_the_applications_id_while_it_is_registered(steps, shown):
+    def shown_as(row_id):
+        return {row_id: {"ID": row_id}, "db": {"ID": "db"}}, {"up": {"ServiceID": row_id}}
+
+    for listed, expected in zip(shown_as(OWN.id), shown_as(shown), strict=True):
+        assert own_rows.with_own_ids(listed, after(steps), OWN) == expected
