@@ -4,11 +4,12 @@ Only the registry writes the entry's status. It ignores the status that a client
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from typing import Annotated, ClassVar
 
 from weft.kernel.timestamps import rfc3339
 from weft.protocol.automatic_steps import STUCK
+from weft.protocol.findings import COUNT_MAX, Finding
 
 from . import checks
 from .affects import NO_PROXY
@@ -37,6 +38,7 @@ P99_MS_MAX = 10_000  # sidecars cannot measure a higher latency
 STEPS_MAX = 32
 REASON_CHARS_MAX = 512
 HISTORY_MAX = 64  # the newest events are kept; enough for two per step
+FINDINGS_MAX = 8  # of one event
 INDEX_MAX = 2**63 - 1
 PATIENCE_INTERVALS = 10
 MIN_REQUESTS = 100  # with fewer, a single failure would exceed an error limit of 1 %
@@ -55,11 +57,41 @@ ACTIVE = (RUNNING, PAUSED)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class CanaryFinding:
+    """The fields mean the same as in the findings of a watch."""
+
+    kind: str = text("Kind", "What was counted, such as `failed`, `rejected` or `slow`.")
+    doubt: str = text("Doubt", "Why it does not prove harm, such as `one-side`. Empty if it does.")
+    operation: str = text(
+        "Operation", "The method, route or path. Empty for all calls.", maximum=REASON_CHARS_MAX
+    )
+    bad: int = integer("Bad", "The bad calls of the new version.", 0, COUNT_MAX)
+    calls: int = integer("Calls", "All calls of the new version.", 0, COUNT_MAX)
+    old_bad: int = integer("OldBad", "The bad calls of the old version.", 0, COUNT_MAX)
+    old_calls: int = integer("OldCalls", "All calls of the old version.", 0, COUNT_MAX)
+
+    @classmethod
+    def of(cls, finding: Finding) -> "CanaryFinding":
+        """Forged reports can make a count negative or absurd, which must not keep the canary from ending."""
+        names = "bad", "calls", "old_bad", "old_calls"
+        counts = {name: max(0, min(getattr(finding, name), COUNT_MAX)) for name in names}
+        operation = finding.operation[:REASON_CHARS_MAX]
+        return cls(kind=str(finding.kind), doubt=str(finding.doubt), operation=operation, **counts)
+
+    @property
+    def finding(self) -> Finding:
+        return Finding(**asdict(self))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class CanaryEvent:
     at: str = text("Time", "Time of the event, in RFC 3339.")
     event: str = text("Event", "What the canary did.")
     weight: float = number("Weight", "The new version's percentage after the event.", 0, 100)
     reason: str = text("Reason", "The reason for the event.", maximum=512)
+    findings: tuple[CanaryFinding, ...] = objects(
+        "Findings", CanaryFinding, "The leader's reason as data.", maximum=FINDINGS_MAX
+    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -486,6 +486,7 @@ class Registry:
             aggregator=self.aggregator,
             tap_hub=tap_hub,
             canaries=self.canaries,
+            watches=self.watches,
             seen_calls=self.seen_calls,
             injections=Injections(self.log.view, self.aggregator),
             proxies=self.proxies,

@@ -263,6 +263,9 @@ class ChangeWatch(TypedDict):
     Findings: NotRequired[
         Annotated[list[WatchFinding], "The reason as data. A verdict of Weft 0.4 or older has none."]
     ]
+    Checking: NotRequired[
+        Annotated[bool, "The undo is not yet known to leave callers no worse off. Only for a single change."]
+    ]
 
 
 class Change(TypedDict):

@@ -358,6 +358,7 @@ class LiveCanary(CanaryFigures):
 class Canary(TypedDict):
     Weight: Annotated[float, "The percentage of calls that the new version gets."]
     Live: NotRequired[LiveCanary]
+    Checking: NotRequired[Annotated[bool, "The rollback is not yet known to leave callers no worse off."]]
 
 
 class CanaryEvent(TypedDict):

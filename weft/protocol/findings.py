@@ -1,7 +1,10 @@
 """What a watch or a canary has found, as data. The log stores these, so a released code keeps its meaning."""
 
+from collections.abc import Iterable
 from enum import StrEnum
 from typing import NamedTuple
+
+COUNT_MAX = 2**53  # the largest exact JSON integer
 
 
 class Kind(StrEnum):
@@ -31,6 +34,7 @@ class Kind(StrEnum):
     NO_DESTINATION = "no-destination"
     PUT_BACK = "put-back"  # the counts are those after and before the step
     NO_WAY_BACK = "no-way-back"  # the same, but the routing could not be put back
+    TAKEN_BACK = "taken-back"  # the old counts are those before the step, and `calls` its successes a minute
 
 
 class Doubt(StrEnum):
@@ -67,3 +71,8 @@ class Finding(NamedTuple):
     slow_above_us: int = 0
     edges: int = 0
     old_is_edge: bool = False  # the old counts are those of all operations together
+
+
+def grounds(findings: Iterable[Finding]) -> tuple[Finding, ...]:
+    """Leaves out what a leader has only noted for the next one."""
+    return tuple(finding for finding in findings if finding.kind != Kind.TAKEN_BACK)

@@ -155,5 +155,5 @@ def _await_verdict(api: ApiClient, number: int) -> ChangeWatch:
             continue
         answered_s = time.monotonic()
         assert change["Watch"]  # the apply has asked for one
-        if change["Watch"]["Outcome"] != "watching":
+        if change["Watch"]["Outcome"] != "watching" and not change["Watch"].get("Checking"):
             return change["Watch"]

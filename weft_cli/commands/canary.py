@@ -401,7 +401,7 @@ def _poll(api: ApiClient, service: str) -> Iterator[ListedCanary]:
     row = _fetch_canaries(api, service)[0]
     answered_at = time.monotonic()
     yield row
-    while row.get("Status", {}).get("Phase") in ACTIVE and not is_stuck(row):
+    while row.get("Checking") or (row.get("Status", {}).get("Phase") in ACTIVE and not is_stuck(row)):
         time.sleep(POLL_S)
         try:
             row = _fetch_canaries(api, service)[0]

@@ -69,6 +69,8 @@ async def get_change(call: Call) -> Reply:
     state = call.parts.log.view()
     change, revisions = await _load_change(call, state)
     shown = views.render_summary(state, call.caller.may, change, revisions)
+    if shown["Watch"] and change.number in call.parts.server.watches.way_back.unsettled():
+        shown["Watch"]["Checking"] = True
     if not call.query.flag("brief"):
         shown["Entries"] = await compute_in_slices(views.render_diffs(revisions))
         shown["MayUndo"] = await compute_in_slices(_may_undo(call.caller.may, state, change))

@@ -8,7 +8,7 @@ from . import apply, export, history, learn
 ROUTES: tuple[Route, ...] = (
     get_route("/v1/internal/ui/config-text/:kind", export.get_editor_text, IN_HANDLER),
     at_leader(write("PUT", "/v1/mesh/apply", apply.apply, IN_HANDLER)),
-    get_route("/v1/mesh/change/:number", history.get_change, IN_HANDLER),
+    at_leader(get_route("/v1/mesh/change/:number", history.get_change, IN_HANDLER)),
     get_route("/v1/mesh/changes", history.list_all, PER_ROW),
     get_route("/v1/mesh/entries", export.export_entries, PER_ROW),
     get_route("/v1/mesh/ignored", warnings.list_ignored, PER_ROW),

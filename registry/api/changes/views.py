@@ -6,7 +6,7 @@ from weft.answers import config as answers
 from weft.kernel.durations import format_duration
 from weft.kernel.outcomes import OUTSIDE
 from weft.kernel.timestamps import rfc3339_ms
-from weft.protocol.findings import Finding
+from weft.protocol.findings import Finding, grounds
 
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
@@ -69,7 +69,7 @@ def render_summary(
 
 def _render_watch(may: Authorizer, watch: ChangeWatch) -> answers.ChangeWatch:
     outcome, reason, source, destination = watch.verdict
-    findings = watch.findings
+    findings = grounds(watch.findings)
     if findings:
         reason = describe_all(findings, is_undone=outcome == Outcome.UNDONE)
     rows = list(map(_render_finding, findings))

@@ -42,6 +42,7 @@ from ...peering.links import PeerLinks
 from ...replica.port import Log
 from ...replica.writer import Entropy, Writer
 from ...rollouts.canary.runner import Canaries
+from ...rollouts.watch.runner import Watches
 from ...ui.prometheus import Prometheus
 from .errors import BadRequest
 from .query import Query
@@ -89,6 +90,7 @@ class ServerDependencies:
     aggregator: Aggregator
     tap_hub: TapHub
     canaries: Canaries
+    watches: Watches
     seen_calls: "SeenCalls"
     injections: "Injections"
     proxies: Proxies

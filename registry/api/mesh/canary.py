@@ -31,6 +31,7 @@ from ...measurements.evidence import Calls
 from ...measurements.monitored import canary_versions
 from ...replica.audit_context import clear_audited_command
 from ...rollouts.canary import transition as moves
+from ...rollouts.canary.rollback import recent_findings
 from ...rollouts.canary.runner import Canaries, has_instances, transition_command
 from ...rollouts.canary.transition import Transition
 from ..connect.config_permission import may_access
@@ -52,16 +53,22 @@ async def list_all(call: Call) -> Reply:
         lambda may, row: may_access(may, ServiceCanary.KIND, row.name, Access.READ),
     )
     canaries = call.parts.server.canaries
-    return call.json([_render_canary(state, row, canaries) for row in rows if only in ("", row.name)])
+    unsettled = canaries.way_back.unsettled()
+    rows = [row for row in rows if only in ("", row.name)]
+    return call.json(
+        [_render_canary(state, row, canaries, is_checking=row.name in unsettled) for row in rows]
+    )
 
 
-def _render_canary(state: State, row: ConfigEntry, canaries: Canaries) -> Json:
+def _render_canary(state: State, row: ConfigEntry, canaries: Canaries, *, is_checking: bool) -> Json:
     canary = row.entry
     assert isinstance(canary, ServiceCanary)
     canary = _end_if_rerouted(state, canary)
     progress = answers.Canary(Weight=canary.state.history[-1].weight if canary.state.history else 0)
     if canary.is_active:
         progress["Live"] = _render_live_stats(state, canary, canaries)
+    if is_checking:
+        progress["Checking"] = True
     indexes = {"CreateIndex": row.indexes.create, "ModifyIndex": row.indexes.modify}
     return {**to_document(canary), **indexes, **progress}
 
@@ -159,7 +166,6 @@ async def rollback(call: Call) -> Reply:
     service = call.require_name("Missing service name")
     (reason, is_forced) = _parse_request(call)
     decide = partial(_plan_rollback, is_forced=is_forced)
-    call.parts.server.canaries.keep_rollback(service)  # a person has decided
     return await _commit_command(call, service, decide, reason or "rolled back by an operator")
 
 
@@ -172,7 +178,7 @@ def _plan_rollback(
             raise Conflict(
                 f"the canary of {service!r} has ended: {shown.history[-1].reason}; undo that change"
             )
-        return None
+        return moves.note_rollback(canary, reason, now_ms) if recent_findings(canary, now_ms) else None
     if canary.state.phase == ENDED or modify_index(state, SPLITTER, service) != canary.state.splitter_index:
         raise _splitter_conflict(service)
     if canary.state.phase == PROMOTED or canary.is_stuck:

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from weft.pb.catalog.v1 import change_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
-from weft.protocol.findings import Finding
+from weft.protocol.findings import COUNT_MAX, Finding
 
 from ...errors import Conflict
 from ..columns import Layout
@@ -15,8 +15,6 @@ from ..command import Stamp, handles, new_command
 from ..draft import Draft, on_delete
 from ..table import Table
 from .changes import CHANGES, WATCH_CHANGES, Change
-
-COUNT_MAX = 2**53  # the largest exact JSON integer
 
 
 class Outcome(StrEnum):

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 
 from weft.kernel.durations import format_duration
-from weft.protocol.findings import Doubt
+from weft.protocol.findings import Doubt, Finding
 
 from ...config_entries.canary import PAUSED, ServiceCanary
 from ...measurements.evidence import Calls, Share
@@ -54,13 +54,13 @@ class Action(Enum):
     FINISH = auto()  # all steps were good
     ROLL_BACK = auto()  # restore the original splitter
     END = auto()  # stop without changing the splitter
-    HALT = auto()  # pause instead of a harmful rollback; see `observe/step_check.py`
 
 
 @dataclass(frozen=True, slots=True)
 class Decision:
     act: Action
     reason: str
+    findings: tuple[Finding, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

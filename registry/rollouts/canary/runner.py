@@ -3,74 +3,54 @@
 Each update of a canary is one compare-and-set command. It fails if a user has edited the splitter or another
 leader has updated the canary. A new leader has no measurements, so it measures the current step again.
 
-A rollback is checked before and after. If the old version is the worse place, the canary stays at its step.
-If that version is only down, the rollback follows once it has returned.
+A rollback takes the way back of `way_back/runner.py`.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
-from typing import NamedTuple
+from functools import partial
 
 import structlog
 
 from weft.kernel.errors import WeftError
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.pb.mesh.v1.mesh_pb2 import Endpoint
+from weft.protocol.findings import Finding
 
 from ...audit.event import Event, Outcome
 from ...audit.log import Audit
-from ...catalog.apply import dry_run
 from ...catalog.command import Stamp
 from ...catalog.cross_table.canaries import SPLITTER, splitter_and_resolver, update_canary
 from ...catalog.cross_table.entry_rules import modify_index
 from ...catalog.state import State
 from ...catalog.tables.config_entries import CONFIG_ENTRIES, ConfigEntry
 from ...catalog.tables.log_time import SKEW_MS, is_ahead
+from ...catalog.upgrade_gate import is_upgraded
 from ...config_entries.canary import ServiceCanary
 from ...config_entries.canary_splitter import check_start
 from ...config_entries.errors import InvalidEntry
 from ...config_entries.inbound import parse_time_ms
 from ...config_entries.kinds import encode_entry
-from ...config_entries.routing import ServiceSplitter
 from ...measurements.evidence import Trust
 from ...measurements.failed_checks import fails_for_a_caller
 from ...measurements.meter import Meter
 from ...measurements.monitored import Version, canary_versions
 from ...mesh.endpoints import endpoints, has_sidecars
 from ...observe.aggregator import Aggregator
-from ...observe.traffic import compute_in_slices
 from ...replica.port import Log
 from ...replica.writer import Writer
 from ..experiments.runner import evaluate_stop_condition
-from ..judge.sentences import A_PERSON_MUST_DECIDE, NO_DESTINATION, UNLESS_IT_RETURNS, worse_at
 from ..judge.stop_conditions import SPAN_S
-from ..way_back.destinations import Move, find_move
-from ..way_back.step_check import RETURN_S, StepCheck
+from ..way_back.runner import WayBack
 from .decide import Action, Decision, Observation, decide
-from .transition import Transition, apply_decision, halt_canary, with_splitter_cas
+from .rollback import Rollback, recent_findings
+from .transition import Transition, apply_decision, with_findings, with_splitter_cas
 from .trial import PreviousSteps, Trial
 
 log = structlog.get_logger(__name__)
 
 POLL_INTERVAL_S = 1.0
-
-
-class _Rollback(NamedTuple):
-    """An automatic rollback that the leader still checks."""
-
-    check: StepCheck
-    modify_index: int  # of the canary after it
-    splitter: ServiceSplitter  # as it was before
-
-
-class _Postponed(NamedTuple):
-    """A rollback that waits for the old version."""
-
-    decision: Decision
-    calls: Move
-    modify_index: int  # of the stuck canary
-    until_s: float
 
 
 class Canaries:
@@ -89,8 +69,7 @@ class Canaries:
         self._monotonic = monotonic
         self._trials: dict[tuple[str, str], Trial] = {}  # by the canary's name and its `state.since`
         self._pasts: dict[str, PreviousSteps] = {}  # by the canary's name
-        self._rollbacks: dict[str, _Rollback] = {}  # likewise
-        self._postponed: dict[str, _Postponed] = {}  # likewise
+        self.way_back = WayBack(replica.view, aggregator, self._recent_rollbacks)
 
     async def run(self) -> None:
         while True:
@@ -105,21 +84,11 @@ class Canaries:
                 await self._evaluate(row, canary)
             except WeftError as error:
                 log.warning("canary evaluation failed; retrying", service=row.name, error=str(error))
-        for name, rollback in list(self._rollbacks.items()):
-            try:
-                await self._check_rollback(name, rollback)
-            except WeftError as error:
-                log.warning("failed to check a canary's rollback; retrying", service=name, error=str(error))
+        await self.way_back.tick()
 
     def _sync_trials(self, rows: "tuple[tuple[ConfigEntry, ServiceCanary], ...]") -> None:
         now = self._monotonic()
         state = self._log.view()
-        current = {(row.name, row.indexes.modify) for row, _ in rows}
-        self._postponed = {
-            name: postponed
-            for name, postponed in self._postponed.items()
-            if (name, postponed.modify_index) in current and now < postponed.until_s
-        }
         self._pasts = {canary.name: self._previous_steps(canary) for _, canary in rows}
         self._trials = {
             _key(canary): self.trial(canary) or self._new_trial(state, canary) for _, canary in rows
@@ -146,11 +115,14 @@ class Canaries:
 
     async def _evaluate(self, row: ConfigEntry, canary: ServiceCanary) -> None:
         state = self._log.view()
+        if modify_index(state, ServiceCanary.KIND, canary.name) != row.indexes.modify:
+            return  # it has changed while the leader wrote another one
         seen = self.observe(state, canary)
         decision = self.decision(state, canary, seen)
-        postponed = self._postponed.get(canary.name)
-        if postponed and decision.act is Action.HOLD and postponed.calls.can_arrive(state):
-            decision = postponed.decision
+        if decision.act is Action.ROLL_BACK:
+            rollback = Rollback(canary, decision.reason, decision.findings, self._writer, self._commit)
+            await self.way_back.go(rollback, self._aggregator.now() - seen.step.span_s)
+            return
         past = seen.step.past
         moved = canary
         if decision.act is Action.ADVANCE:
@@ -159,70 +131,29 @@ class Canaries:
                 moved = replace(canary, status=replace(canary.state, baseline=past.stored_baseline))
         now_ms = self._writer.now_ms()
         move = apply_decision(moved, decision, now_ms, *splitter_and_resolver(state, canary.name))
-        if move is None:
-            return
-        check = None
-        splitter, _ = splitter_and_resolver(state, canary.name)
-        if decision.act is Action.ROLL_BACK and splitter:
-            after = dry_run(state, self._build_command(state, row, canary, move))
-            calls = await compute_in_slices(find_move(state, after, [(SPLITTER, canary.name)]))
-            if calls.ends_nowhere:
-                why = f"{UNLESS_IT_RETURNS}, {A_PERSON_MUST_DECIDE}"
-                reason = f"not rolled back, as {NO_DESTINATION}; {why}; {decision.reason}"
-                index = await self._halt(state, row, splitter, reason)
-                self._postponed[canary.name] = _Postponed(
-                    decision, calls, index, self._monotonic() + RETURN_S
-                )
-                return
-            if calls.destinations:
-                check = StepCheck(self._aggregator, calls, self._aggregator.now() - seen.step.span_s)
-        index = await self._commit(state, row, canary, decision, move)
-        self._pasts[canary.name] = past
-        if check and splitter:
-            self._rollbacks[canary.name] = _Rollback(check, index, splitter)
+        if move:
+            await self._commit(state, decision.act.name.lower(), move, decision.findings)
+            self._pasts[canary.name] = past
 
-    async def _check_rollback(self, name: str, rollback: _Rollback) -> None:
-        """Puts the splitter back if the rollback has made things worse, and nobody has stepped in since."""
-        state = self._log.view()
-        row = state[CONFIG_ENTRIES].get((ServiceCanary.KIND, name))
-        if row is None or row.indexes.modify != rollback.modify_index or rollback.check.is_over:
-            self.keep_rollback(name)
-            return
-        assert isinstance(row.entry, ServiceCanary)
-        is_unedited = modify_index(state, SPLITTER, name) == row.entry.state.splitter_index
-        if is_unedited and (worse := rollback.check.find_harm(state)):
-            if rollback.check.move.can_return(state):
-                why = f"{A_PERSON_MUST_DECIDE}: the rollback was put back, as {worse_at(worse)}"
-                await self._halt(
-                    state, row, rollback.splitter, f"{why}; {row.entry.state.history[-1].reason}"
-                )
-            else:
-                log.error("a rollback has made things worse", service=name, error=worse_at(worse))
-            self.keep_rollback(name)
+    def _recent_rollbacks(self) -> Iterator[tuple[Rollback, Finding]]:
+        for row in self._log.view()[CONFIG_ENTRIES].prefix((ServiceCanary.KIND,)):
+            canary = row.entry
+            if isinstance(canary, ServiceCanary) and (
+                found := recent_findings(canary, self._writer.now_ms())
+            ):
+                reason = canary.state.history[-1].reason
+                yield Rollback(canary, reason, found[:-1], self._writer, self._commit), found[-1]
 
-    def keep_rollback(self, name: str) -> None:
-        """Ends the check of a canary's rollback, so that it will not be put back."""
-        self._rollbacks.pop(name, None)
-
-    async def _halt(self, state: State, row: ConfigEntry, splitter: ServiceSplitter, reason: str) -> int:
-        assert isinstance(row.entry, ServiceCanary)
-        move = halt_canary(row.entry, reason, self._writer.now_ms(), splitter)
-        index = await self._commit(state, row, row.entry, Decision(Action.HALT, reason), move)
-        log.error("canary is stuck", service=row.name, error=reason)
-        return index
-
-    def _build_command(
-        self, state: State, row: ConfigEntry, canary: ServiceCanary, move: Transition
-    ) -> Command:
-        return self._writer.build_command(lambda stamp: transition_command(stamp, state, row, canary, move))
-
-    async def _commit(
-        self, state: State, row: ConfigEntry, canary: ServiceCanary, decision: Decision, move: Transition
-    ) -> int:
-        command = self._build_command(state, row, canary, move)
+    async def _commit(self, state: State, action: str, move: Transition, findings: Sequence[Finding]) -> None:
+        """Fails if the canary or its splitter is no longer as in `state`."""
+        row = state[CONFIG_ENTRIES].get((ServiceCanary.KIND, move.canary.name))
+        assert row and isinstance(row.entry, ServiceCanary)
+        if is_upgraded(state):  # 0.5.0 knows no findings of a canary
+            move = with_findings(move, findings)
+        build = partial(transition_command, state=state, row=row, canary=row.entry, move=move)
+        command = self._writer.build_command(build)
         result = await self._log.propose(command)
-        self._log_transition(canary, decision, move, command, result.index)
-        return result.index
+        self._log_transition(action, move.canary, command, result.index)
 
     def decision(self, state: State, canary: ServiceCanary, seen: Observation) -> Decision:
         """Decides the canary's next action. Only the leader has the measurements for this."""
@@ -281,12 +212,9 @@ class Canaries:
             (str(finding.condition) for finding in blind), ""
         )
 
-    def _log_transition(
-        self, canary: ServiceCanary, decision: Decision, move: Transition, command: Command, index: int
-    ) -> None:
-        act = decision.act.name.lower()
-        weight = move.canary.state.history[-1].weight
-        log.info("canary updated", service=canary.name, action=act, weight=weight, reason=decision.reason)
+    def _log_transition(self, act: str, canary: ServiceCanary, command: Command, index: int) -> None:
+        event = canary.state.history[-1]
+        log.info("canary updated", service=canary.name, action=act, weight=event.weight, reason=event.reason)
         self._audit.record(
             Event(
                 f"canary {act}",
@@ -294,7 +222,7 @@ class Canaries:
                 resource=f"/v1/config/{ServiceCanary.KIND}/{canary.name}",
                 index=index,
                 request_id=command.request_id.hex(),
-                detail={"reason": decision.reason, "subset": canary.subset, "weight": weight},
+                detail={"reason": event.reason, "subset": canary.subset, "weight": event.weight},
                 command=command,
             )
         )

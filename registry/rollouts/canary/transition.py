@@ -1,17 +1,21 @@
 """Turns a decision or an operator's command into a canary's next status and splitter."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from weft.protocol.automatic_steps import STUCK
+from weft.protocol.findings import Finding
 
 from ...config_entries.canary import (
     ABORTED,
     ACTIVE,
     ENDED,
+    FINDINGS_MAX,
     PAUSED,
     PROMOTED,
     ROLLED_BACK,
     RUNNING,
+    CanaryFinding,
     ServiceCanary,
     with_event,
 )
@@ -41,14 +45,13 @@ def apply_decision(
     splitter: ServiceSplitter | None,
     resolver: ServiceResolver | None,
 ) -> Transition | None:
+    """Returns None for a decision to hold. A rollback is not for this function, but for `rollback.py`."""
     match decision.act:
         case Action.ADVANCE:
             step = canary.state.step + 1
             return _advance_to_step(canary, step, "step", decision.reason, now_ms, splitter, resolver)
         case Action.FINISH:
             return Transition(_end_canary(canary, PROMOTED, decision.reason, now_ms))
-        case Action.ROLL_BACK:
-            return _restore_splitter(canary, ROLLED_BACK, decision.reason, now_ms)
         case Action.END:
             return Transition(_end_canary(canary, ENDED, decision.reason, now_ms))
     return None
@@ -69,7 +72,7 @@ def with_splitter_cas(move: Transition, splitter: ServiceSplitter | None) -> Tra
 def abort_canary(canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
     """Restores the original splitter. Raises Conflict if the canary has ended."""
     _check_active(canary)
-    return _restore_splitter(canary, ABORTED, reason, now_ms)
+    return restore_splitter(canary, ABORTED, reason, now_ms)
 
 
 def roll_back_canary(
@@ -83,7 +86,7 @@ def roll_back_canary(
 
     If the old version is not the DefaultSubset, a splitter stays to send the calls there.
     """
-    move = _restore_splitter(canary, ROLLED_BACK, reason, now_ms)
+    move = restore_splitter(canary, ROLLED_BACK, reason, now_ms)
     old = stable_split(canary, splitter).subset
     if move.drops and resolver and resolver.default_subset != old:
         all_to_old = splitter_at_weight(replace(canary, stable=old), None, resolver, 0)
@@ -98,9 +101,29 @@ def pause_canary(canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
     return Transition(with_event(_with_phase(canary, PAUSED), now_ms, "pause", reason))
 
 
-def halt_canary(canary: ServiceCanary, reason: str, now_ms: int, splitter: ServiceSplitter) -> Transition:
-    """Pauses the canary at its step, whose splitter is `splitter`, also if it has just been rolled back."""
-    return Transition(with_event(_with_phase(canary, PAUSED), now_ms, STUCK, reason), encode_entry(splitter))
+def halt_canary(
+    canary: ServiceCanary,
+    reason: str,
+    now_ms: int,
+    splitter: ServiceSplitter | None,
+    resolver: ServiceResolver | None,
+) -> Transition:
+    """Pauses the canary at the weight of its step, also if it has just been rolled back."""
+    written = encode_entry(splitter_at_weight(canary, splitter, resolver, canary.weight))
+    return Transition(with_event(_with_phase(canary, PAUSED), now_ms, STUCK, reason), written)
+
+
+def note_rollback(canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
+    """Adds an event to a canary that is rolled back, which ends the leader's check of the rollback."""
+    return Transition(_end_canary(canary, ROLLED_BACK, reason, now_ms))
+
+
+def with_findings(move: Transition, findings: Sequence[Finding]) -> Transition:
+    """Adds the grounds of the event that `move` records."""
+    *earlier, event = move.canary.state.history
+    event = replace(event, findings=tuple(map(CanaryFinding.of, findings[-FINDINGS_MAX:])))
+    status = replace(move.canary.state, history=(*earlier, event))
+    return replace(move, canary=replace(move.canary, status=status))
 
 
 def resume_canary(canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
@@ -138,7 +161,7 @@ def _advance_to_step(
     return Transition(with_event(moved, now_ms, event, reason), written)
 
 
-def _restore_splitter(canary: ServiceCanary, phase: str, reason: str, now_ms: int) -> Transition:
+def restore_splitter(canary: ServiceCanary, phase: str, reason: str, now_ms: int) -> Transition:
     ended = _end_canary(canary, phase, reason, now_ms)
     if not canary.state.step:
         return Transition(ended)  # the canary has not changed the splitter yet

@@ -3,22 +3,21 @@
 A leader that is new, or whose process was stalled, lacks measurements. So it watches for the whole duration
 again.
 
-An undo that moves calls is checked before and after. If their old destination is the worse place, the routing
-stays as the change made it. If it is only down, the undo follows once it has returned.
+An undo takes the way back of `way_back/runner.py`.
 """
 
 import asyncio
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
-from typing import NamedTuple
 
 import structlog
 
 from weft.kernel.errors import WeftError
 from weft.pb.catalog.v1.change_pb2 import EndWatch
 from weft.pb.catalog.v1.command_pb2 import Command
-from weft.protocol.findings import Finding, Kind
+from weft.protocol.automatic_steps import LEADER
+from weft.protocol.findings import Finding, Kind, grounds
 
 from ...audit import event
 from ...audit.log import Audit
@@ -32,47 +31,24 @@ from ...catalog.tables.change_watches import (
     end_watch,
     verdict_to_pb,
 )
-from ...catalog.tables.changes import REVISIONS
+from ...catalog.tables.changes import CHANGES, HISTORY_HEAD
 from ...catalog.tables.services import SERVICES
 from ...changes.plan import Plan
-from ...config_entries.service_intentions import ServiceIntentions
-from ...errors import CommandRefused
-from ...measurements.flows import Steps
 from ...measurements.tally import Edge, Part, Tally
 from ...measurements.window import SPAN_S, Batch
 from ...observe.aggregator import Aggregator
 from ...observe.traffic import compute_in_slices
 from ...replica.writer import Writer
 from ..judge.sentences import describe_all
-from ..way_back.destinations import ROUTING_KINDS, Move, find_move
-from ..way_back.step_check import RETURN_S, StepCheck
+from ..way_back.runner import RECENT_S, WayBack
 from .evaluator import ChangeEvaluator, Judgement
 from .operation_baseline import EarlierReports
-from .undo import is_edited, is_irreversible, put_back_plan, undo_plan
+from .undo_step import Undo
 
 log = structlog.get_logger(__name__)
 
 POLL_INTERVAL_S = 1.0
 CURRENT_REPORT_S = 0.1  # counting one report takes less than this
-
-
-class _Undo(NamedTuple):
-    """An automatic undo that the leader still checks."""
-
-    check: StepCheck
-    number: int  # of the undo itself
-    plan: Plan
-    verdict: Judgement
-    callers: frozenset[str]
-
-
-class _Postponed(NamedTuple):
-    """An undo that waits for its destination."""
-
-    evaluator: ChangeEvaluator
-    verdict: Judgement
-    move: Move
-    until_s: float
 
 
 class Watches:
@@ -82,8 +58,7 @@ class Watches:
         self._audit = audit
         self._default_allow = default_allow
         self._evaluators: dict[int, ChangeEvaluator] = {}
-        self._undos: dict[int, _Undo] = {}  # by the number of the watched change
-        self._postponed: dict[int, _Postponed] = {}  # likewise
+        self.way_back = WayBack(writer.view, aggregator, self._recent_undos)
         self._rows: object = None  # the table that `_evaluators` follows
         self._complete_since_s = aggregator.complete_since_s
         aggregator.on_any = self._on_report
@@ -169,16 +144,7 @@ class Watches:
                         change=number,
                         error=str(error),
                     )
-        for number, undo in list(self._undos.items()):
-            try:
-                await self._check_undo(number, undo)
-            except WeftError as error:
-                log.warning("failed to check an undo; retrying", change=number, error=str(error))
-        for number, postponed in list(self._postponed.items()):
-            try:
-                await self._resume_undo(number, postponed)
-            except WeftError as error:
-                log.warning("failed to undo a change; retrying", change=number, error=str(error))
+        await self.way_back.tick()
 
     async def _evaluate(self, state: State, now: float, evaluator: ChangeEvaluator) -> None:
         evaluator.has_losses |= any(
@@ -188,89 +154,35 @@ class Watches:
             await self._end(evaluator, verdict)
 
     async def _end(self, evaluator: ChangeEvaluator, verdict: Judgement) -> None:
-        number = evaluator.watch.number
+        watch = evaluator.watch
         if verdict.outcome != Outcome.UNDONE:
-            await self._record(number, verdict)
+            await self._record(watch.number, verdict)
             return
-        plan, move, result = await compute_in_slices(self._plan_undo(evaluator, verdict))
-        if result.findings[-1].kind == Kind.NO_DESTINATION:
-            await self._record(number, result, plan, number)
-            self._postponed[number] = _Postponed(evaluator, verdict, move, self._aggregator.now() + RETURN_S)
-        elif plan:
-            await self._undo(evaluator, plan, move, result)
-        else:
-            await self._record(number, result)
 
-    async def _resume_undo(self, number: int, postponed: _Postponed) -> None:
-        evaluator, verdict, move, until_s = postponed
-        if self._aggregator.leads and self._aggregator.now() < until_s:
-            if not move.can_arrive(self._writer.view()):
-                return
-            plan, move, result = await compute_in_slices(self._plan_undo(evaluator, verdict))
-            if plan and result.outcome == Outcome.UNDONE:
-                await self._undo(evaluator, plan, move, result)
-        del self._postponed[number]
-
-    async def _undo(self, evaluator: ChangeEvaluator, plan: Plan, move: Move, verdict: Judgement) -> None:
-        number = evaluator.watch.number
-        check = StepCheck(self._aggregator, move, evaluator.began_s, verdict.pair[1])
-        undo_number = await self._record(number, verdict, plan, number)
-        if any(kind in ROUTING_KINDS for kind, _ in plan.writes):
-            self._undos[number] = _Undo(check, undo_number, plan, verdict, evaluator.callers)
-        if verdict.outcome == Outcome.UNDONE:
+        async def record(result: Judgement, plan: Plan | None, undoes: int) -> int:
+            written = await self._record(watch.number, result, plan, undoes)
             for other in self._evaluators.values():
-                if other.watch.number < number:
-                    other.reset_services(set(evaluator.watch.services), self._aggregator.now())
+                if result.outcome == Outcome.UNDONE and other.watch.number < watch.number:
+                    other.reset_services(set(watch.services), self._aggregator.now())
+            return written
 
-    def _plan_undo(
-        self, evaluator: ChangeEvaluator, verdict: Judgement
-    ) -> Steps[tuple[Plan | None, Move, Judgement]]:
-        """Returns what to write to undo a change, which calls the whole undo moves, and the verdict.
+        undo = Undo(watch.number, verdict, self._writer.view, record, self._default_allow)
+        await self.way_back.go(undo, evaluator.began_s)
 
-        The verdict becomes STUCK if an entry has to stay. The other entries still go back where they can.
-        """
+    def _recent_undos(self) -> Iterator[tuple[Undo, Finding]]:
         state = self._writer.view()
-        number = evaluator.watch.number
-        stuck = verdict._replace(outcome=Outcome.STUCK)
-        try:
-            plan = yield from undo_plan(state, number)
-        except CommandRefused:
-            return None, Move(), stuck
-        if plan.refusals or not plan.revisions:
-            return None, Move(), stuck
-        move = yield from find_move(state, plan.after, plan.writes)
-        if move.ends_nowhere and (
-            routing := (yield from put_back_plan(plan.after, plan, self._default_allow))
-        ):
-            kept = set(routing.writes)
-            if move.locks_out(
-                plan.after, evaluator.callers, self._default_allow
-            ):  # the route needs its allow
-                kept |= {
-                    (ServiceIntentions.KIND, place.service) for place in move.origins - move.destinations
-                }
-            rest = yield from undo_plan(state, number, kept)
-            return (
-                rest if rest.revisions else None,
-                move,
-                _needs_person(verdict, Finding(Kind.NO_DESTINATION)),
-            )
-        is_partial = any(is_irreversible(state, revision) for revision in state[REVISIONS].prefix((number,)))
-        return plan, move, stuck if is_partial else verdict
-
-    async def _check_undo(self, number: int, undo: _Undo) -> None:
-        """Puts the routing back if the undo of change `number` has made things worse."""
-        state = self._writer.view()
-        if undo.check.is_over or is_edited(state, undo.plan):
-            del self._undos[number]
-        elif worse := undo.check.find_harm(state):
-            move = undo.check.move
-            plan = None
-            if move.can_return(state) and not move.locks_out(state, undo.callers, self._default_allow):
-                plan = await compute_in_slices(put_back_plan(state, undo.plan, self._default_allow))
-            why = worse if plan else worse._replace(kind=Kind.NO_WAY_BACK)
-            await self._record(number, _needs_person(undo.verdict, why), plan, undo.number)
-            del self._undos[number]
+        since_ms = self._writer.now_ms() - RECENT_S * 1000
+        for number in range(state[HISTORY_HEAD].last, 0, -1):
+            change = state[CHANGES].get((number,))
+            if change is None or change.time_ms < since_ms:
+                return
+            watch = state[CHANGE_WATCHES].get((change.undoes,)) if change.actor == LEADER else None
+            if watch and watch.findings and watch.findings[-1].kind == Kind.TAKEN_BACK:
+                pair = watch.verdict.source, watch.verdict.destination
+                verdict = Judgement(Outcome.UNDONE, watch.findings[:-1], pair)
+                record = partial(self._record, watch.number)
+                undo = Undo(watch.number, verdict, self._writer.view, record, self._default_allow, number)
+                yield undo, watch.findings[-1]
 
     async def _record(
         self, number: int, verdict: Judgement, plan: Plan | None = None, undoes: int = 0
@@ -322,10 +234,6 @@ class Watches:
         )
 
 
-def _needs_person(verdict: Judgement, why: Finding) -> Judgement:
-    return verdict._replace(outcome=Outcome.STUCK, findings=(*verdict.findings, why))
-
-
 def _in_words(verdict: Judgement) -> Verdict:
-    reason = describe_all(verdict.findings, is_undone=verdict.outcome == Outcome.UNDONE)
+    reason = describe_all(grounds(verdict.findings), is_undone=verdict.outcome == Outcome.UNDONE)
     return Verdict(verdict.outcome, reason, *verdict.pair)

@@ -1,6 +1,6 @@
 """Plans the undo of a change."""
 
-from collections.abc import Container
+from collections.abc import Container, Sequence
 from dataclasses import replace
 
 import orjson
@@ -48,21 +48,16 @@ def undo_plan(state: State, number: int, kept: Container[EntryKey] = ()) -> Step
     return (yield from build_plan(state, writes, is_undo=True))
 
 
-def is_edited(state: State, undo: Plan, kinds: Container[str] = ROUTING_KINDS) -> bool:
-    """Whether an entry of these kinds is no longer as `undo` has left it."""
-    return any(encode_version(state, edit.key) != edit.after for edit in undo.edits if edit.kind in kinds)
+def put_back_plan(state: State, undone: Sequence[Revision], default_allow: bool) -> Steps[Plan | None]:
+    """Returns the plan that puts back the routing that an undo has replaced. `state` is one after the undo.
 
-
-def put_back_plan(state: State, undo: Plan, default_allow: bool) -> Steps[Plan | None]:
-    """Returns the plan that puts back the routing that `undo` replaces. `state` is one after the undo.
-
-    The defaults go with it only if the routes need their protocol. There is no such plan if one of these
-    entries has changed again, or if it would take away a deny or a guard that the undo has restored.
+    The defaults go back only if the routes need their protocol, or if the undo had no routes. There is no
+    plan if one of these entries has changed again, or if it would take away a restored deny or guard.
     """
     for kinds in ROUTING_KINDS, _WITH_PROTOCOLS:
-        if is_edited(state, undo, kinds):
+        edits = [edit for edit in undone if edit.kind in kinds and edit.before != edit.after]
+        if any(encode_version(state, edit.key) != edit.after for edit in edits):
             return None
-        edits = [edit for edit in undo.edits if edit.kind in kinds]
         writes = [
             Write(
                 edit.key, decode_entry(edit.before) if edit.before else None, edit.before, edit.owner_before
@@ -70,7 +65,7 @@ def put_back_plan(state: State, undo: Plan, default_allow: bool) -> Steps[Plan |
             for edit in edits
         ]
         plan = yield from build_plan(state, writes, is_undo=True)
-        if not plan.refusals:
+        if edits and not plan.refusals:
             findings = yield from access_changes(state, plan.after, plan.writes, default_allow)
             return None if any(finding.level is Level.WARNING for finding in findings) else plan
     return None

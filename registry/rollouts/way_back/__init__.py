@@ -1,1 +1,1 @@
-"""Checks the rollback of a canary and the undo of a change, before and after the step."""
+"""The one way back, for the rollback of a canary and the undo of a change. Read `runner.py` first."""

@@ -1,12 +1,18 @@
 """Sans-IO. Finds where an automatic rollback or undo would move calls, and whether that place can serve."""
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Container, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from weft.protocol.peers import qualified
+
+from ...catalog.health import read_connect_nodes, read_service_nodes
 from ...catalog.state import State
 from ...catalog.tables.config_entries import get_config, routing_entries
+from ...catalog.tables.imported_services import IMPORTED_SERVICES
 from ...catalog.tables.intentions import WILDCARD
+from ...catalog.tables.peer_health import health_of
+from ...catalog.tables.services import get_instance
 from ...changes.scope import chain_of
 from ...config_entries.entry import Entry
 from ...config_entries.ingress_gateways import IngressGateway
@@ -17,7 +23,7 @@ from ...discovery_chain.chain import Chain, EntryKey, RouterNode, SplitterNode, 
 from ...discovery_chain.validate import ROUTING, affected_services
 from ...intentions.match import action_for
 from ...measurements.flows import Steps
-from ...mesh.endpoints import endpoints, subset_of
+from ...mesh.endpoints import application_of, build_endpoints, subset_of
 from ...mesh.gateways.egress_links import find_egress_link
 
 ROUTING_KINDS = frozenset((*ROUTING, HttpRoute.KIND, TcpRoute.KIND, IngressGateway.KIND))
@@ -32,12 +38,23 @@ class Destination(NamedTuple):
     subset: Subset
     peer: str
 
-    def can_serve(self, state: State) -> bool:
-        """Whether an instance is not known to be down. Only calls can tell that of another site's service."""
-        if self.peer or find_egress_link(state, self.service):
-            return True
-        rows = endpoints(state, self.service, self.subset).endpoints
-        return any(row.healthy or row.is_unknown for row in rows)
+    def can_serve(self, state: State, answering: Container[str] = ()) -> bool:
+        """Whether an instance is known to serve. One whose agent is lost must be among the `answering`."""
+        if self.peer:
+            row = state[IMPORTED_SERVICES].get((self.peer, self.service))
+            targets = row.decode().targets if row and health_of(state, self.peer).is_live else ()
+            return any(endpoint.healthy for target in targets for endpoint in target.endpoints.endpoints)
+        read = read_service_nodes if find_egress_link(state, self.service) else read_connect_nodes
+        return any(
+            endpoint.healthy or (endpoint.is_unknown and _app_key(state, endpoint.instance_key) in answering)
+            for endpoint in build_endpoints(state, read(state, self.service).rows, self.subset).endpoints
+        )
+
+
+def _app_key(state: State, proxy_key: str) -> str:
+    proxy = get_instance(state, proxy_key)
+    application = proxy and application_of(state, proxy)
+    return application.instance_key if application else proxy_key
 
 
 Shares = dict[Destination, float]
@@ -49,18 +66,10 @@ class Move:
 
     origins: set[Destination] = field(default_factory=set)
     destinations: set[Destination] = field(default_factory=set)
-    ends_nowhere: bool = False  # some calls leave a destination that can serve for one that cannot
 
     @property
     def services(self) -> set[str]:
-        return {place.service for place in self.origins | self.destinations}
-
-    def can_arrive(self, state: State) -> bool:
-        return all(place.can_serve(state) for place in self.destinations)
-
-    def can_return(self, state: State) -> bool:
-        """Whether the step may be taken back."""
-        return all(place.can_serve(state) for place in self.origins)
+        return {qualified(place.service, place.peer) for place in self.origins | self.destinations}
 
     def locks_out(self, state: State, callers: Iterable[str], default_allow: bool) -> bool:
         """Whether the intentions of `state` let a caller reach the destinations, but not the origins."""
@@ -73,29 +82,32 @@ class Move:
             is_denied(name, self.origins) and not is_denied(name, self.destinations) for name in callers
         )
 
-    def add(self, state: State, old: Shares, new: Shares) -> None:
-        """Records how the calls of one route move."""
+
+def find_move(before: State, after: State, keys: Collection[EntryKey], harmed: str) -> Steps[Move]:
+    """Compares each route's destinations in two states. `keys` are the config entries that differ.
+
+    A route that leads nowhere either way is left out, unless it concerns the `harmed` service.
+    """
+    move = Move()
+
+    def add(service: str, old: Shares, new: Shares) -> None:
         origins = {place for place in old if old[place] > new.get(place, 0) + _ROUNDING}
         destinations = {place for place in new if new[place] > old.get(place, 0) + _ROUNDING}
-        if origins and destinations:
-            self.origins |= origins
-            self.destinations |= destinations
-            is_served = all(place.can_serve(state) for place in destinations)
-            self.ends_nowhere |= not is_served and any(place.can_serve(state) for place in origins)
+        is_harmed = harmed in {service, *Move(origins, destinations).services}
+        matters = is_harmed or any(place.can_serve(after) for place in origins | destinations)
+        if origins and destinations and matters:
+            move.origins |= origins
+            move.destinations |= destinations
 
-
-def find_move(before: State, after: State, keys: Collection[EntryKey]) -> Steps[Move]:
-    """Compares each route's destinations in two states. `keys` are the config entries that differ."""
-    move = Move()
     routing = [key for key in keys if key[0] in ROUTING_KINDS]
     for service in affected_services(routing, routing_entries(after)):
         old = _shares_by_route(before, service)
         new = _shares_by_route(after, service)
         for route in old.keys() | new.keys():
-            move.add(after, old.get(route, old[_DEFAULT_ROUTE]), new.get(route, new[_DEFAULT_ROUTE]))
+            add(service, old.get(route, old[_DEFAULT_ROUTE]), new.get(route, new[_DEFAULT_ROUTE]))
         yield
     for key in routing:
-        move.add(after, _gateway_shares(before, key), _gateway_shares(after, key))
+        add("", _gateway_shares(before, key), _gateway_shares(after, key))
         yield
     return move
 

@@ -22,11 +22,11 @@ def _replace(owner: object, name: str, faulty: Callable) -> None:
 @planted
 def blind_step_back() -> None:
     """A rollback or an undo sent all calls to an old version that had stopped, and left them there."""
+    from registry.rollouts.way_back.check import Check
     from registry.rollouts.way_back.destinations import Destination
-    from registry.rollouts.way_back.step_check import StepCheck
 
     _replace(Destination, "can_serve", lambda *_: True)
-    _replace(StepCheck, "find_harm", lambda *_: None)
+    _replace(Check, "find_harm", lambda *_, **__: None)
 
 
 @planted

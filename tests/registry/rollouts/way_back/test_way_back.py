@@ -5,7 +5,7 @@ import pytest
 from registry.observe.traffic import compute_in_slices
 from registry.rollouts.watch.undo import put_back_plan, undo_plan
 from registry.rollouts.way_back.destinations import find_move
-from registry.rollouts.way_back.step_check import RETURN_S
+from registry.rollouts.way_back.runner import RETURN_S
 from tests.sidecar.gateways.jwt_rules import PROVIDER
 from tests.support.control_plane.changes import default, entry, intentions, router, running_shop
 from tests.support.control_plane.registry import service

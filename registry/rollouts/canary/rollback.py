@@ -1,0 +1,116 @@
+"""The automatic rollback of a canary, as a step of the way back."""
+
+from collections.abc import Awaitable, Callable, Collection, Hashable, Sequence
+
+import structlog
+
+from weft.protocol.findings import Finding, Kind
+
+from ...catalog.cross_table.canaries import SPLITTER, splitter_and_resolver
+from ...catalog.cross_table.entry_rules import modify_index
+from ...catalog.cross_table.entry_sets import Write
+from ...catalog.state import State
+from ...catalog.tables.config_entries import get_config
+from ...changes.plan import build_plan
+from ...config_entries.canary import ROLLED_BACK, ServiceCanary
+from ...config_entries.inbound import parse_time_ms
+from ...config_entries.kinds import decode_entry
+from ...errors import Conflict
+from ...observe.traffic import compute_in_slices
+from ...replica.writer import Writer
+from ..judge.sentences import A_PERSON_MUST_DECIDE, NO_DESTINATION, UNLESS_IT_RETURNS, worse_at
+from ..way_back.destinations import Move, find_move
+from ..way_back.runner import RECENT_S
+from .transition import Transition, halt_canary, note_rollback, restore_splitter
+
+log = structlog.get_logger(__name__)
+
+Commit = Callable[[State, str, Transition, Sequence[Finding]], Awaitable[None]]
+"""Writes a transition, with the grounds of its event. It gets the action's name for the audit log."""
+
+
+def recent_findings(canary: ServiceCanary, now_ms: int) -> tuple[Finding, ...]:
+    """Returns the findings of the canary's automatic rollback, if that is its last event, and recent."""
+    findings = tuple(stored.finding for event in canary.state.history[-1:] for stored in event.findings)
+    is_rollback = findings and findings[-1].kind == Kind.TAKEN_BACK
+    return (
+        findings
+        if is_rollback and now_ms - parse_time_ms(canary.state.since, "Since") < RECENT_S * 1000
+        else ()
+    )
+
+
+class Rollback:
+    only_routes = True
+
+    def __init__(
+        self, canary: ServiceCanary, reason: str, findings: Sequence[Finding], writer: Writer, commit: Commit
+    ) -> None:
+        self.key: Hashable = canary.name
+        self.service = canary.name
+        self._since = canary.state.since
+        self._reason = reason
+        self._findings = findings
+        self._writer = writer
+        self._commit = commit
+
+    def is_current(self, state: State) -> bool:
+        canary = get_config(state, ServiceCanary.KIND, self.service)
+        return (
+            isinstance(canary, ServiceCanary)
+            and canary.state.since == self._since
+            and canary.state.splitter_index == modify_index(state, SPLITTER, self.service)
+        )
+
+    @property
+    def _canary(self) -> ServiceCanary:
+        state = self._writer.view()
+        canary = get_config(state, ServiceCanary.KIND, self.service)
+        if not (isinstance(canary, ServiceCanary) and self.is_current(state)):
+            raise Conflict(f"the canary of {self.service!r} has changed meanwhile")
+        return canary
+
+    async def find_move(self) -> Move:
+        state = self._writer.view()
+        is_taken = self._canary.state.phase == ROLLED_BACK
+        other = self._halted("") if is_taken else self._rolled_back()
+        if not (other.splitter or other.drops):
+            return Move()
+        entry = decode_entry(other.splitter) if other.splitter else None
+        write = Write((SPLITTER, self.service), entry, other.splitter)
+        plan = await compute_in_slices(build_plan(state, [write], is_undo=True))
+        states = (plan.after, state) if is_taken else (state, plan.after)
+        return await compute_in_slices(find_move(*states, plan.writes, self.service))
+
+    async def hold(self, why: Finding, move: Move, callers: Collection[str]) -> bool:
+        reason = f"not rolled back, as {NO_DESTINATION}; {UNLESS_IT_RETURNS}, {A_PERSON_MUST_DECIDE}"
+        await self._get_stuck(self._halted(f"{reason}; {self._reason}"), why)
+        return True
+
+    async def take(self, before: Finding) -> bool:
+        await self._write("roll_back", self._rolled_back(), before)
+        return True
+
+    async def reverse(self, why: Finding, move: Move, callers: Collection[str]) -> bool:
+        reason = f"{A_PERSON_MUST_DECIDE}: the rollback was put back, as {worse_at(why)}"
+        await self._get_stuck(self._halted(f"{reason}; {self._reason}"), why)
+        return True
+
+    async def give_up(self, why: Finding) -> None:
+        reason = f"{A_PERSON_MUST_DECIDE}: {worse_at(why)}, and the new version cannot serve; {self._reason}"
+        await self._get_stuck(note_rollback(self._canary, reason, self._writer.now_ms()), why)
+
+    def _rolled_back(self) -> Transition:
+        return restore_splitter(self._canary, ROLLED_BACK, self._reason, self._writer.now_ms())
+
+    def _halted(self, reason: str) -> Transition:
+        entries = splitter_and_resolver(self._writer.view(), self.service)
+        return halt_canary(self._canary, reason, self._writer.now_ms(), *entries)
+
+    async def _get_stuck(self, move: Transition, why: Finding) -> None:
+        await self._write("halt", move, why)
+        log.error("canary is stuck", service=self.service, error=move.canary.state.history[-1].reason)
+
+    async def _write(self, action: str, move: Transition, finding: Finding) -> None:
+        await self._commit(self._writer.view(), action, move, (*self._findings, finding))
+        self._since = move.canary.state.since
