@@ -12,6 +12,7 @@ class Kind(StrEnum):
     UNANSWERED = "unanswered"  # cancelled before any response
     SLOW = "slow"
     WAITING = "waiting"  # `bad` calls have no answer now, and `old_bad` had none before
+    OPEN = "open"  # the same for calls that have not ended, whether or not their response has begun
     DENIED = "denied"  # `bad` calls, where none was before
     # Successes a minute fell from `old_calls` to `calls`, and `bad` other calls took their place.
     MISSING = "missing"
@@ -47,6 +48,7 @@ class Doubt(StrEnum):
     FAILED_BEFORE = "failed-before"
     FEWER_CALLS = "fewer-calls"
     OUTSIDE = "outside"
+    TRAFFIC = "traffic"
 
     @classmethod
     def rank(cls, doubt: str) -> int:

@@ -1,0 +1,199 @@
+"""Sans-IO. The one judge: are the new calls better than the old ones, the same, worse, or is that not known?
+
+A canary compares the new version with the old one, a watch the time after a change with the time before, and
+the way back its result with what it replaced. docs/design/judge.md has the rules in words.
+"""
+
+import math
+from collections.abc import Iterable, Iterator
+from enum import Enum, auto
+from typing import NamedTuple
+
+from weft.protocol.findings import Doubt, Finding, Kind
+from weft.protocol.stop_conditions import REQUESTS_MIN
+
+from ...measurements.calls import FAILED, HUNG, REJECTED, SLOW, SLOWER, Calls, Measure, Share, Slowdown
+from ...measurements.sample import Count, Sample
+from .chance import (
+    CERTAIN,
+    LIKELY,
+    surprise_of_count,
+    surprise_of_loss,
+    surprise_of_share,
+    surprise_of_shares,
+)
+
+GROWTH = 1.1  # a share of bad calls may grow by this factor, besides its margin
+WIDE_MARGIN = 0.05  # for a share that few calls have given, or that varies in bursts
+BAD_CALLS_MIN = 5  # fewer prove nothing
+DEAD_CALLS_MIN = 10  # so many bad calls without a good one need no statistics
+SUSPECT_CALLS_MIN = 3
+FAILED_SHARE_MAX = 0.2  # calls have worked if no more of them were bad
+USUAL_WAIT_FACTOR = 1.5  # the number of calls that have not ended may grow by this factor
+
+
+class Result(Enum):
+    BETTER = auto()
+    SAME = auto()
+    WORSE = auto()
+    NOT_KNOWN = auto()  # with findings, the calls look worse; without, they are too few
+
+
+class Verdict(NamedTuple):
+    result: Result
+    findings: tuple[Finding, ...] = ()  # the gravest first
+
+
+class Standard(NamedTuple):
+    """What to compare, and how sure to be."""
+
+    measures: tuple[Measure, ...] = (FAILED, REJECTED)
+    quantiles: tuple[float, ...] = ()  # of the latency
+    slowdown: Slowdown = SLOWER
+    proof: float = CERTAIN  # the surprise that makes confirmed calls worse
+    suspicion: float = LIKELY  # the surprise that keeps calls from being the same
+    tests: int = 1  # how many samples are judged side by side, each with its own chance to err
+    enough: int = REQUESTS_MIN  # the confirmed calls that both samples need to be the same
+    warm_up: int = 0  # a proof counts the new calls as at least this many, which excuses a cold start
+    is_final: bool = False  # no more calls will come, so a fixed limit holds exactly
+    is_operation: bool = False  # its calls are few, and fail in bursts
+
+
+def judge(new: Sample, old: Sample, standard: Standard) -> Verdict:
+    found = [
+        *(_examine(new, old, measure, standard) for measure in standard.measures),
+        *(_examine_latency(new, old, *slow, standard) for slow in _quantiles(old, standard)),
+    ]
+    if findings := by_gravity(filter(None, found)):
+        return Verdict(Result.NOT_KNOWN if findings[0].doubt else Result.WORSE, findings)
+    if min(new.confirmed, old.confirmed) < standard.enough:
+        return Verdict(Result.NOT_KNOWN)
+    gain = _surprise(old.count(FAILED).by_callers, new.count(FAILED).by_callers, FAILED)
+    return Verdict(Result.BETTER if gain > standard.suspicion else Result.SAME)
+
+
+def by_gravity(findings: Iterable[Finding]) -> tuple[Finding, ...]:
+    return tuple(sorted(findings, key=lambda finding: Doubt.rank(finding.doubt)))
+
+
+def with_usual(measure: Measure, usual: float) -> Measure:
+    """Returns a measure of calls that have not ended, for a service that usually has so many."""
+    return measure._replace(limit=max(measure.limit or 0, usual * USUAL_WAIT_FACTOR))
+
+
+def usual_calls(earlier: Calls, latest: Calls) -> Calls:
+    """Returns the calls to compare with: the `latest` ones if an outage has begun in them, else all."""
+    rest = Sample.of(earlier)
+    has_begun = earlier.ended and judge(Sample.of(latest), rest, Standard(enough=0)).findings
+    return latest if has_begun else earlier.plus(latest)
+
+
+def _examine(new: Sample, old: Sample, measure: Measure, standard: Standard) -> Finding | None:
+    if measure.kind is Kind.MISSING:
+        return _examine_successes(new, old, measure, standard)
+    if measure.kind in (Kind.WAITING, Kind.OPEN):
+        return _examine_unended(new.count(measure), measure, standard)
+    before = old.count(measure)
+    return _examine_share(new.count(measure), before, before.by_callers, measure, standard)
+
+
+def _quantiles(old: Sample, standard: Standard) -> Iterator[tuple[float, float]]:
+    """Yields each quantile with its old value. The called side's median counts too, as a caller may lie."""
+    for quantile in standard.quantiles if old.by_callers.fine else ():
+        yield quantile, old.by_callers.quantile_s(quantile)
+    if standard.quantiles and old.by_called.fine:
+        yield standard.quantiles[0], old.by_called.quantile_s(standard.quantiles[0])
+
+
+def _examine_latency(
+    new: Sample, old: Sample, quantile: float, old_s: float, standard: Standard
+) -> Finding | None:
+    """A quantile has moved if more calls exceed the slowed value than exceeded the old one."""
+    measure = SLOW._replace(slow_above_s=standard.slowdown.above_s(old_s))
+    _, _, *sides = old.count(SLOW._replace(slow_above_s=old_s))
+    by_callers, by_called = (Share(max(bad, round(calls * (1 - quantile))), calls) for bad, calls in sides)
+    before = Count(by_callers.good, by_callers.bad, by_callers, by_called)
+    return _examine_share(new.count(measure), before, old.by_callers.share(measure), measure, standard)
+
+
+def _examine_share(
+    new: Count, old: Count, alike: Share, measure: Measure, standard: Standard
+) -> Finding | None:
+    """`alike` are the old calls that were as bad as the new ones. Each side is compared with itself."""
+    if not (new.by_callers.bad or new.by_called.bad):
+        return None
+    confirmed = Share(new.bad, new.by_callers.calls)
+    has_worked = measure.limit is None and alike.calls > 0 and alike.value <= FAILED_SHARE_MAX
+    warm = Share(new.bad, max(confirmed.calls, standard.warm_up))
+    bad_min = DEAD_CALLS_MIN if standard.is_operation else BAD_CALLS_MIN
+    proof = standard.proof + math.log(standard.tests) * standard.is_operation
+    is_proven = new.bad >= bad_min and _surprise(warm, Share(old.bad, old.by_callers.calls), measure) > proof
+    is_dead = has_worked and new.bad >= DEAD_CALLS_MIN and not warm.good
+    if is_proven or is_dead or (standard.is_final and _is_over_limit(confirmed, measure)):
+        return _finding(measure, confirmed, old.by_callers, Doubt.NONE)
+
+    sides = (new.by_callers, old.by_callers), (new.by_called, old.by_called)
+    surprise, after, before = max((_surprise(*side, measure), *side) for side in sides)
+    is_one_sided = after.bad - new.bad > new.bad
+    if (surprise > proof and after.bad >= bad_min) or (standard.is_final and _is_over_limit(after, measure)):
+        return _finding(measure, after, before, Doubt.ONE_SIDE if is_one_sided else Doubt.CHANCE)
+    if (
+        surprise > standard.suspicion + math.log(standard.tests)
+        and after.bad >= SUSPECT_CALLS_MIN * standard.is_operation
+    ):
+        return _finding(measure, after, before, Doubt.CHANCE)
+    if _looks_worse(new.by_callers, old.by_callers, has_worked, measure, standard):
+        return _finding(measure, new.by_callers, old.by_callers, Doubt.CHANCE)
+    return None
+
+
+def _looks_worse(new: Share, old: Share, has_worked: bool, measure: Measure, standard: Standard) -> bool:
+    """Few calls make every difference look like chance, which must not count in favour of the new ones."""
+    if standard.is_operation:
+        return has_worked and new.bad >= SUSPECT_CALLS_MIN and not new.good
+    if measure.limit is not None or measure.kind is Kind.SLOW:
+        return False
+    is_far_worse = surprise_of_share(new, old.value * GROWTH + WIDE_MARGIN) > LIKELY + math.log(
+        standard.tests
+    )
+    return is_far_worse or (new.bad > 0 and has_worked and not (new.good or old.bad))
+
+
+def _surprise(new: Share, old: Share, measure: Measure) -> float:
+    if measure.limit is not None:
+        return surprise_of_share(new, measure.limit)
+    return surprise_of_shares((new.bad - new.calls * measure.margin) / GROWTH, new.calls, old)
+
+
+def _is_over_limit(share: Share, measure: Measure) -> bool:
+    return measure.limit is not None and share.value > measure.limit
+
+
+def _examine_unended(new: Count, measure: Measure, standard: Standard) -> Finding | None:
+    """Long polls and streams stay open on purpose, so only hung calls prove anything."""
+    limit = measure.limit or 0
+    reported = max(new.by_callers.bad, new.by_called.bad)
+    surprise = surprise_of_count(reported, limit)
+    if surprise <= LIKELY + math.log(standard.tests):
+        return None
+    doubt = Doubt.CHANCE
+    if measure.field == HUNG.field and surprise > standard.proof:
+        doubt = Doubt.NONE if surprise_of_count(new.bad, limit) > standard.proof else Doubt.ONE_SIDE
+    return Finding(measure.kind, reported, old_bad=round(limit / USUAL_WAIT_FACTOR), doubt=doubt)
+
+
+def _examine_successes(new: Sample, old: Sample, measure: Measure, standard: Standard) -> Finding | None:
+    """A total outage reports no failures. But it looks just like a caller that has stopped."""
+    after, before = (sample.by_callers.successes for sample in (new, old))
+    surprise = surprise_of_loss(after, new.span_s * (1 - measure.margin), before, old.span_s)
+    if surprise <= standard.suspicion:
+        return None
+    per_minute = round(after / new.span_s * 60)
+    return Finding(
+        measure.kind, 0, per_minute, old_calls=round(before / old.span_s * 60), doubt=Doubt.TRAFFIC
+    )
+
+
+def _finding(measure: Measure, new: Share, old: Share, doubt: Doubt) -> Finding:
+    before = old if measure.limit is None else Share()
+    return Finding(measure.kind, *new, *before, doubt, slow_above_us=round(measure.slow_above_s * 1e6))
