@@ -21,7 +21,8 @@ from ...replica.writer import Writer
 from ..judge.sentences import A_PERSON_MUST_DECIDE, NO_DESTINATION, UNLESS_IT_RETURNS, worse_at
 from ..way_back.destinations import Move, find_move
 from ..way_back.runner import RECENT_S
-from .transition import Transition, halt_canary, note_rollback, restore_splitter
+from .decide import Decision
+from .transition import Transition, apply_decision, halt_canary, note_rollback
 
 log = structlog.get_logger(__name__)
 
@@ -40,17 +41,19 @@ def recent_findings(canary: ServiceCanary, now_ms: int) -> tuple[Finding, ...]:
     )
 
 
+def _last_event(canary: ServiceCanary) -> tuple[str, str]:
+    return canary.state.since, canary.state.history[-1].reason
+
+
 class Rollback:
     only_routes = True
 
-    def __init__(
-        self, canary: ServiceCanary, reason: str, findings: Sequence[Finding], writer: Writer, commit: Commit
-    ) -> None:
+    def __init__(self, canary: ServiceCanary, decision: Decision, writer: Writer, commit: Commit) -> None:
         self.key: Hashable = canary.name
         self.service = canary.name
-        self._since = canary.state.since
-        self._reason = reason
-        self._findings = findings
+        self._event = _last_event(canary)
+        self._decision = decision
+        self._reason = decision.reason
         self._writer = writer
         self._commit = commit
 
@@ -58,7 +61,7 @@ class Rollback:
         canary = get_config(state, ServiceCanary.KIND, self.service)
         return (
             isinstance(canary, ServiceCanary)
-            and canary.state.since == self._since
+            and _last_event(canary) == self._event
             and canary.state.splitter_index == modify_index(state, SPLITTER, self.service)
         )
 
@@ -101,7 +104,9 @@ class Rollback:
         await self._get_stuck(note_rollback(self._canary, reason, self._writer.now_ms()), why)
 
     def _rolled_back(self) -> Transition:
-        return restore_splitter(self._canary, ROLLED_BACK, self._reason, self._writer.now_ms())
+        move = apply_decision(self._canary, self._decision, self._writer.now_ms(), None, None)
+        assert move
+        return move
 
     def _halted(self, reason: str) -> Transition:
         entries = splitter_and_resolver(self._writer.view(), self.service)
@@ -112,5 +117,5 @@ class Rollback:
         log.error("canary is stuck", service=self.service, error=move.canary.state.history[-1].reason)
 
     async def _write(self, action: str, move: Transition, finding: Finding) -> None:
-        await self._commit(self._writer.view(), action, move, (*self._findings, finding))
-        self._since = move.canary.state.since
+        await self._commit(self._writer.view(), action, move, (*self._decision.findings, finding))
+        self._event = _last_event(move.canary)

@@ -120,7 +120,7 @@ class Canaries:
         seen = self.observe(state, canary)
         decision = self.decision(state, canary, seen)
         if decision.act is Action.ROLL_BACK:
-            rollback = Rollback(canary, decision.reason, decision.findings, self._writer, self._commit)
+            rollback = Rollback(canary, decision, self._writer, self._commit)
             await self.way_back.go(rollback, self._aggregator.now() - seen.step.span_s)
             return
         past = seen.step.past
@@ -141,8 +141,8 @@ class Canaries:
             if isinstance(canary, ServiceCanary) and (
                 found := recent_findings(canary, self._writer.now_ms())
             ):
-                reason = canary.state.history[-1].reason
-                yield Rollback(canary, reason, found[:-1], self._writer, self._commit), found[-1]
+                decision = Decision(Action.ROLL_BACK, canary.state.history[-1].reason, found[:-1])
+                yield Rollback(canary, decision, self._writer, self._commit), found[-1]
 
     async def _commit(self, state: State, action: str, move: Transition, findings: Sequence[Finding]) -> None:
         """Fails if the canary or its splitter is no longer as in `state`."""

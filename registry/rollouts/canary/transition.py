@@ -45,13 +45,14 @@ def apply_decision(
     splitter: ServiceSplitter | None,
     resolver: ServiceResolver | None,
 ) -> Transition | None:
-    """Returns None for a decision to hold. A rollback is not for this function, but for `rollback.py`."""
     match decision.act:
         case Action.ADVANCE:
             step = canary.state.step + 1
             return _advance_to_step(canary, step, "step", decision.reason, now_ms, splitter, resolver)
         case Action.FINISH:
             return Transition(_end_canary(canary, PROMOTED, decision.reason, now_ms))
+        case Action.ROLL_BACK:
+            return _restore_splitter(canary, ROLLED_BACK, decision.reason, now_ms)
         case Action.END:
             return Transition(_end_canary(canary, ENDED, decision.reason, now_ms))
     return None
@@ -72,7 +73,7 @@ def with_splitter_cas(move: Transition, splitter: ServiceSplitter | None) -> Tra
 def abort_canary(canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
     """Restores the original splitter. Raises Conflict if the canary has ended."""
     _check_active(canary)
-    return restore_splitter(canary, ABORTED, reason, now_ms)
+    return _restore_splitter(canary, ABORTED, reason, now_ms)
 
 
 def roll_back_canary(
@@ -86,7 +87,7 @@ def roll_back_canary(
 
     If the old version is not the DefaultSubset, a splitter stays to send the calls there.
     """
-    move = restore_splitter(canary, ROLLED_BACK, reason, now_ms)
+    move = _restore_splitter(canary, ROLLED_BACK, reason, now_ms)
     old = stable_split(canary, splitter).subset
     if move.drops and resolver and resolver.default_subset != old:
         all_to_old = splitter_at_weight(replace(canary, stable=old), None, resolver, 0)
@@ -161,7 +162,7 @@ def _advance_to_step(
     return Transition(with_event(moved, now_ms, event, reason), written)
 
 
-def restore_splitter(canary: ServiceCanary, phase: str, reason: str, now_ms: int) -> Transition:
+def _restore_splitter(canary: ServiceCanary, phase: str, reason: str, now_ms: int) -> Transition:
     ended = _end_canary(canary, phase, reason, now_ms)
     if not canary.state.step:
         return Transition(ended)  # the canary has not changed the splitter yet

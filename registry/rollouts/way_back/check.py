@@ -1,7 +1,7 @@
 """Sans-IO. Judges a rollback or an undo by what callers saw before and after it.
 
 Any caller's word counts, because a dead destination confirms nothing. That gives a caller no new power: it
-could as well send calls that fail.
+could as well send calls that fail. But it takes lost successes too, so added bad calls reverse no step.
 """
 
 from collections.abc import Callable, Mapping
@@ -9,15 +9,17 @@ from typing import NamedTuple
 
 from weft.protocol.findings import Finding, Kind
 
-from ...measurements.evidence import Share
+from ...measurements.calls import FAILED, Calls
+from ...measurements.sample import Sample
 from ...measurements.tally import Edge, Tally
-from ..judge.comparison import LIKELY, SUSPECT, Comparison
+from ..judge.chance import FAINT, LIKELY
+from ..judge.compare import WIDE_MARGIN, Result, Standard, Verdict, judge, usual_calls
 
 CHECK_S = 30  # how long a step is checked, and the longest span before it that it is compared with
 SETTLE_S = 2  # by then the step has reached the sidecars, and they have reported the calls from before it
 LASTING_S = 10  # a shorter outage is not worth the return to a harmful version
-MOMENT_S = 3  # callers have recovered once so many seconds were no worse
-MARGIN = 0.05
+MOMENT_S = 3  # so many seconds show that an outage has ended
+_STANDARD = Standard((FAILED._replace(margin=WIDE_MARGIN),), proof=LIKELY, suspicion=FAINT)
 
 Reports = Callable[[float], Mapping[Edge, Tally]]
 """Returns the reports of the last so many seconds."""
@@ -26,34 +28,34 @@ Reports = Callable[[float], Mapping[Edge, Tally]]
 class Before(NamedTuple):
     """How callers fared before a step. The log keeps it as a finding, for the next leader."""
 
-    share: Share
+    calls: Calls
     successes_per_minute: int
 
     @property
     def finding(self) -> Finding:
-        return Finding(Kind.TAKEN_BACK, 0, self.successes_per_minute, *self.share)
+        return Finding(Kind.TAKEN_BACK, 0, self.successes_per_minute, self.calls.failed, self.calls.ended)
 
     @classmethod
     def from_finding(cls, finding: Finding) -> "Before":
-        return cls(Share(finding.old_bad, finding.old_calls), finding.calls)
+        return cls(Calls(finding.old_calls, finding.old_bad), finding.calls)
 
 
 def measure_before(reports: Reports, span_s: float) -> Before:
     """Counts all that may be the harm which the step is to end, since that harm began."""
 
-    def last(seconds: float) -> Share:
+    def last(seconds: float) -> Calls:
         sent = _sent(reports(seconds))
-        return _unsuccessful(sent, sent.refused + sent.redirected)
+        return _as_calls(sent, sent.refused + sent.redirected)
 
     span_s = max(1, min(span_s, CHECK_S))
-    share = last(span_s)
+    calls = last(span_s)
     half_s = span_s
     while (half_s := half_s // 2) >= 1:
-        recent = last(half_s)
-        if _is_worse(recent, share.without(recent), LIKELY):
-            share = recent
+        latest = last(half_s)
+        if usual_calls(calls.without(latest), latest) is latest:
+            calls = latest
             span_s = half_s
-    return Before(share, round((share.calls - share.bad) * 60 / span_s))
+    return Before(calls, round(calls.successes * 60 / span_s))
 
 
 class Check:
@@ -65,7 +67,7 @@ class Check:
         self._began_s = now_s + SETTLE_S
         self._worse_since_s = self._began_s
         self.is_over = False
-        self.is_reassuring = not before.share.calls  # callers are known to fare no worse
+        self.is_no_worse = not before.calls.successes
 
     def find_harm(self, reports: Reports, now_s: float, *, is_served: bool) -> Finding | None:
         """Returns the figures once callers have fared worse for LASTING_S. Call it once a second.
@@ -75,43 +77,48 @@ class Check:
         span_s = now_s - self._worse_since_s
         if span_s <= 0:
             return None
-        before = self._before.share
-        recent = self._seen(reports, min(span_s, MOMENT_S))
-        has_recovered = recent.calls > 0 and recent.value <= before.value
-        if has_recovered:
+        before = self._before.calls
+        after = self._seen(reports, span_s)
+        latest = self._seen(reports, min(span_s, MOMENT_S))
+        verdict = _judge(after, before)
+        has_recovered = (
+            self._is_level(latest) and _judge(after.without(latest), latest).result is Result.WORSE
+        )
+        if has_recovered or self._is_level(after):
             self._worse_since_s = now_s
-            self.is_reassuring = self._is_no_worse(self._seen(reports, now_s - self._began_s))
+            is_better = _judge(before, after).result is Result.WORSE
+            self.is_no_worse |= is_better or now_s >= self._began_s + (
+                LASTING_S if after.failed else MOMENT_S
+            )
             self.is_over = now_s >= self._began_s + CHECK_S
             return None
-        self.is_reassuring = not before.calls
+        self.is_no_worse = not before.successes or (span_s >= LASTING_S and not verdict.findings)
         if span_s < LASTING_S:
             return None
         is_last = span_s >= CHECK_S
-        after = self._seen(reports, span_s)
-        has_lost_successes = (after.calls - after.bad) * 60 / span_s < self._before.successes_per_minute
-        is_worse = _is_worse(after, before, SUSPECT if is_last else LIKELY)
-        if has_lost_successes and (is_worse or not is_served):
-            return Finding(Kind.PUT_BACK, *after, *before)
+        is_worse = verdict.result is Result.WORSE or not is_served or (is_last and verdict.findings)
+        if is_worse and after.successes * 60 / span_s < self._before.successes_per_minute:
+            return Finding(Kind.PUT_BACK, after.failed, after.ended, before.failed, before.ended)
         self.is_over = is_last
         return None
 
-    def _is_no_worse(self, after: Share) -> bool:
-        return not after.bad or _is_worse(self._before.share, after, LIKELY)
+    def _is_level(self, calls: Calls) -> bool:
+        return calls.ended > 0 and calls.share(FAILED).value <= self._before.calls.share(FAILED).value
 
-    def _seen(self, reports: Reports, span_s: float) -> Share:
+    def _seen(self, reports: Reports, span_s: float) -> Calls:
         sent = _sent(reports(span_s))
-        return _unsuccessful(sent, sent.refused if self._counts_refusals else 0)
+        return _as_calls(sent, sent.refused if self._counts_refusals else 0)
 
 
-def _is_worse(new: Share, old: Share, level: float) -> bool:
-    return Comparison(new, old, MARGIN).surprise > level
+def _judge(new: Calls, old: Calls) -> Verdict:
+    return judge(Sample.of(new), Sample.of(old), _STANDARD)
 
 
 def _sent(reports: Mapping[Edge, Tally]) -> Tally:
     return Tally.merge(tally for edge, tally in reports.items() if not edge.inbound)
 
 
-def _unsuccessful(sent: Tally, others: int) -> Share:
-    """A call that its client cancelled at once counts too, since a frozen destination causes no others."""
+def _as_calls(sent: Tally, others: int) -> Calls:
+    """Counts each bad call as failed. One that is cancelled at once is bad too, as at a frozen machine."""
     bad = sent.failed + sent.unanswered + sent.client_errors + sent.stalled + others
-    return Share(bad, sent.ended + sent.stalled)
+    return Calls(sent.ended + sent.stalled, bad)

@@ -99,7 +99,7 @@ class WayBack:
         """Returns the keys of the steps that are taken, and not yet known to leave callers no worse off."""
         self._follow_log()
         checks = ((key, taken.check) for key, taken in self._taken.items())
-        return {key for key, check in checks if not (check.is_over or check.is_reassuring)}
+        return {key for key, check in checks if not (check.is_over or check.is_no_worse)}
 
     async def tick(self) -> None:
         self._follow_log()

@@ -64,12 +64,15 @@ SENT_BY = {
         "PUT DELETE /v1/acl/token/:accessor",
     ),
     "revoke": _routes("PUT /v1/acl/token", "DELETE /v1/acl/token/:accessor"),
-    "apply-with-watch canary route-testers": _routes("DELETE /v1/config/:kind"),
+    "apply-with-watch canary route-testers release-beside-lost-machine": _routes("DELETE /v1/config/:kind"),
     "apply-with-watch": _routes("PUT /v1/mesh/apply", "POST /v1/mesh/plan", "PUT /v1/mesh/undo/:number"),
     "canary": _routes(
         "PUT /v1/mesh/canary/abort/:service",
         "PUT /v1/mesh/canary/promote/:service",
         "PUT /v1/mesh/canary/rollback/:service",
+    ),
+    "release-beside-lost-machine": _routes(
+        "PUT /v1/mesh/apply", "POST /v1/mesh/plan", "PUT /v1/mesh/canary/rollback/:service"
     ),
     "experiment": _routes("PUT /v1/mesh/chaos/experiment", "DELETE /v1/mesh/chaos/experiment/:name"),
     "peer-or-unpeer export-or-unexport allow-or-deny-peer restart-gateway": _routes(

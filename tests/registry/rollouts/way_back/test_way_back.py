@@ -140,8 +140,9 @@ async def test_gateway_route_may_stay_only_if_the_old_one_had_no_further_guard(s
     await shop.apply(provider, gateway(listener(8443)), route(rule("/", "old", **guard)))
     number = await shop.apply(route(rule("/", "new")))
     undo = await compute_in_slices(undo_plan(shop.state, number))
-    assert (await compute_in_slices(find_move(undo.before, undo.after, undo.writes))).ends_nowhere
-    assert (await compute_in_slices(put_back_plan(undo.after, undo, True)) is None) == bool(guard)
+    move = await compute_in_slices(find_move(undo.before, undo.after, undo.writes, "new"))
+    assert [place.can_serve(shop.state) for place in move.destinations] == [False]
+    assert (await compute_in_slices(put_back_plan(undo.after, undo.edits, True)) is None) == bool(guard)
 
 
 def alleged(shop, *callers):
@@ -167,7 +168,7 @@ async def test_routing_is_put_back_only_if_undo_made_things_worse(shop, calls, i
     assert (await watch(shop, number))["Outcome"] == ("stuck" if is_put_back else "undone")
     assert await shop.get("entries") == [resolver("v2" if is_put_back else "v1")]
     assert (await shop.get("changes"))[0]["Number"] == number + 1 + is_put_back, "once"
-    assert not shop.registry.watches._undos
+    assert "Checking" not in await watch(shop, number)
 
 
 async def test_one_caller_is_believed_once_catalog_confirms_that_destination_is_down(shop):

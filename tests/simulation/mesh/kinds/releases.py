@@ -27,9 +27,9 @@ ENTRIES = ("service-canary", "service-router", "service-splitter", "service-reso
 class Release(Trial):
     """The subset `old` has the service's instances, and `new` has one of a new version."""
 
-    def __init__(self, world: World, draw: random.Random) -> None:
+    def __init__(self, world: World, draw: random.Random, services: list[str] = SERVICES) -> None:
         self._releasing = world.notes.setdefault("releasing", set())
-        free = [it for it in SERVICES if it not in self._releasing]
+        free = [it for it in services if it not in self._releasing]
         if not free or len(world.cluster.instances) > INSTANCES_MAX:
             raise NotPossible
         self.shell = world.cluster.shell(draw)
