@@ -13,13 +13,12 @@ from ...measurements.calls import FAILED, Calls
 from ...measurements.sample import Sample
 from ...measurements.tally import Edge, Tally
 from ..judge.chance import FAINT, LIKELY
-from ..judge.compare import WIDE_MARGIN, Result, Standard, Verdict, judge, usual_calls
+from ..judge.compare import GROWTH, WIDE_MARGIN, Result, Standard, Verdict, judge, usual_calls
 
 CHECK_S = 30  # how long a step is checked, and the longest span before it that it is compared with
 SETTLE_S = 2  # by then the step has reached the sidecars, and they have reported the calls from before it
 LASTING_S = 10  # a shorter outage is not worth the return to a harmful version
 MOMENT_S = 3  # so many seconds show that an outage has ended
-_STANDARD = Standard((FAILED._replace(margin=WIDE_MARGIN),), proof=LIKELY, suspicion=FAINT)
 
 Reports = Callable[[float], Mapping[Edge, Tally]]
 """Returns the reports of the last so many seconds."""
@@ -80,27 +79,24 @@ class Check:
         before = self._before.calls
         after = self._seen(reports, span_s)
         latest = self._seen(reports, min(span_s, MOMENT_S))
-        verdict = _judge(after, before)
-        has_recovered = (
-            self._is_level(latest) and _judge(after.without(latest), latest).result is Result.WORSE
-        )
-        if has_recovered or self._is_level(after):
+        self.is_no_worse = self.is_no_worse or self._has_proved_itself(reports, now_s - self._began_s)
+        if self._is_level(after) or (self._is_level(latest) and _is_worse(after.without(latest), latest)):
             self._worse_since_s = now_s
-            is_better = _judge(before, after).result is Result.WORSE
-            self.is_no_worse |= is_better or now_s >= self._began_s + (
-                LASTING_S if after.failed else MOMENT_S
-            )
             self.is_over = now_s >= self._began_s + CHECK_S
             return None
-        self.is_no_worse = not before.successes or (span_s >= LASTING_S and not verdict.findings)
-        if span_s < LASTING_S:
-            return None
         is_last = span_s >= CHECK_S
-        is_worse = verdict.result is Result.WORSE or not is_served or (is_last and verdict.findings)
-        if is_worse and after.successes * 60 / span_s < self._before.successes_per_minute:
+        is_worse = _is_worse(after, before) or not is_served or (is_last and _judge(after, before).findings)
+        has_lost_successes = after.successes * 60 / span_s * GROWTH < self._before.successes_per_minute
+        if span_s >= LASTING_S and is_worse and has_lost_successes:
             return Finding(Kind.PUT_BACK, after.failed, after.ended, before.failed, before.ended)
         self.is_over = is_last
         return None
+
+    def _has_proved_itself(self, reports: Reports, span_s: float) -> bool:
+        after = self._seen(reports, span_s)
+        has_waited = span_s >= (MOMENT_S if after.ended and not after.failed else LASTING_S)
+        before = self._before.calls
+        return _is_worse(before, after) or (has_waited and not _judge(after, before, FAILED.margin).findings)
 
     def _is_level(self, calls: Calls) -> bool:
         return calls.ended > 0 and calls.share(FAILED).value <= self._before.calls.share(FAILED).value
@@ -110,8 +106,13 @@ class Check:
         return _as_calls(sent, sent.refused if self._counts_refusals else 0)
 
 
-def _judge(new: Calls, old: Calls) -> Verdict:
-    return judge(Sample.of(new), Sample.of(old), _STANDARD)
+def _judge(new: Calls, old: Calls, margin: float = WIDE_MARGIN) -> Verdict:
+    standard = Standard((FAILED._replace(margin=margin),), proof=LIKELY, suspicion=FAINT)
+    return judge(Sample.of(new), Sample.of(old), standard)
+
+
+def _is_worse(new: Calls, old: Calls) -> bool:
+    return _judge(new, old).result is Result.WORSE
 
 
 def _sent(reports: Mapping[Edge, Tally]) -> Tally:

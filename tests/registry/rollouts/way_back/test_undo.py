@@ -1,39 +1,26 @@
-"""The leader looks at the destination of a rollback or an undo, before and after it takes the step."""
+"""The undo of a watched change takes the way back."""
 
 import pytest
 
 from registry.observe.traffic import compute_in_slices
 from registry.rollouts.watch.undo import put_back_plan, undo_plan
 from registry.rollouts.way_back.destinations import find_move
-from registry.rollouts.way_back.runner import RETURN_S
+from tests.registry.rollouts.way_back.shop import (
+    BAD,
+    GOOD,
+    SOME_BAD,
+    SUBSETS,
+    alleged,
+    lose_agent,
+    resolver,
+    stop,
+)
 from tests.sidecar.gateways.jwt_rules import PROVIDER
-from tests.support.control_plane.changes import default, entry, intentions, router, running_shop
+from tests.support.control_plane.changes import default, entry, intentions, router
 from tests.support.control_plane.registry import service
 from tests.support.data_plane.ingress import gateway, listener, route, rule
 
-GOOD, SOME_BAD, BAD = {200: 20}, {200: 14, 500: 6}, {500: 20}
-SUBSETS = {it: {"Filter": f"Service.Meta.version == {it}"} for it in ("v1", "v2", "v3")}
 PAY_TO_NOBODY = {"Match": {"HTTP": {"PathExact": "/pay"}}, "Destination": {"ServiceSubset": "v3"}}
-
-
-def resolver(version, **fields):
-    return entry("resolver", Subsets=SUBSETS, DefaultSubset=version) | fields
-
-
-@pytest.fixture
-async def shop():
-    async with running_shop() as shop:
-        for number in 1, 2:
-            definition = service("orders", ID=f"orders-{number}", Meta={"version": f"v{3 - number}"})
-            definition["Connect"]["SidecarService"]["Checks"] = []
-            await shop.told("PUT", "/v1/agent/service/register", definition)
-        await shop.apply(resolver("v1"))
-        await shop.run(20, lambda: shop.both(GOOD))
-        yield shop
-
-
-async def stop(shop, version, enable="true"):
-    await shop.told("PUT", f"/v1/agent/service/maintenance/orders-{3 - int(version[1])}?enable={enable}")
 
 
 async def harmful(shop, *entries):
@@ -106,10 +93,19 @@ async def test_retry_is_put_back_if_callers_fare_worse_without_it(shop):
     assert router(NumRetries=1) in await shop.get("entries")
 
 
-async def test_undo_goes_ahead_if_no_version_is_healthy(shop):
-    for version in "v1", "v2":
+@pytest.mark.parametrize("stopped", [[], ["v2"]], ids=["alone", "while the new one restarts"])
+async def test_undo_does_not_move_calls_to_version_of_unknown_health(shop, stopped):
+    await lose_agent(shop, "v1")
+    for version in stopped:
         await stop(shop, version)
-    assert (await watch(shop, await harmful(shop, resolver("v2"))))["Outcome"] == "undone"
+    assert (await watch(shop, await harmful(shop, resolver("v2"))))["Outcome"] == "stuck"
+    assert await shop.get("entries") == [resolver("v2")]
+
+
+async def test_unused_service_that_leads_nowhere_either_way_does_not_hold_up_undo(shop):
+    await shop.apply(entry("resolver", "legacy", Redirect={"Service": "gone"}))
+    number = await harmful(shop, resolver("v2"), entry("resolver", "legacy"))
+    assert (await watch(shop, number))["Outcome"] == "undone"
 
 
 async def test_route_that_led_nowhere_before_and_after_does_not_hold_up_undo(shop):
@@ -145,19 +141,14 @@ async def test_gateway_route_may_stay_only_if_the_old_one_had_no_further_guard(s
     assert (await compute_in_slices(put_back_plan(undo.after, undo.edits, True)) is None) == bool(guard)
 
 
-def alleged(shop, *callers):
-    for it in callers:
-        shop.sent({503: 20}, by=it, connect_failed=20)
-
-
 AFTER_UNDO = {
-    "better": (lambda it: it.both(GOOD), False),
-    "as bad": (lambda it: it.both(SOME_BAD), False),
-    "broken": (lambda it: it.both(BAD), True),
-    "shed by the application": (lambda it: it.both({200: 4, 429: 16}), True),
-    "refused": (lambda it: it.both({403: 20}, denied=20), False),
-    "one caller's word": (lambda it: alleged(it, "web-1"), False),
-    "another service fails": (lambda it: (it.both(GOOD), it.both(BAD, to="stock")), False),
+    "better": (lambda shop: shop.both(GOOD), False),
+    "as bad": (lambda shop: shop.both(SOME_BAD), False),
+    "broken": (lambda shop: shop.both(BAD), True),
+    "shed by the application": (lambda shop: shop.both({200: 4, 429: 16}), True),
+    "refused": (lambda shop: shop.both({403: 20}, denied=20), True),
+    "the only caller's word": (alleged, True),
+    "another service fails": (lambda shop: (shop.both(GOOD), shop.both(BAD, to="stock")), False),
 }
 
 
@@ -171,13 +162,31 @@ async def test_routing_is_put_back_only_if_undo_made_things_worse(shop, calls, i
     assert "Checking" not in await watch(shop, number)
 
 
-async def test_one_caller_is_believed_once_catalog_confirms_that_destination_is_down(shop):
+async def test_refusals_of_restored_deny_reverse_nothing(shop):
+    await shop.apply(intentions(web="deny"))
+    number = await harmful(shop, resolver("v2"), intentions(web="allow"))
+    await shop.run(40, lambda: shop.both({403: 20}, denied=20))
+    assert (await watch(shop, number))["Outcome"] == "undone"
+
+
+async def test_undo_is_checking_until_callers_are_known_to_fare_no_worse(shop):
     number = await harmful(shop, resolver("v2"))
-    await stop(shop, "v1")
-    await shop.run(13, lambda: alleged(shop, "web-1"))
-    assert (
-        "100% of the calls failed with the old routing, against 30%" in (await watch(shop, number))["Reason"]
-    )
+    assert (await watch(shop, number))["Checking"]
+    await shop.run(5, lambda: shop.both(GOOD))
+    assert "Checking" not in await watch(shop, number)
+
+
+@pytest.mark.parametrize("elects", [False, True], ids=["same leader", "new leader"])
+async def test_undo_to_dead_machine_is_checking_until_it_is_put_back(shop, elects):
+    number = await harmful(shop, resolver("v2"))
+    if elects:
+        shop.elect()
+    for _ in range(12):
+        assert (await watch(shop, number))["Checking"]
+        await shop.run(1, lambda: alleged(shop))
+    verdict = await watch(shop, number)
+    assert "100% of the calls failed with the old routing, against 30%" in verdict["Reason"]
+    assert await shop.get("entries") == [resolver("v2")]
 
 
 async def test_put_back_never_overwrites_later_change(shop):
@@ -193,63 +202,3 @@ async def test_rerun_of_pipeline_does_not_pass_a_change_that_was_put_back(shop):
     assert (await watch(shop, number))["Outcome"] == "stuck"
     answer = await shop.told("PUT", "/v1/mesh/apply", {"Entries": [resolver("v2")], "Watch": "1m"})
     assert answer == {"Number": 0, "Unsettled": number}
-
-
-async def run_canary(shop, seconds, calls):
-    for _ in range(seconds):
-        await shop.run(1, calls)
-        await shop.registry.canaries.tick()
-    (canary,) = await shop.get("canaries")
-    return canary["Status"]["Phase"], canary["Weight"], canary["Status"]["History"][-1]["Reason"]
-
-
-async def start_canary(shop):
-    shop.registry.canaries._monotonic = lambda: shop.now
-    await shop.told("PUT", "/v1/config", entry("canary", ServiceSubset="v2", Steps=[50, 100], Interval="1h"))
-    await run_canary(shop, 2, lambda: None)
-
-
-async def test_canary_stays_at_its_step_if_old_version_is_stopped(shop):
-    await start_canary(shop)
-    await stop(shop, "v1")
-    phase, weight, reason = await run_canary(shop, 5, lambda: shop.both(SOME_BAD, target="v2.orders"))
-    assert (phase, weight) == ("paused", 50)
-    assert (
-        reason.startswith("not rolled back, as the old destination has no") and "person must decide" in reason
-    )
-    for action in "rollback", "abort":
-        status, *_ = await shop.call("PUT", f"/v1/mesh/canary/{action}/orders")
-        assert status == 409, "a pipeline's clean-up must not take the step either"
-
-
-@pytest.mark.parametrize(("down_s", "phase"), [(15, "rolled-back"), (RETURN_S, "paused")])
-async def test_canary_is_rolled_back_once_old_version_has_restarted(shop, down_s, phase):
-    await start_canary(shop)
-    await stop(shop, "v1")
-    await run_canary(shop, 5, lambda: shop.both(SOME_BAD, target="v2.orders"))
-    shop.now += down_s
-    await stop(shop, "v1", "false")
-    assert (await run_canary(shop, 1, lambda: None))[0] == phase
-
-
-@pytest.mark.parametrize("event", ["a short outage", "the new version stops", "an operator rolls back"])
-async def test_rollback_stays(shop, event):
-    await start_canary(shop)
-    while (await run_canary(shop, 1, lambda: shop.both(SOME_BAD, target="v2.orders")))[0] == "running":
-        pass
-    await run_canary(shop, 6, lambda: shop.both(GOOD, target="v1.orders"))
-    if event == "the new version stops":
-        await stop(shop, "v2")
-    elif event == "an operator rolls back":
-        await shop.told("PUT", "/v1/mesh/canary/rollback/orders")
-    await run_canary(shop, 6 if event == "a short outage" else 20, lambda: shop.both(BAD, target="v1.orders"))
-    assert (await run_canary(shop, 20, lambda: shop.both(GOOD, target="v1.orders")))[0] == "rolled-back"
-
-
-@pytest.mark.parametrize(("after", "expected"), [(GOOD, ("rolled-back", 0)), (BAD, ("paused", 50))])
-async def test_canary_returns_to_its_step_if_rollback_made_things_worse(shop, after, expected):
-    await start_canary(shop)
-    while (await run_canary(shop, 1, lambda: shop.both(SOME_BAD, target="v2.orders")))[0] == "running":
-        pass
-    assert (await run_canary(shop, 40, lambda: shop.both(after, target="v1.orders")))[:2] == expected
-    assert ("service-splitter" in [it["Kind"] for it in await shop.get("entries")]) == bool(expected[1])

@@ -1,0 +1,106 @@
+"""The rollback of a canary takes the way back."""
+
+import pytest
+
+from registry.rollouts.way_back.runner import RETURN_S
+from sidecar.telemetry.stats import Direction
+from tests.registry.rollouts.way_back.shop import (
+    BAD,
+    GOOD,
+    SOME_BAD,
+    alleged,
+    lose_agent,
+    stop,
+)
+from tests.support.control_plane.changes import entry
+
+
+async def run_canary(shop, seconds, calls):
+    for _ in range(seconds):
+        await shop.run(1, calls)
+        await shop.registry.canaries.tick()
+    (canary,) = await shop.get("canaries")
+    return canary["Status"]["Phase"], canary["Weight"], canary["Status"]["History"][-1]["Reason"]
+
+
+async def start_canary(shop):
+    shop.registry.canaries._monotonic = lambda: shop.now
+    await shop.told("PUT", "/v1/config", entry("canary", ServiceSubset="v2", Steps=[50, 100], Interval="1h"))
+    await run_canary(shop, 2, lambda: None)
+
+
+async def rolled_back(shop):
+    await start_canary(shop)
+    while (await run_canary(shop, 1, lambda: shop.both(SOME_BAD, target="v2.orders")))[0] == "running":
+        pass
+
+
+async def test_canary_stays_at_its_step_if_old_version_is_stopped(shop):
+    await start_canary(shop)
+    await stop(shop, "v1")
+    phase, weight, reason = await run_canary(shop, 5, lambda: shop.both(SOME_BAD, target="v2.orders"))
+    assert (phase, weight) == ("paused", 50)
+    assert (
+        reason.startswith("not rolled back, as the old destination has no") and "person must decide" in reason
+    )
+    for action in "rollback", "abort":
+        status, *_ = await shop.call("PUT", f"/v1/mesh/canary/{action}/orders")
+        assert status == 409, "a pipeline's clean-up must not take the step either"
+
+
+@pytest.mark.parametrize(("down_s", "phase"), [(15, "rolled-back"), (RETURN_S, "paused")])
+async def test_canary_is_rolled_back_once_old_version_has_restarted(shop, down_s, phase):
+    await start_canary(shop)
+    await stop(shop, "v1")
+    await run_canary(shop, 5, lambda: shop.both(SOME_BAD, target="v2.orders"))
+    shop.now += down_s
+    await stop(shop, "v1", "false")
+    assert (await run_canary(shop, 1, lambda: None))[0] == phase
+
+
+@pytest.mark.parametrize("event", ["a short outage", "the new version stops", "an operator rolls back"])
+async def test_rollback_stays(shop, event):
+    await rolled_back(shop)
+    await run_canary(shop, 6, lambda: shop.both(GOOD, target="v1.orders"))
+    if event == "the new version stops":
+        await stop(shop, "v2")
+    elif event == "an operator rolls back":
+        await shop.told("PUT", "/v1/mesh/canary/rollback/orders")
+    await run_canary(shop, 6 if event == "a short outage" else 20, lambda: shop.both(BAD, target="v1.orders"))
+    assert (await run_canary(shop, 20, lambda: shop.both(GOOD, target="v1.orders")))[0] == "rolled-back"
+
+
+@pytest.mark.parametrize(("after", "expected"), [(GOOD, ("rolled-back", 0)), (BAD, ("paused", 50))])
+async def test_canary_returns_to_its_step_if_rollback_made_things_worse(shop, after, expected):
+    await rolled_back(shop)
+    assert (await run_canary(shop, 40, lambda: shop.both(after, target="v1.orders")))[:2] == expected
+    assert ("service-splitter" in [it["Kind"] for it in await shop.get("entries")]) == bool(expected[1])
+
+
+@pytest.mark.parametrize(("answers", "phase"), [(True, "rolled-back"), (False, "paused")])
+async def test_old_version_without_agent_is_known_to_serve_only_while_it_answers(shop, answers, phase):
+    def calls():
+        shop.both(SOME_BAD, target="v2.orders")
+        if answers:
+            shop.sent(GOOD, target="v1.orders")
+            shop.report("orders-2", Direction.INBOUND, "web", GOOD)
+
+    await start_canary(shop)
+    await lose_agent(shop, "v1")
+    assert (await run_canary(shop, 8, calls))[0] == phase
+
+
+async def test_new_leader_goes_on_checking_a_rollback(shop):
+    await rolled_back(shop)
+    shop.elect()
+    assert (await shop.get("canaries"))[0]["Checking"]
+    assert (await run_canary(shop, 13, lambda: alleged(shop)))[:2] == ("paused", 50)
+    assert "Checking" not in (await shop.get("canaries"))[0]
+
+
+async def test_rollback_that_cannot_be_put_back_says_so(shop):
+    await rolled_back(shop)
+    await stop(shop, "v2")
+    phase, weight, reason = await run_canary(shop, 13, lambda: alleged(shop))
+    assert (phase, weight) == ("rolled-back", 0)
+    assert reason.startswith("a person must decide: 100% of the calls failed")
