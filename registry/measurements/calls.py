@@ -52,6 +52,7 @@ SLOW = Measure("fine", Kind.SLOW, 0.01)
 HUNG = Measure("hung", Kind.WAITING, limit=0.1)
 WAITING = Measure("waiting", Kind.WAITING, limit=0.1)
 OPEN = Measure("open", Kind.OPEN, limit=2.0)
+SENT = Measure("ended", Kind.UNDELIVERED, 0.02)  # to count those that did not arrive
 MISSING = Measure("successes", Kind.MISSING, 0.2)
 
 

@@ -8,9 +8,9 @@ from typing import NamedTuple, TypeVar
 
 from weft.protocol.instance_states import State
 
+from .calls import Calls, given_up
 from .gauges import Level
 from .graph import Link, build_links, service_and_subset
-from .harm import given_up
 from .operations import is_path
 from .reasons import DENIED, unpack_reasons
 from .tally import HOST, INSTANCE, METHOD, QUEUE, STATE_KINDS, TROUBLE, Edge, Part, Row, Tally
@@ -57,6 +57,11 @@ class Figures(NamedTuple):
     @property
     def bad(self) -> int:
         return self.errors + self.given_up
+
+    @property
+    def calls(self) -> Calls:
+        """A hung call counts as one that has failed."""
+        return Calls(self.requests + self.stalled, self.bad + self.stalled, hung=self.stalled)
 
 
 NO_FIGURES = Figures()

@@ -1,17 +1,25 @@
 """Measures the calls to one target: all since the start, the recent ones, and those open now."""
 
 import math
+from collections.abc import Mapping
+from typing import NamedTuple
 
 from weft.protocol.peers import split_qualified
 
-from .evidence import Count, Evidence, Trust
-from .gauges import Gauges, Level, Sample
-from .harm import Row, waiting
+from . import gauges
+from .calls import NO_CALLS, Calls
 from .operations import OperationMeter
 from .report_interval import PERIODS_S
+from .sample import Sample, Trust, Witness
 from .tally import Edge, Key, Tally
 
 RECENT_S = 30  # the length of the recent window
+WITNESSES_MAX = 20_000  # at 700 bytes each, since a lying sidecar can invent any number of callers
+
+
+class Mark(NamedTuple):
+    at_s: float
+    reports: Mapping[Witness, Calls]
 
 
 class Meter:
@@ -29,11 +37,12 @@ class Meter:
         self._counts_peers = counts_peers
         self.has_losses = False
         self.peer_calls = 0
-        self.whole = Evidence()
         self.operations = OperationMeter(settled_s)
         self.statuses = 0  # as in `Tally.statuses`
-        self._marks = [(since_s, Evidence())] * 2  # two earlier copies of `whole`, RECENT_S / 2 apart
-        self._gauges = Gauges()  # holds one sample per edge, so that each reporter is counted separately
+        self._since_s = since_s
+        self._reports: dict[Witness, Calls] = {}
+        self._marks = [Mark(since_s, {})] * 2  # RECENT_S / 2 apart
+        self._gauges = gauges.Gauges()  # holds one sample per edge, so that each reporter counts separately
 
     def add(self, now_s: float, edge: Edge, tally: Tally) -> None:
         if not self._counts_peers and split_qualified(edge.source)[1]:
@@ -42,48 +51,47 @@ class Meter:
         self.statuses |= tally.statuses
         if not edge.inbound:
             self.operations.add(now_s, edge, tally)
-        if not self.whole.add(edge, Row.from_tally(tally)):
+        witness = _witness_of(edge)
+        if len(self._reports) >= WITNESSES_MAX and witness not in self._reports:
             self.has_losses = True
-        elif (open_calls := max(tally.open, tally.waiting)) or self._gauges.changes:
-            gauges: dict[Key, tuple[int, int]] = {edge: (open_calls, tally.waiting)} if open_calls else {}
+            return
+        self._reports[witness] = self._reports.get(witness, NO_CALLS).plus(Calls.from_tally(tally))
+        if (open_calls := max(tally.open, tally.waiting)) or self._gauges.changes:
+            levels: dict[Key, tuple[int, int]] = {edge: (open_calls, tally.waiting)} if open_calls else {}
             self._gauges.record_responses(now_s, ((edge, tally),))
-            self._gauges.put(now_s, Sample(hash(edge), PERIODS_S[0], gauges))
+            self._gauges.put(now_s, gauges.Sample(hash(edge), PERIODS_S[0], levels))
 
     def add_method(self, now_s: float, edge: Edge, tally: Tally) -> None:
-        """Adds a tally to the counts per gRPC method; the edge's route is the method.
-
-        It does not add to the total, because `add` counts the same calls there.
-        """
+        """Counts a tally only under its method, the edge's route, because `add` has had the same calls."""
         if self._counts_peers or not split_qualified(edge.source)[1]:
             self.operations.add(now_s, edge, tally)
 
-    def recent(self, now_s: float) -> Evidence:
-        """Returns the reports of the last few seconds: between RECENT_S / 2 and RECENT_S.
+    def whole(self, now_s: float, trust: Trust) -> Sample:
+        """Returns all calls that have ended, and those that are open now."""
+        reports = dict(self._reports)
+        if self._gauges.changes:
+            self._gauges.expire(now_s)
+            for edge, (open_calls, waiting, hung) in self._gauges.open_counts()[0].items():
+                witness = _witness_of(edge)
+                reports[witness] = reports[witness].plus(Calls(open=open_calls, waiting=waiting, hung=hung))
+        return Sample(reports, trust, now_s - self._since_s)
 
-        Call it every second, because each call also moves the start of that window.
-        """
-        if now_s - self._marks[1][0] >= RECENT_S / 2:
-            self._marks = [self._marks[1], (now_s, self.whole.copy())]
-        return self.whole.since(self._marks[0][1])
+    def mark(self, now_s: float) -> Mark:
+        return Mark(now_s, dict(self._reports))
 
-    def open_counts(self, now_s: float, trust: Trust) -> Level:
-        opens, waits, stalls = map(max, self.open_calls(now_s, trust))
-        return opens, waits, stalls
+    def since(self, mark: Mark, now_s: float, trust: Trust) -> Sample:
+        old = mark.reports
+        reports = {
+            witness: calls.without(old.get(witness, NO_CALLS)) for witness, calls in self._reports.items()
+        }
+        return Sample(reports, trust, now_s - mark.at_s)
 
-    def open_calls(self, now_s: float, trust: Trust) -> list[Count]:
-        if not self._gauges.changes:
-            return [Count()] * 3
-        self._gauges.expire(now_s)
-        levels, _ = self._gauges.open_counts()
-        return [
-            self._reconcile({edge: level[at] for edge, level in levels.items() if level[at]}, trust)
-            for at in range(3)
-        ]
+    def recent(self, now_s: float, trust: Trust) -> Sample:
+        """Returns the calls of the last RECENT_S / 2 to RECENT_S. Call it every second, to move the start."""
+        if now_s - self._marks[1].at_s >= RECENT_S / 2:
+            self._marks = [self._marks[1], self.mark(now_s)]
+        return self.since(self._marks[0], now_s, trust)
 
-    def _reconcile(self, counts: dict[Edge, int], trust: Trust) -> Count:
-        if not counts:
-            return Count()
-        evidence = self.whole.copy()  # start from `whole`, so that sidecars without waiting calls count too
-        for edge, count in counts.items():
-            evidence.add(edge, Row(waiting=count))
-        return evidence.reconcile(trust).count(waiting)
+
+def _witness_of(edge: Edge) -> Witness:
+    return Witness(edge.inbound, edge.source, edge.reporter)

@@ -64,6 +64,18 @@ class Sample:
         """Returns a sample of calls that need no witness, such as those of a stored baseline."""
         return cls({Witness(False, "", "known"): calls}, Trust.SEVERAL_CALLERS, span_s)
 
+    def without_lone_claims(self) -> "Sample":
+        """Returns this sample without the bad calls that only one of several calling instances reports."""
+        return _Agreed(self.reports, self.trust) if sum(map(len, self._sent.values())) > 1 else self
+
+    def by_instance(self) -> list[Calls]:
+        """Returns the calls that each called instance reports."""
+        instances = defaultdict[str, Calls](Calls)
+        for (inbound, _, reporter), calls in self.reports.items():
+            if inbound and reporter:
+                instances[reporter] = instances[reporter].plus(calls)
+        return list(instances.values())
+
     @property
     def confirmed(self) -> int:
         count = self.count(FAILED)
@@ -98,6 +110,12 @@ class Sample:
                 most_by_one = max(calls.share(measure).bad for calls in reports)
                 largest_claim = max(largest_claim, min(unconfirmed, most_by_one))
         return good, bad if self.trust is Trust.ONE_CALLER else bad - largest_claim
+
+
+class _Agreed(Sample):
+    def count(self, measure: Measure) -> Count:
+        count = super().count(measure)
+        return count._replace(by_callers=Share(count.bad, count.bad + count.good))
 
 
 class Part(Sample):

@@ -9,8 +9,8 @@ import math
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from .calls import FAR_SLOWER
 from .flows import Flow, Pair, Steps
-from .harm import FAR_SLOWER
 from .history import HOUR_S, PAIRS_MAX
 from .verdict import SLOW_CALLS_MIN, is_slow
 

@@ -15,6 +15,7 @@ from ..catalog.tables.config_entries import CONFIG_ENTRIES
 from ..catalog.tables.experiments import EXPERIMENTS_BY_SERVICE
 from ..catalog.tables.intentions import Intention
 from ..config_entries.inbound import ServiceFaults, ServiceRateLimits
+from .calls import FAILED
 from .failed_checks import FailedChecks
 from .flows import Figures, Flow
 from .reasons import DENIED, EGRESS_DENIED, FAULT, NO_INSTANCE, RATE_LIMITED, REFUSALS
@@ -141,11 +142,11 @@ def dead_ends(flow: Flow, is_known: Callable[[str], bool]) -> Sequence[str]:
 
 
 def failure_level(figures: Figures) -> Health | None:
-    bad = figures.errors + figures.given_up
-    if figures.stalled or (bad and bad >= figures.requests * FAILING):
+    calls = figures.calls
+    failed = calls.share(FAILED).value
+    if calls.hung or failed >= FAILING:
         return Health.FAILING
-    is_notable = bad and bad >= figures.requests * NOTABLE
-    return Health.DEGRADED if is_notable or is_slow(figures) else None
+    return Health.DEGRADED if failed >= NOTABLE or is_slow(figures) else None
 
 
 def is_slow(figures: Figures, share: float = SLOW) -> bool:

@@ -11,7 +11,7 @@ SANS_IO = (
     "registry.audit.settings",
     "registry.audit.subjects",
     "registry.audit.verify",
-    "registry.rollouts.canary.checks",
+    "registry.rollouts.canary.past",
     "registry.rollouts.canary.decide",
     "registry.rollouts.canary.transition",
     "registry.rollouts.canary.trial",

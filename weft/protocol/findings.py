@@ -16,6 +16,7 @@ class Kind(StrEnum):
     SLOW = "slow"
     WAITING = "waiting"  # `bad` calls have no answer now, and `old_bad` had none before
     OPEN = "open"  # the same for calls that have not ended, whether or not their response has begun
+    UNDELIVERED = "undelivered"  # callers sent them to a version that did not get them
     DENIED = "denied"  # `bad` calls, where none was before
     # Successes a minute fell from `old_calls` to `calls`, and `bad` other calls took their place.
     MISSING = "missing"
@@ -39,19 +40,13 @@ class Kind(StrEnum):
 
 
 class Doubt(StrEnum):
-    """Why a finding does not prove that the change did harm. The weakest doubt comes first."""
+    """Why a finding does not prove harm. The weakest doubt comes first. Stored findings have further ones."""
 
     NONE = ""
     ONE_SIDE = "one-side"
-    UPSTREAM = "upstream"
     CALLER_STOPPED = "caller-stopped"
     CHANCE = "chance"
-    FIGURES_LOST = "figures-lost"
     FEW_CALLS = "few-calls"
-    NEW_CALLS = "new-calls"
-    FAILED_BEFORE = "failed-before"
-    FEWER_CALLS = "fewer-calls"
-    OUTSIDE = "outside"
     TRAFFIC = "traffic"
 
     @classmethod

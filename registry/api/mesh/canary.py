@@ -27,8 +27,9 @@ from ...discovery_chain.chain import Chain, RouterNode, SplitterNode
 from ...discovery_chain.validate import ROUTING
 from ...errors import Conflict
 from ...local_services.fields import Fields
-from ...measurements.evidence import Calls
+from ...measurements.calls import FAILED
 from ...measurements.monitored import canary_versions
+from ...measurements.sample import Sample
 from ...replica.audit_context import clear_audited_command
 from ...rollouts.canary import transition as moves
 from ...rollouts.canary.rollback import recent_findings
@@ -129,7 +130,7 @@ def _render_live_stats(state: State, canary: ServiceCanary, canaries: Canaries) 
     step = seen.step
     shown: answers.LiveCanary = {
         **_render_stats(step.new),
-        "Waiting": step.waiting,
+        "Waiting": max(step.new.by_callers.waiting, step.new.by_called.waiting),
         "Old": _render_stats(step.old),
         "WatchedSeconds": round(step.watched_s, 1),
         "Next": canaries.decision(state, canary, seen).reason,
@@ -139,12 +140,12 @@ def _render_live_stats(state: State, canary: ServiceCanary, canaries: Canaries) 
     return shown
 
 
-def _render_stats(calls: Calls) -> answers.CanaryFigures:
+def _render_stats(calls: Sample) -> answers.CanaryFigures:
     return {
         "Requests": calls.confirmed,
-        "Errors": calls.failures.sure,
-        "ErrorRate": round(calls.failures.sure / (calls.confirmed or 1), 6),
-        "P99Ms": round(calls.by_callers.quantiles_s(0.99)[0] * 1000, 3),
+        "Errors": calls.count(FAILED).bad,
+        "ErrorRate": round(calls.count(FAILED).bad / (calls.confirmed or 1), 6),
+        "P99Ms": round(calls.by_callers.quantile_s(0.99) * 1000, 3),
     }
 
 

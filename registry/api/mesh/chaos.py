@@ -187,7 +187,7 @@ def _render_experiment(row: Experiment, observed: list[Finding], now_ms: int = 0
 
 def _render_finding(finding: Finding) -> answers.Observation:
     """Returns a stop condition's measurement as JSON. `Value` is null if there is too little data."""
-    value = finding.value if finding.tally else None
+    value = finding.value if finding.is_known else None
     return {
         "Condition": str(finding.condition),
         "Service": finding.service,

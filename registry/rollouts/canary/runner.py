@@ -32,10 +32,11 @@ from ...config_entries.canary_splitter import check_start
 from ...config_entries.errors import InvalidEntry
 from ...config_entries.inbound import parse_time_ms
 from ...config_entries.kinds import encode_entry
-from ...measurements.evidence import Trust
+from ...measurements.calls import FAILED
 from ...measurements.failed_checks import fails_for_a_caller
 from ...measurements.meter import Meter
 from ...measurements.monitored import Version, canary_versions
+from ...measurements.sample import Trust
 from ...mesh.endpoints import endpoints, has_sidecars
 from ...observe.aggregator import Aggregator
 from ...replica.port import Log
@@ -44,9 +45,10 @@ from ..experiments.runner import evaluate_stop_condition
 from ..judge.stop_conditions import SPAN_S
 from ..way_back.runner import WayBack
 from .decide import Action, Decision, Observation, decide
+from .past import PreviousSteps
 from .rollback import Rollback, recent_findings
 from .transition import Transition, apply_decision, with_findings, with_splitter_cas
-from .trial import PreviousSteps, Trial
+from .trial import Trial
 
 log = structlog.get_logger(__name__)
 
@@ -121,7 +123,7 @@ class Canaries:
         decision = self.decision(state, canary, seen)
         if decision.act is Action.ROLL_BACK:
             rollback = Rollback(canary, decision.reason, decision.findings, self._writer, self._commit)
-            await self.way_back.go(rollback, self._aggregator.now() - seen.step.span_s)
+            await self.way_back.go(rollback, self._aggregator.now() - seen.step.new.span_s)
             return
         past = seen.step.past
         moved = canary
@@ -259,7 +261,7 @@ def has_instances(state: State, version: Version) -> bool:
 def _serves_unchecked(state: State, version: Version, meter: Meter, now_s: float) -> bool:
     """Whether the version has instances of unknown health, as their agent is down, and recent good calls."""
     has_unknown = any(endpoint.is_unknown for endpoint in _endpoints_of(state, version))
-    return has_unknown and meter.recent(now_s).reconcile(Trust.BOTH_SIDES).failures.good > 0
+    return has_unknown and meter.recent(now_s, Trust.BOTH_SIDES).count(FAILED).good > 0
 
 
 def _endpoints_of(state: State, version: Version) -> Sequence[Endpoint]:

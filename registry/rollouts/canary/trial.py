@@ -1,76 +1,36 @@
-"""One leader's measurements of a canary: both versions in this rollout step, and results of earlier steps."""
+"""One leader's measurements of a canary's step, and what the judge says of them."""
 
 import math
-from collections import deque
-from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
 from functools import cached_property
-from itertools import pairwise
 
-from weft.protocol.findings import Finding
+from weft.kernel.outcomes import UNANSWERED_SHARE_MAX
+from weft.protocol.findings import Doubt, Finding
 
-from ...config_entries.canary import CanaryBaseline, ServiceCanary
-from ...config_entries.fields import ITEMS_MAX, TEXT_CHARS_MAX
-from ...measurements.evidence import Calls, Count, Share, Trust
-from ...measurements.harm import CLIENT_ERRORS, ERRORS, Measure, slower_than
-from ...measurements.meter import RECENT_S, Meter
-from ...measurements.operations import PATH, ROUTE, Operation, Outcomes
-from ...measurements.tally import METHOD
-from ..judge.comparison import Comparison, Excess
-from ..judge.operation_checks import MARGIN, OperationStats, Totals
-from .checks import Baseline, OldCalls, build_baseline, compared_measures
+from ...config_entries.canary import ERROR_PERCENT, ServiceCanary
+from ...measurements.calls import (
+    CANCELLED,
+    FAILED,
+    HUNG,
+    NO_CALLS,
+    OPEN,
+    REJECTED,
+    SENT,
+    SLOW,
+    WAITING,
+    Calls,
+    Measure,
+)
+from ...measurements.meter import Meter
+from ...measurements.operations import Operation
+from ...measurements.sample import Sample, Trust
+from ..judge.chance import LIKELY, surprise_of_count
+from ..judge.compare import Standard, by_gravity, is_suspect, judge, judge_operation, usual_calls, with_usual
+from .past import QUANTILES, PreviousSteps
 
-# To serve as a baseline, the old version needs 1/4 of the new version's calls, or 1/4 of MinRequests.
-BASELINE_PART = 4
-WAITING = "waiting"
-OPEN = "open"
-WAIT_BOUNDS_S = (1.0, 1.5, 2.5, 5.0, 10.0, 25.0, 100.0, 600.0)
-
-
-@dataclass(frozen=True, slots=True)
-class PreviousSteps:
-    """Results of earlier rollout steps: the old version's baseline, and the new version's excess bad calls.
-    `waiting` and `open` are the old version's waiting and open calls, scaled to 100 % of the traffic."""
-
-    baseline: Baseline = field(default_factory=dict)
-    waiting: int = 0
-    excess: Mapping[str, Excess] = field(default_factory=dict)
-    open: int = 0
-    operations: Totals = field(default_factory=Totals)
-
-    @property
-    def stored_baseline(self) -> tuple[CanaryBaseline, ...]:
-        """The old version's figures, to store for the next leader in case that version gets no more calls."""
-        gauges = {WAITING: self.waiting, OPEN: self.open}
-        rows = {**self.baseline, **{name: OldCalls(Count(sure=value)) for name, value in gauges.items()}}
-        if self.baseline:
-            rows |= self._rarest_operations(ITEMS_MAX - len(rows))
-        return tuple(
-            CanaryBaseline(measure=name, seconds=row.seconds, counts=tuple(map(float, row.calls)))
-            for name, row in rows.items()
-        )
-
-    def _rarest_operations(self, count: int) -> Baseline:
-        """Returns the baselines of up to `count` operations: those with the fewest good old calls, but some.
-
-        A busy operation needs its own baseline least, because it shows in the figures of the whole version.
-        """
-        old = self.operations.old
-        working = (
-            operation for operation in old if old[operation].good and len(str(operation)) <= TEXT_CHARS_MAX
-        )
-        return {
-            str(operation): OldCalls(Count(*old[operation]))
-            for operation in sorted(working, key=old.__getitem__)[:count]
-        }
-
-    @classmethod
-    def from_stored(cls, stored: tuple[CanaryBaseline, ...]) -> "PreviousSteps":
-        rows = {row.measure: OldCalls(Count(*map(int, row.counts)), row.seconds) for row in stored}
-        waiting, open_calls = (rows.pop(name, OldCalls(Count())).calls.sure for name in (WAITING, OPEN))
-        names = [name for name in rows if name.startswith((f"{METHOD} ", f"{ROUTE} ", f"{PATH} "))]
-        old = {Operation.parse(name): Outcomes(*rows.pop(name).calls) for name in names}
-        return cls(rows, waiting, open=open_calls, operations=Totals(old=old))
+BASELINE_PART = 4  # the old version needs 1/4 of the new version's calls, or 1/4 of MinRequests
+REPORT_SKEW_S = 2.0  # the caller's and the instance's reports of one call arrive at most this far apart
 
 
 @dataclass(frozen=True)
@@ -78,29 +38,16 @@ class StepStats:
     """The measurements of the canary's current rollout step so far."""
 
     canary: ServiceCanary
-    new: Calls
-    old: Calls
-    recent_new: Calls
-    recent_old: Calls
-    span_s: float  # since this leader began to measure the step
-    watched_s: float  # like `span_s`, but restarts when measurements are lost
-    waiting: int  # calls that wait for the new version's response now
-    hung: int  # stalled calls, or the minimum of `waiting` over RECENT_S if that is higher
-    old_waiting: int  # the peak of waiting calls at the old version
-    open: int  # `waiting` plus the calls whose response has begun
-    old_open: int
-    last_interval: tuple[int, int]  # the new version's (confirmed, sent but not received) calls
+    new: Sample
+    old: Sample
+    recent_new: Sample
+    recent_old: Sample
+    watched_s: float  # like `new.span_s`, but restarts when measurements are lost
+    old_peak: Calls  # the most calls that were open or waited at the old version
     past: PreviousSteps
-    statuses: int  # the new version's `Tally.statuses`
-    operations: OperationStats
-    waiting_by_operation: Mapping[Operation, int]
-
-    @cached_property
-    def worst_operation(self) -> Finding | None:
-        return None if self.canary.no_compare else next(iter(self.operations.findings()), None)
-
-    def compare(self, measure: Measure, new: Share, old: Share) -> Comparison:
-        return Comparison(new, old, measure.margin, self.past.excess.get(measure.name, Excess()))
+    operations: Mapping[Operation, Calls]
+    old_operations: Mapping[Operation, Calls]
+    statuses: Mapping[str, int]  # the new version's `Tally.statuses` by operation, and under "" for all
 
     @property
     def traffic_share(self) -> float:
@@ -108,46 +55,115 @@ class StepStats:
         calls = self.new.confirmed
         return max(self.canary.weight / 100, calls / (calls + self.old.confirmed + 1))
 
-    def has_baseline(self, new: Calls, old: Calls) -> bool:
+    def _is_baseline(self, new: Sample, old: Sample) -> bool:
         enough = min(new.confirmed, self.canary.min_requests) / BASELINE_PART
-        return self.canary.weight < 100 and old.confirmed > 0 and old.confirmed >= enough
+        return self.canary.weight < 100 and old.confirmed >= max(1, enough)
 
     @cached_property
-    def baseline(self) -> Baseline:
-        return build_baseline(self.old) if self.has_baseline(self.new, self.old) else self.past.baseline
+    def baseline(self) -> Sample | None:
+        return self.old if self._is_baseline(self.new, self.old) else self.past.baseline
 
-    def _scale_to_full(self, old: int, past: int) -> int:
+    def _at_full_traffic(self, old: int, past: int) -> int:
         return max(past, math.ceil(old / (1 - self.traffic_share)) if self.traffic_share < 1 else 0)
 
-    @property
-    def expected_waiting(self) -> float:
-        """How many waiting calls are normal: estimated from the old version, or from finished slow calls."""
-        at_full_traffic = self._scale_to_full(self.old_waiting, self.past.waiting)
-        return max(at_full_traffic * self.traffic_share, self._long_calls)
+    @cached_property
+    def measures(self) -> tuple[Measure, ...]:
+        """A fixed limit replaces a comparison. Default limits apply if the versions are not compared."""
+        canary = self.canary
+        compares = self.baseline and not canary.no_compare
+        errors = (
+            ERROR_PERCENT if canary.max_error_percent is None and not compares else canary.max_error_percent
+        )
+        measures = [FAILED if errors is None else FAILED._replace(limit=errors / 100)]
+        if canary.max_4xx_percent is not None:
+            measures.append(REJECTED._replace(limit=canary.max_4xx_percent / 100))
+        elif compares:
+            measures.append(REJECTED)
+        measures.append(CANCELLED if compares else CANCELLED._replace(limit=UNANSWERED_SHARE_MAX))
+        if canary.max_p99_ms:
+            measures.append(SLOW._replace(limit=SLOW.margin, slow_above_s=canary.max_p99_ms / 1000))
+        # Calls that are slow, but get their answer, also wait (Little's law).
+        slow = self.new.count(SLOW._replace(slow_above_s=1)).bad
+        lasting = slow and slow * self.new.by_callers.quantile_s(1) / max(1, self.new.span_s)
+        waiting = self._at_full_traffic(self.old_peak.waiting, self.past.waiting) * self.traffic_share
+        measures += (with_usual(measure, max(waiting, lasting)) for measure in (HUNG, WAITING))
+        open_calls = self._at_full_traffic(self.old_peak.open, self.past.open) * self.traffic_share
+        return (*measures, with_usual(OPEN, max(open_calls, lasting))) if compares else tuple(measures)
 
-    @property
-    def expected_open(self) -> float:
-        return max(self._scale_to_full(self.old_open, self.past.open) * self.traffic_share, self._long_calls)
+    def standard(self, suspicion: float, *, is_final: bool) -> Standard:
+        canary = self.canary
+        quantiles = () if canary.no_compare or canary.max_p99_ms else tuple(QUANTILES.values())
+        return Standard(
+            self.measures, quantiles, suspicion=suspicion, warm_up=canary.min_requests, is_final=is_final
+        )
+
+    def judge_version(self, new: Sample, standard: Standard) -> tuple[Finding, ...]:
+        """Also judges the recent failures by themselves, which earlier successes cannot dilute."""
+        baseline = self.baseline or Sample({})
+        findings = [*judge(new, baseline, standard).findings]
+        if self.recent_new.span_s < self.new.span_s:
+            old = self.recent_old if self._is_baseline(self.recent_new, self.recent_old) else baseline
+            recent = judge(self.recent_new, old, Standard(self.measures[:1], warm_up=standard.warm_up))
+            findings += (finding for finding in recent.findings if not finding.doubt)
+        return by_gravity(finding._replace(statuses=self.statuses[""]) for finding in findings)
+
+    def judge_operations(self, standard: Standard) -> Iterator[Finding]:
+        """Latency counts only at the end of the step, because the first calls of a process are often slow."""
+        if self.canary.no_compare or not self._new_operations:
+            return
+        whole = self._new_in_all_steps
+        quantiles = standard.quantiles if standard.is_final else ()
+        own = standard._replace(quantiles=quantiles, tests=len(self._new_operations))
+        for operation, calls in self._new_operations.items():
+            if is_suspect(calls, own) and (
+                finding := judge_operation(calls, self._usual(operation), whole, own)
+            ):
+                yield finding._replace(
+                    operation=str(operation), statuses=self.statuses.get(str(operation), 0)
+                )
 
     @cached_property
-    def _long_calls(self) -> float:
-        """Estimates the number of concurrent long calls from finished calls' durations (Little's law)."""
-        spans = pairwise(WAIT_BOUNDS_S)
-        waited_s = sum(self.new.count(slower_than(low)).sure * (high - low) for low, high in spans)
-        return waited_s / max(1.0, self.span_s)
+    def _new_operations(self) -> dict[Operation, Calls]:
+        """An operation's calls add up over the steps until one succeeds, so that a rare one gets enough."""
+        earlier = self.past.dead_operations
+        return {
+            **earlier,
+            **{name: calls.plus(earlier.get(name, NO_CALLS)) for name, calls in self.operations.items()},
+        }
+
+    @cached_property
+    def _new_in_all_steps(self) -> Sample:
+        earlier = self.past.reports
+        reports = {name: calls.plus(earlier.get(name, NO_CALLS)) for name, calls in self.new.reports.items()}
+        return Sample({**earlier, **reports}, self.new.trust)
+
+    def _usual(self, operation: Operation) -> Calls:
+        spans = self.past.old_operations, self.old_operations
+        return usual_calls(*(span.get(operation, NO_CALLS) for span in spans))
+
+    def undelivered(self) -> Finding | None:
+        """Finds calls that the version did not get. A fail-over would otherwise hide that it has died."""
+        recent = self.recent_new.without_lone_claims()
+        sent = recent.count(SENT).by_callers.bad
+        missing = sent - recent.by_called.ended
+        late = sent * min(0.5, SENT.margin + REPORT_SKEW_S / max(1, recent.span_s))
+        if recent.trust is Trust.SEVERAL_CALLERS or surprise_of_count(missing, late) <= LIKELY:
+            return None
+        return Finding(SENT.kind, missing, sent, doubt=Doubt.ONE_SIDE)
 
     def accumulate(self) -> PreviousSteps:
-        excess = dict(self.past.excess)
-        for measure, (old, _) in compared_measures(self.canary, self.baseline):
-            comparison = self.compare(measure, self.new.count(measure.axis).confirmed, old.confirmed)
-            excess[measure.name] = comparison.excess.plus(comparison.past)
         is_enough = self.old.confirmed >= self.canary.min_requests / BASELINE_PART
         return PreviousSteps(
             self.baseline if is_enough else self.past.baseline,
-            self._scale_to_full(self.old_waiting, self.past.waiting),
-            excess,
-            self._scale_to_full(self.old_open, self.past.open),
-            self.operations.accumulate(),
+            self._at_full_traffic(self.old_peak.waiting, self.past.waiting),
+            self._at_full_traffic(self.old_peak.open, self.past.open),
+            {name: self._usual(name) for name in {*self.past.old_operations, *self.old_operations}},
+            {
+                name: calls._replace(hung=0)
+                for name, calls in self._new_operations.items()
+                if not calls.successes
+            },
+            {name: calls._replace(waiting=0) for name, calls in self._new_in_all_steps.reports.items()},
         )
 
 
@@ -157,78 +173,25 @@ class Trial:
     def __init__(self, new_target: str, old_target: str, now_s: float, past: PreviousSteps) -> None:
         self.new = Meter(new_target, now_s)
         self.old = Meter(old_target, now_s)
-        self.since_s = self._began_s = now_s  # `since_s` restarts whenever measurements are lost
+        self.since_s = now_s  # restarts whenever measurements are lost
         self.past = past
-        self._waited: deque[tuple[float, int]] = deque([(now_s, 0)])  # (time, waiting) for `_min_waiting`
-        self._old_waiting = 0
-        self._old_open = 0
-        self._counted = deque([(now_s, 0, 0)])  # samples of (time, confirmed calls, unseen calls)
+        self._old_peak = NO_CALLS
 
     def measure(self, canary: ServiceCanary, now_s: float, trust: Trust, old_trust: Trust) -> StepStats:
         """Samples the open calls, and returns all measurements so far. Call this about once a second."""
-        open_calls, waiting, stalled = self.new.open_counts(now_s, trust)
-        old_open, old_waiting, _ = self.old.open_counts(now_s, old_trust)
-        self._old_open = max(self._old_open, old_open)
-        self._old_waiting = max(self._old_waiting, old_waiting)
-        new = self.new.whole.reconcile(trust)
+        old = self.old.whole(now_s, old_trust)
+        self._old_peak = Calls._make(map(max, self._old_peak, old.by_callers, old.by_called))
+        statuses = {str(operation): bits for operation, bits in self.new.operations.statuses.items()}
         return StepStats(
             canary,
-            new,
-            self.old.whole.reconcile(old_trust),
-            self.new.recent(now_s).reconcile(trust),
-            self.old.recent(now_s).reconcile(old_trust),
-            now_s - self._began_s,
+            self.new.whole(now_s, trust),
+            old,
+            self.new.recent(now_s, trust),
+            self.old.recent(now_s, old_trust),
             0.0 if self.new.has_losses else now_s - self.since_s,
-            waiting,
-            max(stalled, self._min_waiting(now_s, waiting)),
-            self._old_waiting,
-            open_calls,
-            self._old_open,
-            self._counts_since(now_s - canary.interval_ms / 1000, now_s, new),
+            self._old_peak,
             self.past,
-            self.new.statuses,
-            self._operation_stats(canary, now_s, new, trust),
-            self.new.operations.waiting(now_s),
+            self.new.operations.calls(now_s),
+            self.old.operations.calls(now_s),
+            statuses | {"": self.new.statuses},
         )
-
-    def _operation_stats(
-        self, canary: ServiceCanary, now_s: float, new: Calls, trust: Trust
-    ) -> OperationStats:
-        """Returns this step's call counts by operation, for the new and the old version.
-
-        If the canary sets an error or 4xx limit above MARGIN, that limit replaces the margin of each
-        operation.
-        """
-        limits = {ERRORS: canary.max_error_percent, CLIENT_ERRORS: canary.max_4xx_percent}
-        margins = {measure: max(MARGIN, (percent or 0) / 100) for measure, percent in limits.items()}
-        old = self.old.operations
-        stats = OperationStats.of_meter(self.new, now_s, trust, new, old.as_baseline(), old.latency)
-        return replace(stats, margins=margins, past=self.past.operations)
-
-    def _counts_since(self, since_s: float, now_s: float, new: Calls) -> tuple[int, int]:
-        """Returns the counts of confirmed calls and of unseen (sent but not received) calls since `since_s`.
-
-        Older calls are left out, because some stay unseen for ever: after a leader restarts, callers may
-        resume reporting before the called instances do.
-        """
-        counted = self._counted
-        confirmed = new.confirmed
-        unseen = new.undelivered
-        if now_s - counted[-1][0] >= 1:
-            counted.append((now_s, confirmed, unseen))
-        while len(counted) > 1 and counted[1][0] <= since_s:
-            counted.popleft()
-        return max(0, confirmed - counted[0][1]), max(0, unseen - counted[0][2])
-
-    def _min_waiting(self, now_s: float, waiting: int) -> int:
-        """Records the number of unanswered calls, and returns its minimum over the last RECENT_S seconds.
-
-        The minimum reveals a version that hangs only some calls.
-        """
-        waited = self._waited
-        while waited and waited[-1][1] >= waiting:
-            waited.pop()
-        waited.append((now_s, waiting))
-        while now_s - waited[0][0] > RECENT_S:
-            waited.popleft()
-        return waited[0][1]

@@ -59,18 +59,16 @@ def evaluate_stop_condition(
 
     def evaluate(span_s: float) -> Finding:
         edges = aggregator.calls_to({watched}, span_s)
-        for tally in edges.values():
-            tally.stalled = 0  # the instances count these, and know which ones an injected delay explains
         callers = callers_view(edges, trusts_any_caller=trusts_any_caller)
         instances = aggregator.instance_tallies(watched, span_s)
         finding = evaluate_condition(condition, service, instances, callers, delays=delays)
         return replace(finding, span_s=span_s)
 
     recent = evaluate(SPAN_S)
-    if recent.tally or not aggregator.instance_tallies(watched, QUIET_SPAN_S):
+    if recent.is_known or not aggregator.instance_tallies(watched, QUIET_SPAN_S):
         return recent
     longer = evaluate(QUIET_SPAN_S)
-    return longer if longer.tally else recent
+    return longer if longer.is_known else recent
 
 
 def sees_too_few_calls(aggregator: Aggregator, finding: Finding) -> bool:
@@ -78,7 +76,7 @@ def sees_too_few_calls(aggregator: Aggregator, finding: Finding) -> bool:
 
     Injected failures count here: a fault that answers every call leaves nothing to protect.
     """
-    if finding.tally:
+    if finding.is_known:
         return False
     tallies = aggregator.instance_tallies(finding.service, QUIET_SPAN_S)
     return sum(tally.ended + tally.stalled - tally.refused for tally in tallies) < REQUESTS_MIN

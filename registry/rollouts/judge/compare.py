@@ -12,8 +12,21 @@ from typing import NamedTuple
 from weft.protocol.findings import Doubt, Finding, Kind
 from weft.protocol.stop_conditions import REQUESTS_MIN
 
-from ...measurements.calls import FAILED, HUNG, REJECTED, SLOW, SLOWER, Calls, Measure, Share, Slowdown
-from ...measurements.sample import Count, Sample
+from ...measurements.calls import (
+    FAILED,
+    FAR_SLOWER,
+    HUNG,
+    REJECTED,
+    SLOW,
+    SLOWER,
+    Calls,
+    Measure,
+    Share,
+    Slowdown,
+)
+from ...measurements.operations import PATH
+from ...measurements.sample import Count, Part, Sample
+from ...measurements.tally import METHOD
 from .chance import (
     CERTAIN,
     LIKELY,
@@ -30,6 +43,7 @@ DEAD_CALLS_MIN = 10  # so many bad calls without a good one need no statistics
 SUSPECT_CALLS_MIN = 3
 FAILED_SHARE_MAX = 0.2  # calls have worked if no more of them were bad
 USUAL_WAIT_FACTOR = 1.5  # the number of calls that have not ended may grow by this factor
+_STATUSES = Kind.FAILED, Kind.REJECTED, Kind.UNANSWERED
 
 
 class Result(Enum):
@@ -72,8 +86,38 @@ def judge(new: Sample, old: Sample, standard: Standard) -> Verdict:
     return Verdict(Result.BETTER if gain > standard.suspicion else Result.SAME)
 
 
+def is_suspect(operation: Calls, standard: Standard) -> bool:
+    """Whether `judge_operation` could find anything. This spares the leader most of that work."""
+    bad = operation.ended - operation.successes + operation.hung
+    return bad >= max(SUSPECT_CALLS_MIN, operation.ended * WIDE_MARGIN) or bool(standard.quantiles)
+
+
+def judge_operation(new: Calls, old: Calls, whole: Sample, standard: Standard) -> Finding | None:
+    """Judges one method, route or path of the `whole` sample. Only its median counts, and only if far slower."""
+    shares = (
+        measure._replace(margin=max(WIDE_MARGIN, measure.limit or 0), limit=None)
+        for measure in standard.measures
+        if measure.kind in _STATUSES
+    )
+    own = Standard(
+        (*(measure for measure in shares if measure.margin < 1), with_usual(HUNG, old.waiting)),
+        standard.quantiles[:1] if old.successes * 2 > old.ended else (),
+        FAR_SLOWER,
+        tests=standard.tests,
+        is_operation=True,
+    )
+    for finding in judge(Part(new, whole), Sample.of(old), own).findings:
+        return finding._replace(doubt=Doubt.FEW_CALLS) if finding.doubt == Doubt.CHANCE else finding
+    return None
+
+
 def by_gravity(findings: Iterable[Finding]) -> tuple[Finding, ...]:
-    return tuple(sorted(findings, key=lambda finding: Doubt.rank(finding.doubt)))
+    return tuple(sorted(findings, key=gravity))
+
+
+def gravity(finding: Finding) -> tuple[int, bool]:
+    """A method or a path says more than the route that leads to it, or than all calls together."""
+    return Doubt.rank(finding.doubt), not finding.operation.startswith((METHOD, PATH))
 
 
 def with_usual(measure: Measure, usual: float) -> Measure:
@@ -143,7 +187,7 @@ def _examine_share(
     ):
         return _finding(measure, after, before, Doubt.CHANCE)
     if _looks_worse(new.by_callers, old.by_callers, has_worked, measure, standard):
-        return _finding(measure, new.by_callers, old.by_callers, Doubt.CHANCE)
+        return _finding(measure, new.by_callers, old.by_callers, Doubt.FEW_CALLS)
     return None
 
 

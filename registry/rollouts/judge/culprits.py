@@ -4,19 +4,22 @@ import math
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 
-from ...measurements.evidence import Share
+from ...measurements.calls import FAILED
 from ...measurements.flows import Figures, Reports, Steps, to_figures
 from ...measurements.operations import ROUTE, UNNAMED, Operation, called_operation
+from ...measurements.sample import Sample
 from ...measurements.tally import METHOD, Row, Tally
-from .comparison import Comparison
+from .compare import Standard, judge
 
-THRESHOLD = math.log(20)  # p < 0.05 is enough, because the result only directs a person
+# The result only directs a person, so it may err once in twenty times.
+_STANDARD = Standard((FAILED._replace(margin=0),), suspicion=math.log(20))
 
 
 def does_worse(own: Figures, whole: Figures) -> bool:
     """Whether `own`, a part of `whole`, has a higher share of bad calls than the rest, beyond chance."""
-    part, total = (Share(calls.bad + calls.stalled, calls.requests + calls.stalled) for calls in (own, whole))
-    return Comparison(part, total.without(part)).surprise > THRESHOLD
+    rest = whole.calls.without(own.calls)
+    rest = rest._replace(failed=max(0, min(rest.failed, rest.ended)))
+    return rest.ended > 0 and bool(judge(Sample.of(own.calls), Sample.of(rest), _STANDARD).findings)
 
 
 def failing_operations(reports: Reports, services: Collection[str]) -> Steps[dict[str, Operation]]:

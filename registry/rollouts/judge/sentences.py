@@ -11,34 +11,31 @@ from weft.protocol.stop_conditions import REQUESTS_MIN
 
 from ...measurements.tally import status_bit
 
+BEFORE = "before"
 NO_DESTINATION = "the old destination has no healthy instance"
 UNLESS_IT_RETURNS = "unless it returns within ten minutes"
 A_PERSON_MUST_DECIDE = "a person must decide"
 
 _DOUBTS: dict[str, str] = {
+    Doubt.NONE: "",
     Doubt.ONE_SIDE: ", but only one side reports it",
-    Doubt.UPSTREAM: ", but an unchanged upstream of it is failing too",
     Doubt.CALLER_STOPPED: ", but the caller may have stopped",
     Doubt.CHANCE: ", but the figures do not prove harm",
-    Doubt.FIGURES_LOST: ", but the figures that could prove harm were lost",
-    Doubt.FEW_CALLS: ", which are too few calls to be sure",
-    Doubt.NEW_CALLS: ", but such calls were not counted on their own before",
-    Doubt.FAILED_BEFORE: ", but such calls failed before the change too",
-    Doubt.FEWER_CALLS: ", as they would with fewer users",
-    Doubt.OUTSIDE: ", but successful calls did not drop",
+    Doubt.FEW_CALLS: ", but too few calls were counted to be sure",
+    Doubt.TRAFFIC: ", but the traffic itself may have changed",
 }
 
 
 def describe_all(findings: Sequence[Finding], *, is_undone: bool) -> str:
     """Findings in a row with the same doubt state it once."""
     runs = groupby(findings, key=lambda finding: finding.doubt)
-    parts = ["; ".join(map(describe, run)) + _DOUBTS.get(doubt, "") for doubt, run in runs]
+    parts = ["; ".join(map(describe, run)) + _DOUBTS.get(doubt, _DOUBTS[Doubt.CHANCE]) for doubt, run in runs]
     if is_undone and findings[0].doubt:
         parts.append("--strict rolls back on unconfirmed harm too")
     return "; ".join(parts)
 
 
-def describe(finding: Finding, before: str = "before") -> str:
+def describe(finding: Finding, before: str = BEFORE) -> str:
     """`before` names the old calls at the end of a comparison."""
     text = _describe(finding, before)
     return f"{finding.operation}: {text}" if finding.operation and finding.kind != Kind.DENIED else text
@@ -51,7 +48,11 @@ def _describe(finding: Finding, before: str) -> str:
         case Kind.FAILED | Kind.REJECTED | Kind.UNANSWERED | Kind.SLOW:
             return _describe_shares(finding, before)
         case Kind.WAITING:
-            return f"calls wait unanswered: {bad} now, {old_bad} before"
+            return f"calls wait unanswered: {bad} now, {old_bad} {before}"
+        case Kind.OPEN:
+            return f"calls stay open: {bad} now, {old_bad} {before}"
+        case Kind.UNDELIVERED:
+            return f"{bad:,} of {calls:,} calls did not reach it"
         case Kind.DENIED:
             were = "1 call was" if bad == 1 else f"{bad:,} calls were"
             first = f", first for {finding.operation}" if finding.operation else ""
@@ -89,7 +90,7 @@ def _describe_shares(finding: Finding, before: str) -> str:
     if finding.operation:
         old = f"{finding.old_bad:,} of {finding.old_calls:,}" if finding.old_calls else "no calls"
     else:
-        refused = "were refused or " if finding.kind == Kind.REJECTED else ""
+        refused = "were refused or " if finding.kind == Kind.REJECTED and before == BEFORE else ""
         words = f"{refused}{words} ({finding.bad / max(1, finding.calls):.1%})"
         old = f"{finding.old_bad / finding.old_calls:.1%}" if finding.old_calls else "no calls"
     most = "at most " if finding.kind == Kind.SLOW and not finding.operation else ""

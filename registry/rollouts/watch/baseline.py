@@ -20,18 +20,17 @@ from ...changes.impact import Impact
 from ...changes.plan import Plan
 from ...changes.scope import chain_of
 from ...intentions.match import action_for
-from ...measurements.evidence import Share
+from ...measurements.calls import Calls
 from ...measurements.flows import NO_FIGURES, Figures, Pair, Steps, Traffic
 from ...measurements.history import HOUR_S
 from ...measurements.preview import Effect
 from ...measurements.report_interval import period_s
 from ...measurements.tally import Row, Tally
 from ...measurements.window import SPAN_S
-from ..judge.comparison import LIKELY, Comparison
-from .successes.counts import Counts
+from ..judge.compare import usual_calls
+from .losses import successes
 
 EDGES_MAX = 1000  # a watch judges the busiest edges; each takes up to 350 bytes of the command
-MINUTE_CALLS_MIN = 100  # an edge with fewer calls in the last minute is compared with its last hour
 SLICE_S = 5
 BASELINE_SLICES_MIN = 2
 HARM_S = 15  # how long before its undo a change shows in the reports
@@ -82,7 +81,6 @@ def build_watch(
     slices, slice_s = yield from _slice_last_minute(state, recent, by_called)
     exposed = yield from _exposed_services(state, recent.hour)
     called = sorted(scope.called)[:EDGES_MAX] if len(flows) <= EDGES_MAX else []
-    ports = sorted(set[int]().union(*scope.ports.values()))
     baselines = []
     profiles = []
     closures = []
@@ -99,9 +97,7 @@ def build_watch(
             was_open=now.open > 0,
             counts_redirects=pair[0] == OUTSIDE and (may_close or pair in scope.shifted),
             is_shifted=pair in scope.shifted or (by_called[pair] and pair[1] in scope.rerouted),
-            port_bits=sum({1 << ports.index(port) % 64 for port in scope.ports.get(pair, ())})
-            if is_direct
-            else 1,
+            port_bits=1,
         )
         per_minute, profile = _steady_state(pair, slices[pair], slice_s, profile)
         shares = _error_counts(flows[pair].figures if pair in flows else NO_FIGURES, slices[pair])
@@ -140,7 +136,7 @@ def _inherit_baselines(baselines: list[Baseline], profiles: list[Profile]) -> No
     for at, (old, own) in enumerate(zip(baselines, profiles, strict=True)):
         if own.is_shifted and old.source != OUTSIDE:
             shares, times = donors.setdefault(old.source, (old, own))
-            if not old.calls and own.port_bits & times.port_bits:
+            if not old.calls:
                 baselines[at] = shares._replace(destination=old.destination, per_minute=0)
                 profiles[at] = own._replace(p50_us=times.p50_us, p90_us=times.p90_us)
 
@@ -156,7 +152,7 @@ def baseline_wait_s(state: State, recent: RecentTraffic) -> int:
     That needs enough seconds in which all proxies reported, and no change was in force that was later undone.
     """
     period = period_s(state)
-    disturbed = _undone_change_ages_s(state, recent.now_ms)
+    disturbed = undone_ages_s(state, recent.now_ms)
     needed_s = BASELINE_SLICES_MIN * math.ceil(SLICE_S / period) * period
     usable = [age for age in range(-SPAN_S, SPAN_S) if age + 1 <= recent.complete_s and age not in disturbed]
     waits = (
@@ -183,7 +179,7 @@ def recorded_pairs(state: State, services: Iterable[str]) -> Iterator[Pair]:
         yield from ((row.source, service) for row in rows if state.time_ms - row.last_ms <= HOUR_S * 1000)
 
 
-def _undone_change_ages_s(state: State, now_ms: int) -> set[int]:
+def undone_ages_s(state: State, now_ms: int) -> set[int]:
     """Returns the ages, in seconds before `now_ms`, of the traffic that a rolled-back change may have harmed.
 
     With that traffic in its baseline, the same change would pass at the second try.
@@ -198,14 +194,14 @@ def _undone_change_ages_s(state: State, now_ms: int) -> set[int]:
 
 def _slice_last_minute(
     state: State, recent: RecentTraffic, sides: dict[Pair, bool]
-) -> Steps[tuple[dict[Pair, list[Tally]], int]]:
+) -> Steps[tuple[dict[Pair, list[Calls]], int]]:
     """Splits the last minute's calls of each caller-service pair into time slices, the newest first.
 
     Also returns the length of a slice in seconds. `sides` is True for the pairs that the called side counts.
     """
     minute = recent.minute
     period = period_s(state)
-    disturbed = _undone_change_ages_s(state, recent.now_ms)
+    disturbed = undone_ages_s(state, recent.now_ms)
     periods = math.ceil(SLICE_S / period)
     ages = range(math.ceil(minute.span_s / period))
     clean = [age for age in ages if disturbed.isdisjoint(range(age * period, (age + 1) * period))]
@@ -221,30 +217,28 @@ def _slice_last_minute(
             yield
     slices = {}
     for pair, own in rows.items():
-        slices[pair] = [Tally.from_rows(slice_rows) if slice_rows else Tally() for slice_rows in own]
+        slices[pair] = [calls_with_refusals(Tally.from_rows(part)) if part else Calls() for part in own]
         yield
     return slices, periods * period
 
 
-def _steady_state(pair: Pair, slices: Sequence[Tally], slice_s: int, profile: Profile) -> tuple[int, Profile]:
+def _steady_state(pair: Pair, slices: Sequence[Calls], slice_s: int, profile: Profile) -> tuple[int, Profile]:
     """Returns a pair's sustained successes per minute, and `profile` with its usual traffic filled in."""
-    counts = list(map(Counts.from_tally, slices))
-    whole = Tally.merge(slices)
-    has_steady = _sustained_rate([tally.good for tally in counts]) > 0
+    whole = Calls.total(slices)
+    answered = [max(0, calls.successes - calls.redirected) for calls in slices]
+    has_steady = _sustained_rate(answered) > 0
+    if pair[0] != OUTSIDE:
+        profile = profile._replace(counts_redirects=not has_steady and whole.redirected > 0)
+    good = [successes(calls, profile) for calls in slices]
+    others = [calls.ended - count for calls, count in zip(slices, good, strict=True)]
     profile = profile._replace(
-        counts_redirects=profile.counts_redirects
-        if pair[0] == OUTSIDE
-        else not has_steady and whole.redirected > 0,
-        has_bodies=has_steady and all(tally.response_bytes >= tally.good for tally in counts),
-    )
-    good = [tally.successes(profile) for tally in counts]
-    others = [tally.calls - tally.successes(profile) for tally in counts]
-    usual = max(sum(others) / len(others), sum(others[:2]) / 2)
-    profile = profile._replace(
-        others_per_minute=math.ceil(usual * 60 / slice_s), measured_s=len(_since_first_call(good)) * slice_s
+        has_bodies=has_steady
+        and all(calls.response_bytes >= count for calls, count in zip(slices, answered, strict=True)),
+        others_per_minute=math.ceil(max(fmean(others), fmean(others[:2])) * 60 / slice_s),
+        measured_s=len(_since_first_call(good)) * slice_s,
     )
     if sum(good) >= max(REQUESTS_MIN, whole.ended * HEALTHY_SHARE):
-        p50_us, p90_us = (round(quantile_s * 1e6) for quantile_s in whole.quantiles_s(0.5, 0.9))
+        p50_us, p90_us = (round(whole.quantile_s(share) * 1e6) for share in (0.5, 0.9))
         profile = profile._replace(p50_us=p50_us, p90_us=p90_us)
     return round(_sustained_rate(good) * 60 / slice_s), profile
 
@@ -297,32 +291,17 @@ def _had_no_denials(state: State, effect: Effect, minute: Traffic) -> bool:
     return action_for(state, *pair, True)[0] == "allow" and not (had_refusals or is_ingress(state, pair[0]))
 
 
-def _error_counts(hour: Figures, slices: Sequence[Tally]) -> tuple[int, int, int, int]:
-    """Returns a pair's baseline counts: (calls, failed calls, calls, rejected calls).
-
-    Rejected calls got a 4xx or a sidecar's refusal. The two halves may cover different spans of time.
-    """
-    moment = Tally.merge(slices[:2])
-    minute = Tally.merge(slices)
-    failed = _failed(minute)
-    if minute.ended < MINUTE_CALLS_MIN and (minute.ended < REQUESTS_MIN or failed.bad or not hour.bad):
-        failed = _choose_window(Share(hour.bad, hour.requests), failed)
-    failed = _choose_window(failed, _failed(moment))
-    rejected = _choose_window(_rejected(minute), _rejected(moment))
-    return failed.calls, failed.bad, rejected.calls, rejected.bad
+def _error_counts(hour: Figures, slices: Sequence[Calls]) -> tuple[int, int, int, int]:
+    """Returns (calls, failed calls, calls, rejected calls). If the minute had few, the hour's failures count."""
+    minute = usual_calls(Calls.total(slices[2:]), Calls.total(slices[:2]))
+    failures = minute
+    if minute.ended < REQUESTS_MIN:
+        earlier = Calls(max(0, hour.requests - minute.ended), max(0, hour.bad - minute.failed))
+        failures = usual_calls(earlier, Calls(minute.ended, minute.failed))
+    return failures.ended, failures.failed, minute.ended, minute.rejected
 
 
-def _choose_window(long: Share, short: Share) -> Share:
-    """Returns the short, recent window if it is likely worse, else the long one.
-
-    An outage that began just before a change is not the change's fault.
-    """
-    return short if Comparison(short, long.without(short)).surprise > LIKELY else long
-
-
-def _failed(tally: Tally) -> Share:
-    return Share(tally.bad, tally.ended)
-
-
-def _rejected(tally: Tally) -> Share:
-    return Share(tally.client_errors + tally.refused, tally.ended)
+def calls_with_refusals(tally: Tally) -> Calls:
+    """Counts refusals with the 4xx answers. Unlike a canary's version, a change may well cause them."""
+    refused = tally.refused + tally.refused_connections
+    return Calls.from_tally(tally).plus(Calls(refused, rejected=refused, waiting=tally.waiting))

@@ -99,7 +99,7 @@ class Watches:
         store = self._aggregator.store
         span = max(now_s - SPAN_S, self._aggregator.collecting_since_s), now_s - CURRENT_REPORT_S
         batches: list[Batch[Edge] | Batch[Part]] = [*store.window.batches(*span), *store.parts.batches(*span)]
-        return EarlierReports(now_s, now_s - span[0], batches, store.last_calls.rows)
+        return EarlierReports(now_s, batches, store.last_calls.rows)
 
     def _on_methods(self, tallies: Sequence[tuple[Edge, Tally]]) -> None:
         _, now = self._sync_evaluators()

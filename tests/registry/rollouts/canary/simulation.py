@@ -25,10 +25,11 @@ from statistics import NormalDist, median
 from typing import NamedTuple
 
 from registry.config_entries.canary import RUNNING, CanaryStatus, ServiceCanary
-from registry.measurements.evidence import Trust
+from registry.measurements.sample import Trust
 from registry.measurements.tally import FINE, Edge, Tally
 from registry.rollouts.canary.decide import Action, Observation, decide
-from registry.rollouts.canary.trial import PreviousSteps, Trial
+from registry.rollouts.canary.past import PreviousSteps
+from registry.rollouts.canary.trial import Trial
 from weft.telemetry.histogram import FINE_BOUNDS_S
 
 RATES = (2, 20, 2000)

@@ -9,13 +9,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from registry.config_entries.canary import PAUSED, RUNNING, CanaryStatus, ServiceCanary
-from registry.measurements.evidence import Share, Trust
+from registry.measurements.sample import Trust
 from registry.measurements.gauges import STALL_S
 from registry.measurements.meter import RECENT_S
 from registry.measurements.tally import Edge, Tally
 from registry.rollouts.canary.decide import Action, Decision, Observation, decide
-from registry.rollouts.canary.trial import PreviousSteps, Trial
-from registry.rollouts.judge.comparison import CERTAIN, Comparison, excess_over_expected
+from registry.rollouts.canary.past import PreviousSteps
+from registry.rollouts.canary.trial import Trial
 from tests.registry.rollouts.canary.simulation import DEFAULTS, KINDS, OLD, RATES, cell, run, timed
 
 TOLD = Edge(False, "web", "orders", reporter="web-1")
@@ -258,27 +258,6 @@ def test_sampled_simulations_reach_correct_decisions(kind: str) -> None:
 @pytest.mark.parametrize("steps", [DEFAULTS.steps, (1, 100)])
 def test_a_healthy_version_at_8_calls_a_second_is_promoted(steps: tuple[float, ...]) -> None:
     assert run(OLD, 8, 0, replace(DEFAULTS, steps=steps))[0]
-
-
-@given(st.integers(1, 500))
-def test_false_rollback_probability_is_bounded_for_fixed_error_limit(expected: int) -> None:
-    bad = next(it for it in range(10**4) if excess_over_expected(it, expected).neg_log_p > CERTAIN)
-    below = sum(math.exp(it * math.log(expected) - expected - math.lgamma(it + 1)) for it in range(bad))
-    assert 1 - below <= math.exp(-CERTAIN)
-
-
-@given(st.integers(1, 200), st.integers(1, 200), st.integers(0, 200), st.integers(0, 200))
-def test_false_rollback_probability_is_bounded_when_comparing_versions(
-    new: int, old: int, bad: int, old_bad: int
-) -> None:
-    """Fisher's exact test never finds a result more likely than the bound says."""
-    bad, old_bad = min(bad, new), min(old_bad, old)
-    both = bad + old_bad
-    tail = sum(math.comb(new, it) * math.comb(old, both - it) for it in range(bad, both + 1))
-    assert (
-        tail / math.comb(new + old, both)
-        <= math.exp(-Comparison(Share(bad, new), Share(old_bad, old)).surprise) + 1e-12
-    )
 
 
 @pytest.mark.parametrize(("at", "act"), [(600, HOLD), (600 + RECENT_S, BACK)])

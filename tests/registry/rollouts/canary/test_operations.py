@@ -3,11 +3,12 @@
 import pytest
 
 from registry.config_entries.fields import ITEMS_MAX
-from registry.measurements.evidence import Trust
+from registry.measurements.sample import Trust
 from registry.measurements.operations import CALLER_OPERATIONS_MAX, HUNG_S
 from registry.measurements.tally import Tally, status_bit
 from registry.rollouts.canary.decide import Observation, decide
-from registry.rollouts.canary.trial import PreviousSteps, Trial
+from registry.rollouts.canary.past import PreviousSteps
+from registry.rollouts.canary.trial import Trial
 from tests.registry.rollouts.canary.test_decide import BACK, FULL, HALF, HOLD, ON, SEEN, TOLD, calls, canary
 
 PAY = "shop.Till/Pay"

@@ -9,6 +9,7 @@ from registry.audit.event import Event, Outcome
 from registry.audit.log import NullAudit
 from registry.catalog.tables.config_entries import read_config_entry
 from registry.config_entries.canary import ServiceCanary
+from registry.measurements.calls import FAILED
 from registry.measurements.gauges import Sample
 from registry.measurements.reporter import Report
 from registry.measurements.tally import Edge, Tally
@@ -61,13 +62,13 @@ async def test_only_leader_advances_canary_and_losing_leadership_clears_measurem
         assert canary(client).state.step == 1
         await canaries.tick()
         client.registry.aggregator.add_calls(iter([(V2, bad()), (V2_ITSELF, bad())]))
-        assert canaries.observe(client.registry.log.view(), canary(client)).step.new.failures.sure == 3
+        assert canaries.observe(client.registry.log.view(), canary(client)).step.new.count(FAILED).bad == 3
         become(False)
         await canaries.tick()
         assert client.registry.aggregator.meters == ()
         become(True)
         await canaries.tick()
-        assert canaries.observe(client.registry.log.view(), canary(client)).step.new.failures.sure == 0
+        assert canaries.observe(client.registry.log.view(), canary(client)).step.new.count(FAILED).bad == 0
 
 
 async def test_canary_counts_shed_calls_as_failures_but_no_hand_backs() -> None:
@@ -80,8 +81,8 @@ async def test_canary_counts_shed_calls_as_failures_but_no_hand_backs() -> None:
         report = told(to("orders", ok=10, failed=3, reasons={"overloaded": 3}, handed_back=50))
         ((_, calls),) = parse_sidecar_calls(report, "web")
         client.registry.aggregator.add_calls(iter([(V2, calls), (V2_ITSELF, calls)]))
-        failures = canaries.observe(client.registry.log.view(), canary(client)).step.new.failures
-        assert (failures.good, failures.sure) == (10, 3)
+        failures = canaries.observe(client.registry.log.view(), canary(client)).step.new.count(FAILED)
+        assert (failures.good, failures.bad) == (10, 3)
 
 
 async def test_each_canary_transition_is_audited(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -128,7 +129,7 @@ async def test_follower_forwards_open_stream_counts() -> None:
         for _ in range(2):
             follower.on_sidecar_report(Report([(V2, streams), (V2_ITSELF, streams)], []), Sample(1, 1, {}))
         await follower.tick()
-        assert client.registry.canaries.observe(client.registry.log.view(), found).step.open == 12
+        assert client.registry.canaries.observe(client.registry.log.view(), found).step.new.by_callers.open == 12
 
 
 async def test_unhealthy_canary_is_rolled_back_on_reports_of_single_caller() -> None:
