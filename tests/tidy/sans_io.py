@@ -16,6 +16,7 @@ SANS_IO = (
     "registry.rollouts.canary.transition",
     "registry.rollouts.canary.trial",
     "registry.rollouts.judge",
+    "registry.rollouts.way_back.check",
     "registry.catalog",
     "registry.identity.login_rules",
     "registry.identity.login_warnings",

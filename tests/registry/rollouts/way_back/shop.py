@@ -1,7 +1,7 @@
 """A shop whose service `orders` has two versions."""
 
-from registry.catalog.tables.checks import NODE_ALIVE_ID
 from tests.support.control_plane.changes import entry
+from weft.protocol.check_outputs import with_absence
 
 GOOD = {200: 20}
 SOME_BAD = {200: 14, 500: 6}
@@ -19,9 +19,10 @@ async def stop(shop, version, enable="true"):
 
 
 async def lose_agent(shop, version):
-    """Gives the instance the check of a node whose agent is lost."""
-    check = {"CheckID": NODE_ALIVE_ID, "Name": "alive", "Status": "critical", "ServiceID": INSTANCES[version]}
-    body = {"Node": "n1", "SkipNodeUpdate": True, "Check": check}
+    """Gives the instance a check that is critical only because its agent is away."""
+    output = with_absence("TTL expired", is_agent_away=True)
+    check = {"Name": "ttl", "Type": "ttl", "Status": "critical", "Output": output}
+    body = {"Node": "n1", "SkipNodeUpdate": True, "Check": check | {"ServiceID": INSTANCES[version]}}
     await shop.told("PUT", "/v1/catalog/register", body)
 
 
