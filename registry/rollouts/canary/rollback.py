@@ -33,12 +33,10 @@ Commit = Callable[[State, str, Transition, Sequence[Finding]], Awaitable[None]]
 def recent_findings(canary: ServiceCanary, now_ms: int) -> tuple[Finding, ...]:
     """Returns the findings of the canary's automatic rollback, if that is its last event, and recent."""
     findings = tuple(stored.finding for event in canary.state.history[-1:] for stored in event.findings)
-    is_rollback = findings and findings[-1].kind == Kind.TAKEN_BACK
-    return (
-        findings
-        if is_rollback and now_ms - parse_time_ms(canary.state.since, "Since") < RECENT_S * 1000
-        else ()
-    )
+    if not findings or findings[-1].kind != Kind.TAKEN_BACK:
+        return ()
+    age_ms = now_ms - parse_time_ms(canary.state.since, "Since")
+    return findings if age_ms < RECENT_S * 1000 else ()
 
 
 def _last_event(canary: ServiceCanary) -> tuple[str, str]:
@@ -53,7 +51,6 @@ class Rollback:
         self.service = canary.name
         self._event = _last_event(canary)
         self._decision = decision
-        self._reason = decision.reason
         self._writer = writer
         self._commit = commit
 
@@ -87,7 +84,7 @@ class Rollback:
 
     async def hold(self, why: Finding, move: Move, callers: Collection[str]) -> bool:
         reason = f"not rolled back, as {NO_DESTINATION}; {UNLESS_IT_RETURNS}, {A_PERSON_MUST_DECIDE}"
-        await self._get_stuck(self._halted(f"{reason}; {self._reason}"), why)
+        await self._get_stuck(self._halted(f"{reason}; {self._decision.reason}"), why)
         return True
 
     async def take(self, before: Finding) -> bool:
@@ -96,12 +93,13 @@ class Rollback:
 
     async def reverse(self, why: Finding, move: Move, callers: Collection[str]) -> bool:
         reason = f"{A_PERSON_MUST_DECIDE}: the rollback was put back, as {worse_at(why)}"
-        await self._get_stuck(self._halted(f"{reason}; {self._reason}"), why)
+        await self._get_stuck(self._halted(f"{reason}; {self._decision.reason}"), why)
         return True
 
     async def give_up(self, why: Finding) -> None:
-        reason = f"{A_PERSON_MUST_DECIDE}: {worse_at(why)}, and the new version cannot serve; {self._reason}"
-        await self._get_stuck(note_rollback(self._canary, reason, self._writer.now_ms()), why)
+        reason = f"{A_PERSON_MUST_DECIDE}: {worse_at(why)}, and the new version cannot serve"
+        noted = note_rollback(self._canary, f"{reason}; {self._decision.reason}", self._writer.now_ms())
+        await self._get_stuck(noted, why)
 
     def _rolled_back(self) -> Transition:
         move = apply_decision(self._canary, self._decision, self._writer.now_ms(), None, None)

@@ -81,7 +81,9 @@ class WatchedEdge:
                 if finding.kind == Kind.SLOW:
                     added = new.by_callers.ended - old.per_minute / 60 * new.span_s
                     doubt = (
-                        Doubt.FEW_CALLS if self.profile.exposure and added * 2 >= finding.bad else finding.doubt
+                        Doubt.FEW_CALLS
+                        if self.profile.exposure and added * 2 >= finding.bad
+                        else finding.doubt
                     )
                 else:
                     is_added = self._may_be_outside(finding) and not lacks_successes

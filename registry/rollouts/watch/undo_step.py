@@ -91,7 +91,8 @@ class Undo:
             return False
         is_partial = any(is_irreversible(plan.before, revision) for revision in self._revisions)
         outcome = Outcome.STUCK if is_partial else Outcome.UNDONE
-        self._last = self._taken_as = await self._end(outcome, before, plan, self._number)
+        self._taken_as = await self._end(outcome, before, plan, self._number)
+        self._last = self._taken_as
         return True
 
     async def reverse(self, why: Finding, move: Move, callers: Collection[str]) -> bool:

@@ -68,11 +68,8 @@ class Check:
         self.is_over = False
         self.is_no_worse = not before.calls.successes
 
-    def find_harm(self, reports: Reports, now_s: float, *, is_served: bool) -> Finding | None:
-        """Returns the figures once callers have fared worse for LASTING_S. Call it once a second.
-
-        `is_served` is whether the destination is still known to serve. If not, only good calls save the step.
-        """
+    def find_harm(self, reports: Reports, now_s: float) -> Finding | None:
+        """Returns the figures once callers have fared worse for LASTING_S. Call it once a second."""
         span_s = now_s - self._worse_since_s
         if span_s <= 0:
             return None
@@ -85,7 +82,7 @@ class Check:
             self.is_over = now_s >= self._began_s + CHECK_S
             return None
         is_last = span_s >= CHECK_S
-        is_worse = _is_worse(after, before) or not is_served or (is_last and _judge(after, before).findings)
+        is_worse = _is_worse(after, before) or (is_last and _judge(after, before).findings)
         has_lost_successes = after.successes * 60 / span_s * GROWTH < self._before.successes_per_minute
         if span_s >= LASTING_S and is_worse and has_lost_successes:
             return Finding(Kind.PUT_BACK, after.failed, after.ended, before.failed, before.ended)

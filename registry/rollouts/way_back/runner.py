@@ -144,8 +144,7 @@ class WayBack:
             check.is_over = True
             return
         move = taken.move = taken.move or await step.find_move()
-        is_served = self._can_serve(move.destinations)
-        worse = check.find_harm(self._reports(step, move), self._aggregator.now(), is_served=is_served)
+        worse = check.find_harm(self._reports(step, move), self._aggregator.now())
         if worse:
             callers = self._callers(step, move)
             is_reversed = self._can_serve(move.origins) and await step.reverse(worse, move, callers)

@@ -26,7 +26,7 @@ def blind_step_back() -> None:
     from registry.rollouts.way_back.destinations import Destination
 
     _replace(Destination, "can_serve", lambda *_: True)
-    _replace(Check, "find_harm", lambda *_, **__: None)
+    _replace(Check, "find_harm", lambda *_: None)
 
 
 @planted

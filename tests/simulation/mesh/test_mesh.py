@@ -48,3 +48,18 @@ def test_wrong_flag_is_no_finding(flags):
 def test_planted_fault_replaces_code_that_exists(fault):
     done = simulate(f"--plant={fault}", "--seed=1", "--steps=")
     assert "seed 1 " in done.stdout, done.stderr
+
+
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(1, marks=pytest.mark.system),
+        *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 31)),
+    ],
+)
+def test_automatic_step_beside_lost_machine_leaves_callers_no_worse_off(seed):
+    """The first step that fits the layout is taken."""
+    steps = ",".join(f"release-beside-lost-machine:{100 * seed + at}" for at in range(25))
+    done = simulate(f"--seed={seed}", f"--steps={steps}")
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert seed > 1 or "callers were worse off for" in done.stdout

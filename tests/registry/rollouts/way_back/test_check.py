@@ -22,7 +22,6 @@ class Scene(NamedTuple):
     reversed_by_s: int | None = None
     rate: int = 10
     bad: str = "failed"
-    is_served: bool = True
     scans: int = 0  # bad calls a second that an outsider adds after the step
 
 
@@ -37,11 +36,10 @@ SCENES = {
     "a short outage": Scene(always(0.1), lambda second: 3 < second < 11),
     "an outage that outlasts its cause": Scene(lambda second: second > -2, lambda second: second < 20),
     "a scanner": Scene(always(0.1), always(0), rate=40, scans=40),
-    "an agent is lost": Scene(always(0.4), always(0), is_served=False),
     "dead": Scene(always(0.4), always(1), 13),
     "frozen, with impatient clients": Scene(always(0.4), always(1), 13, bad="unanswered"),
     "dies later": Scene(always(0.4), lambda second: second > 25, 38),
-    "lost, with few calls": Scene(always(0.3), always(1), 14, rate=1, is_served=False),
+    "dead, with few calls": Scene(always(0.3), always(1), 35, rate=1),
     "a retry is gone": Scene(always(0.28), always(0.43), 45, rate=50),
 }
 
@@ -72,7 +70,7 @@ def play(scene: Scene, seed: int) -> tuple[int | None, int | None]:
     said_s = None
     for second in range(1, 100):
         calls.pass_second(scene.after(second), scene.scans)
-        if check.find_harm(calls.reports, second, is_served=scene.is_served):
+        if check.find_harm(calls.reports, second):
             return second, said_s
         if check.is_no_worse or check.is_over:
             said_s = said_s or second
