@@ -35,7 +35,7 @@ class Measure(NamedTuple):
     """A kind of bad call. `field` is the one of `Calls` that counts it.
 
     Its share may exceed the old one by `margin`, or else be at most `limit`. Calls that have not ended have
-    no share, so their `limit` is a number of calls.
+    no share. They are compared with their `usual` number, which counts as at least `margin`.
     """
 
     field: str
@@ -43,15 +43,16 @@ class Measure(NamedTuple):
     margin: float = 0.0
     limit: float | None = None
     slow_above_s: float = 0.0
+    usual: float = 0.0
 
 
 FAILED = Measure("failed", Kind.FAILED, 0.005)
 REJECTED = Measure("rejected", Kind.REJECTED, 0.02)
 CANCELLED = Measure("cancelled", Kind.UNANSWERED, 0.01)
 SLOW = Measure("fine", Kind.SLOW, 0.01)
-HUNG = Measure("hung", Kind.WAITING, limit=0.1)
-WAITING = Measure("waiting", Kind.WAITING, limit=0.1)
-OPEN = Measure("open", Kind.OPEN, limit=2.0)
+HUNG = Measure("hung", Kind.WAITING, 0.1)
+WAITING = Measure("waiting", Kind.WAITING, 0.1)
+OPEN = Measure("open", Kind.OPEN, 5)
 SENT = Measure("ended", Kind.UNDELIVERED, 0.02)  # to count those that did not arrive
 MISSING = Measure("successes", Kind.MISSING, 0.2)
 

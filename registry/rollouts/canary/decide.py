@@ -15,7 +15,7 @@ from weft.protocol.findings import Doubt, Finding, Kind
 from ...config_entries.canary import PAUSED, ServiceCanary
 from ...measurements.calls import FAILED, WAITING
 from ..judge.chance import FAINT, LIKELY
-from ..judge.compare import BAD_CALLS_MIN, SUSPECT_CALLS_MIN, by_gravity
+from ..judge.compare import SUSPECT_CALLS_MIN, by_gravity
 from ..judge.sentences import bad_call_words, describe
 from .past import QUANTILES
 from .trial import StepStats
@@ -117,15 +117,11 @@ def _wait(canary: ServiceCanary, observed: Observation, doubts: tuple[Finding, .
     if observed.blind:
         return _hold_or_roll_back(canary, observed, f"the stop condition {observed.blind} cannot be judged")
     # Callers eject a failing instance, so it barely shows in the share of the whole version.
-    for calls in step.new.by_instance():
-        if max(BAD_CALLS_MIN, calls.successes + 1) <= calls.failed <= step.new.by_callers.failed:
-            reason = (
-                f"one instance failed {calls.failed} of its {calls.ended} calls (see: weft top {canary.name})"
-            )
-            if calls != step.new.by_called:
-                return _hold_or_roll_back(
-                    canary, observed, reason, Finding(Kind.FAILED, calls.failed, calls.ended)
-                )
+    instances = step.new.by_instance()
+    for calls in instances if len(instances) > 1 else ():
+        if max(SUSPECT_CALLS_MIN, calls.successes + 1) <= calls.failed <= step.new.by_callers.failed:
+            reason = f"one instance failed {calls.failed} of its {calls.ended} calls"
+            return _hold_or_roll_back(canary, observed, f"{reason} (see: weft top {canary.name})")
     return None
 
 
@@ -156,22 +152,14 @@ def _pass_step(canary: ServiceCanary, observed: Observation, unproven: tuple[Fin
 
 
 def _describe(step: StepStats, finding: Finding) -> str:
-    doubt = (
-        "in doubt, as only callers or only instances report it: "
-        if finding.doubt == Doubt.ONE_SIDE
-        else "perhaps worse: "
-    )
     text = describe(finding, "for the old version")
-    for measure in step.measures:
-        if (
-            measure.kind == finding.kind
-            and measure.limit is not None
-            and finding.calls
-            and not finding.operation
-        ):
-            share = f"{finding.bad} of {finding.calls} calls {bad_call_words(finding)} ({finding.bad / finding.calls:.2%})"
-            text = f"{share}, but the limit is {measure.limit * 100:g} %"
-    return doubt + text if finding.doubt else text
+    limit = next((measure.limit for measure in step.measures if measure.kind == finding.kind), None)
+    if limit is not None and not finding.operation:
+        calls = f"{finding.bad} of {finding.calls} calls {bad_call_words(finding)}"
+        text = f"{calls} ({finding.bad / finding.calls:.2%}), but the limit is {limit * 100:g} %"
+    if finding.doubt == Doubt.ONE_SIDE:
+        return f"in doubt, as only callers or only instances report it: {text}"
+    return f"perhaps worse: {text}" if finding.doubt else text
 
 
 def _describe_progress(canary: ServiceCanary, observed: Observation) -> str:

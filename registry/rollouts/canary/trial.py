@@ -26,7 +26,7 @@ from ...measurements.meter import Meter
 from ...measurements.operations import Operation
 from ...measurements.sample import Sample, Trust
 from ..judge.chance import LIKELY, surprise_of_count
-from ..judge.compare import Standard, by_gravity, is_suspect, judge, judge_operation, usual_calls, with_usual
+from ..judge.compare import Standard, by_gravity, is_suspect, judge, judge_operation, usual_calls
 from .past import QUANTILES, PreviousSteps
 
 BASELINE_PART = 4  # the old version needs 1/4 of the new version's calls, or 1/4 of MinRequests
@@ -86,9 +86,9 @@ class StepStats:
         slow = self.new.count(SLOW._replace(slow_above_s=1)).bad
         lasting = slow and slow * self.new.by_callers.quantile_s(1) / max(1, self.new.span_s)
         waiting = self._at_full_traffic(self.old_peak.waiting, self.past.waiting) * self.traffic_share
-        measures += (with_usual(measure, max(waiting, lasting)) for measure in (HUNG, WAITING))
+        measures += (measure._replace(usual=max(waiting, lasting)) for measure in (HUNG, WAITING))
         open_calls = self._at_full_traffic(self.old_peak.open, self.past.open) * self.traffic_share
-        return (*measures, with_usual(OPEN, max(open_calls, lasting))) if compares else tuple(measures)
+        return (*measures, OPEN._replace(usual=max(open_calls, lasting))) if compares else tuple(measures)
 
     def standard(self, suspicion: float, *, is_final: bool) -> Standard:
         canary = self.canary

@@ -5,12 +5,14 @@ the way back its result with what it replaced. docs/design/judge.md has the rule
 """
 
 import math
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from enum import Enum, auto
 from typing import NamedTuple
 
 from weft.protocol.findings import Doubt, Finding, Kind
 from weft.protocol.stop_conditions import REQUESTS_MIN
+from weft.telemetry.histogram import FINE_BOUNDS_S
 
 from ...measurements.calls import (
     FAILED,
@@ -43,7 +45,6 @@ DEAD_CALLS_MIN = 10  # so many bad calls without a good one need no statistics
 SUSPECT_CALLS_MIN = 3
 FAILED_SHARE_MAX = 0.2  # calls have worked if no more of them were bad
 USUAL_WAIT_FACTOR = 1.5  # the number of calls that have not ended may grow by this factor
-_STATUSES = Kind.FAILED, Kind.REJECTED, Kind.UNANSWERED
 
 
 class Result(Enum):
@@ -93,19 +94,13 @@ def is_suspect(operation: Calls, standard: Standard) -> bool:
 
 
 def judge_operation(new: Calls, old: Calls, whole: Sample, standard: Standard) -> Finding | None:
-    """Judges one method, route or path of the `whole` sample. Only its median counts, and only if far slower."""
-    shares = (
-        measure._replace(margin=max(WIDE_MARGIN, measure.limit or 0), limit=None)
-        for measure in standard.measures
-        if measure.kind in _STATUSES
-    )
-    own = Standard(
-        (*(measure for measure in shares if measure.margin < 1), with_usual(HUNG, old.waiting)),
-        standard.quantiles[:1] if old.successes * 2 > old.ended else (),
-        FAR_SLOWER,
-        tests=standard.tests,
-        is_operation=True,
-    )
+    """Judges one method, route or path of the `whole` sample. A fixed limit only widens its margin."""
+    measures = [HUNG._replace(usual=old.waiting)]
+    for measure in standard.measures:
+        if measure.kind in (Kind.FAILED, Kind.REJECTED, Kind.UNANSWERED) and measure.limit != 1:
+            measures.append(measure._replace(margin=max(WIDE_MARGIN, measure.limit or 0), limit=None))
+    median = standard.quantiles[:1] if old.successes * 2 > old.ended else ()  # errors are often quick
+    own = Standard(tuple(measures), median, FAR_SLOWER, tests=standard.tests, is_operation=True)
     for finding in judge(Part(new, whole), Sample.of(old), own).findings:
         return finding._replace(doubt=Doubt.FEW_CALLS) if finding.doubt == Doubt.CHANCE else finding
     return None
@@ -118,11 +113,6 @@ def by_gravity(findings: Iterable[Finding]) -> tuple[Finding, ...]:
 def gravity(finding: Finding) -> tuple[int, bool]:
     """A method or a path says more than the route that leads to it, or than all calls together."""
     return Doubt.rank(finding.doubt), not finding.operation.startswith((METHOD, PATH))
-
-
-def with_usual(measure: Measure, usual: float) -> Measure:
-    """Returns a measure of calls that have not ended, for a service that usually has so many."""
-    return measure._replace(limit=max(measure.limit or 0, usual * USUAL_WAIT_FACTOR))
 
 
 def usual_calls(earlier: Calls, latest: Calls) -> Calls:
@@ -154,7 +144,8 @@ def _examine_latency(
 ) -> Finding | None:
     """A quantile has moved if more calls exceed the slowed value than exceeded the old one."""
     measure = SLOW._replace(slow_above_s=standard.slowdown.above_s(old_s))
-    _, _, *sides = old.count(SLOW._replace(slow_above_s=old_s))
+    bucket_end_s = FINE_BOUNDS_S[bisect_left(FINE_BOUNDS_S, old_s, hi=len(FINE_BOUNDS_S) - 1)]
+    _, _, *sides = old.count(SLOW._replace(slow_above_s=bucket_end_s))
     by_callers, by_called = (Share(max(bad, round(calls * (1 - quantile))), calls) for bad, calls in sides)
     before = Count(by_callers.good, by_callers.bad, by_callers, by_called)
     return _examine_share(new.count(measure), before, old.by_callers.share(measure), measure, standard)
@@ -166,41 +157,42 @@ def _examine_share(
     """`alike` are the old calls that were as bad as the new ones. Each side is compared with itself."""
     if not (new.by_callers.bad or new.by_called.bad):
         return None
-    confirmed = Share(new.bad, new.by_callers.calls)
     has_worked = measure.limit is None and alike.calls > 0 and alike.value <= FAILED_SHARE_MAX
+    confirmed = Share(new.bad, new.by_callers.calls)
     warm = Share(new.bad, max(confirmed.calls, standard.warm_up))
-    bad_min = DEAD_CALLS_MIN if standard.is_operation else BAD_CALLS_MIN
-    proof = standard.proof + math.log(standard.tests) * standard.is_operation
-    is_proven = new.bad >= bad_min and _surprise(warm, Share(old.bad, old.by_callers.calls), measure) > proof
-    is_dead = has_worked and new.bad >= DEAD_CALLS_MIN and not warm.good
-    if is_proven or is_dead or (standard.is_final and _is_over_limit(confirmed, measure)):
+    is_dead = has_worked and warm.bad >= DEAD_CALLS_MIN and not warm.good
+    is_proven = _is_proof(warm, Share(old.bad, old.by_callers.calls), measure, standard)
+    if is_dead or is_proven or _is_over_limit(confirmed, measure, standard):
         return _finding(measure, confirmed, old.by_callers, Doubt.NONE)
 
     sides = (new.by_callers, old.by_callers), (new.by_called, old.by_called)
     surprise, after, before = max((_surprise(*side, measure), *side) for side in sides)
-    is_one_sided = after.bad - new.bad > new.bad
-    if (surprise > proof and after.bad >= bad_min) or (standard.is_final and _is_over_limit(after, measure)):
-        return _finding(measure, after, before, Doubt.ONE_SIDE if is_one_sided else Doubt.CHANCE)
-    if (
-        surprise > standard.suspicion + math.log(standard.tests)
-        and after.bad >= SUSPECT_CALLS_MIN * standard.is_operation
-    ):
+    is_plain = _is_proof(after, before, measure, standard) or _is_over_limit(after, measure, standard)
+    if is_plain and after.bad > 2 * new.bad:
+        return _finding(measure, after, before, Doubt.ONE_SIDE)
+    if is_plain or surprise > standard.suspicion + math.log(standard.tests):
         return _finding(measure, after, before, Doubt.CHANCE)
-    if _looks_worse(new.by_callers, old.by_callers, has_worked, measure, standard):
+    if _looks_worse(new.by_callers, old.by_callers, measure, standard, has_worked=has_worked):
         return _finding(measure, new.by_callers, old.by_callers, Doubt.FEW_CALLS)
     return None
 
 
-def _looks_worse(new: Share, old: Share, has_worked: bool, measure: Measure, standard: Standard) -> bool:
+def _is_proof(new: Share, old: Share, measure: Measure, standard: Standard) -> bool:
+    surprise = _surprise(new, old, measure)
+    if standard.is_operation:
+        return new.bad >= DEAD_CALLS_MIN and surprise > standard.proof + math.log(standard.tests)
+    return new.bad >= BAD_CALLS_MIN and surprise > standard.proof
+
+
+def _looks_worse(new: Share, old: Share, measure: Measure, standard: Standard, *, has_worked: bool) -> bool:
     """Few calls make every difference look like chance, which must not count in favour of the new ones."""
     if standard.is_operation:
         return has_worked and new.bad >= SUSPECT_CALLS_MIN and not new.good
     if measure.limit is not None or measure.kind is Kind.SLOW:
         return False
-    is_far_worse = surprise_of_share(new, old.value * GROWTH + WIDE_MARGIN) > LIKELY + math.log(
-        standard.tests
-    )
-    return is_far_worse or (new.bad > 0 and has_worked and not (new.good or old.bad))
+    if has_worked and new.bad and not (new.good or old.bad):
+        return True
+    return surprise_of_share(new, old.value * GROWTH + WIDE_MARGIN) > LIKELY + math.log(standard.tests)
 
 
 def _surprise(new: Share, old: Share, measure: Measure) -> float:
@@ -209,28 +201,28 @@ def _surprise(new: Share, old: Share, measure: Measure) -> float:
     return surprise_of_shares((new.bad - new.calls * measure.margin) / GROWTH, new.calls, old)
 
 
-def _is_over_limit(share: Share, measure: Measure) -> bool:
-    return measure.limit is not None and share.value > measure.limit
+def _is_over_limit(share: Share, measure: Measure, standard: Standard) -> bool:
+    return standard.is_final and measure.limit is not None and share.value > measure.limit
 
 
 def _examine_unended(new: Count, measure: Measure, standard: Standard) -> Finding | None:
     """Long polls and streams stay open on purpose, so only hung calls prove anything."""
-    limit = measure.limit or 0
+    limit = max(measure.margin, measure.usual * USUAL_WAIT_FACTOR)
     reported = max(new.by_callers.bad, new.by_called.bad)
     surprise = surprise_of_count(reported, limit)
-    if surprise <= LIKELY + math.log(standard.tests):
+    if surprise <= standard.suspicion + math.log(standard.tests):
         return None
     doubt = Doubt.CHANCE
     if measure.field == HUNG.field and surprise > standard.proof:
         doubt = Doubt.NONE if surprise_of_count(new.bad, limit) > standard.proof else Doubt.ONE_SIDE
-    return Finding(measure.kind, reported, old_bad=round(limit / USUAL_WAIT_FACTOR), doubt=doubt)
+    return Finding(measure.kind, reported, old_bad=round(measure.usual), doubt=doubt)
 
 
 def _examine_successes(new: Sample, old: Sample, measure: Measure, standard: Standard) -> Finding | None:
     """A total outage reports no failures. But it looks just like a caller that has stopped."""
     after, before = (sample.by_callers.successes for sample in (new, old))
     surprise = surprise_of_loss(after, new.span_s * (1 - measure.margin), before, old.span_s)
-    if surprise <= standard.suspicion:
+    if surprise <= standard.suspicion + math.log(standard.tests):
         return None
     per_minute = round(after / new.span_s * 60)
     return Finding(

@@ -292,7 +292,7 @@ def _had_no_denials(state: State, effect: Effect, minute: Traffic) -> bool:
 
 
 def _error_counts(hour: Figures, slices: Sequence[Calls]) -> tuple[int, int, int, int]:
-    """Returns (calls, failed calls, calls, rejected calls). If the minute had few, the hour's failures count."""
+    """Returns (calls, failed calls, calls, rejected calls). A quiet edge gets the hour's failures."""
     minute = usual_calls(Calls.total(slices[2:]), Calls.total(slices[:2]))
     failures = minute
     if minute.ended < REQUESTS_MIN:

@@ -19,7 +19,6 @@ from ..judge.compare import (
     is_suspect,
     judge,
     judge_operation,
-    with_usual,
 )
 from .operation_baseline import EarlierCalls
 
@@ -47,7 +46,7 @@ class WatchedEdge:
         return self._as_callers(self.meter.whole(now_s, trust))
 
     def windows(self, now_s: float, trust: Trust) -> list[Sample]:
-        """Returns the calls since the proxies obey, and the recent ones, which no earlier successes dilute."""
+        """Returns the calls since the proxies obey, and the recent ones, which no early successes dilute."""
         recent = self.meter.recent(now_s, trust)
         if not self.obeyed:
             return []
@@ -74,14 +73,16 @@ class WatchedEdge:
             answered = answered.with_quantiles(
                 {0.5: self.profile.p50_us / 1e6, 0.9: self.profile.p90_us / 1e6}
             )
-        for before, measures in (failed, (FAILED, with_usual(HUNG, old.waiting))), (answered, (REJECTED,)):
+        for before, measures in (failed, (FAILED, HUNG._replace(usual=old.waiting))), (answered, (REJECTED,)):
             for finding in judge(new, Sample.of(before), standard._replace(measures=measures)).findings:
                 if (finding.kind, finding.doubt) == (Kind.SLOW, Doubt.CHANCE):
                     continue  # latency differs much between two minutes
                 if finding.kind == Kind.SLOW:
                     added = new.by_callers.ended - old.per_minute / 60 * new.span_s
                     doubt = (
-                        Doubt.FEW_CALLS if self.profile.exposure and added * 2 >= finding.bad else finding.doubt
+                        Doubt.FEW_CALLS
+                        if self.profile.exposure and added * 2 >= finding.bad
+                        else finding.doubt
                     )
                 else:
                     is_added = self._may_be_outside(finding) and not lacks_successes

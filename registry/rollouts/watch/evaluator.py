@@ -240,7 +240,9 @@ class ChangeEvaluator:
             for at, rate in enumerate(own):
                 by_proxy[destination if source == OUTSIDE else source, at].append(rate)
         for group in by_proxy.values():
-            for pair, loss in find_losses(group, now_s - max(self.began_s, self._complete_since_s)):
+            for pair, loss in find_losses(
+                group, now_s - max(self.began_s, self._complete_since_s), len(rates)
+            ):
                 if not self._denials.get(pair):
                     # The missing successes may be in the missing reports.
                     yield pair, loss._replace(doubt=Doubt.FEW_CALLS) if self.has_losses else loss

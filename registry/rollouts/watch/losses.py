@@ -21,7 +21,7 @@ from ...measurements.flows import Pair
 from ...measurements.meter import RECENT_S
 from ...measurements.sample import Sample
 from ...measurements.window import SPAN_S
-from ..judge.compare import BAD_CALLS_MIN, SUSPECT_CALLS_MIN, Standard, judge
+from ..judge.compare import BAD_CALLS_MIN, DEAD_CALLS_MIN, SUSPECT_CALLS_MIN, Standard, judge
 
 CEASED = 0.1  # of the expected successes
 
@@ -65,7 +65,7 @@ def successes(calls: Calls, profile: Profile) -> int:
     return calls.successes if profile.counts_redirects else max(0, calls.successes - calls.redirected)
 
 
-def find_losses(rates: Sequence[Rate], watched_s: float) -> Iterator[tuple[Pair, Finding]]:
+def find_losses(rates: Sequence[Rate], watched_s: float, tests: int) -> Iterator[tuple[Pair, Finding]]:
     refused = sum(rate.extra_bad for rate in rates if rate.old.source == OUTSIDE)
     all_extra = sum(rate.extra_bad for rate in rates)
     # What the edges have gained that may take another's calls: those of a shifted edge may go to any.
@@ -76,11 +76,12 @@ def find_losses(rates: Sequence[Rate], watched_s: float) -> Iterator[tuple[Pair,
     }
     variance = {key: sum(rate.variance for rate in own) for key, own in takers.items()}
     for rate in rates:
-        old, profile, new, _ = rate
+        old = rate.old
+        profile = rate.profile
         pair = old.source, old.destination
         good = rate.good + round(gained[profile.is_shifted])
         extra_bad = all_extra if profile.exposure == Exposure.DIRECT else rate.extra_bad + refused
-        if finding := _judge_rate(rate, good):
+        if rate.expected >= DEAD_CALLS_MIN and (finding := _judge_rate(rate, good, tests)):
             hidden = 3 * math.sqrt(max(0, variance[profile.is_shifted] - rate.variance * profile.is_shifted))
             yield pair, _weigh(rate, finding, extra_bad, hidden, is_early=watched_s <= RECENT_S)
         elif not good and rate.expected >= BAD_CALLS_MIN:
@@ -95,10 +96,13 @@ def find_losses(rates: Sequence[Rate], watched_s: float) -> Iterator[tuple[Pair,
             yield pair, Finding(Kind.UNPARSED, round(refused))
 
 
-def _judge_rate(rate: Rate, good: int) -> Finding | None:
+def _judge_rate(rate: Rate, good: int, tests: int) -> Finding | None:
     measured_s = rate.profile.measured_s or SPAN_S
     old = Sample.of(Calls(round(rate.old.per_minute / 60 * measured_s)), measured_s)
-    return next(iter(judge(Sample.of(Calls(good), rate.span_s), old, Standard((MISSING,))).findings), None)
+    return next(
+        iter(judge(Sample.of(Calls(good), rate.span_s), old, Standard((MISSING,), tests=tests)).findings),
+        None,
+    )
 
 
 def _weigh(rate: Rate, loss: Finding, extra_bad: float, hidden: float, *, is_early: bool) -> Finding:

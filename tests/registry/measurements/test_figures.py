@@ -7,9 +7,9 @@ from bisect import bisect_left
 import pytest
 
 from registry.measurements import history, window
+from registry.measurements.calls import Calls
 from registry.measurements.errors import InvalidMeasurement
 from registry.measurements.flows import Figures, Flow, LeftOut, Reports, Traffic, sum_reports, to_figures
-from registry.measurements.calls import Calls
 from registry.measurements.reasons import REASONS
 from registry.measurements.tally import FINE, Edge, Tally
 from registry.measurements.wire import NOT_ALLOWED, parse_sidecar_calls

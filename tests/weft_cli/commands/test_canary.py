@@ -216,7 +216,7 @@ def drawn(row: dict[str, Any]) -> str:
 
 
 def test_live_view_shows_weight_call_statistics_and_history() -> None:
-    live = {"Requests": 1290, "ErrorRate": 0.001, "P99Ms": 12.1, "Next": "good so far, 34s of 1m0s"}
+    live = {"Requests": 1290, "ErrorRate": 0.001, "P99Ms": 12.1, "Next": "no worse so far, 34s of 1m0s"}
     history = [{"Time": "2026-03-01T09:31:01.000Z", "Event": "step", "Weight": 25, "Reason": "good"}]
     row = {
         "Name": "orders",
@@ -229,7 +229,7 @@ def test_live_view_shows_weight_call_statistics_and_history() -> None:
     told = drawn(row).splitlines()
     assert told[0] == "orders → v2  running  step 2 of 3"
     assert told[1] == "█" * 10 + "·" * 29 + "┊" + "  25 %"
-    assert told[2] == "1290 calls, 0.10 % failed, p99 12.1 ms; good so far, 34s of 1m0s"
+    assert told[2] == "1290 calls, 0.10 % failed, p99 12.1 ms; no worse so far, 34s of 1m0s"
     assert told[3].split() == ["09:31:01", "step", "25", "%", "good"]
     assert "no calls yet" in drawn(row | {"Live": live | {"Requests": 0}})
     assert "calls" not in drawn({key: value for key, value in row.items() if key != "Live"})

@@ -165,7 +165,7 @@ async def test_new_leader_does_not_pass_the_end_of_an_export_that_the_log_knows_
 @pytest.mark.parametrize(
     ("calls", "strict", "expected"),
     [
-        ({200: 17, 500: 3}, True, "undone"),
+        ({200: 17, 500: 3}, True, "in-doubt"),
         ({200: 17, 500: 3}, False, "in-doubt"),
         ({200: 17, 404: 3}, False, "in-doubt"),
         ({200: 39, 500: 1}, True, "good"),

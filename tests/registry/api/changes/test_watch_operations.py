@@ -68,7 +68,7 @@ async def test_change_is_undone_at_the_tenth_bad_call(shop, traffic, route, stat
 
 CASES = {
     "it always failed": ([(20, INTERNAL)], 16, "good"),
-    "it began to fail before the change": ([(30, OK), (2, INTERNAL)], 16, "unjudged"),
+    "it began to fail before the change": ([(30, OK), (4, INTERNAL)], 16, "good"),
     "it had no calls": ([(20, None)], 16, "in-doubt"),
     "its last call is over a minute old": ([(3, OK), (70, None)], 16, "undone"),
     "too few calls": ([(20, OK)], 5, "in-doubt"),

@@ -1,17 +1,13 @@
 """Which step follows: tables of what is seen, and a sample of the simulation."""
 
-import math
 from dataclasses import replace
 from typing import Any
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from registry.config_entries.canary import PAUSED, RUNNING, CanaryStatus, ServiceCanary
-from registry.measurements.sample import Trust
 from registry.measurements.gauges import STALL_S
-from registry.measurements.meter import RECENT_S
+from registry.measurements.sample import Trust
 from registry.measurements.tally import Edge, Tally
 from registry.rollouts.canary.decide import Action, Decision, Observation, decide
 from registry.rollouts.canary.past import PreviousSteps
@@ -70,8 +66,8 @@ POLLED = PreviousSteps.from_stored(
 TABLE: dict[str, tuple[Any, Action, str]] = {
     "alike": (case(HALF, calls(1000, 30), calls(1000, 28)), ON, "good: 1000 calls, 3.00% failed"),
     "the last step": (case(FULL, FINE, past=POLLED), LAST, "good: 1000 calls"),
-    "before the end": (case(HALF, FINE, FINE, 30), HOLD, "good so far, 30s of 1m0s"),
-    "more failures": (case(HALF, calls(1000, 100), FINE, 5), BACK, "(10.00%), against 0.00% for the old"),
+    "before the end": (case(HALF, FINE, FINE, 30), HOLD, "no worse so far, 30s of 1m0s"),
+    "more failures": (case(HALF, calls(1000, 100), FINE, 5), BACK, "(10.0%), against 0.0% for the old"),
     "perhaps more": (case(HALF, calls(200, 8), calls(200, 1)), HOLD, "perhaps worse: 8 of 200 calls failed"),
     "perhaps, to the end": (case(HALF, calls(2000, 40), calls(2000, 20), 600), ON, "good"),
     "likely, to the end": (case(HALF, calls(2000, 70), calls(2000, 20), 600), BACK, "did not pass"),
@@ -95,26 +91,27 @@ TABLE: dict[str, tuple[Any, Action, str]] = {
     "404 at 100 %": (case(FULL, calls(50, client_errors=50), past=POLLED), BACK, "got a 4xx answer"),
     "404 allowed": (case(canary(max_4xx_percent=60), calls(200, client_errors=100), FINE), ON, "good"),
     "slower": (case(HALF, calls(100, seconds=0.06), FINE, 5), BACK, "100 of 100 calls took longer than"),
-    "a slow tail": (case(HALF, calls(1000, slow=80), FINE), BACK, "80 of 1000 calls took longer than"),
+    "a slow tail": (case(HALF, calls(1000, slow=80), FINE), BACK, "80 of 1,000 calls took longer than"),
     "a little slower": (case(HALF, calls(10**5, 0, 0.0006), calls(10**5, 0, 0.0003)), ON, "good"),
     "not compared": (case(canary(no_compare=True), calls(200, 0, 0.5, client_errors=200), FINE), ON, "good"),
     "nothing to compare": (case(HALF, calls(1000, 11)), BACK, "(1.10%), but the limit is 1 %"),
     "it says so": (case(HALF, FINE), ON, "the old version had no calls to compare with"),
     "as dead as the old": (case(HALF, calls(500, 500), calls(500, 500)), HOLD, "0 of 100 calls"),
     "just within the limits": (case(LIMITED, calls(1000, 10, 0.26, slow=10), FINE), ON, "good"),
+    "half of all calls fail": (case(HALF, calls(1000, 500), FINE, 30, own=FINE), HOLD, "500 of 1,000 calls"),
     "one failure more": (case(LIMITED, calls(1000, 11), calls(1000, 50)), BACK, "but the limit is 1 %"),
-    "one more, before the end": (case(LIMITED, calls(1000, 11), FINE, 30), HOLD, "good so far"),
+    "one more, before the end": (case(LIMITED, calls(1000, 11), FINE, 30), HOLD, "no worse so far"),
     "ten failures": (case(LIMITED, calls(10, 10), FINE, 2), BACK, "10 of 10 calls failed"),
-    "nine may be chance": (case(LIMITED, calls(9, 9), FINE, 2), HOLD, "0 of 100 calls that are needed"),
-    "none is allowed": (case(canary(max_error_percent=0.0), calls(100, 1), FINE, 2), BACK, "1 of 100 calls"),
+    "nine may be chance": (case(LIMITED, calls(9, 9), FINE, 2), HOLD, "perhaps worse: 9 of 9 calls"),
+    "none is allowed": (case(canary(max_error_percent=0.0), calls(101, 1), FINE), BACK, "1 of 101 calls"),
     "over the p99": (case(LIMITED, calls(100, seconds=0.34), FINE), BACK, "took longer than 300ms"),
-    "one call hangs": (case(HALF, calls(1000, waiting=1), FINE), HOLD, "1 call waits unanswered"),
-    "calls stay hung": (case(HALF, calls(1000, waiting=9), FINE), BACK, "9 calls wait unanswered"),
+    "one call hangs": (case(HALF, calls(1000, waiting=1), FINE), HOLD, "calls wait unanswered: 1 now"),
+    "calls stay hung": (case(HALF, calls(1000, waiting=9), FINE, 600), BACK, "unanswered: 9 now"),
     "long polls": (case(HALF, calls(1000, waiting=25), calls(1000, waiting=20)), ON, "good"),
     "long polls at 100 %": (case(FULL, calls(1000, waiting=45), past=POLLED), LAST, "good"),
-    "far more than polls": (case(FULL, calls(1000, waiting=400), past=POLLED), BACK, "where about 40"),
-    "answers never end": (case(HALF, calls(1000, open=30), FINE), BACK, "30 calls stay open"),
-    "they begin to pile up": (case(HALF, calls(200, open=30), FINE, 9), HOLD, "30 calls stay open"),
+    "far more than polls": (case(FULL, calls(1000, waiting=400), past=POLLED), HOLD, "400 now, 40 for"),
+    "answers never end": (case(HALF, calls(1000, open=30), FINE, 600), BACK, "calls stay open: 30 now"),
+    "they begin to pile up": (case(HALF, calls(200, open=30), FINE, 9), HOLD, "calls stay open: 30 now"),
     "a few streams": (case(HALF, calls(1000, open=5), FINE), ON, "good"),
     "streams like the old": (case(HALF, calls(1000, open=30), calls(1000, open=25)), ON, "good"),
     "streams at 100 %": (case(FULL, calls(1000, open=45), past=POLLED), LAST, "good"),
@@ -130,9 +127,9 @@ TABLE: dict[str, tuple[Any, Action, str]] = {
     "a fail-over hides it": (
         case(HALF, FINE, FINE, own=calls(300)),
         HOLD,
-        "700 calls for v2 did not reach it",
+        "700 of 1,000 calls did not reach it",
     ),
-    "borne out by nobody": (case(HALF, FINE, FINE, own=calls(9)), HOLD, "callers report 1000, the"),
+    "borne out by nobody": (case(HALF, FINE, FINE, own=calls(9)), HOLD, "991 of 1,000 calls did not"),
     "it has died": (case(HALF, FINE, FINE, has_instances=False), HOLD, "v2 has no healthy instance"),
     "calls wait for the dead": (
         case(HALF, calls(50, waiting=3), FINE, 5, has_instances=False),
@@ -149,7 +146,7 @@ TABLE: dict[str, tuple[Any, Action, str]] = {
     "patience is two intervals": (case(canary(patience_ms=1), calls(99), calls(99), 119), HOLD, "99 of 100"),
     "no calls": (case(FIRST, Tally(), at=599), HOLD, "0 of 100 calls"),
     "no calls for too long": (case(FIRST, Tally(), at=600), BACK, "did not pass within 10m0s"),
-    "a new leader": (case(HALF, FINE, FINE, 700, began=690), HOLD, "good so far, 10s of 1m0s"),
+    "a new leader": (case(HALF, FINE, FINE, 700, began=690), HOLD, "no worse so far, 10s of 1m0s"),
     "leaders that come and go": (case(HALF, FINE, FINE, 6000, began=5995), BACK, "did not pass"),
     "a clock that is ahead": (case(HALF, FINE, FINE, waited_s=10), HOLD, "10s of 1m0s"),
     "edited": (case(HALF, FINE, splitter_index=9), END, "changed at index 9 by somebody else"),
@@ -178,7 +175,7 @@ def test_recent_failures_are_not_diluted_by_long_healthy_step() -> None:
             trial.new.add(second, edge, calls(10**6) if second == 1 else calls(100, 100 * (second > 100)))
             trial.old.add(second, edge, calls(100))
         measured = trial.measure(it, second, Trust.BOTH_SIDES, Trust.BOTH_SIDES)
-    assert decide(it, Observation(102, 7, True, measured)).reason.endswith("in the last 30 s")
+    assert decide(it, Observation(102, 7, True, measured)).reason.startswith("200 of 2,700 calls failed")
 
 
 def followed(it: ServiceCanary, told: Any, own: Any, old: Tally) -> tuple[int, Decision]:
@@ -196,7 +193,7 @@ def followed(it: ServiceCanary, told: Any, own: Any, old: Tally) -> tuple[int, D
 
 @pytest.mark.parametrize(
     ("answered", "old_waiting", "end"),
-    [(0, 0, (1 + STALL_S, BACK)), (10, 0, (1 + RECENT_S, BACK)), (10, 20, (60, ON))],
+    [(0, 0, (1 + STALL_S, BACK)), (10, 0, (600, BACK)), (10, 20, (60, ON))],
     ids=["stalled", "some calls hang", "watches without headers"],
 )
 def test_hung_calls_roll_back_canary_unless_old_version_hangs_too(
@@ -233,15 +230,15 @@ def test_ejected_instance_holds_canary_only_if_callers_saw_failures(own, told: i
     assert (decision.act, "one instance failed 5 of its 5" in decision.reason) == (act, act is HOLD)
 
 
-@pytest.mark.parametrize(("retries", "act"), [(100, HOLD), (0, ON)])
-def test_callers_retries_confirm_the_failures_of_one_instance(retries: int, act: Action) -> None:
+@pytest.mark.parametrize(("at", "act", "words"), [(30, HOLD, "in doubt"), (61, ON, "not judged")])
+def test_failures_of_one_among_several_callers_are_shown_but_block_nothing(at, act, words) -> None:
     trial = Trial("v2", "v1", 0, PreviousSteps())
-    trial.new.add(61, TOLD, calls(2000, retries=retries))
-    trial.new.add(61, SEEN, calls(1100))
-    trial.new.add(61, SEEN._replace(reporter="orders-2"), calls(1000, 100))
+    trial.new.add(at, TOLD._replace(reporter="web-2"), calls(1000, 1000))
     for edge in (TOLD, SEEN):
-        trial.old.add(61, edge, calls(2000))
-    assert decide(HALF, Observation(61, 7, True, trial.measure(HALF, 61, *[Trust.BOTH_SIDES] * 2))).act is act
+        trial.new.add(at, edge, FINE)
+        trial.old.add(at, edge, FINE)
+    decision = decide(HALF, Observation(at, 7, True, trial.measure(HALF, at, *[Trust.BOTH_SIDES] * 2)))
+    assert decision.act is act and words in decision.reason and "1,000 of 2,000" in decision.reason
 
 
 @pytest.mark.parametrize(
@@ -260,12 +257,12 @@ def test_a_healthy_version_at_8_calls_a_second_is_promoted(steps: tuple[float, .
     assert run(OLD, 8, 0, replace(DEFAULTS, steps=steps))[0]
 
 
-@pytest.mark.parametrize(("at", "act"), [(600, HOLD), (600 + RECENT_S, BACK)])
-def test_one_late_report_at_the_timeout_causes_no_rollback(at: int, act: Action) -> None:
+def test_one_late_report_at_the_timeout_causes_no_rollback() -> None:
     trial = Trial("v2", "v1", 0, PreviousSteps())
     for edge in (TOLD, SEEN):
         trial.new.add(1, edge, FINE)
-    trial.measure(HALF, 1, Trust.BOTH_SIDES, Trust.BOTH_SIDES)
-    trial.new.add(at, TOLD, calls(2))
-    decision = decide(HALF, Observation(at, 7, True, trial.measure(HALF, at, *[Trust.BOTH_SIDES] * 2)))
-    assert decision.act is act and "2 calls for v2 did not reach it" in decision.reason
+    trial.measure(HALF, 580, Trust.BOTH_SIDES, Trust.BOTH_SIDES)
+    trial.new.add(600, TOLD, calls(2))
+    assert (
+        decide(HALF, Observation(600, 7, True, trial.measure(HALF, 600, *[Trust.BOTH_SIDES] * 2))).act is ON
+    )

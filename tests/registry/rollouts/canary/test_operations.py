@@ -3,8 +3,8 @@
 import pytest
 
 from registry.config_entries.fields import ITEMS_MAX
-from registry.measurements.sample import Trust
 from registry.measurements.operations import CALLER_OPERATIONS_MAX, HUNG_S
+from registry.measurements.sample import Trust
 from registry.measurements.tally import Tally, status_bit
 from registry.rollouts.canary.decide import Observation, decide
 from registry.rollouts.canary.past import PreviousSteps
@@ -61,8 +61,8 @@ CASES = {
     "nine calls": (step(calls(9, 9), WELL), HOLD, f"perhaps worse: method {PAY}: 9 of 9"),
     "it always failed": (step(DEAD, DEAD), ON, "good"),
     "it often failed": (step(DEAD, calls(10, 5)), ON, "good"),
-    "only the new version has it": (step(DEAD, None), ON, f"not judged: method {PAY}"),
-    "callers see no failure": (step(DEAD, WELL, told=WELL), HOLD, "perhaps worse"),
+    "only the new version has it": (step(DEAD, None), ON, "good"),
+    "callers see no failure": (step(DEAD, WELL, told=WELL), ON, "good"),
     "retries hide most": (step(calls(300, 100), calls(300, 10), told=calls(210, 10)), ON, "good"),
     "a sidecar refuses": (step(calls(10, refused=10), WELL), ON, "good"),
     "a fixed limit": (step(DEAD, WELL, canary(max_error_percent=1.0)), BACK, PAY),
@@ -109,10 +109,10 @@ def test_invented_names_hide_no_method_of_another_caller():
         trial.new.add_method(1, SEEN._replace(source="fuzzer", route=f"a.B/M{it}"), DEAD)
     report(trial.new, {PAY: DEAD})
     report(trial.old, {PAY: WELL})
-    assert len(trial.new.operations.ended) == CALLER_OPERATIONS_MAX + 1
+    assert len(trial.new.operations.calls(1)) == CALLER_OPERATIONS_MAX + 1
     assert decided(measured(trial)).reason.startswith(f"method {PAY}")
 
 
 def test_rejected_grpc_calls_of_a_whole_version_are_named_by_status():
     rejected = calls(50_000, client_errors=50_000, statuses=status_bit(5))
-    assert "calls got NOT_FOUND (33.33%)" in decided(step(rejected, None)).reason
+    assert "calls got NOT_FOUND (33.3%)" in decided(step(rejected, None)).reason

@@ -129,7 +129,9 @@ async def test_follower_forwards_open_stream_counts() -> None:
         for _ in range(2):
             follower.on_sidecar_report(Report([(V2, streams), (V2_ITSELF, streams)], []), Sample(1, 1, {}))
         await follower.tick()
-        assert client.registry.canaries.observe(client.registry.log.view(), found).step.new.by_callers.open == 12
+        assert (
+            client.registry.canaries.observe(client.registry.log.view(), found).step.new.by_callers.open == 12
+        )
 
 
 async def test_unhealthy_canary_is_rolled_back_on_reports_of_single_caller() -> None:
@@ -194,7 +196,7 @@ async def test_new_leader_compares_canary_with_stored_baseline_of_old_version(mo
         calls_of(client, "v2", not_found)
         await canaries.tick()
         assert (
-            "50 of 50 calls got a 4xx answer (100.00%), against 0.00%"
+            "50 of 50 calls got a 4xx answer (100.0%), against 0.0%"
             in canary(client).state.history[-1].reason
         )
         assert not canary(client).state.baseline

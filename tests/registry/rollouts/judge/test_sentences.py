@@ -19,5 +19,5 @@ def test_findings_with_the_same_doubt_state_it_once():
     findings = [Finding(Kind.FAILED, 4, 4, 0, 9, Doubt.FEW_CALLS, f"path /{it}") for it in "ab"]
     assert describe_all(findings, is_undone=False) == (
         "path /a: 4 of 4 calls failed, against 0 of 9 before; "
-        "path /b: 4 of 4 calls failed, against 0 of 9 before, which are too few calls to be sure"
+        "path /b: 4 of 4 calls failed, against 0 of 9 before, but too few calls were counted to be sure"
     )

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from registry.measurements import evidence as module
-from registry.measurements.evidence import Calls, Evidence, Trust
-from registry.measurements.harm import Row, failures, slower_than
+from registry.measurements import meter as module
+from registry.measurements.calls import FAILED, SENT, SLOW, WAITING, Calls, Share
 from registry.measurements.meter import RECENT_S, Meter
+from registry.measurements.sample import Sample, Trust
 from registry.measurements.tally import FINE, Edge, Tally
 from tests.support.control_plane.tallies import latencies
 from weft.telemetry.histogram import FINE_BOUNDS_S
@@ -33,17 +33,24 @@ def calls(good: int, failed: int = 0, unanswered: int = 0, slow: int = 0) -> Tal
     return Tally(ended, failed, latencies({0.0004: ended - slow, 1000: slow}), unanswered=unanswered)
 
 
-def weighed(*heard: tuple[Edge, Tally], trust: Trust = Trust.BOTH_SIDES) -> Calls:
-    evidence = Evidence()
+def weighed(*heard: tuple[Edge, Tally], trust: Trust = Trust.BOTH_SIDES) -> Sample:
+    meter = Meter(V2, 0.0)
     for edge, tally in heard:
-        evidence.add(edge, Row.from_tally(tally))
-    return evidence.reconcile(trust)
+        meter.add(0, edge, tally)
+    return meter.whole(0, trust)
 
 
-def both(found: Calls) -> tuple[tuple[int, int, int], tuple[int, int, int]]:
-    """Calls, failed ones and slow ones: what is sure, and the worst that one side says."""
-    (good, sure, *sides), (_, slow, *slow_sides) = found.failures, found.count(slower_than(10))
-    return (good + sure, sure, slow), (good + max(sides), max(sides), max(slow_sides))
+def both(sample: Sample) -> tuple[tuple[int, int, int], tuple[int, int, int]]:
+    """Calls, failed ones and slow ones: what is sure, and the worst that a side says, but no lone caller."""
+    agreed = sample.without_lone_claims()
+    good, sure, *sides = agreed.count(FAILED)
+    _, slow, *slow_sides = agreed.count(SLOW._replace(slow_above_s=10))
+    failed = max(sides).bad
+    return (good + sure, sure, slow), (good + failed, failed, max(slow_sides).bad)
+
+
+def undelivered(sample: Sample) -> int:
+    return sample.without_lone_claims().count(SENT).by_callers.bad - sample.by_called.ended
 
 
 def test_calls_reported_by_both_caller_and_destination_are_confirmed() -> None:
@@ -89,9 +96,9 @@ def test_caller_cannot_hide_failures_seen_by_destination() -> None:
     assert both(found) == ((500, 0, 0), (1000, 500, 0))
 
 
-def test_failures_reported_by_only_one_of_several_instances_are_ignored() -> None:
+def test_failures_reported_by_only_one_of_several_instances_stay_unconfirmed() -> None:
     heard = (told("a"), calls(100)), (seen("1"), calls(50)), (seen("2"), calls(50))
-    assert both(weighed(*heard, (seen("3"), calls(0, 900)))) == ((100, 0, 0), (100, 0, 0))
+    assert both(weighed(*heard, (seen("3"), calls(0, 900))))[0] == (100, 0, 0)
 
 
 numbers = st.integers(0, 1000)
@@ -115,7 +122,7 @@ def test_single_lying_caller_cannot_make_healthy_canary_fail(
     for (instance, service), tally in callers.items():
         heard += [(told(f"{service}-{instance}", service), tally), (seen(caller=service), tally)]
     found = weighed(*heard)
-    assert not found.undelivered
+    assert not undelivered(found)
     answered = sum(it.ended - it.unanswered for it in callers.values())
     assert both(found) == ((answered, 0, 0), (answered, 0, 0))
 
@@ -123,9 +130,9 @@ def test_single_lying_caller_cannot_make_healthy_canary_fail(
 @given(anything, whoever, anything)
 def test_single_lying_caller_cannot_make_bad_canary_pass(real: Tally, liar: Edge, lies: Tally) -> None:
     """Whatever it tells: no more goes well than the version saw, and all that it saw fail counts."""
-    good, *bad = weighed((seen(caller=liar.source), real), (liar, lies)).count(failures)
+    good, _, _, by_called = weighed((seen(caller=liar.source), real), (liar, lies)).count(FAILED)
     assert good <= real.ended - real.failed - real.unanswered
-    assert max(bad) >= real.failed
+    assert by_called.bad >= real.failed
 
 
 def test_trusting_several_callers_needs_no_destination_reports() -> None:
@@ -142,8 +149,8 @@ def test_trusting_several_callers_needs_no_destination_reports() -> None:
 
 @pytest.mark.parametrize(("seconds", "slow"), [(0.26, 0), (0.29, 0), (0.31, 7), (0.34, 7)])
 def test_latency_limit_is_checked_against_high_resolution_histogram(seconds: float, slow: int) -> None:
-    row = Row(calls=7, fine=7 << FINE.bits * bisect_left(FINE_BOUNDS_S, seconds))
-    assert slower_than(0.3)(row) == (7 - slow, slow)
+    ended = Calls(7, fine=7 << FINE.bits * bisect_left(FINE_BOUNDS_S, seconds))
+    assert ended.share(SLOW._replace(slow_above_s=0.3)) == Share(slow, 7)
 
 
 def test_pending_call_gauge_drops_to_zero_without_new_reports() -> None:
@@ -151,7 +158,7 @@ def test_pending_call_gauge_drops_to_zero_without_new_reports() -> None:
     tally.waiting = 3
     for second in range(5):
         meter.add(second, told("a"), tally)
-    assert [meter.open_counts(it, Trust.BOTH_SIDES)[1] for it in (4, 7, 8)] == [3, 3, 0]
+    assert [meter.whole(it, Trust.BOTH_SIDES).by_callers.waiting for it in (4, 7, 8)] == [3, 3, 0]
 
 
 def test_pending_calls_reported_by_only_one_of_several_callers_are_ignored() -> None:
@@ -159,12 +166,12 @@ def test_pending_calls_reported_by_only_one_of_several_callers_are_ignored() -> 
     tally.waiting = 300
     meter.add(0, told("a"), calls(5))
     meter.add(0, told("liar"), tally)
-    assert meter.open_counts(0, Trust.BOTH_SIDES) == (0, 0, 0)
+    assert meter.whole(0, Trust.BOTH_SIDES).without_lone_claims().count(WAITING).by_callers.bad == 0
 
 
 def test_number_of_tracked_call_report_rows_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     """An instance of the version names callers that are not there."""
-    monkeypatch.setattr(module, "ROWS_MAX", 2)
+    monkeypatch.setattr(module, "WITNESSES_MAX", 2)
     heard = (told("a"), calls(1)), (seen(), calls(1)), (seen(caller="nobody"), calls(1))
     assert weighed(*heard, *heard).confirmed == 2
 
@@ -174,13 +181,13 @@ def test_meter_tracks_total_and_recent_calls_separately() -> None:
     for second in range(100):
         for edge in (told("a"), seen()):
             meter.add(second, edge, calls(1))
-        lately = meter.recent(float(second)).reconcile().confirmed
+        lately = meter.recent(float(second), Trust.BOTH_SIDES).confirmed
         assert min(second + 1, RECENT_S // 2) <= lately <= RECENT_S + 1
-    assert meter.whole.reconcile().confirmed == 100
+    assert meter.whole(100, Trust.BOTH_SIDES).confirmed == 100
 
 
 def test_plaintext_calls_count_by_the_report_of_the_destination() -> None:
     plaintext = seen(caller="(plaintext vm1)"), calls(90, 10, slow=5)
     assert both(weighed(plaintext)) == ((100, 10, 5), (100, 10, 5))
     found = weighed(plaintext, (told("a"), calls(0, 7)), trust=Trust.ONE_CALLER)
-    assert (found.failures.sure, found.undelivered) == (17, 7)
+    assert (found.count(FAILED).bad, undelivered(found)) == (17, 7)
