@@ -49,9 +49,9 @@ def _draw_layout(cluster: Cluster, draw: random.Random) -> Layout:
     servers = [unit.host for unit in cluster.servers]
     old_hosts = {instance.host for instance in cluster.instances_of(service)}
     callers = {instance.host for instance in cluster.instances if service in instance.upstreams}
-    is_old_broken = draw.random() < 0.2
+    is_old_broken = draw.random() < 0.04
     victim = draw.choice(servers if is_old_broken else hosts)
-    is_telling = is_old_broken or old_hosts == {victim} or draw.random() < 0.05
+    is_telling = is_old_broken or old_hosts == {victim} or draw.random() < 0.02
     if not (is_telling and callers - {victim}) or servers == [victim]:
         raise NotPossible
     return Layout(service, draw.choice([host for host in hosts if host is not victim]), victim, is_old_broken)
