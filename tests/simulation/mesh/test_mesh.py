@@ -9,6 +9,7 @@ import pytest
 from tests.simulation.mesh.planted import PLANTED
 from tests.support.sources import PROJECT
 
+CI_SEED = 4  # the old version's machine freezes just before a rollback
 QUICK_KINDS = "allow-or-deny,deploy,drain,rotate-secret,back-up-or-restore,crash,partition,full-disk"
 
 
@@ -51,15 +52,12 @@ def test_planted_fault_replaces_code_that_exists(fault):
 
 
 @pytest.mark.parametrize(
-    "seed",
-    [
-        pytest.param(1, marks=pytest.mark.system),
-        *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 31)),
-    ],
+    "seed", [pytest.param(seed, marks=[pytest.mark.long] * (seed != CI_SEED)) for seed in range(1, 31)]
 )
+@pytest.mark.system
 def test_automatic_step_beside_lost_machine_leaves_callers_no_worse_off(seed):
     """The first step that fits the layout is taken."""
-    steps = ",".join(f"release-beside-lost-machine:{100 * seed + at}" for at in range(25))
+    steps = ",".join(f"release-beside-lost-machine:{100 * seed + at}" for at in range(100))
     done = simulate(f"--seed={seed}", f"--steps={steps}")
     assert done.returncode == 0, done.stdout + done.stderr
-    assert seed > 1 or "callers were worse off for" in done.stdout
+    assert seed != CI_SEED or "callers were worse off for" in done.stdout

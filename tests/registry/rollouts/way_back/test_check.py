@@ -39,7 +39,7 @@ SCENES = {
     "dead": Scene(always(0.4), always(1), 13),
     "frozen, with impatient clients": Scene(always(0.4), always(1), 13, bad="unanswered"),
     "dies later": Scene(always(0.4), lambda second: second > 25, 38),
-    "dead, with few calls": Scene(always(0.3), always(1), 35, rate=1),
+    "dead, with few calls": Scene(always(0.3), always(1), 35, rate=3),
     "a retry is gone": Scene(always(0.28), always(0.43), 45, rate=50),
 }
 
