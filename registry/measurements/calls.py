@@ -5,7 +5,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Mapping
 from itertools import pairwise
 from operator import add, sub
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from weft.kernel.outcomes import UNANSWERED_SHARE_MAX
 from weft.protocol.findings import Kind
@@ -14,6 +14,7 @@ from weft.telemetry.histogram import FINE_BOUNDS_S, FINE_BUCKETS
 from .tally import FINE, Tally
 
 UNANSWERED_MIN = 5  # quick cancellations count as given up only if there are at least this many
+K = TypeVar("K")
 _FINE_SUM = (1 << FINE.bits) - 1  # a histogram packed into one int, modulo this, is the sum of its buckets
 _FINE_MIDDLES_S = [(low * high) ** 0.5 for low, high in pairwise(FINE_BOUNDS_S)]
 
@@ -123,6 +124,12 @@ class Calls(NamedTuple):
 
 
 NO_CALLS = Calls()
+
+
+def add_by_key(earlier: Mapping[K, Calls], later: Mapping[K, Calls]) -> dict[K, Calls]:
+    """The calls that had not ended earlier are left out, because `later` counts them again."""
+    total = {key: calls._replace(open=0, waiting=0, hung=0) for key, calls in earlier.items()}
+    return total | {key: calls.plus(total.get(key, NO_CALLS)) for key, calls in later.items()}
 
 
 class Slowdown(NamedTuple):

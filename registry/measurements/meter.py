@@ -10,11 +10,10 @@ from . import gauges
 from .calls import NO_CALLS, Calls
 from .operations import OperationMeter
 from .report_interval import PERIODS_S
-from .sample import Sample, Trust, Witness
+from .sample import WITNESSES_MAX, Sample, Trust, Witness
 from .tally import Edge, Key, Tally
 
 RECENT_S = 30  # the length of the recent window
-WITNESSES_MAX = 20_000  # at 700 bytes each, since a lying sidecar can invent any number of callers
 
 
 class Mark(NamedTuple):

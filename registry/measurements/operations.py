@@ -9,6 +9,7 @@ from typing import NamedTuple
 from .calls import NO_CALLS, Calls
 from .gauges import LATE_S
 from .report_interval import PERIODS_S
+from .sample import WITNESSES_MAX
 from .tally import METHOD, Edge, Tally
 
 ROUTE = "route"
@@ -16,7 +17,6 @@ PATH = "path"
 UNNAMED = frozenset(("", "default", "other"))  # these stand for any mix of calls
 CALLER_OPERATIONS_MAX = 500  # the names that one caller can add to a meter
 OPERATIONS_MAX = 5000  # for all callers together
-WAITING_MAX = 20_000  # gauges, by operation and sidecar
 HUNG_S = 15.0  # an operation hangs if a sidecar has had calls of it waiting for this long
 
 
@@ -66,7 +66,7 @@ class OperationMeter:
         self._ended[operation] = self._ended.get(operation, NO_CALLS).plus(calls)
         self.statuses[operation] = self.statuses.get(operation, 0) | tally.statuses
         before = self._waiting.pop(edge, None)
-        if tally.waiting and len(self._waiting) < WAITING_MAX:
+        if tally.waiting and len(self._waiting) < WITNESSES_MAX:
             self._waiting[edge] = _Waiting(tally.waiting, before.since_s if before else now_s, now_s)
 
     def calls(self, now_s: float) -> dict[Operation, Calls]:

@@ -13,6 +13,8 @@ from weft.protocol.plaintext import is_plaintext_caller
 
 from .calls import CANCELLED, FAILED, HUNG, NO_CALLS, WAITING, Calls, Measure, Share
 
+WITNESSES_MAX = 20_000  # at 700 bytes each, since a lying sidecar can invent any number of callers
+
 
 class Trust(Enum):
     """Says who can confirm a caller's report."""

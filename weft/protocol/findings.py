@@ -22,6 +22,7 @@ class Kind(StrEnum):
     MISSING = "missing"
     CLOSED = "closed"  # the same, after a change of their listener
     UNEXPORTED = "unexported"  # the same, after the end of their export
+    # Only stored findings have these two.
     UNUSUAL = "unusual"  # `bad` calls more than usual were no successes
     UNPARSED = "unparsed"  # a sidecar could not parse `bad` connections, and no call succeeded
 

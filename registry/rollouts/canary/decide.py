@@ -15,7 +15,7 @@ from weft.protocol.findings import Doubt, Finding, Kind
 from ...config_entries.canary import PAUSED, ServiceCanary
 from ...measurements.calls import FAILED, WAITING
 from ..judge.chance import FAINT, LIKELY
-from ..judge.compare import SUSPECT_CALLS_MIN, by_gravity
+from ..judge.compare import BAD_CALLS_MIN, by_gravity
 from ..judge.sentences import bad_call_words, describe
 from .past import QUANTILES
 from .trial import StepStats
@@ -101,7 +101,7 @@ def _roll_back_at_once(
         return Decision(Action.ROLL_BACK, f"the stop condition {observed.met} is met")
     if not observed.has_instances:
         lost = step.new.count(WAITING).bad + step.recent_new.count(FAILED).bad
-        if lost >= SUSPECT_CALLS_MIN:
+        if lost >= BAD_CALLS_MIN:
             reason = f"{canary.subset} has no healthy instance, and {lost} calls have failed or wait"
             return Decision(Action.ROLL_BACK, reason, (Finding(Kind.FAILED, lost, lost),))
     if findings and not findings[0].doubt:
@@ -119,7 +119,7 @@ def _wait(canary: ServiceCanary, observed: Observation, doubts: tuple[Finding, .
     # Callers eject a failing instance, so it barely shows in the share of the whole version.
     instances = step.new.by_instance()
     for calls in instances if len(instances) > 1 else ():
-        if max(SUSPECT_CALLS_MIN, calls.successes + 1) <= calls.failed <= step.new.by_callers.failed:
+        if max(BAD_CALLS_MIN, calls.successes + 1) <= calls.failed <= step.new.by_callers.failed:
             reason = f"one instance failed {calls.failed} of its {calls.ended} calls"
             return _hold_or_roll_back(canary, observed, f"{reason} (see: weft top {canary.name})")
     return None
@@ -156,7 +156,7 @@ def _describe(step: StepStats, finding: Finding) -> str:
     limit = next((measure.limit for measure in step.measures if measure.kind == finding.kind), None)
     if limit is not None and not finding.operation:
         calls = f"{finding.bad} of {finding.calls} calls {bad_call_words(finding)}"
-        text = f"{calls} ({finding.bad / finding.calls:.2%}), but the limit is {limit * 100:g} %"
+        text = f"{calls} ({finding.bad / max(1, finding.calls):.2%}), but the limit is {limit * 100:g} %"
     if finding.doubt == Doubt.ONE_SIDE:
         return f"in doubt, as only callers or only instances report it: {text}"
     return f"perhaps worse: {text}" if finding.doubt else text

@@ -21,7 +21,9 @@ from ...measurements.calls import (
     WAITING,
     Calls,
     Measure,
+    add_by_key,
 )
+from ...measurements.gauges import LATE_S
 from ...measurements.meter import Meter
 from ...measurements.operations import Operation
 from ...measurements.sample import Sample, Trust
@@ -30,7 +32,6 @@ from ..judge.compare import Standard, by_gravity, is_suspect, judge, judge_opera
 from .past import QUANTILES, PreviousSteps
 
 BASELINE_PART = 4  # the old version needs 1/4 of the new version's calls, or 1/4 of MinRequests
-REPORT_SKEW_S = 2.0  # the caller's and the instance's reports of one call arrive at most this far apart
 
 
 @dataclass(frozen=True)
@@ -71,9 +72,9 @@ class StepStats:
         """A fixed limit replaces a comparison. Default limits apply if the versions are not compared."""
         canary = self.canary
         compares = self.baseline and not canary.no_compare
-        errors = (
-            ERROR_PERCENT if canary.max_error_percent is None and not compares else canary.max_error_percent
-        )
+        errors = canary.max_error_percent
+        if errors is None and not compares:
+            errors = ERROR_PERCENT
         measures = [FAILED if errors is None else FAILED._replace(limit=errors / 100)]
         if canary.max_4xx_percent is not None:
             measures.append(REJECTED._replace(limit=canary.max_4xx_percent / 100))
@@ -111,31 +112,22 @@ class StepStats:
         """Latency counts only at the end of the step, because the first calls of a process are often slow."""
         if self.canary.no_compare or not self._new_operations:
             return
-        whole = self._new_in_all_steps
         quantiles = standard.quantiles if standard.is_final else ()
         own = standard._replace(quantiles=quantiles, tests=len(self._new_operations))
-        for operation, calls in self._new_operations.items():
-            if is_suspect(calls, own) and (
-                finding := judge_operation(calls, self._usual(operation), whole, own)
-            ):
-                yield finding._replace(
-                    operation=str(operation), statuses=self.statuses.get(str(operation), 0)
-                )
+        suspects = (item for item in self._new_operations.items() if is_suspect(item[1], own))
+        for operation, calls in suspects:
+            if finding := judge_operation(calls, self._usual(operation), self._new_in_all_steps, own):
+                name = str(operation)
+                yield finding._replace(operation=name, statuses=self.statuses.get(name, 0))
 
     @cached_property
     def _new_operations(self) -> dict[Operation, Calls]:
         """An operation's calls add up over the steps until one succeeds, so that a rare one gets enough."""
-        earlier = self.past.dead_operations
-        return {
-            **earlier,
-            **{name: calls.plus(earlier.get(name, NO_CALLS)) for name, calls in self.operations.items()},
-        }
+        return add_by_key(self.past.dead_operations, self.operations)
 
     @cached_property
     def _new_in_all_steps(self) -> Sample:
-        earlier = self.past.reports
-        reports = {name: calls.plus(earlier.get(name, NO_CALLS)) for name, calls in self.new.reports.items()}
-        return Sample({**earlier, **reports}, self.new.trust)
+        return Sample(add_by_key(self.past.reports, self.new.reports), self.new.trust)
 
     def _usual(self, operation: Operation) -> Calls:
         spans = self.past.old_operations, self.old_operations
@@ -146,7 +138,7 @@ class StepStats:
         recent = self.recent_new.without_lone_claims()
         sent = recent.count(SENT).by_callers.bad
         missing = sent - recent.by_called.ended
-        late = sent * min(0.5, SENT.margin + REPORT_SKEW_S / max(1, recent.span_s))
+        late = sent * min(0.5, SENT.margin + LATE_S / max(1, recent.span_s))
         if recent.trust is Trust.SEVERAL_CALLERS or surprise_of_count(missing, late) <= LIKELY:
             return None
         return Finding(SENT.kind, missing, sent, doubt=Doubt.ONE_SIDE)
@@ -158,12 +150,8 @@ class StepStats:
             self._at_full_traffic(self.old_peak.waiting, self.past.waiting),
             self._at_full_traffic(self.old_peak.open, self.past.open),
             {name: self._usual(name) for name in {*self.past.old_operations, *self.old_operations}},
-            {
-                name: calls._replace(hung=0)
-                for name, calls in self._new_operations.items()
-                if not calls.successes
-            },
-            {name: calls._replace(waiting=0) for name, calls in self._new_in_all_steps.reports.items()},
+            {name: calls for name, calls in self._new_operations.items() if not calls.successes},
+            self._new_in_all_steps.reports,
         )
 
 

@@ -40,9 +40,8 @@ from .chance import (
 
 GROWTH = 1.1  # a share of bad calls may grow by this factor, besides its margin
 WIDE_MARGIN = 0.05  # for a share that few calls have given, or that varies in bursts
-BAD_CALLS_MIN = 5  # fewer prove nothing
+BAD_CALLS_MIN = 3  # fewer prove nothing
 DEAD_CALLS_MIN = 10  # so many bad calls without a good one need no statistics
-SUSPECT_CALLS_MIN = 3
 FAILED_SHARE_MAX = 0.2  # calls have worked if no more of them were bad
 USUAL_WAIT_FACTOR = 1.5  # the number of calls that have not ended may grow by this factor
 
@@ -90,7 +89,7 @@ def judge(new: Sample, old: Sample, standard: Standard) -> Verdict:
 def is_suspect(operation: Calls, standard: Standard) -> bool:
     """Whether `judge_operation` could find anything. This spares the leader most of that work."""
     bad = operation.ended - operation.successes + operation.hung
-    return bad >= max(SUSPECT_CALLS_MIN, operation.ended * WIDE_MARGIN) or bool(standard.quantiles)
+    return bad >= max(BAD_CALLS_MIN, operation.ended * WIDE_MARGIN) or bool(standard.quantiles)
 
 
 def judge_operation(new: Calls, old: Calls, whole: Sample, standard: Standard) -> Finding | None:
@@ -187,7 +186,7 @@ def _is_proof(new: Share, old: Share, measure: Measure, standard: Standard) -> b
 def _looks_worse(new: Share, old: Share, measure: Measure, standard: Standard, *, has_worked: bool) -> bool:
     """Few calls make every difference look like chance, which must not count in favour of the new ones."""
     if standard.is_operation:
-        return has_worked and new.bad >= SUSPECT_CALLS_MIN and not new.good
+        return has_worked and new.bad >= BAD_CALLS_MIN and not new.good
     if measure.limit is not None or measure.kind is Kind.SLOW:
         return False
     if has_worked and new.bad and not (new.good or old.bad):

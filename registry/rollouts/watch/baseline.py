@@ -22,20 +22,19 @@ from ...changes.scope import chain_of
 from ...intentions.match import action_for
 from ...measurements.calls import Calls
 from ...measurements.flows import NO_FIGURES, Figures, Pair, Steps, Traffic
+from ...measurements.gauges import LATE_S
 from ...measurements.history import HOUR_S
 from ...measurements.preview import Effect
 from ...measurements.report_interval import period_s
 from ...measurements.tally import Row, Tally
 from ...measurements.window import SPAN_S
-from ..judge.compare import usual_calls
+from ..judge.compare import FAILED_SHARE_MAX, usual_calls
 from .losses import successes
 
 EDGES_MAX = 1000  # a watch judges the busiest edges; each takes up to 350 bytes of the command
 SLICE_S = 5
 BASELINE_SLICES_MIN = 2
 HARM_S = 15  # how long before its undo a change shows in the reports
-RECOVERY_S = 3  # how long after its undo it still does
-HEALTHY_SHARE = 0.9  # below it, an edge's latency is mostly that of its errors
 
 
 class RecentTraffic(NamedTuple):
@@ -188,7 +187,7 @@ def undone_ages_s(state: State, now_ms: int) -> set[int]:
     for undo in state[CHANGES].values():
         if undo.undoes and (change := state[CHANGES].get((undo.undoes,))):
             first, last = ((now_ms - recorded.time_ms) // 1000 for recorded in (undo, change))
-            ages.update(range(first - RECOVERY_S, min(last, first + HARM_S) + 1))
+            ages.update(range(first - LATE_S, min(last, first + HARM_S) + 1))
     return ages
 
 
@@ -237,7 +236,7 @@ def _steady_state(pair: Pair, slices: Sequence[Calls], slice_s: int, profile: Pr
         others_per_minute=math.ceil(max(fmean(others), fmean(others[:2])) * 60 / slice_s),
         measured_s=len(_since_first_call(good)) * slice_s,
     )
-    if sum(good) >= max(REQUESTS_MIN, whole.ended * HEALTHY_SHARE):
+    if sum(good) >= max(REQUESTS_MIN, whole.ended * (1 - FAILED_SHARE_MAX)):  # errors are often quick
         p50_us, p90_us = (round(whole.quantile_s(share) * 1e6) for share in (0.5, 0.9))
         profile = profile._replace(p50_us=p50_us, p90_us=p90_us)
     return round(_sustained_rate(good) * 60 / slice_s), profile

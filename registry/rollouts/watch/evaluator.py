@@ -22,6 +22,7 @@ from ...changes.scope import chain_of
 from ...intentions.match import action_for
 from ...measurements.calls import FAR_SLOWER, SLOWER
 from ...measurements.flows import Pair, Steps
+from ...measurements.gauges import LATE_S
 from ...measurements.graph import routed_service
 from ...measurements.operations import UNNAMED, called_operation
 from ...measurements.reasons import DENIED, unpack_reasons
@@ -39,7 +40,6 @@ from .losses import Rate, find_losses
 from .operation_baseline import EarlierReports, OperationBaseline
 
 PUSH_S = 1.0  # a change reaches the proxies within this time
-SETTLE_S = 4.0  # an undo reaches the sidecars, and their reports the leader, within this time
 RATES_S_MIN = 7.5  # rates and latency are compared over at least this span, and at least two reports
 STEP_S_MAX = 1.5  # if the last evaluation is older, the leader has stalled, and has unread reports
 SUSPECTS_NAMED = 5  # without earlier figures, the leader cannot tell which failing operation is new
@@ -53,6 +53,7 @@ OUTCOMES: dict[str, tuple[Outcome, Outcome]] = {  # without and with --strict
     Doubt.FEW_CALLS: (Outcome.IN_DOUBT, Outcome.IN_DOUBT),
     Doubt.TRAFFIC: (Outcome.UNJUDGED, Outcome.UNJUDGED),
 }
+Rates = dict[Pair, list[Rate]]  # each edge's, one for each window
 
 
 class Judgement(NamedTuple):
@@ -96,7 +97,7 @@ class ChangeEvaluator:
     def reset_services(self, services: set[str], now_s: float) -> None:
         """Forgets the calls to the services, because a later change of them has just been undone."""
         if shared := services & self._services:
-            self.began_s = now_s + SETTLE_S
+            self.began_s = now_s + PUSH_S + LATE_S  # the undo must reach the sidecars, and their reports us
             self._ignore_until_s |= dict.fromkeys(shared, self.began_s)
             self._edges = {pair: edge for pair, edge in self._edges.items() if pair[1] not in shared}
 
@@ -114,15 +115,14 @@ class ChangeEvaluator:
             if is_barred:
                 return
         tally = self._with_refusals(arrival, tally)
-        for named in self._named.get(pair, set()) | {pair} if edge.inbound else (pair,):
-            if watched := self._get_edge(state, named):
-                watched.add(now_s, edge, tally)
+        names = self._named.get(pair, set()) | {pair} if edge.inbound else {pair}
+        for watched in filter(None, (self._get_edge(state, name) for name in names)):
+            watched.add(now_s, edge, tally)
         if not edge.inbound and pair in self._edges:
             if arrival[1] in self._services:
                 self._named[arrival].add(pair)
-            if (tally.failed or tally.unanswered or tally.waiting) and self._lacks_healthy_instance(
-                state, edge
-            ):
+            has_failures = tally.failed or tally.unanswered or tally.waiting
+            if has_failures and self._lacks_healthy_instance(state, edge):
                 catalog = edge._replace(inbound=True, reporter=f"catalog {edge.reporter}")
                 self._edges[pair].add(now_s, catalog, tally)
 
@@ -153,9 +153,8 @@ class ChangeEvaluator:
             if is_ingress(state, pair[0]):
                 profile = profile._replace(exposure=Exposure.DIRECT)
             old = self._baselines.get(pair, Baseline(*pair))
-            self._edges[pair] = WatchedEdge(
-                old, profile, self.began_s, self.began_s + PUSH_S + period_s(state)
-            )
+            settled_s = self.began_s + PUSH_S + period_s(state)
+            self._edges[pair] = WatchedEdge(old, profile, self.began_s, settled_s)
         return self._edges.get(pair)
 
     def _lacks_healthy_instance(self, state: State, edge: Edge) -> bool:
@@ -179,9 +178,8 @@ class ChangeEvaluator:
         if worst and worst.outcome == Outcome.UNDONE and worst.findings[0].doubt != Doubt.CHANCE:
             return worst
         watched_s = now_s - max(self.began_s, self._complete_since_s)
-        rates_s = PUSH_S + max(RATES_S_MIN, 2 * period_s(state)) + 2 * STEP_S_MAX
         is_steady = any(baseline.per_minute for baseline in self.watch.baselines)
-        if watched_s < max(self.watch.duration_ms / 1000, rates_s * is_steady):
+        if watched_s < self.watch.duration_ms / 1000 or (is_steady and not any(rates.values())):
             return None
         if worst and worst.outcome != Outcome.UNJUDGED:
             return worst
@@ -192,7 +190,7 @@ class ChangeEvaluator:
         summary = yield from self._summarise(state, now_s)
         return worst if worst and summary.outcome != Outcome.IN_DOUBT else summary
 
-    def _measure_rates(self, state: State, now_s: float) -> Steps[dict[Pair, list[Rate]]]:
+    def _measure_rates(self, state: State, now_s: float) -> Steps[Rates]:
         """Returns each edge's calls in the windows that are long enough."""
         period = period_s(state)
         unread_s = max(0, now_s - self._evaluated_s - STEP_S_MAX)
@@ -210,9 +208,7 @@ class ChangeEvaluator:
             yield
         return rates
 
-    def _find(
-        self, state: State, now_s: float, rates: dict[Pair, list[Rate]]
-    ) -> Steps[list[tuple[Pair, Finding]]]:
+    def _find(self, state: State, now_s: float, rates: Rates) -> Steps[list[tuple[Pair, Finding]]]:
         if self._operations:
             yield from self._operations.load(state)
         found = list(self._find_losses(rates, now_s))
@@ -234,15 +230,14 @@ class ChangeEvaluator:
             yield
         return list(_corroborate(found))
 
-    def _find_losses(self, rates: dict[Pair, list[Rate]], now_s: float) -> Iterator[tuple[Pair, Finding]]:
+    def _find_losses(self, rates: Rates, now_s: float) -> Iterator[tuple[Pair, Finding]]:
         by_proxy = defaultdict[tuple[str, int], list[Rate]](list)  # that takes the calls first, and by window
         for (source, destination), own in rates.items():
             for at, rate in enumerate(own):
                 by_proxy[destination if source == OUTSIDE else source, at].append(rate)
+        watched_s = now_s - max(self.began_s, self._complete_since_s)
         for group in by_proxy.values():
-            for pair, loss in find_losses(
-                group, now_s - max(self.began_s, self._complete_since_s), len(rates)
-            ):
+            for pair, loss in find_losses(group, watched_s, len(rates)):
                 if not self._denials.get(pair):
                     # The missing successes may be in the missing reports.
                     yield pair, loss._replace(doubt=Doubt.FEW_CALLS) if self.has_losses else loss
@@ -275,12 +270,8 @@ class ChangeEvaluator:
             elif (edge.old.calls or edge.profile.was_open) and not self._denials.get(pair):
                 quiet += 1
             yield
-        if (
-            self.watch.undoes_doubt
-            and not self.watch.blind
-            and most_successes < REQUESTS_MIN
-            and (quiet or judged or self._was_used(state))
-        ):
+        lacks_successes = most_successes < REQUESTS_MIN and (quiet or judged or self._was_used(state))
+        if lacks_successes and self.watch.undoes_doubt and not self.watch.blind:
             return Judgement(Outcome.IN_DOUBT, (Finding(Kind.TOO_LITTLE_TRAFFIC),))
         if not judged:
             return Judgement(Outcome.UNJUDGED, (Finding(Kind.TOO_LITTLE_TRAFFIC),))

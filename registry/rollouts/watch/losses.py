@@ -21,7 +21,8 @@ from ...measurements.flows import Pair
 from ...measurements.meter import RECENT_S
 from ...measurements.sample import Sample
 from ...measurements.window import SPAN_S
-from ..judge.compare import BAD_CALLS_MIN, DEAD_CALLS_MIN, SUSPECT_CALLS_MIN, Standard, judge
+from ..judge.chance import LIKELY
+from ..judge.compare import BAD_CALLS_MIN, DEAD_CALLS_MIN, Standard, judge
 
 CEASED = 0.1  # of the expected successes
 
@@ -50,12 +51,15 @@ class Rate(NamedTuple):
         return self.expected * (1 + self.span_s / (self.profile.measured_s or SPAN_S))
 
     @property
+    def gained(self) -> float:
+        return max(0, self.good - self.expected - math.sqrt(self.variance))
+
+    @property
     def extra_bad(self) -> float:
         """The other calls beyond their usual number and its noise."""
         usual = self.profile.others_per_minute / 60 * self.new.span_s
-        return max(
-            0, self.new.by_callers.ended - self.good - usual * (1 + MISSING.margin) - 2 * math.sqrt(usual)
-        )
+        noise = usual * MISSING.margin + 2 * math.sqrt(usual)
+        return max(0, self.new.by_callers.ended - self.good - usual - noise)
 
 
 def successes(calls: Calls, profile: Profile) -> int:
@@ -70,39 +74,21 @@ def find_losses(rates: Sequence[Rate], watched_s: float, tests: int) -> Iterator
     all_extra = sum(rate.extra_bad for rate in rates)
     # What the edges have gained that may take another's calls: those of a shifted edge may go to any.
     takers = {False: [rate for rate in rates if rate.profile.is_shifted], True: rates}
-    gained = {
-        key: sum(max(0, rate.good - rate.expected - math.sqrt(rate.variance)) for rate in own)
-        for key, own in takers.items()
-    }
+    gained = {key: sum(rate.gained for rate in own) for key, own in takers.items()}
     variance = {key: sum(rate.variance for rate in own) for key, own in takers.items()}
     for rate in rates:
-        old = rate.old
-        profile = rate.profile
-        pair = old.source, old.destination
-        good = rate.good + round(gained[profile.is_shifted])
-        extra_bad = all_extra if profile.exposure == Exposure.DIRECT else rate.extra_bad + refused
-        if rate.expected >= DEAD_CALLS_MIN and (finding := _judge_rate(rate, good, tests)):
-            hidden = 3 * math.sqrt(max(0, variance[profile.is_shifted] - rate.variance * profile.is_shifted))
-            yield pair, _weigh(rate, finding, extra_bad, hidden, is_early=watched_s <= RECENT_S)
-        elif not good and rate.expected >= BAD_CALLS_MIN:
-            yield pair, Finding(Kind.MISSING, old_calls=old.per_minute, doubt=Doubt.FEW_CALLS)
-        elif (
-            not good
-            and old.may_close
-            and (old.calls or profile.was_open)
-            and not profile.exposure
-            and refused >= SUSPECT_CALLS_MIN
-        ):
-            yield pair, Finding(Kind.UNPARSED, round(refused))
-
-
-def _judge_rate(rate: Rate, good: int, tests: int) -> Finding | None:
-    measured_s = rate.profile.measured_s or SPAN_S
-    old = Sample.of(Calls(round(rate.old.per_minute / 60 * measured_s)), measured_s)
-    return next(
-        iter(judge(Sample.of(Calls(good), rate.span_s), old, Standard((MISSING,), tests=tests)).findings),
-        None,
-    )
+        pair = rate.old.source, rate.old.destination
+        is_shifted = rate.profile.is_shifted
+        good = rate.good + round(gained[is_shifted])
+        measured_s = rate.profile.measured_s or SPAN_S
+        old = Sample.of(Calls(round(rate.old.per_minute / 60 * measured_s)), measured_s)
+        verdict = judge(Sample.of(Calls(good), rate.span_s), old, Standard((MISSING,), tests=tests))
+        if verdict.findings and rate.expected >= DEAD_CALLS_MIN:
+            extra_bad = all_extra if rate.profile.exposure == Exposure.DIRECT else rate.extra_bad + refused
+            hidden = 3 * math.sqrt(max(0, variance[is_shifted] - rate.variance * is_shifted))
+            yield pair, _weigh(rate, verdict.findings[0], extra_bad, hidden, is_early=watched_s <= RECENT_S)
+        elif not good and rate.expected > LIKELY:  # chance would hardly give no call at all
+            yield pair, Finding(Kind.MISSING, old_calls=rate.old.per_minute, doubt=Doubt.FEW_CALLS)
 
 
 def _weigh(rate: Rate, loss: Finding, extra_bad: float, hidden: float, *, is_early: bool) -> Finding:
@@ -110,7 +96,7 @@ def _weigh(rate: Rate, loss: Finding, extra_bad: float, hidden: float, *, is_ear
     old = rate.old
     missing = rate.expected - rate.good
     has_stopped = rate.good <= rate.expected * (0.5 if is_early else CEASED)
-    is_replaced = extra_bad >= max(SUSPECT_CALLS_MIN, missing / 3)
+    is_replaced = extra_bad >= max(BAD_CALLS_MIN, missing / 3)
     if is_replaced or (has_stopped and old.may_close):
         seen = successes(rate.new.by_called, rate.profile)
         doubt = Doubt.NONE if seen < rate.expected - missing / 2 else Doubt.ONE_SIDE

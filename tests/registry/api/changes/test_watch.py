@@ -216,11 +216,11 @@ async def test_rollback_watch_evaluates_calls_reported_only_by_destination(
     assert await outcome(shop, number) == expected
 
 
-async def test_refused_reconnects_trigger_rollback(shop):
+async def test_refused_reconnects_leave_the_change_in_doubt(shop):
     await shop.run(20, lambda: shop.both({}, open_calls=4))
     number = await shop.apply(entry("defaults", Protocol="http"), Watch="15s")
-    await shop.run(12, lambda: shop.refuse_connections("web", 1))
-    assert await outcome(shop, number) == "undone"
+    await shop.run(17, lambda: shop.refuse_connections("web", 1))
+    assert await outcome(shop, number) == "in-doubt"
 
 
 async def test_stalled_leader_reads_pending_reports_before_evaluating(shop):
@@ -282,7 +282,7 @@ async def test_gateway_errors_cause_rollback_only_when_successful_calls_drop(
 
 
 @pytest.mark.parametrize(
-    ("calls", "took_s", "expected"), [(200, 0.02, "good"), (404, 0.02, "undone"), (200, 0.2, "in-doubt")]
+    ("calls", "took_s", "expected"), [(200, 0.02, "good"), (404, 0.02, "undone"), (200, 0.2, "undone")]
 )
 async def test_retargeted_route_is_compared_with_traffic_of_previous_backend(site, calls, took_s, expected):
     change = gateway_on(80, Name="stock")
