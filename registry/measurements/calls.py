@@ -55,7 +55,7 @@ HUNG = Measure("hung", Kind.WAITING, 0.1)
 WAITING = Measure("waiting", Kind.WAITING, 0.1)
 OPEN = Measure("open", Kind.OPEN, 5)
 SENT = Measure("ended", Kind.UNDELIVERED, 0.02)  # to count those that did not arrive
-MISSING = Measure("successes", Kind.MISSING, 0.2)
+MISSING = Measure("successes", Kind.MISSING, 0.25)
 
 
 class Calls(NamedTuple):
@@ -119,8 +119,9 @@ class Calls(NamedTuple):
         for at in reversed(range(len(buckets))):
             buckets[at] = min(buckets[at], room)
             room -= buckets[at]
-        bad = (min(count, calls) for calls in (self.failed, self.rejected))
-        return Calls(count, *bad, fine=FINE.pack(buckets), waiting=self.waiting)
+        failed = min(count, self.failed)
+        rejected = min(count, self.rejected)
+        return Calls(count, failed, rejected, fine=FINE.pack(buckets), waiting=self.waiting)
 
 
 NO_CALLS = Calls()

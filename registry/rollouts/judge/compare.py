@@ -220,13 +220,13 @@ def _examine_unended(new: Count, measure: Measure, standard: Standard) -> Findin
 def _examine_successes(new: Sample, old: Sample, measure: Measure, standard: Standard) -> Finding | None:
     """A total outage reports no failures. But it looks just like a caller that has stopped."""
     after, before = (sample.by_callers.successes for sample in (new, old))
-    surprise = surprise_of_loss(after, new.span_s * (1 - measure.margin), before, old.span_s)
-    if surprise <= standard.suspicion + math.log(standard.tests):
-        return None
     per_minute = round(after / new.span_s * 60)
-    return Finding(
-        measure.kind, 0, per_minute, old_calls=round(before / old.span_s * 60), doubt=Doubt.TRAFFIC
-    )
+    old_per_minute = round(before / old.span_s * 60)
+    is_within_margin = per_minute >= old_per_minute * (1 - measure.margin)
+    # The promise to undo an outage within 15 s leaves no time for certainty.
+    if is_within_margin or surprise_of_loss(after, new.span_s, before, old.span_s) <= standard.proof / 2:
+        return None
+    return Finding(measure.kind, 0, per_minute, old_calls=old_per_minute, doubt=Doubt.TRAFFIC)
 
 
 def _finding(measure: Measure, new: Share, old: Share, doubt: Doubt) -> Finding:

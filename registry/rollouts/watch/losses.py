@@ -69,7 +69,7 @@ def successes(calls: Calls, profile: Profile) -> int:
     return calls.successes if profile.counts_redirects else max(0, calls.successes - calls.redirected)
 
 
-def find_losses(rates: Sequence[Rate], watched_s: float, tests: int) -> Iterator[tuple[Pair, Finding]]:
+def find_losses(rates: Sequence[Rate], watched_s: float) -> Iterator[tuple[Pair, Finding]]:
     refused = sum(rate.extra_bad for rate in rates if rate.old.source == OUTSIDE)
     all_extra = sum(rate.extra_bad for rate in rates)
     # What the edges have gained that may take another's calls: those of a shifted edge may go to any.
@@ -82,7 +82,7 @@ def find_losses(rates: Sequence[Rate], watched_s: float, tests: int) -> Iterator
         good = rate.good + round(gained[is_shifted])
         measured_s = rate.profile.measured_s or SPAN_S
         old = Sample.of(Calls(round(rate.old.per_minute / 60 * measured_s)), measured_s)
-        verdict = judge(Sample.of(Calls(good), rate.span_s), old, Standard((MISSING,), tests=tests))
+        verdict = judge(Sample.of(Calls(good), rate.span_s), old, Standard((MISSING,)))
         if verdict.findings and rate.expected >= DEAD_CALLS_MIN:
             extra_bad = all_extra if rate.profile.exposure == Exposure.DIRECT else rate.extra_bad + refused
             hidden = 3 * math.sqrt(max(0, variance[is_shifted] - rate.variance * is_shifted))

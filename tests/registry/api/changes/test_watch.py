@@ -281,6 +281,15 @@ async def test_gateway_errors_cause_rollback_only_when_successful_calls_drop(
     assert await outcome(site, number) == expected
 
 
+async def test_gateway_that_refuses_most_of_ten_calls_a_second_is_undone_within_15_s(shop):
+    await shop.told("PUT", "/v1/agent/service/register", {"Kind": "ingress-gateway", "Name": "edge"})
+    await shop.apply(gateway_on(80))
+    await shop.run(60, lambda: shop.both({200: 10}, by="edge"))
+    number = await shop.apply(gateway_on(80, Hosts=["shop.test"]), Watch="1m")
+    await shop.run(12, lambda: shop.both({200: 5, 404: 5}, by="edge"))
+    assert await outcome(shop, number) == "undone"
+
+
 @pytest.mark.parametrize(
     ("calls", "took_s", "expected"), [(200, 0.02, "good"), (404, 0.02, "undone"), (200, 0.2, "undone")]
 )
