@@ -116,8 +116,8 @@ def gravity(finding: Finding) -> tuple[int, bool]:
 
 def usual_calls(earlier: Calls, latest: Calls) -> Calls:
     """Returns the calls to compare with: the `latest` ones if an outage has begun in them, else all."""
-    rest = Sample.of(earlier)
-    has_begun = earlier.ended and judge(Sample.of(latest), rest, Standard(enough=0)).findings
+    findings = judge(Sample.of(latest), Sample.of(earlier), Standard()).findings if earlier.ended else ()
+    has_begun = any(finding.bad >= BAD_CALLS_MIN for finding in findings)
     return latest if has_begun else earlier.plus(latest)
 
 

@@ -70,7 +70,7 @@ def test_one_witness_proves_nothing():
 
 
 @pytest.mark.parametrize(
-    ("latest", "usual"), [(Calls(50, 1), Calls(1050, 11)), (Calls(50, 40), Calls(50, 40))]
+    ("latest", "usual"), [(Calls(2, 2), Calls(1002, 12)), (Calls(50, 40), Calls(50, 40))]
 )
 def test_outage_that_has_just_begun_is_what_new_calls_are_compared_with(latest, usual):
     assert usual_calls(Calls(1000, 10), latest) == usual
