@@ -5,7 +5,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Mapping
 from itertools import pairwise
 from operator import add, sub
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from weft.kernel.outcomes import UNANSWERED_SHARE_MAX
 from weft.protocol.findings import Kind
@@ -14,6 +14,7 @@ from weft.telemetry.histogram import FINE_BOUNDS_S, FINE_BUCKETS
 from .tally import FINE, Tally
 
 UNANSWERED_MIN = 5  # quick cancellations count as given up only if there are at least this many
+K = TypeVar("K")
 _FINE_SUM = (1 << FINE.bits) - 1  # a histogram packed into one int, modulo this, is the sum of its buckets
 _FINE_MIDDLES_S = [(low * high) ** 0.5 for low, high in pairwise(FINE_BOUNDS_S)]
 
@@ -54,7 +55,7 @@ HUNG = Measure("hung", Kind.WAITING, 0.1)
 WAITING = Measure("waiting", Kind.WAITING, 0.1)
 OPEN = Measure("open", Kind.OPEN, 5)
 SENT = Measure("ended", Kind.UNDELIVERED, 0.02)  # to count those that did not arrive
-MISSING = Measure("successes", Kind.MISSING, 0.2)
+MISSING = Measure("successes", Kind.MISSING, 0.25)
 
 
 class Calls(NamedTuple):
@@ -118,11 +119,18 @@ class Calls(NamedTuple):
         for at in reversed(range(len(buckets))):
             buckets[at] = min(buckets[at], room)
             room -= buckets[at]
-        bad = (min(count, calls) for calls in (self.failed, self.rejected))
-        return Calls(count, *bad, fine=FINE.pack(buckets), waiting=self.waiting)
+        failed = min(count, self.failed)
+        rejected = min(count, self.rejected)
+        return Calls(count, failed, rejected, fine=FINE.pack(buckets), waiting=self.waiting)
 
 
 NO_CALLS = Calls()
+
+
+def add_by_key(earlier: Mapping[K, Calls], later: Mapping[K, Calls]) -> dict[K, Calls]:
+    """The calls that had not ended earlier are left out, because `later` counts them again."""
+    total = {key: calls._replace(open=0, waiting=0, hung=0) for key, calls in earlier.items()}
+    return total | {key: calls.plus(total.get(key, NO_CALLS)) for key, calls in later.items()}
 
 
 class Slowdown(NamedTuple):

@@ -40,9 +40,8 @@ from .chance import (
 
 GROWTH = 1.1  # a share of bad calls may grow by this factor, besides its margin
 WIDE_MARGIN = 0.05  # for a share that few calls have given, or that varies in bursts
-BAD_CALLS_MIN = 5  # fewer prove nothing
+BAD_CALLS_MIN = 3  # fewer prove nothing
 DEAD_CALLS_MIN = 10  # so many bad calls without a good one need no statistics
-SUSPECT_CALLS_MIN = 3
 FAILED_SHARE_MAX = 0.2  # calls have worked if no more of them were bad
 USUAL_WAIT_FACTOR = 1.5  # the number of calls that have not ended may grow by this factor
 
@@ -90,7 +89,7 @@ def judge(new: Sample, old: Sample, standard: Standard) -> Verdict:
 def is_suspect(operation: Calls, standard: Standard) -> bool:
     """Whether `judge_operation` could find anything. This spares the leader most of that work."""
     bad = operation.ended - operation.successes + operation.hung
-    return bad >= max(SUSPECT_CALLS_MIN, operation.ended * WIDE_MARGIN) or bool(standard.quantiles)
+    return bad >= max(BAD_CALLS_MIN, operation.ended * WIDE_MARGIN) or bool(standard.quantiles)
 
 
 def judge_operation(new: Calls, old: Calls, whole: Sample, standard: Standard) -> Finding | None:
@@ -117,8 +116,8 @@ def gravity(finding: Finding) -> tuple[int, bool]:
 
 def usual_calls(earlier: Calls, latest: Calls) -> Calls:
     """Returns the calls to compare with: the `latest` ones if an outage has begun in them, else all."""
-    rest = Sample.of(earlier)
-    has_begun = earlier.ended and judge(Sample.of(latest), rest, Standard(enough=0)).findings
+    findings = judge(Sample.of(latest), Sample.of(earlier), Standard()).findings if earlier.ended else ()
+    has_begun = any(finding.bad >= BAD_CALLS_MIN for finding in findings)
     return latest if has_begun else earlier.plus(latest)
 
 
@@ -187,7 +186,7 @@ def _is_proof(new: Share, old: Share, measure: Measure, standard: Standard) -> b
 def _looks_worse(new: Share, old: Share, measure: Measure, standard: Standard, *, has_worked: bool) -> bool:
     """Few calls make every difference look like chance, which must not count in favour of the new ones."""
     if standard.is_operation:
-        return has_worked and new.bad >= SUSPECT_CALLS_MIN and not new.good
+        return has_worked and new.bad >= BAD_CALLS_MIN and not new.good
     if measure.limit is not None or measure.kind is Kind.SLOW:
         return False
     if has_worked and new.bad and not (new.good or old.bad):
@@ -221,13 +220,13 @@ def _examine_unended(new: Count, measure: Measure, standard: Standard) -> Findin
 def _examine_successes(new: Sample, old: Sample, measure: Measure, standard: Standard) -> Finding | None:
     """A total outage reports no failures. But it looks just like a caller that has stopped."""
     after, before = (sample.by_callers.successes for sample in (new, old))
-    surprise = surprise_of_loss(after, new.span_s * (1 - measure.margin), before, old.span_s)
-    if surprise <= standard.suspicion + math.log(standard.tests):
-        return None
     per_minute = round(after / new.span_s * 60)
-    return Finding(
-        measure.kind, 0, per_minute, old_calls=round(before / old.span_s * 60), doubt=Doubt.TRAFFIC
-    )
+    old_per_minute = round(before / old.span_s * 60)
+    is_within_margin = per_minute >= old_per_minute * (1 - measure.margin)
+    # The promise to undo an outage within 15 s leaves no time for certainty.
+    if is_within_margin or surprise_of_loss(after, new.span_s, before, old.span_s) <= standard.proof / 2:
+        return None
+    return Finding(measure.kind, 0, per_minute, old_calls=old_per_minute, doubt=Doubt.TRAFFIC)
 
 
 def _finding(measure: Measure, new: Share, old: Share, doubt: Doubt) -> Finding:
