@@ -77,6 +77,7 @@ from ..mesh.compile import ProxyCompiler
 from ..mesh.compile import Settings as CompileSettings
 from ..observe.aggregator import Aggregator
 from ..observe.proxies import Proxies
+from ..observe.scrape_targets import ScrapedApplications
 from ..observe.seen_calls import SeenCalls
 from ..observe.taps import TapHub
 from ..peering.dependencies import PeeringDeps
@@ -485,6 +486,7 @@ class Registry:
             session_timers=self.session_timers,
             aggregator=self.aggregator,
             tap_hub=tap_hub,
+            scraped_applications=ScrapedApplications(),
             canaries=self.canaries,
             watches=self.watches,
             seen_calls=self.seen_calls,

@@ -33,6 +33,7 @@ from ..options.checks import (
     require_port,
 )
 from ..options.discovery import discovery_address, discovery_options
+from ..options.metrics import metrics_variables
 from ..options.redirect import listener_options, parse_catch_addresses
 from ..options.sidecar_environment import OWN_PREFIX, warn_of_ignored
 
@@ -146,6 +147,7 @@ def supervise(
 
     checks = build_checks(params)
     discovery = discovery_address(params, api.registry)
+    metrics = {name: value for name, value in metrics_variables(params).items() if value}
     fork = fork_sidecar()
     logs.configure(params["log_level"], style=params["log_format"])
     warn_of_ignored(os.environ)
@@ -154,6 +156,10 @@ def supervise(
     inherited = without_working_directory(child_environment(os.environ))
     if linger_s := params.get("linger"):
         inherited["WEFT_LINGER"] = f"{linger_s:f}s"
+    if (catches_catalog := params.get("catch_catalog")) is not None:
+        inherited["WEFT_CATCH_CATALOG"] = str(
+            int(catches_catalog)
+        )  # after a rollback, a flag would be refused
     environment = {
         name: value
         for name, value in child_environment(os.environ).items()
@@ -175,7 +181,7 @@ def supervise(
     plan = SupervisorSettings(
         sidecar=tuple(sidecar_flags(params)),
         application=program,
-        environment={name: value for name, value in inherited.items() if name not in ours},
+        environment={name: value for name, value in inherited.items() if name not in ours} | metrics,
         drain_s=params["drain_timeout"],
         ready_file=params["ready_file"],
         state_dir=params["state_dir"],
@@ -229,6 +235,7 @@ def _reparse_options(
         "WEFT_ID": running.id,
         "WEFT_DISCOVERY_ADDR": discovery,
         "WEFT_MESH_DISCOVERY": discovery and "1",
+        **metrics_variables(params),
     }
     if any(rest.pop(name, value) != value for name, value in fixed.items()):
         return None
@@ -265,8 +272,9 @@ def build_instance(api: "ApiClient", service: str, params: Mapping[str, Any]) ->
     from .application_check import LOOPBACK
     from .instance import Instance, free_port, own_address
 
-    if params.get("catch") and not params["redirect_port"]:
-        raise click.UsageError("--catch needs --redirect-port, or --redirect of `weft run`")
+    if (params.get("catch") or params.get("catch_catalog")) and not params["redirect_port"]:
+        flag = "--catch" if params["catch"] else "--catch-catalog"
+        raise click.UsageError(f"{flag} needs --redirect-port, or --redirect of `weft run`")
     upstreams = tuple(map(parse_upstream, params["upstream"]))
     named = params.get("named_ports", {})
     bound = [(host, port) for port in named.values() or [params["port"]] for host in LOOPBACK]
@@ -276,6 +284,7 @@ def build_instance(api: "ApiClient", service: str, params: Mapping[str, Any]) ->
             f"port {twice[0]} is given twice; the application and each upstream need their own, or "
             f"another loopback address, as in NAME=127.0.0.2:{twice[0]}"
         )
+    public = public_ports(params.get("public_port", ()), params["port"], named)
     address = own_address(api.registry)
     instance_id = params["id"] or default_id(service, params["port"] or 0, is_remote=bool(address))
     address = params["address"] or address
@@ -284,6 +293,7 @@ def build_instance(api: "ApiClient", service: str, params: Mapping[str, Any]) ->
         id=instance_id,
         port=params["port"] or 0,
         named_ports=tuple(named.items()),
+        public_ports=tuple(sorted(public)),
         address=address,
         is_address_given=bool(params["address"]),
         sidecar_port=params.get("sidecar_port") or (free_port(address) if address else 0),
