@@ -9,7 +9,7 @@ import pytest
 from tests.simulation.mesh.planted import PLANTED
 from tests.support.sources import PROJECT
 
-CI_SEED = 4  # the old version's machine freezes just before a rollback
+CI_SEED = 4  # the old version's machine freezes around the time of a rollback
 QUICK_KINDS = "allow-or-deny,deploy,drain,rotate-secret,back-up-or-restore,crash,partition,full-disk"
 
 
