@@ -62,9 +62,8 @@ async def test_route_change_is_not_rolled_back_because_of_web_scanner_traffic(si
     assert (trial.harm, trial.outcome) == ("none", "unjudged"), trial
 
 
-async def test_departed_client_and_unrelated_outage_do_not_roll_back_change(site):
+async def test_departed_client_does_not_roll_back_change(site):
     async def meanwhile():
-        site.broken.add("orders")
         await site.run(3)
         del site.rates["browser → shop"]
 

@@ -64,7 +64,8 @@ class WorkingMesh:
         self._clusters = [self.cluster]
         self.ports = {it: free_port() for it in PORTS}
         self.folder = working_folder(self.ports)
-        self.calls, self.broken, self._tasks = defaultdict(list), set(), set()
+        self.calls = defaultdict(list)
+        self._tasks = set()
         tls = {"ssl": trusting(), "server_hostname": "shop.test"}
         signed = {"Authorization": f"Bearer {token({'exp': int(time.time()) + 3600})}"}
         self.clients = {
@@ -234,7 +235,7 @@ class WorkingMesh:
         """`shop` redirects each request without its header, like a framework that insists on HTTPS."""
         while (head := await reader.read(65536)).startswith(b"GET"):
             folder, _, status = head.split()[1].rpartition(b"/")
-            if name in self.broken or folder == b"/crash":
+            if folder == b"/crash":
                 status = b"500"
             elif name == "shop" and b"x-secure: yes\r" not in head.lower():
                 status = b"301"

@@ -69,7 +69,7 @@ class Profile(NamedTuple):
     """The usual traffic of one Baseline's caller and service, such as latency, and how to count it."""
 
     by_called: bool = False  # only the called side reports the calls
-    only_admitted: bool = False  # the change concerns their gateway, but not how it forwards them
+    only_admitted: bool = False  # unused; stored rows have it
     exposure: int = 0
     was_open: bool = False  # it had open connections
     counts_redirects: bool = False  # 3xx answers are among its successes
@@ -78,7 +78,7 @@ class Profile(NamedTuple):
     p50_us: int = 0
     p90_us: int = 0
     is_shifted: bool = False  # the change may move calls between this edge and the caller's others
-    port_bits: int = 0  # one for each port of the gateway; calls move only between edges that share one
+    port_bits: int = 0  # always 1; stored rows have one for each port of the gateway
     measured_s: int = 0  # the span of the baseline's rate; see `lacks_baseline`
 
 

@@ -91,7 +91,6 @@ def build_watch(
         may_close = pair in scope.relistened or pair in scope.closed or is_unexported
         profile = Profile(
             by_called=by_called[pair],
-            only_admitted=pair[0] != OUTSIDE and not (scope.changes_edge(*pair) or pair in arrivals),
             exposure=Exposure.DIRECT.value if is_direct else int(pair[0] in exposed),
             was_open=now.open > 0,
             counts_redirects=pair[0] == OUTSIDE and (may_close or pair in scope.shifted),

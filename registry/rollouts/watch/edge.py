@@ -69,7 +69,7 @@ class WatchedEdge:
             for finding in judge(new, Sample.of(before), standard._replace(measures=measures)).findings:
                 is_slow = finding.kind == Kind.SLOW
                 is_added = self._may_be_outside(finding) and not (is_slow or lacks_successes)
-                doubt = Doubt.TRAFFIC if is_added or self.profile.only_admitted else finding.doubt
+                doubt = Doubt.TRAFFIC if is_added else finding.doubt
                 if not (is_slow and doubt == Doubt.CHANCE):  # latency differs much between two minutes
                     yield finding._replace(doubt=doubt, statuses=self.meter.statuses)
 
@@ -104,7 +104,7 @@ class WatchedEdge:
                 own or is_new_route or not earlier or (operation.kind, finding.kind) == (PATH, Kind.FAILED)
             )
             doubt = at_worst.doubt if at_worst and was_counted else Doubt.FEW_CALLS
-            if self.profile.only_admitted or is_regrouped or (self._may_be_outside(finding) and not has_died):
+            if is_regrouped or (self._may_be_outside(finding) and not has_died):
                 doubt = Doubt.TRAFFIC
             named = finding._replace(
                 operation=str(operation), statuses=self.meter.operations.statuses[operation]

@@ -37,9 +37,7 @@ class Rate(NamedTuple):
 
     @property
     def good(self) -> int:
-        """Calls that fail behind a gateway say nothing of it, if it forwards them as before."""
-        calls = self.new.by_callers
-        return successes(calls, self.profile) + calls.failed * self.profile.only_admitted
+        return successes(self.new.by_callers, self.profile)
 
     @property
     def expected(self) -> float:

@@ -301,13 +301,6 @@ async def test_retargeted_route_is_compared_with_traffic_of_previous_backend(sit
     assert await outcome(site, number) == expected
 
 
-async def test_failure_of_unchanged_backend_does_not_roll_back_gateway_change(site):
-    limit = entry("rate-limits", "edge", Limits=[{"Name": "all", "RequestsPerSecond": 500}])
-    number = await site.apply(limit, Watch="15s", Strict=True)
-    await site.run(17, lambda: site.both({503: 100}, by="edge"))
-    assert await outcome(site, number) == "in-doubt"
-
-
 async def test_accepting_one_closed_port_still_rolls_back_on_outage_of_other_port(site):
     await site.apply(gateway_on(80) | {"Listeners": [gateway_on(it)["Listeners"][0] for it in (80, 81)]})
     number = await site.apply(gateway_on(80) | {"TLS": {"Enabled": True}}, Watch="15s", AcceptDenials=True)
