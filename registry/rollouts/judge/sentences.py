@@ -78,6 +78,8 @@ def _describe(finding: Finding, before: str) -> str:
             return f"the routing stays, as {NO_DESTINATION}; {UNLESS_IT_RETURNS}, {A_PERSON_MUST_DECIDE}"
         case Kind.PUT_BACK:
             return f"the routing was put back after the undo, as {worse_at(finding)}; {A_PERSON_MUST_DECIDE}"
+        case Kind.TAKEN_BACK:
+            return f"before the step, {finding.old_bad:,} of {finding.old_calls:,} calls were bad"
         case Kind.NO_WAY_BACK:
             return (
                 f"after the undo, {worse_at(finding)}, and the routing cannot go back; {A_PERSON_MUST_DECIDE}"
