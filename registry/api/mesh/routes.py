@@ -28,7 +28,7 @@ ROUTES: tuple[Route, ...] = (
     write("PUT", "/v1/mesh/canary/pause/:service", canary.pause, SERVICE_WRITE),
     write("PUT", "/v1/mesh/canary/promote/:service", canary.promote, SERVICE_WRITE),
     write("PUT", "/v1/mesh/canary/resume/:service", canary.resume, SERVICE_WRITE),
-    write("PUT", "/v1/mesh/canary/rollback/:service", canary.rollback, SERVICE_WRITE),
+    at_leader(write("PUT", "/v1/mesh/canary/rollback/:service", canary.rollback, SERVICE_WRITE)),
     write("PUT", "/v1/mesh/certificate/renew/:name", site_certificates.renew, MESH_WRITE),
     get_route("/v1/mesh/certificates", site_certificates.list_all, MESH_READ),
     write("PUT", "/v1/mesh/chaos/experiment", chaos.start, IN_HANDLER),
