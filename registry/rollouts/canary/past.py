@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from ...config_entries.canary import CanaryBaseline
 from ...config_entries.fields import ITEMS_MAX, TEXT_CHARS_MAX
-from ...measurements.calls import CANCELLED, FAILED, REJECTED, Calls
+from ...measurements.calls import CANCELLED, FAILED, NO_CALLS, REJECTED, Calls
 from ...measurements.operations import PATH, ROUTE, Operation
 from ...measurements.sample import Sample, Witness
 from ...measurements.tally import METHOD
@@ -22,6 +22,7 @@ class PreviousSteps:
     old_operations: Mapping[Operation, Calls] = field(default_factory=dict)
     dead_operations: Mapping[Operation, Calls] = field(default_factory=dict)  # new ones without a success yet
     reports: Mapping[Witness, Calls] = field(default_factory=dict)  # of the new version, which confirm those
+    old_failures: Calls = NO_CALLS  # in all steps
 
     @property
     def stored_baseline(self) -> tuple[CanaryBaseline, ...]:

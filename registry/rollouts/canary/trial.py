@@ -106,6 +106,12 @@ class StepStats:
             old = self.recent_old if self._is_baseline(self.recent_new, self.recent_old) else baseline
             recent = judge(self.recent_new, old, Standard(self.measures[:1], warm_up=standard.warm_up))
             findings += (finding for finding in recent.findings if not finding.doubt)
+        if standard.suspicion < LIKELY and FAILED in self.measures:
+            # All steps together only make the step wait, because their weights differ.
+            steps = Sample.of(_failures(self._new_in_all_steps)), Sample.of(self._old_failures)
+            findings += judge(
+                *steps, Standard((FAILED,), proof=math.inf, suspicion=standard.suspicion)
+            ).findings
         return by_gravity(finding._replace(statuses=self.statuses[""]) for finding in findings)
 
     def judge_operations(self, standard: Standard) -> Iterator[Finding]:
@@ -128,6 +134,10 @@ class StepStats:
     @cached_property
     def _new_in_all_steps(self) -> Sample:
         return Sample(add_by_key(self.past.reports, self.new.reports), self.new.trust)
+
+    @property
+    def _old_failures(self) -> Calls:
+        return self.past.old_failures.plus(_failures(self.old))
 
     def _usual(self, operation: Operation) -> Calls:
         spans = self.past.old_operations, self.old_operations
@@ -152,7 +162,12 @@ class StepStats:
             {name: self._usual(name) for name in {*self.past.old_operations, *self.old_operations}},
             {name: calls for name, calls in self._new_operations.items() if not calls.successes},
             self._new_in_all_steps.reports,
+            self._old_failures,
         )
+
+
+def _failures(sample: Sample) -> Calls:
+    return Calls(sample.confirmed, sample.count(FAILED).bad)
 
 
 class Trial:

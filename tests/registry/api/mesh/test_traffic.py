@@ -8,7 +8,7 @@ import pytest
 
 from registry.api.mesh import traffic_view
 from registry.config_entries.stop_conditions import parse
-from registry.measurements import evidence, report_interval, window
+from registry.measurements import meter, report_interval, window
 from registry.measurements.tally import Edge
 from registry.observe import traffic
 from registry.processes.settings import AclSettings
@@ -343,7 +343,7 @@ async def test_canary_restarts_interval_after_lost_measurements(mesh, monkeypatc
     if cause == "a lost report":
         mesh.aggregator.on_follower_report(ReportRequest(incomplete=["orders"]))
     else:
-        monkeypatch.setattr(evidence, "ROWS_MAX", 0)
+        monkeypatch.setattr(meter, "WITNESSES_MAX", 0)
         mesh.aggregator.add_calls(iter([(V2, tally({500: 9}))]))
     for _ in range(2):
         assert registry.canaries.observe(registry.log.view(), canary).step.watched_s < 3600

@@ -63,6 +63,7 @@ LIMITED = canary(max_error_percent=1.0, max_p99_ms=300)
 POLLED = PreviousSteps.from_stored(
     observed(HALF, FINE, calls(1000, waiting=20)).step.accumulate().stored_baseline
 )
+SUSPECTED = observed(HALF, calls(297, 10), calls(893, 6)).step.accumulate()
 TABLE: dict[str, tuple[Any, Action, str]] = {
     "alike": (case(HALF, calls(1000, 30), calls(1000, 28)), ON, "good: 1000 calls, 3.00% failed"),
     "the last step": (case(FULL, FINE, past=POLLED), LAST, "good: 1000 calls"),
@@ -70,6 +71,7 @@ TABLE: dict[str, tuple[Any, Action, str]] = {
     "more failures": (case(HALF, calls(1000, 100), FINE, 5), BACK, "(10.0%), against 0.0% for the old"),
     "perhaps more": (case(HALF, calls(200, 8), calls(200, 1)), HOLD, "perhaps worse: 8 of 200 calls failed"),
     "perhaps, to the end": (case(HALF, calls(2000, 40), calls(2000, 20), 600), ON, "good"),
+    "perhaps, in all steps": (case(HALF, calls(103, 3), calls(130, 2), past=SUSPECTED), HOLD, "13 of 400"),
     "likely, to the end": (case(HALF, calls(2000, 70), calls(2000, 20), 600), BACK, "did not pass"),
     "far worse than few calls": (case(SMALL, calls(35, 9), calls(35), 600), BACK, "9 of 35 calls failed"),
     "far more 404 than few calls": (
