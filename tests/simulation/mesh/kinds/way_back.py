@@ -113,15 +113,12 @@ class HarmfulRelease(Release):
         self.world.strike(self.draw.choice((15, 200, 200, 200)), mend)
 
     def is_worse_off(self, since: float) -> bool:
-        """Judges the calls of one window. Without a step, all that go to the old version may fail."""
-        calls = [
-            call
-            for call in self.calls(since)
-            if since <= call.began < since + WINDOW_S and call.caller.host is not self.victim
-        ]
-        without_step = 1 - self.weight / 100 * (1 - self.flaw.share)
-        failed = sum(call.status != 200 for call in calls)
-        return len(calls) >= CALLS_MIN and failed / len(calls) > without_step + CHANCE
+        """Judges one window. Without a step, all calls to the old version or from the victim may fail."""
+        calls = [call for call in self.calls(since) if since <= call.began < since + WINDOW_S]
+        spared = sum(call.caller.host is not self.victim for call in calls)
+        without_step = spared * self.weight / 100 * (1 - self.flaw.share)
+        successes = sum(call.status == 200 for call in calls)
+        return spared >= CALLS_MIN and successes < without_step - spared * CHANCE
 
     def judge_scene(self, command: Process) -> None:
         said_at = math.inf
