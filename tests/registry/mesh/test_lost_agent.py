@@ -119,6 +119,6 @@ def test_alias_check_passes_on_only_its_own_agents_absence(node, others, is_unkn
 def test_canary_counts_an_unknown_version_as_up_only_while_it_serves(good_calls):
     world, version, meter = ClusterCatalog("east").world, Version("orders", Subset(), HOME), Mock()
     lose_both(world)
-    meter.recent().reconcile().failures.good = good_calls
+    meter.recent().count().good = good_calls
     assert not has_instances(world.state, version)
     assert _serves_unchecked(world.state, version, meter, 0.0) is bool(good_calls)
