@@ -488,6 +488,7 @@ class Registry:
             tap_hub=tap_hub,
             scraped_applications=ScrapedApplications(),
             canaries=self.canaries,
+            watches=self.watches,
             seen_calls=self.seen_calls,
             injections=Injections(self.log.view, self.aggregator),
             proxies=self.proxies,

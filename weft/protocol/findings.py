@@ -1,7 +1,10 @@
 """What a watch or a canary has found, as data. The log stores these, so a released code keeps its meaning."""
 
+from collections.abc import Iterable
 from enum import StrEnum
 from typing import NamedTuple
+
+COUNT_MAX = 2**53  # the largest exact JSON integer
 
 
 class Kind(StrEnum):
@@ -12,11 +15,14 @@ class Kind(StrEnum):
     UNANSWERED = "unanswered"  # cancelled before any response
     SLOW = "slow"
     WAITING = "waiting"  # `bad` calls have no answer now, and `old_bad` had none before
+    OPEN = "open"  # the same for calls that have not ended, whether or not their response has begun
+    UNDELIVERED = "undelivered"  # callers sent them to a version that did not get them
     DENIED = "denied"  # `bad` calls, where none was before
     # Successes a minute fell from `old_calls` to `calls`, and `bad` other calls took their place.
     MISSING = "missing"
     CLOSED = "closed"  # the same, after a change of their listener
     UNEXPORTED = "unexported"  # the same, after the end of their export
+    # Only stored findings have these two.
     UNUSUAL = "unusual"  # `bad` calls more than usual were no successes
     UNPARSED = "unparsed"  # a sidecar could not parse `bad` connections, and no call succeeded
 
@@ -31,22 +37,18 @@ class Kind(StrEnum):
     NO_DESTINATION = "no-destination"
     PUT_BACK = "put-back"  # the counts are those after and before the step
     NO_WAY_BACK = "no-way-back"  # the same, but the routing could not be put back
+    TAKEN_BACK = "taken-back"  # the old counts are those before the step, and `calls` its successes a minute
 
 
 class Doubt(StrEnum):
-    """Why a finding does not prove that the change did harm. The weakest doubt comes first."""
+    """Why a finding does not prove harm. The weakest doubt comes first. Stored findings have further ones."""
 
     NONE = ""
     ONE_SIDE = "one-side"
-    UPSTREAM = "upstream"
     CALLER_STOPPED = "caller-stopped"
     CHANCE = "chance"
-    FIGURES_LOST = "figures-lost"
     FEW_CALLS = "few-calls"
-    NEW_CALLS = "new-calls"
-    FAILED_BEFORE = "failed-before"
-    FEWER_CALLS = "fewer-calls"
-    OUTSIDE = "outside"
+    TRAFFIC = "traffic"
 
     @classmethod
     def rank(cls, doubt: str) -> int:
@@ -67,3 +69,8 @@ class Finding(NamedTuple):
     slow_above_us: int = 0
     edges: int = 0
     old_is_edge: bool = False  # the old counts are those of all operations together
+
+
+def grounds(findings: Iterable[Finding]) -> tuple[Finding, ...]:
+    """Leaves out what a leader has only noted for the next one."""
+    return tuple(finding for finding in findings if finding.kind != Kind.TAKEN_BACK)

@@ -43,6 +43,7 @@ from ...peering.links import PeerLinks
 from ...replica.port import Log
 from ...replica.writer import Entropy, Writer
 from ...rollouts.canary.runner import Canaries
+from ...rollouts.watch.runner import Watches
 from ...ui.prometheus import Prometheus
 from .errors import BadRequest
 from .query import Query
@@ -91,6 +92,7 @@ class ServerDependencies:
     tap_hub: TapHub
     scraped_applications: ScrapedApplications
     canaries: Canaries
+    watches: Watches
     seen_calls: "SeenCalls"
     injections: "Injections"
     proxies: Proxies

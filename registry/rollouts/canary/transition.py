@@ -1,17 +1,21 @@
 """Turns a decision or an operator's command into a canary's next status and splitter."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from weft.protocol.automatic_steps import STUCK
+from weft.protocol.findings import Finding
 
 from ...config_entries.canary import (
     ABORTED,
     ACTIVE,
     ENDED,
+    FINDINGS_MAX,
     PAUSED,
     PROMOTED,
     ROLLED_BACK,
     RUNNING,
+    CanaryFinding,
     ServiceCanary,
     with_event,
 )
@@ -98,9 +102,29 @@ def pause_canary(canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
     return Transition(with_event(_with_phase(canary, PAUSED), now_ms, "pause", reason))
 
 
-def halt_canary(canary: ServiceCanary, reason: str, now_ms: int, splitter: ServiceSplitter) -> Transition:
-    """Pauses the canary at its step, whose splitter is `splitter`, also if it has just been rolled back."""
-    return Transition(with_event(_with_phase(canary, PAUSED), now_ms, STUCK, reason), encode_entry(splitter))
+def halt_canary(
+    canary: ServiceCanary,
+    reason: str,
+    now_ms: int,
+    splitter: ServiceSplitter | None,
+    resolver: ServiceResolver | None,
+) -> Transition:
+    """Pauses the canary at the weight of its step, also if it has just been rolled back."""
+    written = encode_entry(splitter_at_weight(canary, splitter, resolver, canary.weight))
+    return Transition(with_event(_with_phase(canary, PAUSED), now_ms, STUCK, reason), written)
+
+
+def note_rollback(canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
+    """Adds an event to a canary that is rolled back, which ends the leader's check of the rollback."""
+    return Transition(_end_canary(canary, ROLLED_BACK, reason, now_ms))
+
+
+def with_findings(move: Transition, findings: Sequence[Finding]) -> Transition:
+    """Adds the grounds of the event that `move` records."""
+    *earlier, event = move.canary.state.history
+    event = replace(event, findings=tuple(map(CanaryFinding.of, findings[-FINDINGS_MAX:])))
+    status = replace(move.canary.state, history=(*earlier, event))
+    return replace(move, canary=replace(move.canary, status=status))
 
 
 def resume_canary(canary: ServiceCanary, reason: str, now_ms: int) -> Transition:

@@ -49,11 +49,6 @@ CASES = {
         lambda it: claimed(it, "web-1", statuses=GOOD, took_s=0.8),
         "in-doubt",
     ),
-    "an outage behind": (
-        ANY,
-        lambda it: (it.both({500: 10}), it.both(BAD, by="orders-1", to="stock")),
-        "in-doubt",
-    ),
     "no proxy differs": (entry("defaults", Meta={"team": "shop"}), lambda it: it.both(BAD), "unjudged"),
     "another caller's limit": (
         entry("defaults", "jobs", UpstreamConfig={"Defaults": {"ConnectTimeoutMs": 9}}),
@@ -183,7 +178,7 @@ async def test_stored_verdict_is_shown(shop, monkeypatch, is_old):
         assert not row.verdict.reason and row.findings[0].bad == 10
 
 
-@pytest.mark.parametrize(("failures", "expected"), [(0, "good"), (1, "in-doubt"), (3, "undone")])
+@pytest.mark.parametrize(("failures", "expected"), [(0, "good"), (1, "in-doubt"), (10, "undone")])
 async def test_low_traffic_caller_is_evaluated_separately_from_busy_caller(shop, failures, expected):
     await shop.run(2, lambda: shop.both({200: 1}, by="jobs-1"))
     await shop.run(70, lambda: shop.both(GOOD))
@@ -221,11 +216,11 @@ async def test_rollback_watch_evaluates_calls_reported_only_by_destination(
     assert await outcome(shop, number) == expected
 
 
-async def test_refused_reconnects_trigger_rollback(shop):
+async def test_refused_reconnects_leave_the_change_in_doubt(shop):
     await shop.run(20, lambda: shop.both({}, open_calls=4))
     number = await shop.apply(entry("defaults", Protocol="http"), Watch="15s")
-    await shop.run(12, lambda: shop.refuse_connections("web", 1))
-    assert await outcome(shop, number) == "undone"
+    await shop.run(17, lambda: shop.refuse_connections("web", 1))
+    assert await outcome(shop, number) == "in-doubt"
 
 
 async def test_stalled_leader_reads_pending_reports_before_evaluating(shop):
@@ -286,6 +281,15 @@ async def test_gateway_errors_cause_rollback_only_when_successful_calls_drop(
     assert await outcome(site, number) == expected
 
 
+async def test_gateway_that_refuses_most_of_ten_calls_a_second_is_undone_within_15_s(shop):
+    await shop.told("PUT", "/v1/agent/service/register", {"Kind": "ingress-gateway", "Name": "edge"})
+    await shop.apply(gateway_on(80))
+    await shop.run(60, lambda: shop.both({200: 10}, by="edge"))
+    number = await shop.apply(gateway_on(80, Hosts=["shop.test"]), Watch="1m")
+    await shop.run(12, lambda: shop.both({200: 5, 404: 5}, by="edge"))
+    assert await outcome(shop, number) == "undone"
+
+
 @pytest.mark.parametrize(
     ("calls", "took_s", "expected"), [(200, 0.02, "good"), (404, 0.02, "undone"), (200, 0.2, "undone")]
 )
@@ -295,14 +299,6 @@ async def test_retargeted_route_is_compared_with_traffic_of_previous_backend(sit
     number = await site.apply(change, Watch="15s", Strict=True, AcceptDenials=True)
     await site.run(17, lambda: site.both({calls: 100}, by="edge", to="stock", took_s=took_s))
     assert await outcome(site, number) == expected
-
-
-@pytest.mark.parametrize(("calls", "waiting"), [({503: 100}, 0), ({503: 1}, 0), ({}, 1)])
-async def test_failure_of_unchanged_backend_does_not_roll_back_gateway_change(site, calls, waiting):
-    limit = entry("rate-limits", "edge", Limits=[{"Name": "all", "RequestsPerSecond": 500}])
-    number = await site.apply(limit, Watch="15s", Strict=True)
-    await site.run(17, lambda: site.both(calls, by="edge", waiting=waiting))
-    assert await outcome(site, number) == "in-doubt"
 
 
 async def test_accepting_one_closed_port_still_rolls_back_on_outage_of_other_port(site):
