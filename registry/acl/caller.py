@@ -7,6 +7,7 @@ from typing import TypeVar
 from weft.kernel.codes import Code
 from weft.kernel.errors import UsageError
 
+from ..errors import NoServers
 from .access import PLAIN, Access
 from .authorizer import ALLOW_ALL, Authorizer
 from .runs import Runs
@@ -57,7 +58,9 @@ class Caller:
         if not self.may.allows_intention(destination, access):
             raise self.denied_error(f"intention:{access.word}", destination)
 
-    def denied_error(self, permission: str, label: str = "") -> PermissionDenied:
+    def denied_error(self, permission: str, label: str = "") -> PermissionDenied | NoServers:
+        if self.runs and self.runs.is_assumed:
+            return NoServers("No known Consul servers")
         who = "anonymous token" if self.is_anonymous else f"token with AccessorID '{self.accessor_id}'"
         on = f' on "{label[:256]}"' if label else ""
         hint = f".{_IMPLICIT}" if self.is_anonymous else ""

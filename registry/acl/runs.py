@@ -32,6 +32,7 @@ class Runs:
     reads_catalog: bool = False
     wanted: str = ""
     is_agent: bool = False
+    is_assumed: bool = False  # no server could check the token, which may well have more rights
 
     @property
     def is_ended_token(self) -> bool:

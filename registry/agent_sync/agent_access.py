@@ -51,7 +51,7 @@ class AgentAccess(MachineAccess):
             is_cut_off = may_wait and self._callers.is_cut_off()
             instances = self._registered_by(secret) if is_cut_off or isinstance(error, TokenUnknown) else {}
             if instances and is_cut_off and self.shared_secret():
-                runs = Runs(self.node, instances=instances)
+                runs = Runs(self.node, instances=instances, is_assumed=True)
                 caller = Caller(runs.reads, holder=UNVERIFIED, runs=runs)
                 self._callers.assume(self.token_for_instances(secret), caller)
             return bool(instances)

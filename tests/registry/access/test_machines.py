@@ -374,6 +374,10 @@ async def test_instance_reports_in_an_outage_with_a_token_that_its_agent_cannot_
     ]
     assert statuses[0] == 200 and statuses[1] >= 500
 
+    second = {"Name": "web", "ID": "web-2", "Port": 8081}
+    status, *_ = await site.machine.call("PUT", "/v1/agent/service/register", second, token["SecretID"])
+    assert status >= 500, "the token may be valid, so its holder must try again"
+
 
 @at_agent
 async def test_token_of_an_agent_runs_its_list_and_no_other_service(site):
