@@ -205,7 +205,7 @@ def test_blocking_query_follows_a_service_into_the_mesh_and_out(dev, web):
     assert addresses(before) == outside
     with ThreadPoolExecutor() as pool:
         joined = pool.submit(
-            watch, before, lambda found: any(not it.startswith("127.0.0.1:") for it in found)
+            watch, before, lambda found: any(not address.startswith("127.0.0.1:") for address in found)
         )
         with meshed(dev, "stock", "--drain-timeout=60s") as stock:
             (upstream,) = {*addresses(joined.result())} - {*outside}
@@ -360,7 +360,7 @@ def test_address_and_checks_outlive_an_update_and_a_restart(dev, tmp_path):
 
 def test_several_registrations_keep_their_ports_and_end_with_the_instance(dev, tmp_path):
     def passing():
-        rows = (it["Service"] for it in dev.ok("GET", "/v1/health/service/duo?passing"))
+        rows = (entry["Service"] for entry in dev.ok("GET", "/v1/health/service/duo?passing"))
         return {row["Port"]: (row["Tags"], row["Weights"]["Passing"]) for row in rows}
 
     ports = {"http": free_port(), "grpc": free_port()}
@@ -383,7 +383,7 @@ def test_several_registrations_keep_their_ports_and_end_with_the_instance(dev, t
 
 def test_check_and_maintenance_belong_to_whoever_made_them(dev, tmp_path):
     def names():
-        return {it["CheckID"] for it in dev.ok("GET", "/v1/health/checks/spring")} - {"service:spring"}
+        return {check["CheckID"] for check in dev.ok("GET", "/v1/health/checks/spring")} - {"service:spring"}
 
     def put(path, body=b""):
         assert ask(caller.view, path, body).status == 200
@@ -475,7 +475,9 @@ def test_time_for_a_burst_of_look_ups_grows_linearly(tmp_path):
             rows.append(
                 {"ID": f"{own}-p", "Service": f"{name}-p", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}
             )
-        dev.ok("PUT", "/v1/txn", [{"Service": {"Verb": "set", "Node": "far", "Service": it}} for it in rows])
+        dev.ok(
+            "PUT", "/v1/txn", [{"Service": {"Verb": "set", "Node": "far", "Service": row}} for row in rows]
+        )
 
     def cpu_s_for(count):
         with Caller(dev, tmp_path, f"web{count}").running() as caller, ThreadPoolExecutor(count) as pool:

@@ -15,7 +15,7 @@ def _host(entry):
 
 
 def _by_id(entries, port_of=lambda service: service["Port"]):
-    return {it["Service"]["ID"]: (_host(it), int(port_of(it["Service"]))) for it in entries}
+    return {entry["Service"]["ID"]: (_host(entry), int(port_of(entry["Service"]))) for entry in entries}
 
 
 def _pairs(service):
@@ -47,10 +47,10 @@ async def grpc_spring(get, tag):
 async def kratos(get, tag):
     """A client of gRPC. It filters by itself."""
     found = {}
-    for service in (it["Service"] for it in await get(f"{HEALTH}?passing=1")):
+    for service in (entry["Service"] for entry in await get(f"{HEALTH}?passing=1")):
         tagged = service.get("TaggedAddresses", {})
         urls = [urlsplit(at["Address"]) for key, at in tagged.items() if key not in _OF_THE_AGENT]
-        url = next((it for it in urls if it.scheme == "grpc"), None)
+        url = next((url for url in urls if url.scheme == "grpc"), None)
         if url and (not tag or tag in service["Tags"]):
             found[service["ID"]] = url.hostname, url.port
     return found
@@ -58,8 +58,12 @@ async def kratos(get, tag):
 
 async def go_micro(get, tag):
     """It judges the name, the health and the version's tag by itself."""
-    named = [it for it in await get(HEALTH) if it["Service"]["Service"] == "api" and not _is_critical(it)]
-    return _by_id(it for it in named if not tag or tag in it["Service"]["Tags"])
+    named = [
+        entry
+        for entry in await get(HEALTH)
+        if entry["Service"]["Service"] == "api" and not _is_critical(entry)
+    ]
+    return _by_id(entry for entry in named if not tag or tag in entry["Service"]["Tags"])
 
 
 async def steeltoe(get, tag):
@@ -69,7 +73,7 @@ async def steeltoe(get, tag):
 async def node_consul(get, tag):
     """The library returns the rows as they are, so this is a program that reads the catalog's."""
     rows = await get(f"/v1/catalog/service/api?stale{_query(tag)}")
-    return {it["ServiceID"]: (it["ServiceAddress"] or it["Address"], it["ServicePort"]) for it in rows}
+    return {row["ServiceID"]: (row["ServiceAddress"] or row["Address"], row["ServicePort"]) for row in rows}
 
 
 async def traefik(get, tag):
@@ -77,7 +81,9 @@ async def traefik(get, tag):
         ports = (value for key, value in _pairs(service).items() if key.endswith(".loadbalancer.server.port"))
         return next(ports, service["Port"])
 
-    return _by_id((it for it in await get(f"{HEALTH}?stale{_query(tag)}") if not _is_critical(it)), port_of)
+    return _by_id(
+        (entry for entry in await get(f"{HEALTH}?stale{_query(tag)}") if not _is_critical(entry)), port_of
+    )
 
 
 async def prometheus(get, tag):

@@ -123,7 +123,7 @@ async def company(mesh):
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(4), *(pytest.param(it, marks=pytest.mark.long) for it in range(4, 200))]
+    "seed", [*range(4), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(4, 200))]
 )
 async def test_client_reaches_what_it_would_have_reached(company, seed):
     rng = random.Random(seed)
@@ -146,7 +146,7 @@ async def test_client_reaches_what_it_would_have_reached(company, seed):
                 assert inside[row_id] == address
                 continue
             alike = {it for it, its in company.kinds.items() if its == kind and meant.lower() in sick}
-            allowed = {meant, *(it.upper() if meant.isupper() else it for it in alike)}
+            allowed = {meant, *(other.upper() if meant.isupper() else other for other in alike)}
             assert await company.call(inside[row_id]) in allowed, (client.__name__, row_id)
 
 
@@ -165,7 +165,7 @@ async def test_passing_row_with_a_dead_sidecar_is_left_out(company):
     await company.add("a")
     await company.add("b", is_meshed=False)
     await company.mesh.client.put("/v1/agent/check/fail/service:a-sidecar-proxy")
-    assert [it["Service"]["ID"] for it in await company.read(f"{HEALTH}?passing")] == ["b"]
+    assert [entry["Service"]["ID"] for entry in await company.read(f"{HEALTH}?passing")] == ["b"]
 
 
 async def test_blocking_query_follows_a_fail_over_and_its_end(company):
@@ -175,7 +175,10 @@ async def test_blocking_query_follows_a_fail_over_and_its_end(company):
         assert not waiting.done()
         await company.mesh.client.put(f"/v1/agent/service/maintenance/{path}")
         await company.mesh.write()
-        return [(it["Service"]["ID"], it["Service"]["Service"]) for it in await asyncio.wait_for(waiting, 5)]
+        return [
+            (entry["Service"]["ID"], entry["Service"]["Service"])
+            for entry in await asyncio.wait_for(waiting, 5)
+        ]
 
     await company.add("a", "primary")
     await company.add("s", "replica", "metadata", service="spare")

@@ -175,4 +175,4 @@ async def test_pin_ends_with_its_connection(site):
 async def test_other_proxies_get_no_likenesses_and_no_further_ports(site):
     plain = site._without_rows("web")
     (target,) = plain.targets.values()
-    assert [*plain.upstreams] == ["api"] and not any(it.likenesses for it in target.instances)
+    assert [*plain.upstreams] == ["api"] and not any(instance.likenesses for instance in target.instances)

@@ -80,13 +80,15 @@ def find(entry: Entry, sidecars: Sidecars, instances: Iterable[Entry], upstream:
     else:
         return None
     declared = parts_of(owner)[1]
-    named = {it["Name"]: it["Port"] for it in declared.get("Ports") or () if it["Port"] != declared["Port"]}
+    named = {
+        port["Name"]: port["Port"] for port in declared.get("Ports") or () if port["Port"] != declared["Port"]
+    }
     ports = {"": declared["Port"], **dict(sorted(named.items()))}
     datacenter = qualified(node["Datacenter"], node.get("PeerName", ""))
     instance_key = f"{datacenter}/{sidecar['Node']['Node']}/{sidecar['Service']['ID']}"
     port_names = {port["Port"]: port["Name"] for port in service.get("Ports") or ()} | {service["Port"]: ""}
     likeness = likeness_of(service["Tags"] or (), service["Meta"] or {}, port_names)
-    indexes = (check.get("ModifyIndex", 0) for it in (entry, sidecar) for check in it.get("Checks", ()))
+    indexes = (check.get("ModifyIndex", 0) for row in (entry, sidecar) for check in row.get("Checks", ()))
     health_index = 0 if CRITICAL in (status_of(entry), status_of(sidecar)) else max((1, *indexes))
     row = Row(upstream, instance_key, tuple(ports), likeness)
     return Found(service["ID"], row, tuple(ports.values()), sidecar, health_index)
@@ -96,7 +98,7 @@ def moved(entry: Entry, found: Found, host: str, listener_ports: Sequence[int]) 
     """Returns the entry with the addresses that lead through the mesh."""
     node, service = parts_of(entry)
     of_node = node.get("TaggedAddresses") or {}
-    hosts = {it.lower() for it in (service["Address"], node["Address"], *of_node.values()) if it}
+    hosts = {host.lower() for host in (service["Address"], node["Address"], *of_node.values()) if host}
     ports = dict(zip(found.numbers, listener_ports, strict=False))
     names = [port["Name"] for port in service.get("Ports") or ()]
     move = Move(hosts, host, ports, names, listener_ports[len(found.numbers)], node["Node"].lower())
@@ -113,14 +115,14 @@ def moved(entry: Entry, found: Found, host: str, listener_ports: Sequence[int]) 
     if "Service" not in entry:
         return node | {f"Service{key}": value for key, value in changed.items()}
     rank = _BEST_FIRST.index(status_of(entry))
-    worse = [it for it in found.sidecar["Checks"] if _BEST_FIRST.index(_status_of_check(it)) > rank]
+    worse = [check for check in found.sidecar["Checks"] if _BEST_FIRST.index(_status_of_check(check)) > rank]
     checks = [*entry["Checks"], *(check | {"Output": "", "Definition": {}} for check in worse)]
     return {**entry, "Node": node, "Service": {**service, **changed}, "Checks": checks}
 
 
 def can_serve(instances: Iterable[Entry], sidecars: Sidecars) -> bool:
     """Whether one of the instances is not critical, and neither is its sidecar, if it has one."""
-    pairs = ((it, _sidecar_of(it, sidecars) or it) for it in instances)
+    pairs = ((instance, _sidecar_of(instance, sidecars) or instance) for instance in instances)
     return any(CRITICAL not in map(status_of, pair) for pair in pairs)
 
 
@@ -134,10 +136,15 @@ def failover_targets(chain: Entry) -> list[Target]:
     targets = chain["Targets"]
     name = chain["ServiceName"]
     resolvers = [node["Resolver"] for node in chain["Nodes"].values() if node["Type"] == "resolver"]
-    own = [it for it in resolvers if targets[it["Target"]]["Service"] == name]
-    others = (targets[key] for it in own for key in it.get("Failover", {}).get("Targets", ()))
-    reachable = (it for it in others if it.get("Peer") or it["Datacenter"] == chain["Datacenter"])
-    found = (Target(it["Service"], it.get("Peer", ""), it["Subset"].get("Filter", "")) for it in reachable)
+    own = [resolver for resolver in resolvers if targets[resolver["Target"]]["Service"] == name]
+    others = (targets[key] for resolver in own for key in resolver.get("Failover", {}).get("Targets", ()))
+    reachable = (
+        target for target in others if target.get("Peer") or target["Datacenter"] == chain["Datacenter"]
+    )
+    found = (
+        Target(target["Service"], target.get("Peer", ""), target["Subset"].get("Filter", ""))
+        for target in reachable
+    )
     return [target for target in dict.fromkeys(found) if target.peer or target.service != name]
 
 

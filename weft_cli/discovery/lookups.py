@@ -174,7 +174,7 @@ class Lookups:
         datacenter = dict(reading.query).get("dc")
         if answer.status == NO_SUCH_DATACENTER and datacenter and not dict(reading.query).get("peer"):
             reading.query = [
-                *(it for it in reading.query if it[0] not in ("dc", "peer")),
+                *(pair for pair in reading.query if pair[0] not in ("dc", "peer")),
                 ("peer", datacenter),
             ]
             reading.reads.clear()

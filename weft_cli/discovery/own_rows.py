@@ -38,7 +38,7 @@ def with_registration(
     if same and not replaces_checks and not (same is before and has_left):
         ended = (own.maintenance_check_id,) if is_new_run else ()
         wanted = replace(wanted, checks=same.without_checks(ended).checks | wanted.checks)
-    further = [it for it in before.further if not is_replaced(it)]
+    further = [row for row in before.further if not is_replaced(row)]
     stays = bool(before.id) and not (has_left or is_replaced(before))
     if wanted.port != own.port and (stays or wanted.port in own.ports):
         is_void = before.id == wanted.id or (has_left and not before.id)
@@ -51,11 +51,11 @@ def with_registration(
 
 def without_registration(before: Registered, gone: Registered, own: Own) -> Registered:
     """Takes a registration away. If none is left for the instance's row, a check keeps calls away from it."""
-    further = [it for it in before.further if it is not gone]
+    further = [row for row in before.further if row is not gone]
     if gone is not before and (before.id or further):
         return replace(before, further=tuple(further))
-    if heir := next((it for it in reversed(further) if it.port == own.port), None):
-        return replace(heir, further=tuple(it for it in further if it is not heir))
+    if heir := next((row for row in reversed(further) if row.port == own.port), None):
+        return replace(heir, further=tuple(row for row in further if row is not heir))
     return replace(before, checks={own.left_check_id: left_check(own)}, further=tuple(further))
 
 
@@ -63,7 +63,7 @@ def with_check(before: Registered, owner: Registered, check: Fields) -> Register
     changed = replace(owner, checks=owner.checks | {check["checkid"]: check})
     if owner is before:
         return changed
-    return replace(before, further=tuple(changed if it is owner else it for it in before.further))
+    return replace(before, further=tuple(changed if row is owner else row for row in before.further))
 
 
 def further_definition(
@@ -121,7 +121,7 @@ def leftovers(
         noted = list(orjson.loads(checks.get(own.check_id, {}).get("Notes", "").removeprefix(_NOTES)))
     of_instance = (key for key, check in checks.items() if check["ServiceID"] == own.id)
     rows = (check["ServiceID"] for check in checks.values() if check["Name"] == _alias_name(own))
-    kept = {own.row_id_for(it.id) for it in registered.further}
+    kept = {own.row_id_for(row.id) for row in registered.further}
     return (
         [key for key in of_instance if key in noted and key not in registered.checks],
         [row_id for row_id in rows if row_id not in kept],

@@ -27,14 +27,14 @@ class Registered(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def check_ids(self) -> set[str]:
-        return {check_id for it in (self, *self.further) for check_id in it.checks}
+        return {check_id for row in (self, *self.further) for check_id in row.checks}
 
     def find(self, asked: object) -> "Registered | None":
-        return next((it for it in (*self.further, self) if it.id and it.id == asked), None)
+        return next((row for row in (*self.further, self) if row.id and row.id == asked), None)
 
     def without_checks(self, ids: tuple[str, ...]) -> "Registered":
         checks = {check_id: check for check_id, check in self.checks.items() if check_id not in ids}
-        further = tuple(it.without_checks(ids) for it in self.further)
+        further = tuple(row.without_checks(ids) for row in self.further)
         return msgspec.structs.replace(self, checks=checks, further=further)
 
 

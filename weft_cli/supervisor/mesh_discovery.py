@@ -263,7 +263,10 @@ class MeshDiscovery:
 
     def _with_ports(self, services: Collection[str], state: State) -> State:
         instance = self._registration.instance
-        declared = (*(it.service for it in instance.upstreams), *(name for _, name in instance.caught))
+        declared = (
+            *(upstream.service for upstream in instance.upstreams),
+            *(name for _, name in instance.caught),
+        )
         if len({*declared, *state.ports, *services}) > SERVICES_MAX:
             raise ConfigError(f"the instance has {SERVICES_MAX} upstreams, and can call no further service")
         for service in services:
@@ -317,7 +320,8 @@ def _described(instance: Instance, registered: Registered, statuses: Mapping[str
     )
     own = Own(instance.service, instance.id, instance.ports, "")
     rows = (
-        own_rows.further_definition(it, own, described.listed_address, statuses) for it in registered.further
+        own_rows.further_definition(row, own, described.listed_address, statuses)
+        for row in registered.further
     )
     return replace(described, further_rows=tuple(rows))
 

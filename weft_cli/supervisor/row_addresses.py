@@ -89,7 +89,7 @@ class RowAddresses:
     async def addresses(self, found: Sequence[Found]) -> tuple[list[str], Sequence[int]]:
         """Returns the host of each row, and the listeners' ports. Raises Unavailable, Replaced."""
         rows = self._keeper.state.rows
-        hosts = [host_for(rows, it.id, it.row) for it in found]
+        hosts = [host_for(rows, entry.id, entry.row) for entry in found]
         found = list(map(_with_proven_likeness, found, map(rows.get, hosts)))
         wish = _Wish(found)
         pairs = list(zip(hosts, found, strict=True))
@@ -152,10 +152,10 @@ class RowAddresses:
             await self._add_upstreams([wish for wish in lacking if wish.service not in first])
 
     async def _add_rows(self, wishes: list[_Wish]) -> None:
-        found = [it for wish in wishes for it in wish.found]
+        found = [entry for wish in wishes for entry in wish.found]
 
         def changed(state: State) -> State:
-            state = with_rows(state, [(it.id, it.row) for it in found], self._given)
+            state = with_rows(state, [(entry.id, entry.row) for entry in found], self._given)
             self._given = {host: index for host, index in self._given.items() if host in state.rows}
             for number in range(len(state.listener_ports), max(map(_listeners_for, wishes))):
                 state = self._with_listener(state, number)
@@ -169,7 +169,7 @@ class RowAddresses:
             _fail_all(wishes, error)
             return
         for wish in wishes:
-            wish.hosts = [host_for(self._keeper.state.rows, it.id, it.row) for it in wish.found]
+            wish.hosts = [host_for(self._keeper.state.rows, entry.id, entry.row) for entry in wish.found]
 
     async def _poll(self, wishes: list[_Wish]) -> None:
         readiness = await self._ask({host for wish in wishes for host in wish.hosts})
@@ -227,7 +227,7 @@ def _with_proven_likeness(found: Found, known: Row | None) -> Found:
 
 def _listeners_for(wish: _Wish) -> int:
     """One more than a row has ports, for those that it names but has not declared."""
-    return max(len(it.row.ports) for it in wish.found) + 1
+    return max(len(entry.row.ports) for entry in wish.found) + 1
 
 
 def _fail_all(wishes: list[_Wish], error: Exception) -> None:

@@ -19,8 +19,8 @@ import sys, msgspec
 from registry.backup.subsets import subset_of
 from registry.catalog import snapshot
 for head, *records in msgspec.msgpack.decode(sys.stdin.buffer.read()):
-    subsets = [subset_of(it, snapshot.COLUMNS, lambda _: True) for it in records]
-    snapshot.decode([head, *(record for it in subsets for record in it.records)])
+    subsets = [subset_of(record, snapshot.COLUMNS, lambda _: True) for record in records]
+    snapshot.decode([head, *(record for subset in subsets for record in subset.records)])
 """
 # Prints each column with the fields of the values that are nested in it.
 DESCRIBE = """
@@ -31,11 +31,12 @@ from registry.catalog.columns import Layout
 def nested(hint):
     is_row = getattr(hint, "__module__", "").startswith(("registry", "ca."))
     fields = typing.get_type_hints(hint) if is_row else {}
-    inner = [it for each in (*typing.get_args(hint), *fields.values()) for it in nested(each)]
+    inner = [found for each in (*typing.get_args(hint), *fields.values()) for found in nested(each)]
     return [*fields, *inner]
 
-layouts = [it.layout for it in schema.TABLES] + [it for it in vars(snapshot).values() if type(it) is Layout]
-columns = {it.table: {name: nested(hint) for name, hint in it._hints.items()} for it in layouts}
+layouts = [table.layout for table in schema.TABLES]
+layouts += [value for value in vars(snapshot).values() if type(value) is Layout]
+columns = {layout.table: {name: nested(hint) for name, hint in layout._hints.items()} for layout in layouts}
 print(json.dumps(columns))
 """
 

@@ -158,7 +158,7 @@ def test_pending_call_gauge_drops_to_zero_without_new_reports() -> None:
     tally.waiting = 3
     for second in range(5):
         meter.add(second, told("a"), tally)
-    assert [meter.whole(it, Trust.BOTH_SIDES).by_callers.waiting for it in (4, 7, 8)] == [3, 3, 0]
+    assert [meter.whole(now, Trust.BOTH_SIDES).by_callers.waiting for now in (4, 7, 8)] == [3, 3, 0]
 
 
 def test_pending_calls_reported_by_only_one_of_several_callers_are_ignored() -> None:

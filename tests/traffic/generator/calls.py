@@ -104,7 +104,9 @@ class Traffic:
 
     def mark(self, share: float, **fields: Any) -> None:
         """Gives these fields to a share of the calls."""
-        self._calls = [it._replace(**fields) if self._rng.random() < share else it for it in self._calls]
+        self._calls = [
+            call._replace(**fields) if self._rng.random() < share else call for call in self._calls
+        ]
 
     def deal_to_hashed_users(self, users: int, share: float) -> None:
         """The other calls have no user, and so no hash."""
@@ -127,7 +129,7 @@ class Traffic:
         return f"{count} calls of a broken path in {for_s:.2g} s at {at_s:.0f} s"
 
     def scene(self, seed: int, kind: SceneKind, events: Events, is_lasting: bool) -> Scene:
-        calls = sorted(self._calls, key=lambda it: it.at_s)
+        calls = sorted(self._calls, key=lambda call: call.at_s)
         return Scene(
             seed,
             self._service,
@@ -135,7 +137,7 @@ class Traffic:
             self._load,
             self._callers_start_s,
             tuple(it._replace(number=number) for number, it in enumerate(calls)),
-            tuple(sorted(events.steps, key=lambda it: it.at_s)),
+            tuple(sorted(events.steps, key=lambda step: step.at_s)),
             tuple(events.words),
             events.steps[0] if is_lasting else None,
             kind=kind,

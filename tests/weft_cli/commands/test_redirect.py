@@ -17,7 +17,9 @@ def dry_run(typed):
 
 def test_each_nftables_redirect_rule_matches_on_uid_and_destination():
     lines = dry_run(f"{ON} --user 2001 --catch 10.0.0.7:5432=db").output.splitlines()
-    virtual, real, of_catalog = (it for it in lines if "redirect to :15001" in it and "meta skuid 2001" in it)
+    virtual, real, of_catalog = (
+        line for line in lines if "redirect to :15001" in line and "meta skuid 2001" in line
+    )
     assert "ip daddr 240.0.0.0/4" in virtual and "ip daddr 10.0.0.7 tcp dport 5432" in real
     assert "ip daddr . tcp dport @catalog" in of_catalog
     assert all("hook output" in it for it in lines if "hook" in it)

@@ -52,7 +52,7 @@ def after(steps):
 def test_newest_registration_of_the_default_port_is_the_instance(steps, instance, further):
     registered = after(steps)
     assert ("left" if OWN.left_check_id in registered.checks else registered.id) == instance
-    assert "".join(it.id for it in registered.further) == further
+    assert "".join(row.id for row in registered.further) == further
     assert state.restore(state.State(registered=registered).to_json(), "", 0).registered == registered
 
 

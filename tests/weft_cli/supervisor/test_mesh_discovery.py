@@ -23,7 +23,8 @@ class Parts:
     def __init__(self, monkeypatch):
         self.instance = Instance("web", "web", upstreams=(Upstream("local", socket_path="/s"),))
         self.refusal = None
-        self.is_up, self.taken = True, []
+        self.is_up = True
+        self.taken = []
         self.registrations = self.questions = 0
         self.core = Core()
         self.is_idle = asyncio.Event()
@@ -42,7 +43,7 @@ class Parts:
         if self.refusal:
             raise self.refusal
         instance = changed(self.instance)
-        if any(it.service == "bad" for it in instance.discovered):
+        if any(upstream.service == "bad" for upstream in instance.discovered):
             raise ApiError(400, "invalid")
         self.instance = instance
         self.registrations += 1
@@ -55,7 +56,7 @@ class Parts:
     async def _ask(self, hosts):
         self.questions += 1
         ports = self.discovery.state.listener_ports
-        return Readiness(ports, [it for it in ports if it in self.taken]) if self.is_up else None
+        return Readiness(ports, [port for port in ports if port in self.taken]) if self.is_up else None
 
 
 @pytest.fixture
@@ -84,7 +85,8 @@ async def test_known_address_is_named_while_sidecar_and_registry_are_down(parts)
     with pytest.raises(Unavailable, match="down"):
         await parts.upstream("c")
     assert await parts.upstream("a") == await parts.upstream("a", health_index=2) == known
-    parts.refusal, parts.is_up = None, True
+    parts.refusal = None
+    parts.is_up = True
     assert len({await parts.upstream(name) for name in "cba"}) == 3
 
 
@@ -96,8 +98,8 @@ async def test_row_takes_a_likeness_only_while_it_passes(parts):
 
 async def test_refused_upstream_does_not_spoil_the_others(parts):
     found = await asyncio.gather(*map(parts.upstream, ("a", "bad", "b")), return_exceptions=True)
-    assert [type(it) for it in found] == [tuple, Unavailable, tuple]
-    assert [it.service for it in parts.instance.discovered] == ["a", "b"]
+    assert [type(result) for result in found] == [tuple, Unavailable, tuple]
+    assert [upstream.service for upstream in parts.instance.discovered] == ["a", "b"]
 
 
 async def test_port_that_another_program_has_taken_is_never_named(parts, monkeypatch):

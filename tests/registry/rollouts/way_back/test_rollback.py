@@ -74,7 +74,7 @@ async def test_rollback_stays(shop, event):
 async def test_canary_returns_to_its_step_if_rollback_made_things_worse(shop, after, expected):
     await rolled_back(shop)
     assert (await run_canary(shop, 40, lambda: shop.both(after, target="v1.orders")))[:2] == expected
-    assert ("service-splitter" in [it["Kind"] for it in await shop.get("entries")]) == bool(expected[1])
+    assert ("service-splitter" in [entry["Kind"] for entry in await shop.get("entries")]) == bool(expected[1])
 
 
 @pytest.mark.parametrize(("answers", "phase"), [(True, "rolled-back"), (False, "paused")])

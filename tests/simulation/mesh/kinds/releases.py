@@ -29,7 +29,7 @@ class Release(Trial):
 
     def __init__(self, world: World, draw: random.Random, services: list[str] = SERVICES) -> None:
         self._releasing = world.notes.setdefault("releasing", set())
-        free = [it for it in services if it not in self._releasing]
+        free = [name for name in services if name not in self._releasing]
         if not free or len(world.cluster.instances) > INSTANCES_MAX:
             raise NotPossible
         self.shell = world.cluster.shell(draw)
