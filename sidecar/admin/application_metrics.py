@@ -11,6 +11,7 @@ import zlib
 from http import HTTPStatus
 
 from weft import __version__
+from weft.kernel import dialling
 from weft.kernel.addresses import join_host_port
 from weft.kernel.outgoing.http1 import BadResponse, Response, encode_head, exchange
 from weft.protocol.scraping import GZIP_BYTES_MAX, SCRAPES_MAX, MetricsPage, ScrapeFailed
@@ -83,10 +84,10 @@ class ApplicationMetrics:
 
     async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         try:
-            return await asyncio.open_connection("127.0.0.1", self._endpoint.port)
+            return await dialling.open_connection("127.0.0.1", self._endpoint.port)
         except ConnectionRefusedError as refusal:
             try:
-                return await asyncio.open_connection("::1", self._endpoint.port)
+                return await dialling.open_connection("::1", self._endpoint.port)
             except OSError:  # the machine may lack IPv6
                 raise refusal from None
 
