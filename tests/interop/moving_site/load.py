@@ -75,7 +75,7 @@ class Load:
             return len(answers) >= QUIET_CALLS and set(answers[-QUIET_CALLS:]) == wanted
 
         def have_settled():
-            assert not self.wrong_calls()
+            assert not self.wrong_calls(), self.wrong_calls()
             return all(map(has_settled, CALLEES))
 
         eventually(have_settled, f"the calls reach {names}")

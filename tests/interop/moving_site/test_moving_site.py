@@ -48,6 +48,8 @@ def move_callers(site):
     site.start_traefik(TRAEFIK_PORT + 1, is_meshed=True)
     site.load.port = TRAEFIK_PORT + 1
     stop(site.job)
+    # As the guide's limits say. The old Traefik has connections to the addresses that are now caught.
+    site.edge.run("sysctl net.netfilter.nf_conntrack_tcp_loose=0")
     start_job(site.edge, is_meshed=True)
     site.settles()
     stop(site.traefik)
