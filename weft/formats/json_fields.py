@@ -1,5 +1,6 @@
 """Sans-IO. Key spelling and type checks, shared by all readers of JSON objects."""
 
+from collections.abc import Callable, Mapping
 from typing import TypeVar
 
 T = TypeVar("T")
@@ -18,3 +19,19 @@ def require_type(value: object, kind: type[T], error: type[Exception], label: st
     if not isinstance(value, kind) or (isinstance(value, bool) and kind is not bool):
         raise error(f"{label} must be {_TYPE_NAMES[kind]}")
     return value
+
+
+def by_canonical_key(
+    raw: Mapping[str, object], conflict: Callable[[str], Exception]
+) -> dict[str, tuple[str, object]]:
+    """Returns each field's spelling and value under its canonical key. A null counts as absent.
+
+    Two spellings of one key must agree. Otherwise it raises `conflict(key)`.
+    """
+    found: dict[str, tuple[str, object]] = {}
+    for key, value in raw.items():
+        if value is not None:
+            _, first = found.setdefault(canonical_key(key), (key, value))
+            if first is not value and (first != value or type(first) is not type(value)):
+                raise conflict(key)
+    return found

@@ -6,6 +6,7 @@ from enum import Enum, auto
 from ...filter.fields import Struct
 from .errors import BodyTooLarge
 from .handling import CallHandler, ReadHandler
+from .operation import Operation
 from .permission import OPEN, Guard
 
 
@@ -58,6 +59,7 @@ class Route:
     has_raw_body: bool = False  # the OpenAPI document describes the body as bytes, not JSON
     peer_scope: PeerScope | None = None  # None if the route refuses `?peer=`
     audited_params: tuple[str, ...] = ()  # the query parameters that the audit log records; never a secret
+    operations: tuple[Operation, ...] = ()  # what `declare` says of it; empty if a YAML file describes it
     is_write: bool = field(init=False)  # the rate limits count the request as a write
     is_audited: bool = field(init=False)  # the audit log records every request, and not only denials
 

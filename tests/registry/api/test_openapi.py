@@ -13,7 +13,7 @@ import schemathesis
 
 from registry.api.changes.proposal import Proposal
 from registry.api.openapi.document import CHAPTERS
-from registry.api.openapi.typed import declarations
+from registry.api.openapi.typed import answer_types, object_of
 from registry.api.routes import ROUTES, RouteTable
 from tests.registry.access.requests import requests
 from tests.support.plugins.api_contract import (
@@ -33,7 +33,7 @@ RIGHT = re.compile(r"(?<!\w)(?!membership)(\w+):=?(read|list|write)")
 
 def test_every_route_is_described():
     missing = [f"{it.method} {it.path}" for it in ROUTES if not operation_of(it.method, it.path, it.path)]
-    assert not missing, "add each to its chapter in registry/api/openapi/; document.py explains the format"
+    assert not missing, "declare each with `Routes.add`; see docs/design/api.md"
 
 
 def test_every_public_operation_documents_summary_permissions_and_schemas():
@@ -72,11 +72,11 @@ def test_requests_need_no_field_only_because_answers_always_have_it():
         sent |= names
         waiting += (schemas[it] for it in names)
     unmarked = [
-        name
+        kind.__name__
         for chapter in CHAPTERS
-        for name, fields in declarations(chapter)
-        if name in sent and (always := {it for it in fields if it != "about" and not it.endswith("?")})
-        if len(always) > 1 and always <= set(schemas[name].get("required", ()))
+        for kind in answer_types(chapter)
+        if kind.__name__ in sent and (always := set(object_of(kind, is_sent=False).get("required", ())))
+        if len(always) > 1 and always <= set(schemas[kind.__name__].get("required", ()))
     ]
     assert not unmarked, "clients send these types: name them under `bodies` in their chapter"
 
