@@ -7,6 +7,8 @@ RegistryError
 │   │   └── ServerTooOld
 │   ├── NotFound          what the command is about is not there
 │   ├── Conflict          it has changed since the caller read it
+│   │   └── Changed
+│   ├── Outdated          a condition does not hold; the request runs again
 │   ├── ImpossibleChain   config entries would contradict each other
 │   │   └── MissingResolver
 │   ├── InvalidSession    there is no such session
@@ -65,6 +67,14 @@ class NotFound(CommandRefused):
 
 class Conflict(CommandRefused):
     """Expected. A compare-and-set failed. The caller must read the row again before it retries."""
+
+
+class Changed(Conflict):
+    """Expected. The index that a client has sent is no longer that of the object."""
+
+
+class Outdated(CommandRefused):
+    """Expected. A row on which the writer relied has changed. The message is the name of its table."""
 
 
 class ImpossibleChain(CommandRefused):
@@ -152,6 +162,7 @@ class ResultCode(IntEnum):
     SESSION = 6
     SESSION_REFUSED = 7
     TRANSACTION = 8
+    OUTDATED = 9
 
 
 REFUSALS: dict[ResultCode, type[CommandRefused]] = {
@@ -163,4 +174,5 @@ REFUSALS: dict[ResultCode, type[CommandRefused]] = {
     ResultCode.SESSION: InvalidSession,
     ResultCode.SESSION_REFUSED: SessionRefused,
     ResultCode.TRANSACTION: TransactionRefused,
+    ResultCode.OUTDATED: Outdated,
 }

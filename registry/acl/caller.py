@@ -1,11 +1,12 @@
 """The caller of a request, and the checks of its permissions."""
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TypeVar
 
 from weft.kernel.codes import Code
 from weft.kernel.errors import UsageError
+from weft.pb.catalog.v1.command_pb2 import Condition
 
 from ..errors import NoServers
 from .access import PLAIN, Access
@@ -35,6 +36,8 @@ class Caller:
     is_anonymous: bool = False
     holder: str = ""
     runs: Runs | None = None  # set if the caller acts by a machine's right
+    # The rows of the catalog that give these rights. The caller's writes take effect only while they do.
+    conditions: tuple[Condition, ...] = field(default=(), compare=False)
 
     def require(self, resource: str, label: str, access: Access) -> None:
         """Raises PermissionDenied unless the caller has `access` to the `resource` named `label`."""

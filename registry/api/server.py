@@ -21,7 +21,7 @@ from weft.kernel.errors import PortTaken
 from ..acl.caller import Caller, PermissionDenied, ReadFilter
 from ..audit.errors import AuditUnavailable
 from ..catalog.tables.acl_tokens import ANONYMOUS_SECRET
-from ..errors import NoServers, NotReady
+from ..errors import NoServers, NotReady, RetryLater
 from ..filter.expression import Row, compile_filter
 from ..identity.errors import TokenUnknown
 from ..identity.management import extract_token
@@ -30,6 +30,7 @@ from ..limits.refusals import Limit
 from ..limits.requests import Kind
 from ..limits.settings import HEAD_TIMEOUT_S
 from ..limits.source import rate_limit_key
+from ..replica.attempts import rely_on_rights, run_attempts
 from ..replica.audit_context import audit_scope
 from ..ui.settings import DEFAULT_UI, UiSettings
 from . import link_frames
@@ -320,7 +321,7 @@ class Api:
         is_from_here = origin.is_local_request(request.remote or "", request.headers)
         who = (caller, ReadFilter(caller), upload, keeps, source, is_from_here, is_current)
         call = Call(query, name, request.headers, body, self._parts, *who)
-        reply = await self._run_handler(route, call, context)
+        reply = await self._run_handler(route, call, context, admit)
         if reply.stream or reply.file:  # a long response must not outlive its token
             return replace(reply, stream=_stream_while_authorized(reply, reauthorize))
         # Check the token again after a read, which may have been slow. A write always reports its result.
@@ -328,7 +329,7 @@ class Api:
             await (reauthorize if route.gives_secrets else admit)()
         return mark_filtered(reply, caller, call.read_filter)
 
-    async def _run_handler(self, route: Route, call: Call, context: AuditContext) -> Reply:
+    async def _run_handler(self, route: Route, call: Call, context: AuditContext, admit: Admit) -> Reply:
         handler = cast(CallHandler, route.handler)
         if not route.is_audited:
             reply = await handler(call)
@@ -338,11 +339,30 @@ class Api:
                 self._parts.audit.check_writable()
             context.trail.note = call.query.text("note")
             with audit_scope(context.trail):
-                reply = await handler(call)
+                reply = await _attempt_write(handler, call, admit)
         if route.has_query_meta:
             meta = query_meta(self._parts.log, self._parts.log.view().index)
             reply = replace(reply, headers={**meta, **reply.headers})
         return reply
+
+
+async def _attempt_write(handler: CallHandler, call: Call, admit: Admit) -> Reply:
+    """Runs the handler under its caller's rights. If it loses a race, judges the caller anew and repeats."""
+    is_repeated = False
+
+    async def attempt() -> Reply:
+        nonlocal call, is_repeated
+        if is_repeated:
+            caller = await admit()
+            if call.upload:
+                raise RetryLater("the token's rights changed during the upload; send it again")
+            call = replace(call, caller=caller, read_filter=ReadFilter(caller))
+        is_repeated = True
+        rely_on_rights(call.caller.conditions)
+        reply = await handler(call)
+        return mark_filtered(reply, call.caller, call.read_filter)
+
+    return await run_attempts(call.parts.log.view, attempt)
 
 
 def _parse_options(query: Query, request: Request) -> blocking.QueryOptions:

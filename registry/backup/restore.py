@@ -21,6 +21,7 @@ from ..catalog.upgrade_gate import is_upgraded
 from ..cluster.errors import RestoreLocksOut, RestoreRevives, RestoreWidens
 from ..cluster.servers import registered_servers
 from ..identity.cluster_secrets import ClusterSecrets
+from ..replica.attempts import preparing
 from ..replica.limits import SNAPSHOT_SLICE_S
 from ..replica.port import Log
 from ..replica.slicing import run_in_slices
@@ -154,7 +155,8 @@ class Restorer:
             raise
 
     async def _propose_part(self, restore_id: bytes, number: int, part: list[bytes]) -> None:
-        await self._writer.propose(lambda stamp: restore_part(stamp, restore_id, number, part))
+        with preparing():
+            await self._writer.propose(lambda stamp: restore_part(stamp, restore_id, number, part))
 
 
 def _split_into_parts(records: list[bytes]) -> list[list[bytes]]:

@@ -15,6 +15,7 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from ..errors import REFUSALS, CommandRefused, InvalidCommand, ResultCode, UnknownCommand
 from . import limits
 from .command import REQUEST_ID_BYTES
+from .conditions import check_conditions
 from .cross_table.history import record_change
 from .draft import Draft
 from .handlers import run_handler
@@ -58,6 +59,7 @@ def apply_steps(state: State, command: Command, index: int) -> Generator[None, N
     value = ""
     try:
         _check_request_id(command)
+        check_conditions(state, command.conditions)
         if command.version == COMMAND_VERSION:
             draft = new_draft(state, index, apply_time_ms(state, command))
             value = yield from _run(draft, state, command)

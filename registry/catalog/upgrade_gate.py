@@ -53,10 +53,12 @@ def fit_to_servers(command: Command, state: State, versions: Mapping[str, int]) 
     """Gives the command the previous release's version if a server needs that, and returns whether it did.
 
     `versions` has the version of each server by its id, or 0 if unknown. Raises ServerTooOld.
+    The previous release knows no conditions, so the command loses them. Its proposer has checked them.
     """
     behind = [server_id for server_id, version in versions.items() if version < COMMAND_VERSION]
     if not behind or command.version < COMMAND_VERSION:
         return False
+    command.ClearField("conditions")
     if new := next((term for term in terms_of(command) if term not in previous_terms()), None):
         nodes = {row.meta[ID_META]: row.node for row in server_rows(state)}
         names = ", ".join(sorted(nodes.get(server_id, server_id) for server_id in behind))

@@ -147,9 +147,7 @@ class Authenticator:
             return machine
         if resolved is None or resolved.token.accessor_id in self._secrets.revoked():
             raise TokenUnknown("ACL not found")
-        token = resolved.token
-        caller = Caller(resolved.may, token.accessor_id, resolved.is_anonymous, token.display_name)
-        return self._cache_caller(secret, caller, token.expires_ms)
+        return self._cache_caller(secret, resolved.caller, resolved.token.expires_ms)
 
     def _machine_caller(self, state: State, token: str) -> Caller | None:
         claim = parse_claim(token)
@@ -183,9 +181,7 @@ class Authenticator:
                 return imported_caller(state, imported, self._now_ms())
         token = self.token(state, accessor_id)
         resolved = self._resolver.resolve_token(state, token, self._now_ms()) if token else None
-        if not resolved:
-            return None
-        return Caller(resolved.may, accessor_id, resolved.is_anonymous, resolved.token.display_name)
+        return resolved.caller if resolved else None
 
     def token(self, state: State, accessor_id: str) -> Token | None:
         """Looks up a token. The management token is found even before it is written to the log."""

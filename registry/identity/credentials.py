@@ -2,6 +2,7 @@
 
 import hmac
 from collections.abc import Callable
+from functools import partial
 
 from weft.identity.credential import (
     ADDRESSES_MAX,
@@ -13,12 +14,14 @@ from weft.identity.credential import (
 )
 from weft.kernel.errors import ConfigError
 
+from ..acl.caller import Caller
 from ..catalog.state import State
 from ..catalog.tables.credentials import CredentialRecord, mint_credential, read_credential, revoke_credential
 from ..catalog.tables.holders import login_of
 from ..catalog.tables.registrants import owns_access
 from ..catalog.tables.services import get_instance, split_instance_key
 from ..catalog.tables.suspended_credentials import get_suspended
+from ..replica.attempts import rely_on_rights, run_attempts
 from ..replica.writer import Entropy, Writer
 from .errors import TokenUnknown, Unauthenticated
 
@@ -27,7 +30,7 @@ REFUSED = "credential is not (or no longer) valid: register the service again"
 
 class Credentials:
     """Mints and revokes credentials. Each holds `registry_ca_pem` and `addresses`, so that its sidecar can
-    reach the servers. `has_token` returns whether the token with an accessor id still exists."""
+    reach the servers. `by_accessor` resolves the token with an accessor id, or returns None."""
 
     def __init__(
         self,
@@ -35,9 +38,9 @@ class Credentials:
         entropy: Entropy,
         registry_ca_pem: Callable[[], str],
         addresses: Callable[[State], tuple[str, ...]],
-        has_token: Callable[[State, str], object],
+        by_accessor: Callable[[State, str], Caller | None],
     ) -> None:
-        self._has_token = has_token
+        self._by_accessor = by_accessor
         self._writer = writer
         self._entropy = entropy
         self._registry_ca_pem = registry_ca_pem
@@ -47,18 +50,24 @@ class Credentials:
         """Replaces the instance's credential with a new one, tied to the ACL token `accessor_id`. Raises
         TokenUnknown, and the errors of Log.propose."""
         secret = new_secret(self._entropy(SECRET_ENTROPY_BYTES))
-        digest = secret_digest(secret)
-        login = login_of(self._writer.view(), accessor_id)
-        await self._writer.propose(
-            lambda stamp: mint_credential(stamp, instance_key, digest, accessor_id, login)
-        )
+        await run_attempts(self._writer.view, partial(self._store, instance_key, secret, accessor_id))
         state = self._writer.view()
-        is_owned = owns_access(state, *split_instance_key(instance_key)[1:])
-        if not (is_owned or self._has_token(state, accessor_id)):  # the token was deleted during the write
-            raise TokenUnknown("ACL not found")
         addresses = self._addresses(state)[:ADDRESSES_MAX]
         trust_domain = state.cluster.trust_domain if state.cluster else ""
         return Credential(instance_key, secret, self._registry_ca_pem(), addresses, trust_domain)
+
+    async def _store(self, instance_key: str, secret: str, accessor_id: str) -> None:
+        state = self._writer.view()
+        if not owns_access(state, *split_instance_key(instance_key)[1:]):
+            holder = self._by_accessor(state, accessor_id)
+            if holder is None:
+                raise TokenUnknown("ACL not found")
+            rely_on_rights(holder.conditions)
+        digest = secret_digest(secret)
+        login = login_of(state, accessor_id)
+        await self._writer.propose(
+            lambda stamp: mint_credential(stamp, instance_key, digest, accessor_id, login)
+        )
 
     async def revoke(self, instance_key: str) -> None:
         """Revokes the credential and its leaf certificates. Raises the errors of Log.propose."""

@@ -12,11 +12,12 @@ from ..acl.access import Grant
 from ..acl.authorizer import Authorizer
 from ..acl.caller import Caller
 from ..acl.rules import Rules, parse_rules
+from ..catalog.conditions import unchanged
 from ..catalog.state import State
-from ..catalog.tables.acl_policies import Policy, get_policy
-from ..catalog.tables.imported_acl import IMPORTED_BY_DIGEST, Imported, imported_roles_of
+from ..catalog.tables.acl_policies import POLICIES, Policy, get_policy
+from ..catalog.tables.imported_acl import IMPORTED_ACL, IMPORTED_BY_DIGEST, Imported, imported_roles_of
 from ..catalog.tables.peerings import established_peer
-from ..catalog.tables.shared_roles import ROLE_IMPORTS, RoleImport, is_blocked
+from ..catalog.tables.shared_roles import ROLE_IMPORTS, TOKEN_BLOCKS, RoleImport, is_blocked
 from .errors import TokenUnknown
 from .resolve import applies_in
 
@@ -50,7 +51,15 @@ def imported_caller(state: State, row: Imported, now_ms: int) -> Caller:
     """
     token = row.token()
     holder = f"{token.display_name[:_HOLDER_CHARS_MAX] or 'a token'} from {row.peer}"
-    return Caller(imported_permissions(state, row, now_ms).may, token.accessor_id, holder=holder)
+    may = imported_permissions(state, row, now_ms).may
+    imports = (row, *imported_roles_of(state, token))
+    conditions = (
+        *(unchanged(state, IMPORTED_ACL, *IMPORTED_ACL.key(imported)) for imported in imports),
+        unchanged(state, TOKEN_BLOCKS, row.peer, row.id),
+        unchanged(state, ROLE_IMPORTS, row.peer),
+        *(unchanged(state, POLICIES, consent.ceiling) for consent in state[ROLE_IMPORTS].prefix((row.peer,))),
+    )
+    return Caller(may, token.accessor_id, holder=holder, conditions=conditions)
 
 
 def imported_permissions(state: State, row: Imported, now_ms: int) -> Permissions:

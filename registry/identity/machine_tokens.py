@@ -14,8 +14,9 @@ from weft.protocol.machines import keyed_code
 
 from ..acl.caller import Caller
 from ..acl.runs import Runs
+from ..catalog.conditions import unchanged
 from ..catalog.state import State
-from ..catalog.tables.machines import entries_of, machine_accessor
+from ..catalog.tables.machines import MACHINES, entries_of, machine_accessor
 from ..catalog.tables.members import MEMBERS
 from ..catalog.tables.registrants import REGISTRANTS, REGISTRANTS_BY_PROOF, Registrant
 
@@ -59,17 +60,21 @@ def caller_of(state: State, claim: Claim) -> Caller | None:
         entries = frozenset((claim.subject,)).intersection(entries_of(state, node))
         runs = Runs(node, entries, reads_catalog=bool(entries), wanted=claim.subject)
         holder = f"{claim.subject} on {node}"
-        return Caller(runs.reads, machine_accessor(node, claim.subject), holder=holder, runs=runs)
-    return ended_caller(list(state[REGISTRANTS_BY_PROOF].prefix((node, claim.subject))))
+        accessor_id = machine_accessor(node, claim.subject)
+        conditions = (unchanged(state, MACHINES, node),)
+        return Caller(runs.reads, accessor_id, holder=holder, runs=runs, conditions=conditions)
+    return ended_caller(state, list(state[REGISTRANTS_BY_PROOF].prefix((node, claim.subject))))
 
 
-def ended_caller(rows: list[Registrant]) -> Caller | None:
+def ended_caller(state: State, rows: list[Registrant]) -> Caller | None:
     """Returns the rights of an ended token on one node, from the rows of the instances that it registered."""
     if not rows:
         return None
     instances = {row.service_id: row.entry for row in rows}
     runs = Runs(rows[0].node, instances=instances, reads_catalog=all(row.reads_catalog for row in rows))
-    return Caller(runs.reads, rows[0].accessor_id, holder=f"an ended token on {runs.node}", runs=runs)
+    holder = f"an ended token on {runs.node}"
+    conditions = tuple(unchanged(state, REGISTRANTS, row.node, row.service_id) for row in rows)
+    return Caller(runs.reads, rows[0].accessor_id, holder=holder, runs=runs, conditions=conditions)
 
 
 def with_agent_rights(state: State, caller: Caller, node: str, service_ids: Iterable[str]) -> Caller:

@@ -7,14 +7,25 @@ a changed policy is a new object. Each call looks up the token first, so no cach
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from weft.pb.catalog.v1.command_pb2 import Condition
+
 from ..acl.authorizer import Authorizer
+from ..acl.caller import Caller
 from ..acl.rules import Rules, parse_rules
 from ..acl.secrets import SecretBox, is_placeholder
 from ..acl.templates import TEMPLATES
+from ..catalog.conditions import unchanged
 from ..catalog.state import State
-from ..catalog.tables.acl_policies import Policy, get_policy
-from ..catalog.tables.acl_roles import Grants, Role, get_role
-from ..catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR, ANONYMOUS_SECRET, TOKENS_BY_CODE, Token, get_token
+from ..catalog.tables.acl_policies import BUILT_IN_POLICIES, POLICIES, Policy, get_policy
+from ..catalog.tables.acl_roles import ROLES, Grants, Role, get_role
+from ..catalog.tables.acl_tokens import (
+    ANONYMOUS_ACCESSOR,
+    ANONYMOUS_SECRET,
+    TOKENS,
+    TOKENS_BY_CODE,
+    Token,
+    get_token,
+)
 
 CACHED_MAX = 4096  # cached tokens, a few KiB each; a full cache is cleared
 
@@ -24,6 +35,14 @@ class ResolvedToken:
     token: Token
     may: Authorizer
     is_anonymous: bool = False
+    conditions: tuple[Condition, ...] = ()
+
+    @property
+    def caller(self) -> Caller:
+        token = self.token
+        return Caller(
+            self.may, token.accessor_id, self.is_anonymous, token.display_name, conditions=self.conditions
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +91,13 @@ class TokenResolver:
             *map(parse_rules, _identity_rules(token.grants, links.roles, self._datacenter)),
         )
         may = Authorizer(rules, default_allow=self._default_allow)
-        resolved = ResolvedToken(token, may, token.accessor_id == ANONYMOUS_ACCESSOR)
+        stored = (policy for policy in links.policies if policy.id not in BUILT_IN_POLICIES)
+        conditions = (
+            unchanged(state, TOKENS, token.accessor_id),
+            *(unchanged(state, ROLES, role.id) for role in links.roles),
+            *(unchanged(state, POLICIES, policy.id) for policy in stored),
+        )
+        resolved = ResolvedToken(token, may, token.accessor_id == ANONYMOUS_ACCESSOR, conditions)
         if len(self._cache) >= CACHED_MAX:
             self._cache.clear()
         self._cache[token.accessor_id] = (token, links, resolved)

@@ -67,7 +67,6 @@ class ServerAccess(MachineAccess):
             proof=proof,
             ends_with_token=may_end and is_stored and not (proof or is_rotated),
             reads_catalog=all(caller.may.allows_all(kind, Access.READ) for kind in ("service", "node")),
-            needs_token=is_stored,
         )
 
     def own_registrant(self, caller: Caller, secret: str, *, is_local: bool) -> Registrant | None:
@@ -82,4 +81,4 @@ class ServerAccess(MachineAccess):
                 return caller_of(state, Claim(self.node, ENTRY, entry))
         rows = state[REGISTRANTS_BY_ACCESSOR].prefix((accessor_id, self.node))
         token = self._authenticator.by_accessor(state, accessor_id)
-        return token or ended_caller([row for row in rows if row.proof])
+        return token or ended_caller(state, [row for row in rows if row.proof])

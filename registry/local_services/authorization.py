@@ -7,6 +7,7 @@ from ..acl.caller import Caller
 from ..catalog.state import State
 from ..catalog.tables.checks import CHECKS, Check
 from ..catalog.tables.services import SERVICES, Service
+from ..replica.attempts import rely_on
 from .permission import (
     require_check_write,
     require_health_write,
@@ -23,17 +24,20 @@ def authorize_register(
     authorised = set[tuple[str, str]]()
     for service in services:
         require_service_write(caller, service)
+        rely_on(SERVICES, service.node, service.id)
         if taken := state[SERVICES].get((service.node, service.id)):
             require_service_change(caller, taken)
         authorised.add((service.node, service.id))
     for check in checks:
         if (check.node, check.service_id) not in authorised:
             _authorize_new_check(caller, state, check)
+        rely_on(CHECKS, check.node, check.id)
         if old := state[CHECKS].get((check.node, check.id)):
             require_check_write(caller, old)
 
 
 def _authorize_new_check(caller: Caller, state: State, check: Check) -> None:
+    rely_on(SERVICES, check.node, check.service_id)
     if service := state[SERVICES].get((check.node, check.service_id)):
         require_health_write(caller, service.node, service.id, service.name)
     else:

@@ -31,6 +31,7 @@ from ..catalog.tables.checks import (
 )
 from ..catalog.tables.nodes import Node
 from ..catalog.tables.services import SERVICES, SERVICES_BY_NAME, Service, instance_key
+from ..replica.attempts import rely_on
 from ..replica.writer import Writer
 from .address_change import readdress_check, readdress_service
 from .authorization import authorize_register
@@ -241,6 +242,7 @@ class LocalServices:
         Raises UnknownService, PermissionDenied, and what Log.propose raises.
         """
         row = self.service(service_id)
+        rely_on(SERVICES, row.node, row.id)
         if not (caller.runs and caller.runs.wanted == row.entry):  # it may clean up after a revocation too
             require_service_change(caller, row)
         ids = [service_id, *_further_ids(self._view(), row)]
@@ -284,6 +286,7 @@ class LocalServices:
 
         Raises UnknownCheck, PermissionDenied, and what Log.propose raises.
         """
+        rely_on(CHECKS, self.node.name, check_id)
         require_check_write(caller, self.check(check_id))
         await self._writer.propose(lambda stamp: deregister_check(stamp, self.node.name, check_id))
 
@@ -300,6 +303,7 @@ class LocalServices:
         Raises UnknownService, PermissionDenied, and what Log.propose raises.
         """
         row = self.service(service_id)
+        rely_on(SERVICES, row.node, row.id)
         require_service_change(caller, row)
         await self._set_maintenance(_service_maintenance_check(row, reason), enable)
 

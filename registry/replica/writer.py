@@ -8,11 +8,14 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from weft.protocol.automatic_steps import LEADER
 
 from ..catalog.command import REQUEST_ID_BYTES, Builder, Stamp
+from ..catalog.conditions import check_conditions
 from ..catalog.cross_table.history import add_author, is_entry_command
 from ..catalog.settling import log_time_after
 from ..catalog.state import State
 from ..catalog.tables.log_time import LOG_TIME, LogTime
 from ..catalog.tables.makers import add_maker, made_by
+from ..catalog.upgrade_gate import is_upgraded
+from .attempts import ATTEMPT
 from .audit_context import AUDIT_TRAIL, AuditTrail
 from .port import Log, Result
 
@@ -33,12 +36,21 @@ class Writer:
         return await self.propose_stamped(self.build_command(build))
 
     async def propose_stamped(self, command: Command) -> Result:
+        """Proposes the command, under the conditions of the current attempt."""
         trail = AUDIT_TRAIL.get()
-        if trail is None:
-            return await self._log.propose(command)
-        trail.record_command(command)
+        if trail:
+            trail.record_command(command)
+        attempt = ATTEMPT.get()
+        if attempt and attempt.conditions:
+            command.conditions.extend(attempt.conditions)
+            if not is_upgraded(state := self._log.view()):  # beside 0.5.0, they do not enter the log
+                check_conditions(state, attempt.conditions)
         result = await self._log.propose(command)
-        trail.index = result.index
+        if attempt and attempt.state:
+            attempt.state = self._log.view()
+            attempt.conditions.clear()
+        if trail:
+            trail.index = result.index
         return result
 
     def build_command(self, build: Builder) -> Command:

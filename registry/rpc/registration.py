@@ -1,10 +1,12 @@
 """weft.registration.v1: registration over gRPC, with the model and the checks of the HTTP API."""
 
-from typing import Any
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar
 
 import grpc
 from multidict import CIMultiDict
 
+from weft.identity.credential import Credential
 from weft.kernel.addresses import host_of
 from weft.pb.registration.v1 import registration_pb2 as pb
 from weft.pb.registration.v1 import registration_pb2_grpc
@@ -18,12 +20,14 @@ from ..identity.management import METADATA_KEY
 from ..local_services.permission import require_service_change
 from ..local_services.registrations import LocalServices
 from ..local_services.runner import CheckRunner
+from ..replica.attempts import rely_on_rights, run_attempts
 from ..replica.audit_context import AUDIT_TRAIL
 from ..replica.port import Log
 from .interceptor import grpc_peer_address
 from .respond import abort
 
 Context = grpc.aio.ServicerContext[Any, Any]
+T = TypeVar("T")
 
 
 class Registration(registration_pb2_grpc.RegistrationServicer):
@@ -57,18 +61,30 @@ class Registration(registration_pb2_grpc.RegistrationServicer):
             trail.record_caller(caller)
         return caller
 
-    async def Register(self, request: pb.RegisterRequest, context: Context) -> pb.RegisterResponse:
-        try:
+    async def _write(self, context: Context, work: Callable[[Caller], Awaitable[T]]) -> T:
+        """Runs `work` under the rights of the call's token, and aborts the call with its errors."""
+
+        async def attempt() -> T:
             caller = await self._authenticate(context)
+            rely_on_rights(caller.conditions)
+            return await work(caller)
+
+        try:
+            return await run_attempts(self._log.view, attempt)
+        except Exception as error:
+            await abort(context, error)
+
+    async def Register(self, request: pb.RegisterRequest, context: Context) -> pb.RegisterResponse:
+        async def register(caller: Caller) -> Credential:
             is_here = _is_local_caller(context)
             registrant = self._machine.own_registrant(caller, _token(context), is_local=is_here)
             key = await self._agent.register(
                 request.definition_json, caller, is_from_here=is_here, registrant=registrant
             )
             self._runner.sync()
-            credential = await self._credentials.mint(key, caller.accessor_id)
-        except Exception as error:
-            await abort(context, error)
+            return await self._credentials.mint(key, caller.accessor_id)
+
+        credential = await self._write(context, register)
         return pb.RegisterResponse(
             credential=pb.Credential(
                 instance_key=credential.instance_key,
@@ -80,21 +96,18 @@ class Registration(registration_pb2_grpc.RegistrationServicer):
         )
 
     async def Deregister(self, request: pb.DeregisterRequest, context: Context) -> pb.DeregisterResponse:
-        try:
-            await self._agent.deregister(request.service_id, await self._authenticate(context))
-            self._runner.sync()
-        except Exception as error:
-            await abort(context, error)
+        await self._write(context, lambda caller: self._agent.deregister(request.service_id, caller))
+        self._runner.sync()
         return pb.DeregisterResponse()
 
     async def RevokeCredential(
         self, request: pb.RevokeCredentialRequest, context: Context
     ) -> pb.RevokeCredentialResponse:
-        try:
-            require_service_change(await self._authenticate(context), self._agent.service(request.service_id))
+        async def revoke(caller: Caller) -> None:
+            require_service_change(caller, self._agent.service(request.service_id))
             await self._credentials.revoke(self._agent.instance_key(request.service_id))
-        except Exception as error:
-            await abort(context, error)
+
+        await self._write(context, revoke)
         return pb.RevokeCredentialResponse()
 
 

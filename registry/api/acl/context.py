@@ -5,15 +5,17 @@ from functools import partial
 from ...catalog.acl_rules import Mode
 from ...catalog.apply import dry_run
 from ...catalog.command import Builder
-from ...catalog.cross_table.acl import AclRow, delete_acl, set_acl
+from ...catalog.cross_table.acl import ACL_TABLES, AclRow, delete_acl, kind_of, set_acl
 from ...catalog.state import State
 from ...cluster.servers import TOKEN_META, registered_servers
 from ...errors import Conflict
 from ...identity.authenticator import Authenticator
 from ...identity.management import extract_token
 from ...identity.managers import loses_last_manager
+from ...replica.attempts import rely_on
 from ...replica.port import Result
-from ..http.errors import AclDisabled, BadRequest, CasInvalid, NotFound
+from ..http.cas import apply_cas, parse_cas
+from ..http.errors import AclDisabled, NotFound
 from ..http.handling import Call
 from .bodies import new_id
 
@@ -46,15 +48,25 @@ def not_found_error(kind: str) -> NotFound:
 
 
 async def store(call: Call, row: AclRow, mode: Mode) -> None:
-    """Writes the object. With `?cas=`, it raises Conflict unless that is the object's ModifyIndex."""
-    expected = _parse_cas(call)
+    """Writes the object. With `?cas=`, it raises Changed unless that is the object's ModifyIndex."""
+    kind = kind_of(row)
+    expected = keep_unchanged(call, kind, *ACL_TABLES[kind].key(row))
     propose = call.parts.writer.propose if mode is Mode.CREATE else partial(_propose_keeping_manager, call)
     await propose(lambda stamp: set_acl(stamp, [row], mode, expected))
 
 
 async def remove(call: Call, **named: str) -> None:
-    expected = _parse_cas(call)
+    ((kind, key),) = named.items()
+    expected = keep_unchanged(call, kind, key)
     await _propose_keeping_manager(call, lambda stamp: delete_acl(stamp, expected_index=expected, **named))
+
+
+def keep_unchanged(call: Call, kind: str, key: str) -> int | None:
+    """Lets the write take effect only on the object as the handler has read it. Returns `?cas=`, which the
+    command must hold too, since it has no conditions beside a server of 0.5.0. Raises Changed."""
+    rely_on(ACL_TABLES[kind], key)
+    apply_cas(call, kind.replace("_", " "), ACL_TABLES[kind], key)
+    return parse_cas(call)
 
 
 def has_configured_token(call: Call) -> bool:
@@ -77,10 +89,3 @@ async def _propose_keeping_manager(call: Call, build: Builder) -> Result:
                 "does not expire: weft acl token create --policy global-management"
             )
         return await writer.propose_stamped(command)
-
-
-def _parse_cas(call: Call) -> int | None:
-    try:
-        return call.query.unsigned("cas")
-    except CasInvalid:
-        raise BadRequest("Invalid cas: must be the object's ModifyIndex") from None

@@ -1,6 +1,7 @@
 """`/v1/acl/login` and `/v1/acl/logout`: exchange a bearer token for an ACL token, and revoke it."""
 
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from ca.sealing import NONCE_BYTES
@@ -9,7 +10,6 @@ from weft.protocol.peers import split_qualified
 from ...acl.access import Access
 from ...catalog.acl_rules import Mode
 from ...catalog.cross_table.acl import delete_acl, set_acl
-from ...catalog.cross_table.login_tokens import has_lost_rule
 from ...catalog.state import State
 from ...catalog.tables.acl_auth_methods import AUTH_METHODS, OIDC, AuthMethod
 from ...catalog.tables.acl_binding_rules import BINDING_RULES, BindingRule
@@ -19,6 +19,7 @@ from ...identity import login_rules
 from ...identity.errors import TokenUnknown
 from ...identity.login_rules import Bearer, JwtConfig, LoginRefused, NotSigned
 from ...local_services.fields import Fields
+from ...replica.attempts import rely_on, run_attempts
 from ..http.errors import BadRequest, Forbidden
 from ..http.handling import Call
 from ..http.respond import Reply
@@ -76,6 +77,18 @@ async def create_token(
     Returns the token and its secret. Raises LoginRefused, Forbidden, and Conflict if a token was already
     issued for the OIDC sign-in `sign_in`.
     """
+    attempt = partial(_store_token, call, method, bearer, description, ttl_ms_max, sign_in)
+    return await run_attempts(call.parts.log.view, attempt)  # the provider must not be asked again
+
+
+async def _store_token(
+    call: Call,
+    method: AuthMethod,
+    bearer: Bearer,
+    description: str,
+    ttl_ms_max: int,
+    sign_in: UsedSignIn | None,
+) -> tuple[Token, str]:
     state = latest_state(call)
     now_ms = call.parts.writer.now_ms()
     verified_by = method.config_json
@@ -89,9 +102,12 @@ async def create_token(
     secret = generate_id(call)
     ttl_ms = min(filter(None, (method.max_token_ttl_ms, ttl_ms_max)), default=0)
     box = require_acls(call).secret_box(call.parts.log.view())
-    granting = (
+    granting = [
         rule for rule in rules if login_rules.rule_grants([rule], bearer, state, call.parts.datacenter)
-    )
+    ]
+    rely_on(AUTH_METHODS, method.name)
+    for rule in granting:
+        rely_on(BINDING_RULES, rule.id)
     row = Token(
         accessor,
         box.seal(secret, accessor, call.parts.entropy(NONCE_BYTES)),
@@ -107,9 +123,6 @@ async def create_token(
     written = get_token(latest_state(call), accessor)
     if written is None:  # deleted concurrently
         raise not_found_error("token")
-    if has_lost_rule(latest_state(call), written):  # the deletion came first in the log, and missed the token
-        await call.parts.writer.propose(lambda stamp: delete_acl(stamp, token=accessor))
-        raise Forbidden("Permission denied: a binding rule has just been deleted; log in again")
     return written, secret
 
 

@@ -31,6 +31,7 @@ from ...identity.authenticator import Authenticator
 from ...identity.errors import TokenUnknown
 from ...identity.holdings import unrecorded_leaves
 from ...local_services.fields import Fields, decode_object, read_strict
+from ...replica.attempts import rely_on
 from ..http.errors import BadRequest, Forbidden, NotFound
 from ..http.handling import Call
 from ..http.respond import Reply
@@ -39,6 +40,7 @@ from .context import (
     client_secret,
     generate_id,
     has_configured_token,
+    keep_unchanged,
     latest_state,
     not_found_error,
     remove,
@@ -221,6 +223,7 @@ async def _clone(call: Call, accessor: str) -> Reply:
     description = read_strict(body, "", _parse_description)
     if accessor == ANONYMOUS_ACCESSOR:
         raise BadRequest("Cannot clone the anonymous token")
+    rely_on(TOKENS, accessor)
     clone_id = generate_id(call)
     row = replace(old, accessor_id=clone_id, description=description or f"Clone of: {old.description}"[:256])
     row, secret = _encrypt_secret(call, row, "")
@@ -255,6 +258,7 @@ async def delete(call: Call) -> Reply:
     names = obtained_by_token(state, accessor)
     if get_token(state, accessor):
         if not revokes and bound_to_token(state, accessor):
+            keep_unchanged(call, "token", accessor)
             await call.parts.writer.propose(lambda stamp: release_instances(stamp, accessor))
         await remove(call, token=accessor)
     elif not (revokes and names):

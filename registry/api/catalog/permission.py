@@ -10,12 +10,15 @@ from ...catalog.tables.nodes import NODES, Node
 from ...catalog.tables.services import SERVICES
 from ...local_services.permission import require_check_write, require_service_change
 from ...local_services.validation import is_server_owned
+from ...replica.attempts import rely_on
 
 
 def require_node_write(caller: Caller, state: State, row: Node) -> None:
     """Requires node:write only if the node changes, because every service registration repeats its node."""
     if not same_content(row, state[NODES].get((row.name,))):
         require_node_name(caller, state, row.name)
+    else:
+        rely_on(NODES, row.name)
 
 
 def require_node_name(caller: Caller, state: State, name: str) -> None:
@@ -36,8 +39,10 @@ def require_delete(caller: Caller, state: State, node: str, service_id: str, che
     if caller.may.allows("node", node, Access.WRITE):
         return
     if check := state[CHECKS].get((node, check_id)) if check_id else None:
+        rely_on(CHECKS, node, check_id)
         require_check_write(caller, check)
     elif service := state[SERVICES].get((node, service_id)) if not check_id else None:
+        rely_on(SERVICES, node, service_id)
         require_service_change(caller, service)
     else:
         caller.require("node", node, Access.WRITE)

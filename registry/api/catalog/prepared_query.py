@@ -27,6 +27,7 @@ from ...catalog.tables.prepared_queries import (
 )
 from ...errors import Conflict
 from ...local_services.fields import Fields, decode_object
+from ...replica.attempts import rely_on
 from ..acl.context import generate_id
 from ..http import can_read
 from ..http.errors import BadRequest, Forbidden, NameTaken
@@ -99,6 +100,7 @@ async def create(call: Call) -> Reply:
 
 async def update(call: Call) -> Reply:
     query_id = call.require_name("Missing query ID")
+    rely_on(QUERIES, query_id)
     old = call.parts.log.view()[QUERIES].get((query_id,))
     if old is not None:
         _require_hiding_name(call.caller, old, Access.WRITE)
@@ -110,6 +112,7 @@ async def update(call: Call) -> Reply:
 
 async def delete(call: Call) -> Reply:
     query_id = call.require_name("Missing query ID")
+    rely_on(QUERIES, query_id)
     old = call.parts.log.view()[QUERIES].get((query_id,))
     if old is not None:
         _require_hiding_name(call.caller, old, Access.WRITE)

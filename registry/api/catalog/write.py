@@ -21,10 +21,11 @@ from ...catalog.limits import CHECKS_PER_COMMAND_MAX
 from ...catalog.servers import is_server_node
 from ...catalog.state import State
 from ...catalog.tables.checks import Check
-from ...catalog.tables.machines import machine_accessor
+from ...catalog.tables.machines import MACHINES, machine_accessor
 from ...catalog.tables.members import MEMBERS
 from ...catalog.tables.nodes import NODES, Node
 from ...catalog.tables.registrants import REGISTRANTS, owns_access
+from ...catalog.tables.removed_agents import REMOVED_AGENTS
 from ...catalog.tables.services import Service
 from ...catalog.tables.suspended_credentials import get_suspended
 from ...errors import NotFound as RowNotFound
@@ -34,6 +35,8 @@ from ...local_services.fields import Fields, decode_object
 from ...local_services.registrar import Registrar
 from ...local_services.service_definition import NodeRef
 from ...local_services.validation import check_node, check_rows
+from ...replica.attempts import rely_on
+from ..http.audit import SYNC
 from ..http.errors import BadRequest, Forbidden, NoSuchDatacenter
 from ..http.handling import Call
 from ..http.respond import JSON_TYPE, Reply
@@ -56,9 +59,12 @@ async def register(call: Call) -> Reply:
     if wants_credential and not services:
         raise BadRequest("Missing service: ?credential requires a service instance")
     state = call.parts.log.view()
+    _refuse_removed_agent(call, state, row.name)
     row = _node_to_register(row, state, skip=skip)
     checks = _with_codes(call, checks)
     caller = with_agent_rights(state, call.caller, row.name, (service.id for service in services))
+    if caller is not call.caller:
+        rely_on(MACHINES, row.name)
     permission.require_node_write(caller, state, row)
     authorize_register(caller, state, services, checks)
     if (services or checks) and is_server_node(state, row.name):
@@ -73,8 +79,6 @@ async def register(call: Call) -> Reply:
             stamp, row, services, bound, resumed_digest=digest, registrant=registrant
         )
     )
-    if (row.name,) in state[MEMBERS]:
-        await _undo_if_agent_was_removed(call, row.name)
     if not wants_credential:
         return call.json(True, {REGISTRANT_HEADER: registrant.accessor_id} if registrant else None)
     accessor_id = _obtained_by(caller, state, services[0])
@@ -104,15 +108,12 @@ def _obtained_by(caller: Caller, state: State, service: Service) -> str:
     return row.accessor_id if row else machine_accessor(service.node, service.entry)
 
 
-async def _undo_if_agent_was_removed(call: Call, node: str) -> None:
-    """A registration that was permitted just before its agent's removal may commit just after it. It would
-    bring the node back, with checks that nobody updates."""
-    state = call.parts.log.view()
-    if (node,) in state[MEMBERS] or is_server_node(state, node):
-        return
-    with suppress(RowNotFound):
-        await call.parts.writer.propose(lambda stamp: deregister_node(stamp, node))
-    raise Forbidden(f"the agent of {node} has been removed")
+def _refuse_removed_agent(call: Call, state: State, node: str) -> None:
+    """A removed agent's last sync would bring its node back, with checks that nobody updates."""
+    if (node,) in state[MEMBERS]:
+        rely_on(REMOVED_AGENTS, node)
+    elif SYNC in call.headers and (node,) in state[REMOVED_AGENTS] and not is_server_node(state, node):
+        raise Forbidden(f"the agent of {node} has been removed")
 
 
 def _with_codes(call: Call, checks: list[Check]) -> list[Check]:

@@ -15,6 +15,7 @@ from weft.protocol.warning_header import warning_header
 from ...acl.access import Access
 from ...catalog.state import State
 from ...catalog.tables.authority import (
+    AUTHORITY,
     Authority,
     CaSettings,
     configure_ca,
@@ -24,7 +25,9 @@ from ...catalog.tables.authority import (
 )
 from ...errors import Conflict
 from ...local_services.fields import Fields
+from ...replica.attempts import rely_on
 from .. import impact
+from ..http.cas import parse_cas, require_index
 from ..http.errors import BadRequest
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
 from ..http.respond import Reply
@@ -98,7 +101,10 @@ async def update_config(call: Call) -> Reply:
     """
     state = call.parts.log.view()
     settings = call.parse_body(lambda fields: _parse_request(fields, state))
-    expected = _parse_cas(call)
+    rely_on(AUTHORITY)  # which has given the omitted settings
+    expected = parse_cas(call) or 0
+    if expected:
+        require_index(call, "CA's configuration", read_authority(state).rows.indexes.modify)
     rotate = call.query.boolean("rotate")
     if rotate and rotation_state(state).has_external_chain:
         raise Conflict(
@@ -155,15 +161,6 @@ def _parse_csr_rate(config: Fields, now: int) -> int:
     if isinstance(value, bool) or not isinstance(value, int | float) or value != int(value) or value < 0:
         raise BadRequest("Config.CSRMaxPerSecond: must be a whole number, 0 for no limit")
     return int(value)
-
-
-def _parse_cas(call: Call) -> int:
-    text = call.query.text("cas")
-    if not call.query.flag("cas"):
-        return 0
-    if not text.isascii() or not text.isdigit() or len(text) > 18:
-        raise BadRequest("Invalid cas: must be the ModifyIndex from a read")
-    return int(text)
 
 
 def _short_duration(ms: int) -> str:

@@ -11,7 +11,12 @@ from ...catalog.apply import dry_run
 from ...catalog.command import Builder
 from ...catalog.cross_table.entries import delete_config_entry, set_config_entry
 from ...catalog.rows import Indexes
-from ...catalog.tables.config_entries import ConfigEntry, read_config_entries, read_config_entry
+from ...catalog.tables.config_entries import (
+    CONFIG_ENTRIES,
+    ConfigEntry,
+    read_config_entries,
+    read_config_entry,
+)
 from ...catalog.tables.intentions import SERVICE_INTENTIONS, Intention
 from ...changes.access.finding import States
 from ...changes.flaws import refuse_new_flaws
@@ -20,6 +25,7 @@ from ...config_entries.api_rules import parse_client_entry, to_client_json
 from ...config_entries.entry import Entry
 from ...config_entries.errors import UnreadableEntry
 from ...config_entries.kinds import KINDS, class_for_kind, encode_entry
+from ...config_entries.mesh_wide import Mesh
 from ...config_entries.schema import to_document
 from ...errors import Conflict
 from ...intentions.entry import IntentionsEntry, list_entries, read_entry
@@ -27,6 +33,7 @@ from ...intentions.precedence import precedence
 from ...mesh import validation
 from ...mesh.permissive import check_opening
 from ...observe.traffic import compute_in_slices
+from ...replica.attempts import rely_on
 from ..http import can_read
 from ..http.errors import BadRequest, EntryUnreadable, NotFound
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
@@ -84,6 +91,7 @@ async def _dry_run(call: Call, build: Builder, entry: Entry | None) -> tuple[Com
     command = call.parts.writer.build_command(build)
     before = call.parts.log.view()
     after = dry_run(before, command)
+    rely_on(CONFIG_ENTRIES, Mesh.KIND, Mesh.ONLY_NAME)  # which may consent to an opening
     check_opening(before, after, entry)
     if entry:
         await compute_in_slices(validation.check_routes(before, after, entry))

@@ -4,6 +4,7 @@ import uuid
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import product
 
 from weft.answers import intentions as answers
 from weft.formats.regex import pattern_budget
@@ -38,7 +39,9 @@ from ...local_services.fields import Fields
 from ...mesh.access import access_watch_keys, guarded_ports, guards_between, peer_targets
 from ...mesh.permissive import describe_opening, is_permissive
 from ...observe.traffic import compute_in_slices
+from ...replica.attempts import rely_on
 from ..http import can_read
+from ..http.cas import apply_cas
 from ..http.errors import BadRequest, MissingParameter
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
 from ..http.query import Query
@@ -92,6 +95,8 @@ async def put_exact(call: Call) -> Reply:
     )
     if ports:
         _check_denied_ports(row, ports)
+        for key in product((destination, WILDCARD), (row.source, WILDCARD)):
+            rely_on(INTENTIONS, *key)
         row = deny_ports(call.parts.log.view(), row, ports, call.parts.default_allow)
     entropy = call.parts.entropy(16)
     fresh = replace(row, id=str(uuid.UUID(bytes=entropy, version=4)))
@@ -115,12 +120,14 @@ async def delete_exact(call: Call) -> Reply:
 
 
 async def store(call: Call, row: Intention, first: Sequence[str] = ()) -> dict[str, str]:
+    apply_cas(call, "intention", INTENTIONS, row.destination, row.source)
     entry = ServiceIntentions(kind=ServiceIntentions.KIND, name=row.destination, sources=(row.as_source,))
     return await _write(call, lambda stamp: set_intention(stamp, row), row.destination, entry, first)
 
 
 async def remove(call: Call, source: str, destination: str) -> dict[str, str]:
     """Deletes an intention, and returns the response headers with any warnings."""
+    apply_cas(call, "intention", INTENTIONS, destination, source)
     return await _write(call, lambda stamp: delete_intention(stamp, source, destination), destination)
 
 

@@ -15,6 +15,7 @@ from ...catalog.tables.intentions import (
 )
 from ...intentions import match as matching
 from ...local_services.fields import Fields, decode_object, read_strict
+from ...replica.attempts import rely_on
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
 from ..http.query import parse_uuid
@@ -40,6 +41,7 @@ async def create(call: Call) -> Reply:
         raise BadRequest("SourceName and DestinationName must be set")
     call.caller.require_intention(destination, Access.WRITE)
     source, _, row = read_strict(body, "", _parse_intention)
+    rely_on(INTENTIONS, destination, source)
     if read_intention(call.parts.log.view(), source, destination).rows:
         raise BadRequest(f"duplicate intention found: {source} => {destination}")
     fresh = replace(row, id=str(uuid.UUID(bytes=call.parts.entropy(16), version=4)))
@@ -75,6 +77,7 @@ async def _load_for_write(call: Call) -> Intention:
     if row is None:
         raise NotFound(NOT_FOUND)
     _require_access(call.caller, row, Access.WRITE)
+    rely_on(INTENTIONS, row.destination, row.source)
     return row
 
 

@@ -3,6 +3,7 @@ about: Which service may call which. A `service-intentions` config entry shows t
 
 parameters:
   by: enum(source,destination) The end that `name` is.
+  cas: uint64 Write only if this is the intention's `ModifyIndex`. With 0, there must be none.
   destination: string The called service, or `*`.
   methods: flag Allow each caller only the gRPC methods that it has called.
   guards: flag Add `Notes`, if the token may read the destination's intentions.
@@ -17,11 +18,11 @@ operations:
   PUT /v1/connect/intentions/exact:
     summary: Create or replace an intention
     rights: &write '`intention:write` on the destination'
-    takes: source! destination! note gaps
+    takes: source! destination! cas note gaps
     body: Intention The query names the two services. The body's names are ignored, but its `SourcePeer` or `SourceSamenessGroup` applies to the source.
     headers: X-Weft-Warnings
     200: bool
-    409: text With `Ports`, no single intention can leave the other ports as they are.
+    409: text `cas` does not match. Or with `Ports`, no single intention can leave the other ports as they are.
   GET /v1/connect/intentions/exact:
     summary: Read an intention
     rights: &read '`intention:read` on the destination'
@@ -31,9 +32,10 @@ operations:
   DELETE /v1/connect/intentions/exact:
     summary: Delete an intention
     rights: *write
-    takes: source! destination! note gaps
+    takes: source! destination! cas note gaps
     headers: X-Weft-Warnings
     200: bool True, also if there was none.
+    409: &changed text `cas` does not match.
   GET /v1/connect/intentions:
     summary: List intentions
     sees: those with `intention:read` on the destination, or on a local source
@@ -88,18 +90,20 @@ operations:
     summary: Update an intention by id
     about: Its source and destination cannot change.
     rights: *write
-    takes: note gaps
+    takes: cas note gaps
     body: Intention
     headers: X-Weft-Warnings
     200: Created
     404: text
+    409: *changed
   DELETE /v1/connect/intentions/{id}:
     summary: Delete an intention by id
     rights: *write
-    takes: note gaps
+    takes: cas note gaps
     headers: X-Weft-Warnings
     200: bool
     404: text
+    409: *changed
 
 bodies:
   Intention:

@@ -65,9 +65,11 @@ operations:
   PUT /v1/operator/machine/{node}:
     summary: Change the services that a machine may run
     about: Taking one off deregisters its instances on that node, and revokes their certificates.
+    takes: cas
     body: MachineRequest
     200: MachineChange
     404: text The node is neither an agent that has joined nor a server.
+    409: text `cas` does not match.
   DELETE /v1/operator/agent/{node}:
     summary: Remove an agent
     about: Its certificates, its token and its node go with it.

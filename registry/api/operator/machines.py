@@ -11,6 +11,7 @@ from ...catalog.tables.members import MEMBERS, WATCH_MEMBERS
 from ...catalog.tables.registrants import REGISTRANTS
 from ...catalog.tables.services import watch_service
 from ...local_services.fields import Fields
+from ..http.cas import apply_cas
 from ..http.errors import BadRequest
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
 from ..http.permission import ACL_WRITE, OPERATOR_READ
@@ -29,6 +30,7 @@ async def change(call: Call) -> Reply:
     """Adds entries to a machine's list, and takes others off, which revokes their instances there."""
     node = call.require_name("Missing node name")
     add, remove = call.parse_body(_parse_change)
+    apply_cas(call, "machine's list", MACHINES, node)
     before = call.parts.log.view()
     result = await call.parts.writer.propose(
         lambda stamp: change_machine(stamp, node, add, remove, call.caller.accessor_id)

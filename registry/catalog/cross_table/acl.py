@@ -40,13 +40,19 @@ from ..tables.acl_tokens import ANONYMOUS_ACCESSOR, TOKENS, Token, put_token, to
 from ..tables.used_sign_ins import UsedSignIn, use_sign_in
 
 AclRow = Token | Policy | Role | AuthMethod | BindingRule
-_TABLES: dict[str, Table[Any]] = {
+ACL_TABLES: dict[str, Table[Any]] = {
     "token": TOKENS,
     "policy": POLICIES,
     "role": ROLES,
     "auth_method": AUTH_METHODS,
     "binding_rule": BINDING_RULES,
 }
+_KINDS = dict(zip((Token, Policy, Role, AuthMethod, BindingRule), ACL_TABLES, strict=True))
+
+
+def kind_of(row: AclRow) -> str:
+    """Returns the row's key in ACL_TABLES."""
+    return _KINDS[type(row)]
 
 
 def set_acl(
@@ -164,5 +170,5 @@ def _apply_delete_acl(draft: Draft, command: acl_pb2.DeleteAcl) -> str:
         raise InvalidCommand("Delete operation not permitted on the anonymous token")
     if built_in := BUILT_IN_POLICIES.get(command.policy):
         raise InvalidCommand(f"Delete operation not permitted on the builtin {built_in.name} policy")
-    _check_cas_index(draft.state, _TABLES[kind], getattr(command, kind), command)
-    return "deleted" if draft.delete_key(_TABLES[kind], getattr(command, kind)) else ""
+    _check_cas_index(draft.state, ACL_TABLES[kind], getattr(command, kind), command)
+    return "deleted" if draft.delete_key(ACL_TABLES[kind], getattr(command, kind)) else ""

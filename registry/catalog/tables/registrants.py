@@ -10,7 +10,6 @@ from dataclasses import dataclass, replace
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
-from ...errors import CredentialRefused
 from ..columns import Layout
 from ..command import Stamp, handles, new_command
 from ..draft import Draft, on_delete, on_put
@@ -72,9 +71,6 @@ def bound_to_token(state: State, accessor_id: str) -> list[Registrant]:
 
 
 def record_registrant(draft: Draft, node: str, command: command_pb2.Registrant) -> None:
-    """Raises CredentialRefused if the token has gone since its rights were checked."""
-    if command.needs_token and (command.accessor_id,) not in draft.state[TOKENS]:
-        raise CredentialRefused("ACL not found")
     for service_id in command.service_ids:
         if service := draft.state[SERVICES].get((node, service_id)):
             who = (command.accessor_id, login_from_pb(command), command.proof)

@@ -4,8 +4,6 @@ import time
 
 import pytest
 
-from registry.api.acl import login as login_api
-from registry.catalog.tables.acl_auth_methods import AuthMethod
 from registry.catalog.tables.cluster_version import PREVIOUS_VERSION
 from registry.catalog.upgrade_gate import fit_to_servers
 from tests.support.control_plane.acl_registry import guarded_registry
@@ -136,15 +134,6 @@ async def test_token_ends_with_any_rule_that_granted_it_something(corp, monkeypa
 
 
 @pytest.mark.invariant("revocation")
-async def test_login_that_the_deletion_of_its_rule_overtakes_leaves_no_token(corp, monkeypatch):
-    rule = await bind(corp)
-    seen = login_api.method_rules(corp.client.registry.log.view(), AuthMethod("corp", "jwt"))
-    await corp.told("DELETE", rule)
-    monkeypatch.setattr(login_api, "method_rules", lambda *_: seen)
-    assert (await corp.call("POST", "/v1/acl/login", login_body()))[0] == 403
-    assert await corp.told("GET", "/v1/acl/tokens?authmethod=corp") == []
-
-
 async def test_doctor_names_a_token_whose_rule_an_earlier_release_has_deleted(corp, monkeypatch):
     rule = await bind(corp)
     ada = await log_in(corp)

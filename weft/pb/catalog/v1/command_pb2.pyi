@@ -42,6 +42,7 @@ class Command(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     AUTHOR_FIELD_NUMBER: _builtins.int
     MAKER_FIELD_NUMBER: _builtins.int
+    CONDITIONS_FIELD_NUMBER: _builtins.int
     INIT_CLUSTER_FIELD_NUMBER: _builtins.int
     REGISTER_FIELD_NUMBER: _builtins.int
     DEREGISTER_FIELD_NUMBER: _builtins.int
@@ -122,6 +123,10 @@ class Command(_message.Message):
     def author(self) -> _change_pb2.Author: ...
     @_builtins.property
     def maker(self) -> _acl_pb2.AclMaker: ...
+    @_builtins.property
+    def conditions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Condition]:
+        """Unless all hold, the command changes nothing."""
+
     @_builtins.property
     def init_cluster(self) -> Global___InitCluster: ...
     @_builtins.property
@@ -270,6 +275,7 @@ class Command(_message.Message):
         request_id: _builtins.bytes = ...,
         author: _change_pb2.Author | None = ...,
         maker: _acl_pb2.AclMaker | None = ...,
+        conditions: _abc.Iterable[Global___Condition] | None = ...,
         init_cluster: Global___InitCluster | None = ...,
         register: Global___Register | None = ...,
         deregister: Global___Deregister | None = ...,
@@ -343,13 +349,43 @@ class Command(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["accept_peer", b"accept_peer", "activate_root", b"activate_root", "apply_entries", b"apply_entries", "author", b"author", "body", b"body", "bootstrap_acl", b"bootstrap_acl", "change_kv", b"change_kv", "change_machine", b"change_machine", "change_secrets", b"change_secrets", "configure_autopilot", b"configure_autopilot", "configure_ca", b"configure_ca", "create_join_token", b"create_join_token", "create_session", b"create_session", "delete_acl", b"delete_acl", "delete_config_entry", b"delete_config_entry", "delete_intention", b"delete_intention", "delete_join_token", b"delete_join_token", "delete_peering", b"delete_peering", "delete_query", b"delete_query", "deregister", b"deregister", "end_experiments", b"end_experiments", "end_session", b"end_session", "end_ui_session", b"end_ui_session", "end_watch", b"end_watch", "expire", b"expire", "fire_event", b"fire_event", "forget_peering", b"forget_peering", "give_addresses", b"give_addresses", "import_from_peer", b"import_from_peer", "init_cluster", b"init_cluster", "invite_peer", b"invite_peer", "maker", b"maker", "mint_credential", b"mint_credential", "move_canary", b"move_canary", "note_backup", b"note_backup", "note_calls", b"note_calls", "note_token_addresses", b"note_token_addresses", "record_agent_leaf", b"record_agent_leaf", "record_leaf", b"record_leaf", "record_leaf_holder", b"record_leaf_holder", "record_service_leaf", b"record_service_leaf", "redate_root", b"redate_root", "redeem_join_token", b"redeem_join_token", "redeem_peering_token", b"redeem_peering_token", "register", b"register", "release_instances", b"release_instances", "remove_agent", b"remove_agent", "renew_leaked", b"renew_leaked", "report_agents", b"report_agents", "reseal_key", b"reseal_key", "reseal_retired_key", b"reseal_retired_key", "reseal_tokens", b"reseal_tokens", "restore", b"restore", "retire_roots", b"retire_roots", "revoke_by_token", b"revoke_by_token", "revoke_credential", b"revoke_credential", "seat_agent", b"seat_agent", "set_acl", b"set_acl", "set_acme_order", b"set_acme_order", "set_config_entry", b"set_config_entry", "set_coordinate", b"set_coordinate", "set_intention", b"set_intention", "set_pending_key", b"set_pending_key", "set_query", b"set_query", "set_roots", b"set_roots", "set_spare_key", b"set_spare_key", "settle_time", b"settle_time", "share_roles", b"share_roles", "start_experiment", b"start_experiment", "switch_root", b"switch_root", "txn", b"txn", "update_check", b"update_check", "update_peer_link", b"update_peer_link"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_peer", b"accept_peer", "activate_root", b"activate_root", "apply_entries", b"apply_entries", "author", b"author", "body", b"body", "bootstrap_acl", b"bootstrap_acl", "change_kv", b"change_kv", "change_machine", b"change_machine", "change_secrets", b"change_secrets", "configure_autopilot", b"configure_autopilot", "configure_ca", b"configure_ca", "create_join_token", b"create_join_token", "create_session", b"create_session", "delete_acl", b"delete_acl", "delete_config_entry", b"delete_config_entry", "delete_intention", b"delete_intention", "delete_join_token", b"delete_join_token", "delete_peering", b"delete_peering", "delete_query", b"delete_query", "deregister", b"deregister", "end_experiments", b"end_experiments", "end_session", b"end_session", "end_ui_session", b"end_ui_session", "end_watch", b"end_watch", "expire", b"expire", "fire_event", b"fire_event", "forget_peering", b"forget_peering", "give_addresses", b"give_addresses", "import_from_peer", b"import_from_peer", "init_cluster", b"init_cluster", "invite_peer", b"invite_peer", "maker", b"maker", "mint_credential", b"mint_credential", "move_canary", b"move_canary", "note_backup", b"note_backup", "note_calls", b"note_calls", "note_token_addresses", b"note_token_addresses", "record_agent_leaf", b"record_agent_leaf", "record_leaf", b"record_leaf", "record_leaf_holder", b"record_leaf_holder", "record_service_leaf", b"record_service_leaf", "redate_root", b"redate_root", "redeem_join_token", b"redeem_join_token", "redeem_peering_token", b"redeem_peering_token", "register", b"register", "release_instances", b"release_instances", "remove_agent", b"remove_agent", "renew_leaked", b"renew_leaked", "report_agents", b"report_agents", "request_id", b"request_id", "reseal_key", b"reseal_key", "reseal_retired_key", b"reseal_retired_key", "reseal_tokens", b"reseal_tokens", "restore", b"restore", "retire_roots", b"retire_roots", "revoke_by_token", b"revoke_by_token", "revoke_credential", b"revoke_credential", "seat_agent", b"seat_agent", "set_acl", b"set_acl", "set_acme_order", b"set_acme_order", "set_config_entry", b"set_config_entry", "set_coordinate", b"set_coordinate", "set_intention", b"set_intention", "set_pending_key", b"set_pending_key", "set_query", b"set_query", "set_roots", b"set_roots", "set_spare_key", b"set_spare_key", "settle_time", b"settle_time", "share_roles", b"share_roles", "start_experiment", b"start_experiment", "switch_root", b"switch_root", "time_ms", b"time_ms", "txn", b"txn", "update_check", b"update_check", "update_peer_link", b"update_peer_link", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_peer", b"accept_peer", "activate_root", b"activate_root", "apply_entries", b"apply_entries", "author", b"author", "body", b"body", "bootstrap_acl", b"bootstrap_acl", "change_kv", b"change_kv", "change_machine", b"change_machine", "change_secrets", b"change_secrets", "conditions", b"conditions", "configure_autopilot", b"configure_autopilot", "configure_ca", b"configure_ca", "create_join_token", b"create_join_token", "create_session", b"create_session", "delete_acl", b"delete_acl", "delete_config_entry", b"delete_config_entry", "delete_intention", b"delete_intention", "delete_join_token", b"delete_join_token", "delete_peering", b"delete_peering", "delete_query", b"delete_query", "deregister", b"deregister", "end_experiments", b"end_experiments", "end_session", b"end_session", "end_ui_session", b"end_ui_session", "end_watch", b"end_watch", "expire", b"expire", "fire_event", b"fire_event", "forget_peering", b"forget_peering", "give_addresses", b"give_addresses", "import_from_peer", b"import_from_peer", "init_cluster", b"init_cluster", "invite_peer", b"invite_peer", "maker", b"maker", "mint_credential", b"mint_credential", "move_canary", b"move_canary", "note_backup", b"note_backup", "note_calls", b"note_calls", "note_token_addresses", b"note_token_addresses", "record_agent_leaf", b"record_agent_leaf", "record_leaf", b"record_leaf", "record_leaf_holder", b"record_leaf_holder", "record_service_leaf", b"record_service_leaf", "redate_root", b"redate_root", "redeem_join_token", b"redeem_join_token", "redeem_peering_token", b"redeem_peering_token", "register", b"register", "release_instances", b"release_instances", "remove_agent", b"remove_agent", "renew_leaked", b"renew_leaked", "report_agents", b"report_agents", "request_id", b"request_id", "reseal_key", b"reseal_key", "reseal_retired_key", b"reseal_retired_key", "reseal_tokens", b"reseal_tokens", "restore", b"restore", "retire_roots", b"retire_roots", "revoke_by_token", b"revoke_by_token", "revoke_credential", b"revoke_credential", "seat_agent", b"seat_agent", "set_acl", b"set_acl", "set_acme_order", b"set_acme_order", "set_config_entry", b"set_config_entry", "set_coordinate", b"set_coordinate", "set_intention", b"set_intention", "set_pending_key", b"set_pending_key", "set_query", b"set_query", "set_roots", b"set_roots", "set_spare_key", b"set_spare_key", "settle_time", b"settle_time", "share_roles", b"share_roles", "start_experiment", b"start_experiment", "switch_root", b"switch_root", "time_ms", b"time_ms", "txn", b"txn", "update_check", b"update_check", "update_peer_link", b"update_peer_link", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_body: _TypeAlias = _typing.Literal["init_cluster", "register", "deregister", "update_check", "set_intention", "delete_intention", "mint_credential", "revoke_credential", "record_leaf", "set_roots", "expire", "configure_ca", "activate_root", "retire_roots", "reseal_key", "record_service_leaf", "configure_autopilot", "restore", "set_config_entry", "delete_config_entry", "set_acl", "delete_acl", "bootstrap_acl", "change_kv", "create_session", "end_session", "txn", "fire_event", "set_coordinate", "set_query", "delete_query", "create_join_token", "delete_join_token", "redeem_join_token", "record_agent_leaf", "report_agents", "remove_agent", "change_machine", "release_instances", "move_canary", "start_experiment", "end_experiments", "give_addresses", "invite_peer", "redeem_peering_token", "accept_peer", "delete_peering", "forget_peering", "update_peer_link", "import_from_peer", "reseal_tokens", "record_leaf_holder", "revoke_by_token", "end_ui_session", "note_backup", "settle_time", "redate_root", "change_secrets", "seat_agent", "set_acme_order", "note_token_addresses", "apply_entries", "end_watch", "note_calls", "reseal_retired_key", "share_roles", "set_spare_key", "renew_leaked", "set_pending_key", "switch_root"]  # noqa: Y015
     _WhichOneofArgType_body: _TypeAlias = _typing.Literal["body", b"body"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_body) -> _WhichOneofReturnType_body | None: ...
 
 Global___Command: _TypeAlias = Command  # noqa: Y015
+
+@_typing.final
+class Condition(_message.Message):
+    """A row is as the command's writer has read it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TABLE_FIELD_NUMBER: _builtins.int
+    KEY_FIELD_NUMBER: _builtins.int
+    INDEX_FIELD_NUMBER: _builtins.int
+    table: _builtins.str
+    """its name in a snapshot"""
+    index: _builtins.int
+    """the row's modify index; 0: no such row; 1 in a table without indexes"""
+    @_builtins.property
+    def key(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        table: _builtins.str = ...,
+        key: _abc.Iterable[_builtins.str] | None = ...,
+        index: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["index", b"index", "key", b"key", "table", b"table"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Condition: _TypeAlias = Condition  # noqa: Y015
 
 @_typing.final
 class InitCluster(_message.Message):
@@ -429,14 +465,11 @@ class Registrant(_message.Message):
     PROOF_FIELD_NUMBER: _builtins.int
     ENDS_WITH_TOKEN_FIELD_NUMBER: _builtins.int
     READS_CATALOG_FIELD_NUMBER: _builtins.int
-    NEEDS_TOKEN_FIELD_NUMBER: _builtins.int
     accessor_id: _builtins.str
     proof: _builtins.str
     """by which the node recognises the token's secret; empty if it is used elsewhere"""
     ends_with_token: _builtins.bool
     reads_catalog: _builtins.bool
-    needs_token: _builtins.bool
-    """the command is refused if the token has gone"""
     @_builtins.property
     def service_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -452,11 +485,10 @@ class Registrant(_message.Message):
         proof: _builtins.str = ...,
         ends_with_token: _builtins.bool = ...,
         reads_catalog: _builtins.bool = ...,
-        needs_token: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["login", b"login"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accessor_id", b"accessor_id", "ends_with_token", b"ends_with_token", "login", b"login", "needs_token", b"needs_token", "proof", b"proof", "reads_catalog", b"reads_catalog", "service_ids", b"service_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accessor_id", b"accessor_id", "ends_with_token", b"ends_with_token", "login", b"login", "proof", b"proof", "reads_catalog", b"reads_catalog", "service_ids", b"service_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
