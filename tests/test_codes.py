@@ -47,7 +47,7 @@ from weft_cli.supervisor.instance import is_supervised
 from weft_cli.units import state as unit_state
 
 OTHER_WORDS = "quite other words"
-IN_THE_BROWSER = {Code.ACL_DISABLED}  # tests/ui/test_codes.py
+IN_THE_BROWSER = {Code.ACL_DISABLED, Code.NEEDS_OVERRIDE}  # tests/ui/test_codes.py
 
 
 class Message(NamedTuple):

@@ -25,7 +25,7 @@ from .ingress_routing import IngressRouter, apply_ingress_rule
 from .tokens import KEYS_NOT_FETCHED, needs_remote_keys
 
 NO_RULE = "add the service to the ingress-gateway entry, or read the Status of the gateway's routes"
-_OTHER_REQUEST = "give another --port, --host or --path"
+_OTHER_REQUEST = "give another port, host or path"
 
 
 class IngressResult(NamedTuple):

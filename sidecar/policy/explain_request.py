@@ -32,6 +32,7 @@ from .explain_gateways import (
     explain_mesh_gateway,
     ingress_hosts,
 )
+from .explain_outcomes import list_outcomes
 from .ingress_routing import build_sni_table
 
 TRIES_MAX = 16  # the most (port, host) pairs to try at an ingress gateway, since each try builds a router
@@ -60,17 +61,20 @@ class Request:
     host: str = ""  # `host` and `port` apply only to an ingress gateway
     port: int = 0
 
+    @property
+    def host_header(self) -> str:
+        return next((value for name, value in self.headers if name.lower() == "host"), "")
+
     def to_json(self) -> Json:
         return {"Method": self.method, "Path": self.path, "Headers": [*map(list, self.headers)]}
 
     def to_head(self, authority: str) -> Head:
-        """Builds the request's head. Raises UsageError if no client could send it."""
+        """Builds the request's head. A Host header replaces `authority`. Raises UsageError if no client
+        could send it."""
         try:
-            return build_request(self.method, self.path, self.headers, authority)
+            return build_request(self.method, self.path, self.headers, self.host_header or authority)
         except (StreamFault, UnicodeEncodeError) as error:
-            names_host = any(name.lower() == "host" for name, _ in self.headers)
-            remedy = "; specify a gateway's host with --host" if names_host else ""
-            raise UsageError(f"the request is not valid HTTP: {error}{remedy}") from None
+            raise UsageError(f"the request is not valid HTTP: {error}") from None
 
 
 class ProxyView:
@@ -92,11 +96,14 @@ class Explainer:
     def explain(self, source: str, destination: str, call: Request, instance: str = "") -> Json:
         """Returns a JSON account of how `call` travels from `source` to `destination`. Raises UsageError."""
         if split_qualified(source)[1]:
-            return self._explain_peer_call(source, destination, call)
-        return self._explain_local_call(source, destination, call, instance)
-
-    def _explain_local_call(self, source: str, destination: str, call: Request, instance: str) -> Json:
+            document = self._explain_peer_call(source, destination, call)
+            return document | {"Outcomes": list_outcomes(document, hides_instances=False)}
         caller = self.view(source, instance)
+        document = self._explain_local_call(caller, source, destination, call)
+        is_filtered = bool(caller.body.get("FilteredByACLs"))
+        return document | {"Outcomes": list_outcomes(document, hides_instances=is_filtered)}
+
+    def _explain_local_call(self, caller: ProxyView, source: str, destination: str, call: Request) -> Json:
         document = {
             "Source": source,
             "Destination": destination,
@@ -109,12 +116,15 @@ class Explainer:
         if isinstance(role, EgressGateway):
             raise Unexplained(_ONLY_CARRIES.format(source=source, gateway=caller.snapshot.identity.service))
         if isinstance(role, Ingress):
+            if call.host and call.host_header not in ("", call.host):
+                raise UsageError("the request has two different hosts; give only one")
+            call = replace(call, host=call.host or call.host_header)
             entered, onward = self._explain_ingress(caller, role, destination, call)
             entered["Filters"] += self._authorizer_warnings(caller, entered["Authorizers"])
             document["Ingress"] = _with_acl_hint(entered, caller)
             return document | (self._explain_routing(caller, *onward) if onward else {})
         if call.host or call.port:
-            raise UsageError(f"--host and --port are for an ingress gateway, and {source} is not one")
+            raise UsageError(f"a host and a port are for an ingress gateway, and {source} is not one")
         if isinstance(role, MeshGateway):
             return document | {"Relay": _with_acl_hint(explain_mesh_gateway(role, destination), caller)}
         upstream = caller.snapshot.upstreams.get(destination)

@@ -5,6 +5,8 @@ from typing import Any
 
 from weft.protocol.instance_states import Rank, State
 
+from .explain_outcomes import REFUSAL_STATUSES
+
 Json = dict[str, Any]
 Node = tuple[str, list[Any]]  # a line, and the nodes under it
 _MODES = {
@@ -12,7 +14,6 @@ _MODES = {
     "remote": "through the peer's mesh gateways",
     "none": "directly to the instances",
 }
-_STATUSES = {"denied": "403", "unproven": "401", "ambiguous": "400"}
 
 
 def render_tree(document: Json) -> Iterator[str]:
@@ -309,7 +310,7 @@ def _decision_node(arrival: Json) -> Node:
     if "Unknown" in arrival:
         return f"the decision of {arrival['Service']} is not known: {arrival['Unknown']}", []
     if not arrival["Allowed"]:
-        status = _STATUSES[arrival["Refused"]]
+        status = REFUSAL_STATUSES[arrival["Refused"]]
         return (
             f"{arrival['Service']} refuses it with {status}: {arrival['Reason']}{_cite(arrival['From'])}",
             [],

@@ -280,6 +280,7 @@ class Change(TypedDict):
     Entries: Annotated[list[EntryChange], "In a list and with `brief`, the first five, without their diffs."]
     Watch: ChangeWatch | None
     MayUndo: NotRequired[Annotated[bool, "Whether the token may undo it."]]
+    UndoRefusal: NotRequired[Annotated[str, "Why an undo would fail or change nothing, despite `MayUndo`."]]
 
 
 INLINE = (

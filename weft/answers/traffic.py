@@ -357,6 +357,11 @@ class LiveCanary(CanaryFigures):
 
 class Canary(TypedDict):
     Weight: Annotated[float, "The percentage of calls that the new version gets."]
+    LeastWeight: NotRequired[
+        Annotated[float, "If it has ended and routes differ: the lowest percentage. `Weight` is the highest."]
+    ]
+    Stuck: NotRequired[Annotated[bool, "It does harm, but the leader cannot roll it back."]]
+    Commands: NotRequired[Annotated[list[str], "The commands that apply now, such as `pause`."]]
     Live: NotRequired[LiveCanary]
     Checking: NotRequired[Annotated[bool, "The rollback is not yet known to leave callers no worse off."]]
 

@@ -26,6 +26,7 @@ class Code(StrEnum):
     CUT_OFF = "cut_off"
     DISK_FULL = "disk_full"
     INVALID_PEER_NAME = "invalid_peer_name"
+    NEEDS_OVERRIDE = "needs_override"  # option, problem
     NO_LEADER = "no_leader"
     NOT_FOUND = "not_found"
     NOT_SAVED = "not_saved"

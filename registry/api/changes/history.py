@@ -10,10 +10,12 @@ from weft.answers import config as answers
 
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
+from ...acl.caller import PermissionDenied
 from ...catalog.cross_table.entry_sets import apply_entries
 from ...catalog.state import State
 from ...catalog.tables.changes import CHANGES, REVISIONS, Change, Revision
-from ...errors import Conflict
+from ...changes.plan import Plan
+from ...errors import CommandRefused, Conflict
 from ...measurements.flows import Steps
 from ...observe.traffic import compute_in_slices
 from ...rollouts.watch.undo import is_irreversible, undo_plan
@@ -74,7 +76,28 @@ async def get_change(call: Call) -> Reply:
     if not call.query.flag("brief"):
         shown["Entries"] = await compute_in_slices(views.render_diffs(revisions))
         shown["MayUndo"] = await compute_in_slices(_may_undo(call.caller.may, state, change))
+        if shown["MayUndo"] and (why := await _undo_refusal(call, state, change)):
+            shown["UndoRefusal"] = why
     return call.json(shown)
+
+
+async def _undo_refusal(call: Call, state: State, change: Change) -> str:
+    try:
+        plan = await _plan_undo(call, state, change)
+    except (CommandRefused, PermissionDenied) as refusal:
+        return str(refusal)
+    return "" if plan.revisions else "there is nothing left to restore"
+
+
+async def _plan_undo(call: Call, state: State, change: Change) -> Plan:
+    """Raises CommandRefused or PermissionDenied if the old entries cannot return."""
+    plan = await compute_in_slices(undo_plan(state, change.number))
+    if plan.refusals:
+        raise Conflict(f"the old entries are no longer valid: {redact_refusal(call, plan.refusals[0]).error}")
+    for write in plan.writes.values():
+        if write.entry:
+            require_write(call.caller, write.entry)
+    return plan
 
 
 async def undo(call: Call) -> Reply:
@@ -88,12 +111,7 @@ async def undo(call: Call) -> Reply:
         for revision in revisions:
             require_access(call.caller, *revision.key, Access.WRITE)
         raise call.caller.denied_error("write", f"each entry of change {change.number}")
-    plan = await compute_in_slices(undo_plan(state, change.number))
-    if plan.refusals:
-        raise Conflict(f"the old entries are no longer valid: {redact_refusal(call, plan.refusals[0]).error}")
-    for write in plan.writes.values():
-        if write.entry:
-            require_write(call.caller, write.entry)
+    plan = await _plan_undo(call, state, change)
     number = 0
     if plan.revisions:
         body = plan.command()

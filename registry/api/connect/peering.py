@@ -5,6 +5,7 @@ from typing import NamedTuple
 import structlog
 
 from weft.answers import peering as answers
+from weft.kernel.codes import Code
 from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.catalog.v1.peering_pb2 import DeletePeering
 from weft.protocol.peers import qualified
@@ -126,10 +127,9 @@ def _check_leftovers(call: Call, peer: str) -> None:
     more = f" and {len(leftovers) - 1} more" if leftovers[1:] else ""
     may_see = _may_read_all(may, "") and may.allows_intention("*", Access.WRITE)
     what = leftovers[0] + more if may_see else "intentions or config entries"
-    raise Conflict(
-        f"a new peer {peer} would inherit {what} from the deleted peering of that name; "
-        "use another name, or ask for that with --inherit (?inherit=true)"
-    )
+    problem = f"a new peer {peer} would inherit {what} from the deleted peering of that name"
+    refusal = Conflict(f"{problem}; use another name, or ask for that with --inherit (?inherit=true)")
+    raise refusal.with_code(Code.NEEDS_OVERRIDE, option="inherit", problem=problem)
 
 
 def _new_peering_warnings(call: Call, peer: str) -> answers.PeeringWarnings:

@@ -4,12 +4,14 @@ Writing a service-canary entry to `/v1/config` starts a canary.
 """
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
 from weft.answers import Json
 from weft.answers import traffic as answers
+from weft.kernel.codes import Code
 
 from ...acl.access import Access
 from ...catalog.apply import dry_run
@@ -25,7 +27,7 @@ from ...config_entries.schema import to_document
 from ...config_entries.shadows import is_catch_all
 from ...discovery_chain.chain import Chain, RouterNode, SplitterNode
 from ...discovery_chain.validate import ROUTING
-from ...errors import Conflict
+from ...errors import CommandRefused, Conflict
 from ...local_services.fields import Fields
 from ...measurements.calls import FAILED
 from ...measurements.monitored import canary_versions
@@ -64,14 +66,47 @@ async def list_all(call: Call) -> Reply:
 def _render_canary(state: State, row: ConfigEntry, canaries: Canaries, *, is_checking: bool) -> Json:
     canary = row.entry
     assert isinstance(canary, ServiceCanary)
+    commands = _applicable_commands(state, canary)
     canary = _end_if_rerouted(state, canary)
-    progress = answers.Canary(Weight=canary.state.history[-1].weight if canary.state.history else 0)
+    progress = _render_weight(state, canary)
+    progress["Commands"] = commands
+    if canary.is_stuck:
+        progress["Stuck"] = True
     if canary.is_active:
         progress["Live"] = _render_live_stats(state, canary, canaries)
     if is_checking:
         progress["Checking"] = True
     indexes = {"CreateIndex": row.indexes.create, "ModifyIndex": row.indexes.modify}
     return {**to_document(canary), **indexes, **progress}
+
+
+def _render_weight(state: State, canary: ServiceCanary) -> answers.Canary:
+    """The new version's percentage. Once somebody else has taken over the routing, only that can tell."""
+    if canary.state.phase != ENDED:
+        return {"Weight": canary.state.history[-1].weight if canary.state.history else 0}
+    chain = chain_of(state, canary.name)
+    target = canary_versions(state, canary)[0].target
+    most = round(_traffic_share(chain, chain.start, target), 2)
+    least = round(_traffic_share(chain, chain.start, target, min), 2)
+    return {"Weight": most} if least == most else {"Weight": most, "LeastWeight": least}
+
+
+def _applicable_commands(state: State, canary: ServiceCanary) -> list[str]:
+    """The operator's commands that would change the canary, if need be by force."""
+    plans: dict[str, Decide] = {
+        "pause": _plan_pause,
+        "resume": _plan_resume,
+        "promote": _plan_promotion,
+        "abort": _plan_abort,
+        "rollback": partial(_plan_rollback, is_forced=True),
+    }
+    names = []
+    for name, decide in plans.items():
+        with suppress(CommandRefused):
+            move = decide(state, canary, "", state.time_ms)
+            if move and move.canary.state.phase != canary.state.phase:
+                names.append(name)
+    return names
 
 
 def _end_if_rerouted(state: State, canary: ServiceCanary) -> ServiceCanary:
@@ -105,20 +140,23 @@ def _may_be_rerouted(state: State, canary: ServiceCanary) -> bool:
     )
 
 
-def _traffic_share(chain: Chain, name: str, target: str) -> float:
+def _traffic_share(
+    chain: Chain, name: str, target: str, pick: Callable[[Iterable[float]], float] = max
+) -> float:
     """Returns the percentage of calls that reach `target` from the discovery chain's node `name`.
 
-    At a router, it takes the route that gives `target` the most.
+    At a router, `pick` chooses among the percentages of the routes.
     """
     node = chain.nodes[name]
     if isinstance(node, RouterNode):
         last = next(
             at for at, choice in enumerate(node.choices) if choice.route is None or is_catch_all(choice.route)
         )
-        return max(_traffic_share(chain, choice.next, target) for choice in node.choices[: last + 1])
+        return pick(_traffic_share(chain, choice.next, target, pick) for choice in node.choices[: last + 1])
     if isinstance(node, SplitterNode):
         return (
-            sum(share.split.weight * _traffic_share(chain, share.next, target) for share in node.shares) / 100
+            sum(share.split.weight * _traffic_share(chain, share.next, target, pick) for share in node.shares)
+            / 100
         )
     return 100.0 * (node.leg.id == target)
 
@@ -189,9 +227,9 @@ def _plan_rollback(
                 f"the original splitter routes to the DefaultSubset, which is {canary.subset!r} now"
             )
         if not (is_forced or has_instances(state, old)):
-            raise Conflict(
-                f"the old version of {service!r} has no healthy instance: start one, or use --force"
-            )
+            problem = f"the old version of {service!r} has no healthy instance"
+            refusal = Conflict(f"{problem}: start one, or use --force")
+            raise refusal.with_code(Code.NEEDS_OVERRIDE, option="Force", problem=problem)
     return moves.roll_back_canary(canary, reason, now_ms, *splitter_and_resolver(state, service))
 
 
@@ -254,16 +292,19 @@ def _plan_abort(state: State, canary: ServiceCanary, reason: str, now_ms: int) -
     return moves.abort_canary(canary, reason, now_ms)
 
 
+def _plan_pause(_: State, canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
+    return moves.pause_canary(canary, reason, now_ms)
+
+
+def _plan_resume(_: State, canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
+    return moves.resume_canary(canary, reason, now_ms)
+
+
+def _plan_promotion(state: State, canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
+    return moves.promote_canary(canary, reason, now_ms, *splitter_and_resolver(state, canary.name))
+
+
 abort = _command_handler(_plan_abort, "aborted by an operator")
-pause = _command_handler(
-    lambda _, canary, reason, now_ms: moves.pause_canary(canary, reason, now_ms), "paused by an operator"
-)
-resume = _command_handler(
-    lambda _, canary, reason, now_ms: moves.resume_canary(canary, reason, now_ms), "resumed by an operator"
-)
-promote = _command_handler(
-    lambda state, canary, reason, now_ms: moves.promote_canary(
-        canary, reason, now_ms, *splitter_and_resolver(state, canary.name)
-    ),
-    "promoted by an operator",
-)
+pause = _command_handler(_plan_pause, "paused by an operator")
+resume = _command_handler(_plan_resume, "resumed by an operator")
+promote = _command_handler(_plan_promotion, "promoted by an operator")

@@ -16,6 +16,7 @@ from ..http.current_caller import is_still_allowed
 from ..http.errors import BadRequest
 from ..http.handling import Call
 from ..http.respond import Reply
+from .tap_mismatches import find_mismatches
 from .tap_redaction import redact_request
 
 LIMIT_MAX = 100_000
@@ -78,6 +79,8 @@ async def _stream(
     try:
         with tap_hub.tap_local(service, query) as reader:
             tap_hub.tap_remote(reader, tasks)
+            for mismatch in find_mismatches(call.parts.log.view(), reader_may, service, tap_query.filter):
+                reader.add_note(mismatch)
             sidecars = -1
             spoke_at = clock()
             counted_at = spoke_at + COUNT_TIMEOUT_S

@@ -27,6 +27,7 @@ codes: |
   | `cut_off` | Without a leader, the server cannot check this token. The request had no effect. | |
   | `disk_full` | The server cannot write its log or its audit log. The request had no effect. | |
   | `invalid_peer_name` | A peering cannot have this name. | |
+  | `needs_override` | A safeguard has refused the request, and an option overrides it. | `option`: the field or parameter; `problem`: the text without its remedy |
   | `no_leader` | The cluster has no leader, or the text says why this server cannot use it. The request had no effect. | |
   | `not_found` | The object does not exist. For an ACL token, the status may be 403, as in Consul. | |
   | `not_saved` | The change is in force at the agent, but not on its disk. A registration gets this code with status 200. | |

@@ -180,4 +180,10 @@ answers:
     Crossings?: Crossing[]
     Export?: PeerExport|null
     Arrivals: map<object> The decision of each called sidecar, by target.
+    Outcomes:
+      - about: How one attempt ends, the worst first. Rate limits and retries do not count.
+        Kind: enum(failed,refused,stopped,unknown,delivered) A gateway has `stopped` a request that it does not pass on.
+        Reason: string
+        Status: int The HTTP status with which a sidecar answers, or 0.
+        Percent: number Of such requests.
     Steps: any[] The same as a tree of `[text, steps]` pairs.

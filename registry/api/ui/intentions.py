@@ -5,8 +5,9 @@ from collections.abc import Mapping
 from weft.answers import Json
 
 from ...acl.access import Access
-from ...catalog.tables.config_entries import read_config_entries
-from ...catalog.tables.intentions import WILDCARD, Intention
+from ...catalog.tables.changes import OWNERSHIPS
+from ...catalog.tables.config_entries import read_config_entries, watch_config_entry
+from ...catalog.tables.intentions import SERVICE_INTENTIONS, WILDCARD, Intention
 from ...config_entries.service_intentions import DefaultIntention
 from ...intentions.groups import WATCH_GROUPS, expand_groups
 from ...intentions.match import WATCH_DEFAULTS, default_action, list_all
@@ -26,6 +27,7 @@ def summaries(reading: ReadRequest) -> ReadResult:
     `Default` is null for a token that may read no intention. `MayCreate` says whether it may write any.
     `Defaults` has the action of each default-intention entry.
     `OfMembers` has each source that a sameness group's intention decides about, as `Member`.
+    `Owners` has, by destination, the owner of the folder that its intentions are applied from.
     """
     read = list_all(reading.state)
     may = reading.caller.may
@@ -39,6 +41,11 @@ def summaries(reading: ReadRequest) -> ReadResult:
             for name in own
             if may.allows_intention(name, Access.READ)
         },
+        "Owners": {
+            row.name: row.owner
+            for row in reading.state[OWNERSHIPS].prefix((SERVICE_INTENTIONS,))
+            if may.allows_intention(row.name, Access.READ)
+        },
         "MayCreate": may.allows_any_intention(Access.WRITE),
         "Intentions": list(map(_summary, rows)),
         "OfMembers": [
@@ -47,7 +54,10 @@ def summaries(reading: ReadRequest) -> ReadResult:
             if row.source_group
         ],
     }
-    return read_result(reading.state.read(None, *read.keys, WATCH_GROUPS, WATCH_DEFAULTS), body)
+    owners = {watch_config_entry(SERVICE_INTENTIONS, row.destination) for row in rows}
+    return read_result(
+        reading.state.read(None, *read.keys, *sorted(owners), WATCH_GROUPS, WATCH_DEFAULTS), body
+    )
 
 
 def _summary(row: Intention) -> Json:

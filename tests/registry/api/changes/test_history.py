@@ -46,8 +46,11 @@ async def test_every_write_api_records_actor_and_reason_and_can_be_undone(shop):
         409,
         "change 5 by deploy has touched service-intentions/orders in the meantime; undo that change first",
     )
+    assert (await shop.get("change/2"))["UndoRefusal"] == text
     for it in changes:
+        assert "UndoRefusal" not in await shop.get(f"change/{it['Number']}")
         await shop.told("PUT", f"/v1/mesh/undo/{it['Number']}")
+        assert "nothing left" in (await shop.get(f"change/{it['Number']}"))["UndoRefusal"]
         assert [await shop.get("entries"), await shop.get("entries?owner=git")] == states.pop()
 
 
@@ -67,6 +70,13 @@ async def test_undo_of_one_intention_leaves_other_sources_alone(shop):
     ]
     assert [(await shop.told("PUT", f"/v1/mesh/undo/{it}"))["Number"] for it in (2, 3, 2)] == [5, 6, 0]
     assert await shop.get("entries") == [intentions(jobs="allow", stock="deny", web="allow")]
+
+
+async def test_matrix_follows_the_owner_of_intentions(shop):
+    for owner in "", "git":
+        await shop.told("PUT", "/v1/mesh/apply", {"Entries": [intentions(web="allow")], "Owner": owner})
+        summaries = await shop.told("GET", "/v1/internal/ui/intention-summaries")
+        assert summaries["Owners"] == ({"orders": owner} if owner else {})
 
 
 async def test_no_op_write_adds_no_history_entry(shop):

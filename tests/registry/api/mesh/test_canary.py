@@ -30,6 +30,7 @@ from tests.support.control_plane.canaries import (
 from tests.support.control_plane.registry import Client, running_registry
 from tests.support.control_plane.tallies import latencies
 from tests.support.waiting import until
+from weft.kernel import codes
 from weft.kernel.aio import Tasks
 
 pytestmark = pytest.mark.usefixtures("short_rounds")
@@ -128,6 +129,12 @@ async def test_manual_splitter_edit_ends_canary(client: Client) -> None:
     status = await ended(client, "ended")
     assert "by somebody else; it is left as it is" in status["History"][-1]["Reason"]
     assert await weights(client) == {"v1": 70, "v2": 30}
+    found = await canary(client)
+    assert (found["Weight"], found.get("LeastWeight"), found["Commands"]) == (30, None, [])
+    beta = {"Match": {"HTTP": {"PathPrefix": "/beta"}}, "Destination": {"ServiceSubset": "v2"}}
+    await write(client, TO_V2, Routes=[beta])
+    found = await canary(client)
+    assert (found["LeastWeight"], found["Weight"]) == (30, 100)
 
 
 async def split_is(client: Client, wanted: dict[str, float]) -> bool:
@@ -141,6 +148,7 @@ async def test_operator_can_pause_resume_promote_and_abort_canary(client: Client
     await client.put("/v1/mesh/canary/pause/orders", {"Reason": "lunch"})
     found = await canary(client)
     assert (found["Status"]["Phase"], found["Live"]["Next"]) == ("paused", "paused")
+    assert (found["Commands"], "Stuck" in found) == (["resume", "promote", "abort", "rollback"], False)
     assert found["Status"]["History"][-1]["Reason"] == "lunch"
     status, _, body = await client.call("PUT", "/v1/mesh/canary/pause/orders")
     assert (status, b"paused, not running" in body) == (409, True)
@@ -286,6 +294,10 @@ async def test_rollback_after_promotion_requires_healthy_old_version(client: Cli
     await client.put("/v1/agent/service/maintenance/orders?enable=true")
     status, text = await rollback(client)
     assert (status, "has no healthy instance" in text) == (409, True)
+    assert (await canary(client))["Commands"] == ["rollback"]
+    _, headers, _ = await client.call("PUT", "/v1/mesh/canary/rollback/orders")
+    coded = codes.from_headers(headers)
+    assert (coded.code, coded.facts["option"]) == ("needs_override", "Force")
     assert [(await rollback(client, Force=it))[0] for it in (True, False)] == [200, 200]
     assert await weights(client) == {"v1": 100}
     assert (await canary(client))["Status"]["Phase"] == "rolled-back"
@@ -303,6 +315,7 @@ async def test_canary_rollback_does_not_overwrite_manual_splitter_edit(client: C
     await write(client, SPLITTER, Splits=[{"Weight": 100, "ServiceSubset": "v2"}])
     assert (await rollback(client))[0] == 409
     assert await weights(client) == {"v2": 100}
+    assert (await canary(client))["Commands"] == []
 
 
 TO_V2 = {"Kind": "service-router", "Name": "orders", "Routes": [{"Destination": {"ServiceSubset": "v2"}}]}

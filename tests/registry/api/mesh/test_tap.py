@@ -80,6 +80,25 @@ async def test_tapped_requests_reach_client_up_to_limit(client: Client) -> None:
         assert (await asked(stream)).end_tap.id == request.tap.id
 
 
+@pytest.mark.parametrize(
+    ("query", "note"),
+    [
+        ("path=items", "a path begins with a slash"),
+        ("path=/items%3Fa", "does not see the query"),
+        ("source=wbe", "no service named wbe"),
+        ("source=web&direction=outbound", "is orders itself"),
+        ("path=/items", "a TCP connection has no path"),
+        ("source=orders", ""),
+        ("source=web@east", ""),
+    ],
+)
+async def test_tap_says_why_its_filter_cannot_match(client: Client, query: str, note: str) -> None:
+    await client.put("/v1/config", {"Kind": "service-defaults", "Name": "orders", "Protocol": "tcp"})
+    async with sidecar(client), tap(client, query) as lines:
+        first = (await lines.next())["tap"]
+        assert note in first["note"] if note else first == {"sidecars": 1}
+
+
 def _node(client: Client) -> str:
     return client.registry.node
 

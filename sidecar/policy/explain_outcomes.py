@@ -1,0 +1,105 @@
+"""Sans-IO. Sums up the explanation of a request: how such requests end, and how many end that way."""
+
+from collections import defaultdict
+from collections.abc import Iterator
+from enum import StrEnum
+from typing import NamedTuple
+
+from .explain_document import Json
+
+REFUSAL_STATUSES = {"denied": 403, "unproven": 401, "ambiguous": 400}
+
+
+class Kind(StrEnum):
+    """The worst comes first."""
+
+    FAILED = "failed"
+    REFUSED = "refused"
+    STOPPED = "stopped"  # by a gateway, which may answer by itself on purpose
+    UNKNOWN = "unknown"
+    DELIVERED = "delivered"
+
+
+class Outcome(NamedTuple):
+    kind: Kind
+    reason: str
+    status: int = 0  # the HTTP status that the mesh answers with, if it is known
+
+
+Shares = Iterator[tuple[Outcome, float]]
+"""Outcomes, each with a fraction of the requests."""
+
+
+def list_outcomes(document: Json, *, hides_instances: bool) -> list[Json]:
+    """Returns the outcomes of one attempt, the worst first. Rate limits and retries do not count.
+
+    `hides_instances` says that the document may lack instances, because the token may not read them.
+    """
+    totals = defaultdict[Outcome, float](float)
+    for outcome, share in _of_request(document, hides_instances):
+        totals[outcome] += share
+    worst_first = sorted(totals, key=lambda outcome: list(Kind).index(outcome.kind))
+    return [
+        {
+            "Kind": outcome.kind.value,
+            "Reason": outcome.reason,
+            "Status": outcome.status,
+            "Percent": round(100 * totals[outcome], 4),
+        }
+        for outcome in worst_first
+        if totals[outcome]
+    ]
+
+
+def _of_request(document: Json, hides_instances: bool) -> Shares:
+    gateways = (document.get(part) for part in ("Ingress", "Relay", "Export"))
+    if trouble := next((part["Trouble"] for part in gateways if part and part["Trouble"]), ""):
+        yield Outcome(Kind.STOPPED, trouble), 1.0
+    elif "Relay" in document:
+        yield Outcome(Kind.UNKNOWN, "the gateway relays it, and the called sidecar decides"), 1.0
+    elif "Route" not in document:  # the caller is in a peer
+        for arrival in document["Arrivals"].values():
+            yield from _of_arrival(arrival)
+    elif document["Route"] is None:
+        yield Outcome(Kind.FAILED, "no route matches", 404), 1.0
+    else:
+        for side in document["Sides"]:
+            for outcome, share in _of_target(document, side["Target"], hides_instances):
+                yield outcome, share * side["Percent"] / 100
+
+
+def _of_target(document: Json, name: str, hides_instances: bool) -> Shares:
+    target = document["Targets"][document["Targets"][name]["Instead"] or name]
+    arrival = document["Arrivals"][name]
+    taking = [instance for instance in target["Instances"] if instance["Takes"]]
+    if not taking and hides_instances:
+        reason = f"{arrival['Service']} has no available instance that your token may read"
+        yield Outcome(Kind.UNKNOWN, reason), 1.0
+    elif not taking:
+        yield Outcome(Kind.FAILED, f"no instance of {arrival['Service']} is available", 503), 1.0
+    elif all(instance.get("Status") == "critical" for instance in taking) and arrival.get("Allowed"):
+        reason = f"it goes to an instance of {arrival['Service']} that fails its checks"
+        yield Outcome(Kind.UNKNOWN, reason), 1.0
+    else:
+        yield from _of_arrival(arrival)
+
+
+def _of_arrival(arrival: Json) -> Shares:
+    service = arrival["Service"]
+    if "Unknown" in arrival:
+        yield Outcome(Kind.UNKNOWN, f"the decision of {service} is not known"), 1.0
+        return
+    if not arrival["Allowed"]:
+        yield Outcome(Kind.REFUSED, arrival["Reason"], REFUSAL_STATUSES[arrival["Refused"]]), 1.0
+        return
+    left = 1.0
+    for fault in arrival["Faults"]:  # each is drawn by itself, and the first abort or reset wins
+        if fault["Abort"] or fault["Reset"]:
+            hit = left * fault["Percent"] / 100
+            status = 0 if fault["Reset"] else fault["Abort"]["HTTPStatus"]
+            yield Outcome(Kind.FAILED, f"fault {fault['Name']} hits it", status), hit
+            left -= hit
+    if trouble := arrival.get("Egress", {}).get("Trouble"):
+        yield Outcome(Kind.STOPPED, trouble), left
+    else:
+        yield Outcome(Kind.DELIVERED, f"{service} allows it"), left
