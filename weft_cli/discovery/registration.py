@@ -14,6 +14,7 @@ import orjson
 from weft.formats.json_fields import canonical_key
 from weft.kernel.addresses import bracket_host, join_host_port, split_host_port
 from weft.kernel.errors import UsageError
+from weft.protocol.check_kinds import DIALLED
 from weft.protocol.machines import SIDECAR_SUFFIX
 
 from .state import Registered
@@ -25,7 +26,7 @@ MAINTENANCE = "Service Maintenance Mode"  # Spring Cloud looks for this name
 _TAGGED = canonical_key("TaggedAddresses")
 _AS_GIVEN = (_TAGGED, *map(canonical_key, ("Weights", "EnableTagOverride", "Locality")))
 _APPLICATION_HOSTS = ("127.0.0.1", "::1", "localhost")  # not 127.0.1.1, which is a machine's name on Debian
-_TARGETS = ("http", "tcp", "grpc", "h2ping", "udp")
+_TARGETS = tuple(canonical_key(kind.key) for kind in DIALLED)
 _DEREGISTER_AFTER = canonical_key("DeregisterCriticalServiceAfter")
 
 
