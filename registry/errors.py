@@ -72,6 +72,8 @@ class Conflict(CommandRefused):
 class Changed(Conflict):
     """Expected. The index that a client has sent is no longer that of the object."""
 
+    coded = Coded(Code.CHANGED)
+
 
 class Outdated(CommandRefused):
     """Expected. A row on which the writer relied has changed. The message is the name of its table."""

@@ -37,6 +37,7 @@ from weft.protocol import check_outputs
 from weft.protocol.warning_header import WARNINGS
 from weft.telemetry import journal
 from weft_cli.client.api import ApiClient, ApiError
+from weft_cli.client.conditional import repeat_if_changed
 from weft_cli.commands import acl_revoke, drain, rotate
 from weft_cli.doctor import checks as doctor_checks
 from weft_cli.doctor.machine import Machine
@@ -118,6 +119,13 @@ def revocation_goes_on(message: Message) -> bool:
             message.as_http_error(404).call("DELETE", "/v1/acl/token/a")
         return True
     return False
+
+
+def command_reads_again(message: Message) -> bool:
+    api = message.as_http_error(409)
+    with suppress(ApiError):
+        repeat_if_changed(lambda: api.call("PUT", "/v1/mesh/canary/rollback/web"))
+    return len(message.registry.asked) > 1
 
 
 def rotation_starts_anew(message: Message) -> bool:
@@ -217,6 +225,7 @@ def case(code: Code, usual_text: str, decide: Decision, **facts: object) -> Any:
 
 DENIAL = "Permission denied: token with AccessorID 'a' lacks permission 'service:write' on \"web\""
 CASES = [
+    case(Code.CHANGED, "somebody has changed the canary meanwhile", command_reads_again),
     case(Code.CUT_OFF, "No cluster leader: until a leader is elected, this", agent_tries_another_server),
     case(Code.DISK_FULL, "the disk with the data directory is full; free up", agent_tries_another_server),
     case(Code.DISK_FULL, "the audit log cannot be written (too slow), so", agent_tries_another_server),

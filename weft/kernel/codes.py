@@ -23,6 +23,7 @@ class Code(StrEnum):
 
     # Errors of the HTTP API. registry/api/openapi/common.yaml describes them for users.
     ACL_DISABLED = "acl_disabled"
+    CHANGED = "changed"
     CUT_OFF = "cut_off"
     DISK_FULL = "disk_full"
     INVALID_PEER_NAME = "invalid_peer_name"

@@ -1,6 +1,7 @@
 """Warns before a write about the calls and tokens that it will break."""
 
 import sys
+from collections.abc import Mapping
 from typing import Any
 
 import click
@@ -18,7 +19,14 @@ yes_option = click.option(
 
 
 def write_after_warning(
-    api: ApiClient, impact: str, method: str, path: str, body: Any = None, *, yes: bool
+    api: ApiClient,
+    impact: str,
+    method: str,
+    path: str,
+    body: Any = None,
+    *,
+    yes: bool,
+    query: Mapping[str, str] | None = None,
 ) -> None:
     """Sends a write request, after printing what it will break according to `/v1/impact/<impact>`.
 
@@ -34,7 +42,7 @@ def write_after_warning(
         say(f"warning: {text}", err=True)
     if texts and not yes and sys.stdin.isatty() and sys.stderr.isatty():
         click.confirm("Continue?", abort=True, err=True)
-    api.call(method, path, None, body)
+    api.call(method, path, query, body)
     for text in orjson.loads(api.response_headers.get(WARNINGS, "[]")):
         if text not in texts:
             say(f"warning: {text}", err=True)

@@ -12,6 +12,7 @@ from weft.answers import Json
 from weft.answers.acl import BindingRule, Policy, Role
 
 from ..client.api import ApiClient, ApiError
+from ..client.conditional import if_unchanged
 from ..client.enforcement import Loss, confirm_enforced, warn_unenforced
 from ..client.impact import write_after_warning
 from ..client.lost_rights import may_lose_rights
@@ -115,7 +116,7 @@ def _replace(api: ApiClient, kind: str, old: Json, body: Json) -> Any:
     """Writes `body` unless the object has changed since `old` was read. Raises ApiError."""
     path = f"/v1/acl/{kind}/{old[_ID_FIELDS.get(kind, 'ID')]}"
     try:
-        return api.write("PUT", path, {"cas": old["ModifyIndex"]}, body)
+        return api.write("PUT", path, if_unchanged(old), body)
     except ApiError as error:
         if error.status == 409 and api.get(path, consistent="")["ModifyIndex"] != old["ModifyIndex"]:
             raise ApiError(
@@ -130,9 +131,9 @@ def delete_by_name(api: ApiClient, form: str, kind: str, name: str, *, yes: bool
     rules = _rules_that_bind(api, kind, row["Name"])
     path = f"/v1/acl/{kind}/{row['ID']}"
     if kind == "policy":
-        write_after_warning(api, f"policy/{row['ID']}", "DELETE", path, yes=yes)
+        write_after_warning(api, f"policy/{row['ID']}", "DELETE", path, yes=yes, query=if_unchanged(row))
     else:
-        api.call("DELETE", path)
+        api.call("DELETE", path, if_unchanged(row))
     show_result(form, {"ID": row["ID"], "Name": name}, f"Deleted: {kind} {name}")
     for rule in rules:
         _warn_of_lost_binding(rule, f"delete {rule['ID']}")

@@ -15,6 +15,7 @@ from weft.kernel.errors import Unavailable, WeftError
 
 from ..client import name_completion
 from ..client.api import ApiClient, ApiError, api_options
+from ..client.conditional import if_unchanged, repeat_if_changed
 from ..client.suggestions import LOOKUP_TIMEOUT_S, warn_unknown_services
 from ..options.aliases import command_alias, flag_alias
 from ..options.basic import GroupedCommand, percent
@@ -445,6 +446,11 @@ def rollback(api: ApiClient, form: str, service: str, reason: str, only: str, fo
     The command succeeds if the canary is rolled back or aborted already, unless a later change sends calls
     to the new version.
     """
+    body = {"Reason": reason, "Force": force}
+    _call_api(service, lambda: repeat_if_changed(lambda: _roll_back(api, form, service, only, body)))
+
+
+def _roll_back(api: ApiClient, form: str, service: str, only: str, body: Mapping[str, object]) -> None:
     rows: list[ListedCanary] = api.call("GET", "/v1/mesh/canaries", {"service": service})
     if only:
         if not rows and (hidden := api.acl_filter_hint(is_empty=True)):
@@ -452,10 +458,8 @@ def rollback(api: ApiClient, form: str, service: str, reason: str, only: str, fo
         if not rows or rows[0]["ServiceSubset"] != only:
             show_result(form, {}, f"Nothing to roll back: {service} has no canary of {only}")
             return
-    body = {"Reason": reason, "Force": force}
-    entry: CanaryEntry = _call_api(
-        service, lambda: api.call("PUT", f"/v1/mesh/canary/rollback/{service}", {}, body)
-    )
+    query = if_unchanged(rows[0]) if rows else {}
+    entry: CanaryEntry = api.call("PUT", f"/v1/mesh/canary/rollback/{service}", query, body)
     done = f"Rolled back the canary of {service}"
     if rows and (phase := rows[0].get("Status", {}).get("Phase")) in ("rolled-back", "aborted"):
         done = f"The canary of {service} was already {phase.replace('-', ' ')}"

@@ -15,6 +15,7 @@ from weft.protocol.ports import ANY_PORT, is_port_name, split_port
 
 from ..client import name_completion
 from ..client.api import ApiClient, ApiError, api_options
+from ..client.conditional import if_unchanged, repeat_if_changed
 from ..client.enforcement import Loss, confirm_enforced, enforced_option
 from ..client.rows import intention_source
 from ..client.suggestions import warn_unknown_group, warn_unknown_services
@@ -83,29 +84,37 @@ def create(
     are denied until an intention names that peer. web@group:shops is web in each member of the sameness group
     shops.
     """
-    rule = _build_rule(destination, action, ports)
-    try:
-        old = _find_intention(api, source, destination)
-    except Unavailable:
-        if not replace:
-            raise
-        old = None  # the write below waits for a registry that is starting
-    if old and not replace:
-        raise click.ClickException(
-            f"an intention {source} => {destination} exists: add --replace, or use: weft intention update"
-        )
+    wanted = _build_rule(destination, action, ports)
+
+    def is_stored(old: Intention | None, rule: _Rule) -> bool:
+        return bool(old and old["Description"] == description and not old["Meta"] and _rule_of(old) == rule)
+
+    def read_and_write() -> tuple[Intention | None, _Rule]:
+        query = note_query(note)
+        old = None
+        try:
+            old = _find_intention(api, source, destination)
+            query |= if_unchanged(old)
+        except Unavailable:  # the write below waits for a registry that is starting
+            if not replace:
+                raise
+        if old and not replace:
+            raise click.ClickException(
+                f"an intention {source} => {destination} exists: add --replace, or use: weft intention update"
+            )
+        if is_stored(old, wanted):
+            return old, wanted
+        return old, _write_rule(api, source, destination, wanted, {"Description": description}, query)
+
+    old, rule = repeat_if_changed(read_and_write)
     old_rule = _rule_of(old) if old else _Rule()
-    has_same_fields = old and old["Description"] == description and not old["Meta"]
-    if not (has_same_fields and old_rule == rule):
-        rule = _write_rule(api, source, destination, rule, {"Description": description}, note)
-    is_same = has_same_fields and old_rule == rule
     warn_unknown_services(api, source, destination, only_near=True)
     if group := split_source(source)[2]:
         warn_unknown_group(api, group)
     document = {**_source_fields(source), "DestinationName": destination, **rule}
     _warn_of_unchecked_ports(api, destination, ports)
     show_result(form, document, f"Created: {source} => {destination} ({_format_action(rule)})")
-    if is_same:
+    if is_stored(old, rule):
         say(UNCHANGED, err=form == "json")
     if old and _format_action(old_rule) != _format_action(rule):
         say(f"note: the replaced intention's action was: {_format_action(old_rule)}", err=True)
@@ -154,7 +163,7 @@ def update(
     old_rule = _rule_of(old)
     if allow or deny:
         rule = _build_rule(destination, "allow" if allow else "deny", ports)
-        rule = _write_rule(api, source, destination, rule, kept, note)
+        rule = _write_rule(api, source, destination, rule, kept, note_query(note) | if_unchanged(old))
     else:
         old_rule = rule = _update_description(api, old, description, note)
     _warn_of_unchecked_ports(api, destination, ports)
@@ -186,7 +195,7 @@ def _update_description(api: ApiClient, row: Intention, description: str, note: 
         source = format_source(stored["Name"], stored.get("Peer", ""), stored.get("SamenessGroup", ""))
         if source == intention_source(row):
             stored["Description"] = description
-            if api.write("PUT", "/v1/config", {"cas": str(entry["ModifyIndex"])} | note_query(note), entry):
+            if api.write("PUT", "/v1/config", if_unchanged(entry) | note_query(note), entry):
                 return (
                     {"Permissions": stored["Permissions"]}
                     if stored.get("Permissions")
@@ -211,10 +220,11 @@ def _build_rule(destination: str, action: str, ports: tuple[str, ...]) -> _Rule:
     return {"Permissions": [{"Port": port, "Action": action} for port in ports]}
 
 
-def _write_rule(api: ApiClient, source: str, destination: str, rule: _Rule, fields: Json, note: str) -> _Rule:
+def _write_rule(
+    api: ApiClient, source: str, destination: str, rule: _Rule, fields: Json, query: dict[str, str]
+) -> _Rule:
     """Writes an intention, and returns its rule as stored. The server works out that of a port's deny."""
-    query = {"source": source, "destination": destination} | note_query(note)
-    api.write("PUT", EXACT, query, {**rule, **fields})
+    api.write("PUT", EXACT, {"source": source, "destination": destination} | query, {**rule, **fields})
     if "Ports" not in rule:
         return rule
     return _rule_of(_require_intention(api, source, destination, consistent=""))
@@ -243,7 +253,8 @@ def _warn_of_unchecked_ports(api: ApiClient, service: str, ports: tuple[str, ...
 def delete(api: ApiClient, form: str, source: str, destination: str, note: str) -> None:
     """Delete the intention from SOURCE to DESTINATION."""
     old = _require_intention(api, source, destination)
-    api.write("DELETE", EXACT, {"source": source, "destination": destination} | note_query(note))
+    pair = {"source": source, "destination": destination}
+    api.write("DELETE", EXACT, pair | note_query(note) | if_unchanged(old))
     document = {**_source_fields(source), "DestinationName": destination}
     show_result(form, document, f"Deleted: {source} => {destination}")
     if old["Action"] != "deny":

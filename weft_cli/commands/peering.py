@@ -12,6 +12,7 @@ from weft.kernel.durations import format_duration
 from weft.kernel.files import read_text
 
 from ..client.api import ApiClient, ApiError, api_options
+from ..client.conditional import if_unchanged
 from ..client.enforcement import Loss, confirm_enforced, enforced_option
 from ..client.impact import write_after_warning, yes_option
 from ..options.aliases import command_alias
@@ -269,7 +270,7 @@ def delete(api: ApiClient, form: str, name: str, yes: bool) -> None:
     Calls in both directions fail from then on. Config entries and intentions that name the peer stay.
     The command first says what it cuts off, and which credentials keep working.
     """
-    _fetch_peering(api, name)
-    write_after_warning(api, f"peering/{name}", "DELETE", f"/v1/peering/{name}", yes=yes)
+    query = if_unchanged(_fetch_peering(api, name))
+    write_after_warning(api, f"peering/{name}", "DELETE", f"/v1/peering/{name}", yes=yes, query=query)
     show_result(form, {"Name": name}, f"Deleted: peering {name}")
     confirm_enforced(api, Loss(["*"], tokens=True))

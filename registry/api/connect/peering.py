@@ -40,6 +40,7 @@ from .. import impact
 from ..acl import sharing
 from ..acl.warnings import offline_peer_warnings
 from ..http import can_read
+from ..http.cas import apply_cas
 from ..http.errors import BadRequest
 from ..http.handling import Call, Dependencies, ReadRequest, ReadResult, read_result
 from ..http.permission import PEERING_READ, PEERING_WRITE
@@ -145,6 +146,7 @@ async def delete(call: Call) -> Reply:
     """Deletes a peering with its imports and roots. The peer then shows TERMINATED."""
     state = call.parts.log.view()
     command = DeletePeering(name=call.require_name(_NO_NAME), remembers_name=is_upgraded(state))
+    apply_cas(call, "peering", PEER_LINKS, call.name)
     has_tokens = state[ROLE_EXPORTS].has_prefix((call.name,)) or (call.name,) in state[FORMER_EXPORTS]
     texts = offline_peer_warnings(state, [call.name] if has_tokens else [])
     texts += impact.of_peering_deletion(call, call.name)

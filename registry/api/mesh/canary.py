@@ -38,6 +38,7 @@ from ...rollouts.canary.rollback import recent_findings
 from ...rollouts.canary.runner import Canaries, has_instances, transition_command
 from ...rollouts.canary.transition import Transition
 from ..connect.config_permission import may_access
+from ..http.cas import require_index
 from ..http.errors import NotFound
 from ..http.handling import Call, CallHandler
 from ..http.respond import Reply
@@ -243,6 +244,7 @@ async def _commit_command(call: Call, service: str, decide: Decide, reason: str)
     for _ in range(ATTEMPTS):
         state = log.view()
         row, canary = _require_canary(state, service)
+        require_index(call, "canary", row.indexes.modify)
         move = decide(state, canary, reason, writer.now_ms())
         if move is None:
             return call.json(to_document(canary))

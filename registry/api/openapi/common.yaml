@@ -24,6 +24,7 @@ codes: |
   | Code | Meaning | Facts |
   |---|---|---|
   | `acl_disabled` | ACLs are off. | |
+  | `changed` | `cas` is not the object's `ModifyIndex`. The request had no effect. Config entries, keys and autopilot answer `false` instead, as in Consul. | |
   | `cut_off` | Without a leader, the server cannot check this token. The request had no effect. | |
   | `disk_full` | The server cannot write its log or its audit log. The request had no effect. | |
   | `invalid_peer_name` | A peering cannot have this name. | |

@@ -26,7 +26,7 @@ operations:
     sees: &services the names of services with `service:read`
     200: Peering[]
   GET /v1/peering/{name}: {summary: Read a peering, sees: *services, 200: Peering, 404: text}
-  DELETE /v1/peering/{name}: {summary: Delete a peering, about: Its imports and roots go with it., headers: X-Weft-Warnings, 200: empty}
+  DELETE /v1/peering/{name}: {summary: Delete a peering, about: Its imports and roots go with it., takes: cas, headers: X-Weft-Warnings, 200: empty, 409: text}
   GET /v1/impact/peering/{name}: {summary: Say what deleting a peering would cut off, 200: "string[] The warnings that the deletion would have."}
   GET /v1/exported-services:
     summary: List exported services

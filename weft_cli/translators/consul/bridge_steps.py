@@ -65,7 +65,7 @@ def _intention_steps(side: RegistryState, wanted: DesiredState) -> Iterator[Step
         if name in wanted.callees:
             body = {"SourceName": BRIDGE, "DestinationName": name, "SourceType": "consul", "Action": "allow"}
             old = Request("POST", path, {}, body)
-            new = Request("PUT", f"{path}/exact", pair, body)
+            new = Request("PUT", f"{path}/exact", pair | {"cas": "0"}, body)
             yield Step("write", key, old if side.has_legacy_intentions else new)
         elif stored[name].get("Action") == "allow":
             old = Request("DELETE", f"{path}/{stored[name].get('LegacyID')}", {})

@@ -130,5 +130,6 @@ def write_request(key: Key, body: Json, old: Json) -> Request:
         return Request("PUT", "/v1/config", cas, preserve_bridge_parts(body, old))
     table = TABLES[key.kind]
     if old and table.id:
-        return Request("PUT", f"{table.path}/{old[table.id]}", {}, body)
+        cas = {} if key.kind == "query" else {"cas": old.get("ModifyIndex", 0)}
+        return Request("PUT", f"{table.path}/{old[table.id]}", cas, body)
     return Request("POST" if key.kind == "query" else "PUT", table.path, {}, body)

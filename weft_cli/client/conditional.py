@@ -1,0 +1,28 @@
+"""Writes that follow a read. Each sends the index that it has read, so that it cannot undo another write."""
+
+from collections.abc import Callable, Mapping
+from typing import Any, TypeVar
+
+from weft.kernel.codes import Code
+
+from .api import ApiError
+
+T = TypeVar("T")
+
+ATTEMPTS_MAX = 3
+
+
+def if_unchanged(row: Mapping[str, Any] | None) -> dict[str, str]:
+    """Returns the query that lets a write take effect only while the object is `row`, or is still absent."""
+    return {"cas": str(row["ModifyIndex"] if row else 0)}
+
+
+def repeat_if_changed(read_and_write: Callable[[], T]) -> T:
+    """Runs the function again if another write came between its read and its write. Raises its errors."""
+    for _ in range(ATTEMPTS_MAX - 1):
+        try:
+            return read_and_write()
+        except ApiError as refusal:
+            if not refusal.has_code(Code.CHANGED):
+                raise
+    return read_and_write()
