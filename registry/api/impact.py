@@ -27,7 +27,7 @@ from ..mesh.exports import exported_names
 from .http import can_read
 from .http.errors import BadRequest
 from .http.handling import Call
-from .http.permission import ACL_READ, OPERATOR_READ, PEERING_READ
+from .http.permission import OPERATOR_READ, PEERING_READ
 from .http.respond import Reply
 from .http.route import Route, get_route
 
@@ -140,10 +140,6 @@ async def _get_peering(call: Call) -> Reply:
     return call.json(list(of_peering_deletion(call, call.require_name("Missing peer name"))))
 
 
-async def _get_policy(call: Call) -> Reply:
-    return call.json(list(of_policy_deletion(call, call.require_name("Missing policy ID"))))
-
-
 async def _get_leaf_ttl(call: Call) -> Reply:
     state = call.parts.log.view()
     try:
@@ -159,5 +155,4 @@ async def _get_leaf_ttl(call: Call) -> Reply:
 ROUTES: tuple[Route, ...] = (
     get_route("/v1/impact/leaf-ttl/:duration", _get_leaf_ttl, OPERATOR_READ),
     get_route("/v1/impact/peering/:name", _get_peering, PEERING_READ),
-    get_route("/v1/impact/policy/:id", _get_policy, ACL_READ),
 )

@@ -3,6 +3,7 @@
 from typing import Annotated, NotRequired, TypedDict
 
 from . import Duration, Json, Schema, Time
+from .marks import NEEDED, Limit, Reading
 
 _ReadOnlyIndex = Annotated[int, "Read-only."]
 _Datacenters = Annotated[list[str], "Where it applies. Empty means everywhere."]
@@ -27,6 +28,7 @@ class NodeIdentity(TypedDict):
     Datacenter: str
 
 
+@Reading(ignores=("TemplateID",))
 class TemplatedPolicy(TypedDict):
     TemplateName: str
     TemplateVariables: NotRequired[
@@ -60,6 +62,7 @@ class Policy(TypedDict):
         Annotated[
             str,
             "HCL or JSON. An update without them erases them, unless it has the `Hash` of a listed policy.",
+            Limit(None),
         ]
     ]
     Datacenters: NotRequired[_Datacenters]
@@ -134,10 +137,11 @@ class BootstrapToken(Token):
     ID: Annotated[str, "The same as `SecretID`."]
 
 
+@Reading(lacks=("Allow",))
 class Authorization(TypedDict):
-    Resource: Annotated[str, "Such as `service`, `key` or `operator`."]
+    Resource: Annotated[str, "Such as `service`, `key` or `operator`.", NEEDED]
     Segment: Annotated[str, "The name of the service, key or other object."]
-    Access: Annotated[str, Schema("enum(read,list,write)")]
+    Access: Annotated[str, Schema("enum(read,list,write)"), NEEDED]
     Allow: Annotated[bool, "Only in the answer."]
 
 

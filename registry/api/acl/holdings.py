@@ -24,11 +24,25 @@ from ...catalog.tables.peer_health import health_of
 from ...catalog.tables.peerings import established_peer, established_peers
 from ...catalog.tables.shared_roles import FORMER_EXPORTS, is_blocked, shares_roles
 from ...identity import holdings
+from ..http import parameters
+from ..http.declare import Routes
 from ..http.errors import BadRequest
 from ..http.handling import Call
+from ..http.permission import ACL_READ
 from ..http.respond import Reply
 from .context import latest_state, require_acls
 from .warnings import token_peers
+
+ROUTES = Routes("acl", before=require_acls)
+_SUBJECT = parameters.text("subject", "Only tokens from logins of this subject.")
+_ISSUER = parameters.text("issuer", "With `subject`, only logins of this issuer.")
+_ACCESSOR = parameters.text(
+    "accessor",
+    "Select this token. Without `@PEER`, it also selects the copies that were imported from peers.",
+)
+_ORPHANED = parameters.boolean(
+    "orphaned", "Select the tokens of peers that no longer work here, but hold a credential or a session."
+)
 
 
 class _Standing(TypedDict, total=False):
@@ -42,20 +56,20 @@ class _Standing(TypedDict, total=False):
     FromElsewhere: list[str]
 
 
+@ROUTES.add("GET /v1/acl/holdings", ACL_READ, answers.Holdings, _SUBJECT, _ISSUER, _ACCESSOR, _ORPHANED)
 async def read(call: Call) -> Reply:
-    """Lists the tokens that `?subject`, `?accessor` or `?orphaned` selects, and what was obtained with them.
+    """List what a person or a token holds.
 
-    `?orphaned` selects peers' tokens that no longer work here, but whose credentials or sessions remain. The
-    response never shows a secret. Without acl:write, it also hides the names of credentials, sessions and
-    created objects.
+    Give one of `subject`, `accessor` and `orphaned`. The answer has no secrets. Without `acl:write`, the
+    names of credentials, sessions and made tokens are `<hidden>`.
     """
     authenticator = require_acls(call)
     query = call.query
     state = latest_state(call)
-    subject = query.text("subject")
-    accessor = query.text("accessor")
-    orphaned = query.boolean("orphaned")
-    issuer = query.text("issuer") if query.flag("issuer") else None
+    subject = _SUBJECT.of(query)
+    accessor = _ACCESSOR.of(query)
+    orphaned = _ORPHANED.of(query)
+    issuer = _ISSUER.of(query) if _ISSUER.is_in(query) else None
     if sum(map(bool, (subject, accessor, orphaned))) != 1:
         raise BadRequest("specify exactly one of subject, accessor and orphaned")
     management_id = authenticator.management.accessor_id if authenticator.management else ""

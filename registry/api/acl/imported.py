@@ -1,6 +1,8 @@
 """Imported roles and tokens as JSON. They look like local ones, and also have a `Home`."""
 
 from collections.abc import Iterator
+from dataclasses import replace
+from typing import cast
 
 from weft.answers import acl as answers
 from weft.protocol.peers import qualified, split_qualified
@@ -15,7 +17,9 @@ from ...catalog.tables.shared_roles import ROLE_IMPORTS, is_blocked
 from ...identity.errors import TokenUnknown
 from ...identity.imported_tokens import imported_permissions
 from ..http.errors import BadRequest
-from ..http.handling import Call
+from ..http.handling import Call, CallHandler
+from ..http.respond import Reply
+from ..http.route import Route
 from . import views
 from .context import latest_state
 
@@ -32,6 +36,17 @@ def reject_if_imported(state: State, qualified_id: str) -> None:
             f"Imported objects are read-only: change this one in {home}. To refuse a token in this cluster "
             "alone, see: weft acl token block"
         )
+
+
+def refusing(route: Route) -> Route:
+    """Refuses a write to an imported object before its body is read, which may have fields of an import."""
+    handler = cast(CallHandler, route.handler)
+
+    async def write(call: Call) -> Reply:
+        reject_if_imported(latest_state(call), call.name)
+        return await handler(call)
+
+    return replace(route, handler=write)
 
 
 def render_role(row: Imported, state: State) -> answers.Role:

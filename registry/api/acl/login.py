@@ -2,9 +2,11 @@
 
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Annotated, Any, TypedDict
 
 from ca.sealing import NONCE_BYTES
+from weft.answers import acl as answers
+from weft.answers.marks import NEEDED, Limit
 from weft.protocol.peers import split_qualified
 
 from ...acl.access import Access
@@ -18,20 +20,35 @@ from ...catalog.tables.used_sign_ins import UsedSignIn
 from ...identity import login_rules
 from ...identity.errors import TokenUnknown
 from ...identity.login_rules import Bearer, JwtConfig, LoginRefused, NotSigned
-from ...local_services.fields import Fields
 from ...replica.attempts import rely_on, run_attempts
+from ..http.declare import Routes
 from ..http.errors import BadRequest, Forbidden
 from ..http.handling import Call
+from ..http.operation import Rights
+from ..http.permission import IN_HANDLER, OPEN
 from ..http.respond import Reply
 from . import views
 from .context import client_secret, generate_id, latest_state, not_found_error, require_acls
+from .warnings import token_peers, warns_of
 
 META_PAIRS_MAX = 64
 
+ROUTES = Routes("acl", before=require_acls)
+Meta = Annotated[dict[str, str], "It goes into the token's description, unverified."]
+_FROM_LOGIN = Rights("none, but the token must come from a login in this cluster")
 
-async def login(call: Call) -> Reply:
-    require_acls(call)
-    row, secret = await token_for_bearer(call, *call.parse_body(_parse_request))
+
+class LoginRequest(TypedDict):
+    AuthMethod: Annotated[str, NEEDED]
+    BearerToken: Annotated[str, "The JWT.", NEEDED, Limit(None)]
+    Meta: Meta
+
+
+@ROUTES.add("POST /v1/acl/login", OPEN, answers.Token)
+async def login(call: Call, body: LoginRequest) -> Reply:
+    """Exchange a JWT for a token."""
+    description = describe(body["Meta"], "token created via login")
+    row, secret = await token_for_bearer(call, body["AuthMethod"], body["BearerToken"], description)
     return call.json(views.render_token(row, latest_state(call), secret))
 
 
@@ -139,36 +156,21 @@ async def verify_claims(call: Call, token: str, config: JwtConfig) -> dict[str, 
         return login_rules.verify_claims(token, replace(config, keys=newer), now_s)
 
 
-def _parse_request(fields: Fields) -> tuple[str, str, str]:
-    """Returns the auth method, the bearer token and the new token's description."""
-    name = fields.text("AuthMethod")
-    bearer = fields.raw("BearerToken")  # the JWT parser limits its length
-    return (
-        name,
-        bearer if isinstance(bearer, str) else "",
-        parse_description(fields, "token created via login"),
-    )
-
-
-def parse_description(fields: Fields, origin: str) -> str:
+def describe(meta: dict[str, str], origin: str) -> str:
     """Returns the new token's description: `origin`, then the request's `Meta` pairs, as in Consul."""
-    meta = fields.text_mapping("Meta")
     if len(meta) > META_PAIRS_MAX:
         raise Forbidden("Permission denied: too much metadata")
     shown = ",".join(f"{key}={value}" for key, value in meta.items())
     return f"{origin}: {shown}"[:256] if shown else origin
 
 
+@ROUTES.add("POST /v1/acl/logout", IN_HANDLER, bool, _FROM_LOGIN, warns_of(token_peers))
 async def logout(call: Call) -> Reply:
-    """Revokes the request's token, if a login created it.
-
-    A request without a token never revokes the default token of a server or an agent.
-    """
-    require_acls(call)
+    """Delete the request's own token."""
     if home := split_qualified(call.caller.accessor_id)[1]:
         raise Forbidden(f"This token is from {home}: log out there, which revokes it in all clusters")
     row = get_token(latest_state(call), call.caller.accessor_id)
-    if row is None or call.caller.is_anonymous or not client_secret(call):
+    if row is None or call.caller.is_anonymous or not client_secret(call):  # spare a default token
         raise TokenUnknown("ACL not found")
     if not row.auth_method:
         raise call.caller.denied_error(f"acl:{Access.WRITE.word}")

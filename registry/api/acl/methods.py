@@ -2,6 +2,9 @@
 
 from dataclasses import replace
 from functools import partial
+from typing import Annotated
+
+from weft.answers import acl as answers
 
 from ...catalog.acl_rules import Mode
 from ...catalog.cross_table.acl import delete_acl
@@ -11,33 +14,46 @@ from ...catalog.tables.acl_binding_rules import BINDING_RULES, BindingRule
 from ...catalog.upgrade_gate import is_upgraded
 from ...identity.login_fields import check_audiences, check_bind_vars, check_claim_names, with_default_ttl
 from ...identity.login_warnings import login_warnings
+from ..http.declare import Routes
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call
+from ..http.operation import NOT_FOUND, WARNS, Status, Text
+from ..http.permission import ACL_READ, ACL_WRITE
 from ..http.respond import Reply
 from . import bodies, views
+from .blocking import blocking
+from .common_parameters import AUTH_METHOD, EDITS, ID, NAME
 from .context import generate_id, latest_state, not_found_error, remove, require_acls, store
-from .warnings import add_warnings
+from .warnings import add_warnings, method_peers, rule_peers, warns_of
+
+ROUTES = Routes("acl", before=require_acls)
+_Methods = Annotated[list[answers.AuthMethod], "Without their `Config`."]
+_NAME_IN_USE = Status(409, Annotated[Text, "The name is in use."])
 
 
+@ROUTES.add("GET /v1/acl/auth-methods", ACL_READ, _Methods, blocking)
 async def list_methods(call: Call) -> Reply:
-    require_acls(call)
+    """List auth methods."""
     return call.json([views.render_method_stub(row) for row in latest_state(call)[AUTH_METHODS].values()])
 
 
-async def create_method(call: Call) -> Reply:
-    require_acls(call)
-    return await _set_method(call, call.parse_body(bodies.parse_auth_method), None)
+@ROUTES.add("PUT /v1/acl/auth-method", ACL_WRITE, answers.AuthMethod, _NAME_IN_USE, WARNS)
+async def create_method(call: Call, body: bodies.AuthMethodBody) -> Reply:
+    """Create an auth method."""
+    return await _set_method(call, bodies.to_auth_method(body), None)
 
 
+@ROUTES.add("GET /v1/acl/auth-method/{name}", ACL_READ, answers.AuthMethod, NAME, NOT_FOUND, blocking)
 async def read_method(call: Call) -> Reply:
-    require_acls(call)
+    """Read an auth method."""
     return _method_reply(call, call.require_name("Missing auth method Name"))
 
 
-async def update_method(call: Call) -> Reply:
-    require_acls(call)
+@ROUTES.add("PUT /v1/acl/auth-method/{name}", ACL_WRITE, answers.AuthMethod, NAME, *EDITS, WARNS)
+async def update_method(call: Call, body: bodies.AuthMethodBody) -> Reply:
+    """Update an auth method."""
     name = call.require_name("Missing auth method Name")
-    row = call.parse_body(bodies.parse_auth_method)
+    row = bodies.to_auth_method(body)
     if row.name not in ("", name):
         raise BadRequest("Auth Method Name in URL and payload do not match")
     old = latest_state(call)[AUTH_METHODS].get((name,))
@@ -48,9 +64,12 @@ async def update_method(call: Call) -> Reply:
     return await _set_method(call, replace(row, name=name, type=old.type), old)
 
 
+@ROUTES.add("DELETE /v1/acl/auth-method/{name}", ACL_WRITE, bool, NAME, *EDITS, warns_of(method_peers))
 async def delete_method(call: Call) -> Reply:
-    """Deletes an auth method with its binding rules and its tokens."""
-    require_acls(call)
+    """Delete an auth method.
+
+    Its binding rules and tokens go with it.
+    """
     name = call.require_name("Missing auth method Name")
     if latest_state(call)[AUTH_METHODS].get((name,)) is None:
         raise NotFound("Cannot find auth method to delete")
@@ -79,31 +98,35 @@ async def _set_method(call: Call, row: AuthMethod, old: AuthMethod | None) -> Re
     return add_warnings(reply, (*failures.values(), *login_warnings(latest_state(call), row)))
 
 
+@ROUTES.add("GET /v1/acl/binding-rules", ACL_READ, list[answers.BindingRule], AUTH_METHOD, blocking)
 async def list_rules(call: Call) -> Reply:
-    require_acls(call)
-    method = call.query.text("authmethod")
+    """List binding rules."""
+    method = AUTH_METHOD.of(call.query)
     rules = latest_state(call)[BINDING_RULES].values()
     rows = [row for row in rules if not method or row.auth_method == method]
     return call.json([views.render_binding_rule(row) for row in rows])
 
 
-async def create_rule(call: Call) -> Reply:
-    require_acls(call)
-    row = call.parse_body(bodies.parse_binding_rule)
+@ROUTES.add("PUT /v1/acl/binding-rule", ACL_WRITE, answers.BindingRule, WARNS)
+async def create_rule(call: Call, body: bodies.BindingRuleBody) -> Reply:
+    """Create a binding rule."""
+    row = bodies.to_binding_rule(body)
     if row.id:
         raise BadRequest("Cannot specify the ID when creating a new binding rule")
     return await _set_rule(call, replace(row, id=generate_id(call)), Mode.CREATE)
 
 
+@ROUTES.add("GET /v1/acl/binding-rule/{id}", ACL_READ, answers.BindingRule, ID, NOT_FOUND, blocking)
 async def read_rule(call: Call) -> Reply:
-    require_acls(call)
+    """Read a binding rule."""
     return _rule_reply(call, call.require_name("Missing binding rule ID"))
 
 
-async def update_rule(call: Call) -> Reply:
-    require_acls(call)
+@ROUTES.add("PUT /v1/acl/binding-rule/{id}", ACL_WRITE, answers.BindingRule, ID, *EDITS, WARNS)
+async def update_rule(call: Call, body: bodies.BindingRuleBody) -> Reply:
+    """Update a binding rule."""
     rule_id = call.require_name("Missing binding rule ID")
-    row = call.parse_body(bodies.parse_binding_rule)
+    row = bodies.to_binding_rule(body)
     if row.id not in ("", rule_id):
         raise BadRequest("Binding Rule ID in URL and payload do not match")
     old = latest_state(call)[BINDING_RULES].get((rule_id,))
@@ -115,9 +138,12 @@ async def update_rule(call: Call) -> Reply:
     return await _set_rule(call, changed, Mode.UPDATE)
 
 
+@ROUTES.add("DELETE /v1/acl/binding-rule/{id}", ACL_WRITE, bool, ID, *EDITS, warns_of(rule_peers))
 async def delete_rule(call: Call) -> Reply:
-    """Deletes a binding rule. The tokens that it has granted end."""
-    require_acls(call)
+    """Delete a binding rule.
+
+    The tokens to which it has granted something end, as if they had expired.
+    """
     rule = latest_state(call)[BINDING_RULES].get((call.require_name("Missing binding rule ID"),))
     if rule is None:
         raise NotFound("Cannot find binding rule to delete")

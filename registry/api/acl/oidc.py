@@ -3,13 +3,14 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Annotated, Any, NotRequired, TypedDict
 
 import structlog
 from msgspec.structs import replace
 from multidict import CIMultiDict
 
 from weft.answers import acl as answers
+from weft.answers.marks import NEEDED
 
 from ...catalog.tables.acl_auth_methods import AUTH_METHODS, OIDC, AuthMethod
 from ...catalog.tables.acl_tokens import Token
@@ -25,20 +26,65 @@ from ...identity.oidc_messages import SLOW_DOWN, quoted
 from ...identity.oidc_state import LIFETIME_S, SignIn, new_sign_in, open_state, seal_state
 from ...limits.errors import TooManySignIns
 from ...limits.sign_ins import request_route
-from ...local_services.fields import Fields
+from ..http.declare import Routes
 from ..http.errors import BadRequest, Forbidden
 from ..http.handling import Call
+from ..http.operation import INTERNAL, Status, Text
 from ..http.origin import FORWARDED_FOR
+from ..http.permission import OPEN
 from ..http.respond import Reply
+from ..http.route import sign_in_step
 from . import views
 from .context import latest_state, require_acls
-from .login import create_token, find_method, method_rules, parse_description, verify_claims
+from .login import Meta, create_token, describe, find_method, method_rules, verify_claims
 
 log = structlog.get_logger(__name__)
 
 ACCEPTED = 202
 _NO_STORE = {"Cache-Control": "no-store"}
 _USED = "this sign-in has been completed already; sign in again"
+
+ROUTES = Routes("acl", before=require_acls)
+UI_ROUTES = Routes("acl")
+_FAILS = Status(502, Annotated[Text, "The provider has failed."])
+_ORIGIN = "token created via OIDC login"
+
+
+class OidcAuthUrlRequest(TypedDict):
+    AuthMethod: Annotated[str, NEEDED]
+    RedirectURI: Annotated[
+        str, "One of the method's `AllowedRedirectURIs`. The port of a loopback address may differ.", NEEDED
+    ]
+    ClientNonce: Annotated[str, "A random secret. The callback needs the same."]
+    Meta: Meta
+
+
+class OidcDeviceRequest(TypedDict):
+    AuthMethod: Annotated[str, NEEDED]
+    ClientNonce: Annotated[str, "A random secret. Each poll needs the same."]
+    Meta: Meta
+
+
+class OidcPollRequest(TypedDict):
+    AuthMethod: Annotated[str, NEEDED]
+    State: Annotated[str, NEEDED]
+    ClientNonce: str
+
+
+_Redirected = Annotated[
+    str, "From the provider's redirect. A state lasts ten minutes, and gives one token.", NEEDED
+]
+_Iss = Annotated[
+    str, "The redirect's `iss` (RFC 9207), or empty if it has none. Without this field, it is not checked."
+]
+
+
+class OidcCallbackRequest(TypedDict):
+    AuthMethod: Annotated[str, NEEDED]
+    State: _Redirected
+    Code: _Redirected
+    ClientNonce: str
+    Iss: NotRequired[_Iss]
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,8 +98,9 @@ class Completion:
     iss: str | None = None
 
 
+@UI_ROUTES.add("GET /v1/internal/ui/oidc-auth-methods", OPEN, list[answers.OidcMethod], INTERNAL)
 async def list_methods(call: Call) -> Reply:
-    """Lists the OIDC auth methods, so that a login page can offer them before it has a token."""
+    """List the names of the OIDC auth methods."""
     rows = latest_state(call)[AUTH_METHODS].values() if call.parts.server.authenticator else ()
     offered = (row for row in rows if row.type == OIDC)
     return call.json(
@@ -61,12 +108,12 @@ async def list_methods(call: Call) -> Reply:
     )
 
 
-async def auth_url(call: Call) -> Reply:
-    require_acls(call)
-    name, client_nonce, description, redirect_uri = call.parse_body(
-        lambda fields: (*_parse_start(fields), fields.text("RedirectURI"))
-    )
-    method, config = _find_oidc_method(call, name)
+@ROUTES.add("POST /v1/acl/oidc/auth-url", OPEN, answers.OidcAuthUrl, _FAILS, sign_in_step)
+async def auth_url(call: Call, body: OidcAuthUrlRequest) -> Reply:
+    """Begin an OIDC sign-in in a browser."""
+    description = describe(body["Meta"], _ORIGIN)
+    redirect_uri = body["RedirectURI"]
+    method, config = _find_oidc_method(call, body["AuthMethod"])
     if not config.allows_redirect(redirect_uri):
         raise BadRequest(
             f"RedirectURI: {quoted(redirect_uri)} is not allowed; add it to the auth method's "
@@ -74,27 +121,29 @@ async def auth_url(call: Call) -> Reply:
         )
     endpoints = await call.parts.server.oidc.endpoints(config.provider)
     ends_ms = call.parts.writer.now_ms() + LIFETIME_S * 1000
-    sign_in = new_sign_in(call.parts.entropy, client_nonce, description)
+    sign_in = new_sign_in(call.parts.entropy, body["ClientNonce"], description)
     sign_in = replace(sign_in, ends_ms=ends_ms, redirect_uri=redirect_uri)
     url = oidc_messages.authorization_url(endpoints, config, sign_in, _seal(call, sign_in, method))
     return call.json(answers.OidcAuthUrl(AuthURL=url), _NO_STORE)
 
 
-async def callback(call: Call) -> Reply:
-    require_acls(call)
-    return _token_reply(call, *await token_for_sign_in(call, call.parse_body(parse_callback)))
+@ROUTES.add("POST /v1/acl/oidc/callback", OPEN, answers.Token, _FAILS)
+async def callback(call: Call, body: OidcCallbackRequest) -> Reply:
+    """Exchange the provider's redirect for a token."""
+    return _token_reply(call, *await token_for_sign_in(call, to_completion(body)))
 
 
-async def device_auth(call: Call) -> Reply:
-    require_acls(call)
-    name, client_nonce, description = call.parse_body(_parse_start)
-    method, config = _find_oidc_method(call, name)
+@ROUTES.add("POST /v1/acl/oidc/device-auth", OPEN, answers.OidcDeviceGrant, _FAILS, sign_in_step)
+async def device_auth(call: Call, body: OidcDeviceRequest) -> Reply:
+    """Begin an OIDC sign-in on a device."""
+    description = describe(body["Meta"], _ORIGIN)
+    method, config = _find_oidc_method(call, body["AuthMethod"])
     providers = call.parts.server.oidc
     if not (await providers.endpoints(config.provider)).device:
         raise BadRequest(f"{config.provider.url} offers no device flow; sign in with a browser")
     if not providers.polls.take(_route(call), call.parts.clock.monotonic()):
         raise TooManySignIns
-    sign_in = new_sign_in(call.parts.entropy, client_nonce, description)
+    sign_in = new_sign_in(call.parts.entropy, body["ClientNonce"], description)
     with _as_forbidden():
         grant = await providers.begin_device_flow(config, _client_secret(call, method), sign_in)
     ends_ms = call.parts.writer.now_ms() + grant.lifetime_s * 1000
@@ -110,10 +159,19 @@ async def device_auth(call: Call) -> Reply:
     return call.json(shown, _NO_STORE)
 
 
-async def device_token(call: Call) -> Reply:
-    require_acls(call)
+@ROUTES.add(
+    "POST /v1/acl/oidc/device-token",
+    OPEN,
+    answers.Token,
+    Status(ACCEPTED, answers.OidcPending),
+    _FAILS,
+    sign_in_step,
+)
+async def device_token(call: Call, body: OidcPollRequest) -> Reply:
+    """Poll for the token of a device."""
+    asked = Completion(body["AuthMethod"], body["State"], body["ClientNonce"])
     try:
-        return _token_reply(call, *await token_for_sign_in(call, call.parse_body(_parse_poll)))
+        return _token_reply(call, *await token_for_sign_in(call, asked))
     except SignInPending as pending:
         return replace(call.json(answers.OidcPending(Status=str(pending))), status=ACCEPTED)
 
@@ -229,17 +287,7 @@ def _token_reply(call: Call, row: Token, secret: str) -> Reply:
     return call.json(views.render_token(row, latest_state(call), secret), _NO_STORE)
 
 
-def _parse_start(fields: Fields) -> tuple[str, str, str]:
-    description = parse_description(fields, "token created via OIDC login")
-    return fields.text("AuthMethod"), fields.text("ClientNonce"), description
-
-
-def _parse_poll(fields: Fields) -> Completion:
-    return Completion(fields.text("AuthMethod"), fields.text("State"), fields.text("ClientNonce"))
-
-
-def parse_callback(fields: Fields) -> Completion:
-    iss = fields.text("Iss") if fields.has("Iss") else None
-    if not (code := fields.text("Code")):
+def to_completion(body: OidcCallbackRequest) -> Completion:
+    if not body["Code"]:
         raise BadRequest("Code: must be the parameter `code` of the provider's redirect")
-    return Completion(fields.text("AuthMethod"), fields.text("State"), fields.text("ClientNonce"), code, iss)
+    return Completion(body["AuthMethod"], body["State"], body["ClientNonce"], body["Code"], body.get("Iss"))

@@ -2,46 +2,59 @@
 
 from dataclasses import replace
 
+from weft.answers import acl as answers
 from weft.protocol.peers import qualified
 
 from ...catalog.acl_rules import Mode
 from ...catalog.tables.acl_roles import ROLES, Role, get_role, role_by_name
 from ...catalog.tables.imported_acl import ROLE, get_imported
+from ..http.declare import Routes
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call
+from ..http.operation import NOT_FOUND
+from ..http.permission import ACL_READ, ACL_WRITE
 from ..http.respond import Reply
 from . import bodies, imported, views
+from .blocking import blocking
+from .common_parameters import EDITS, ID, IMPORTED, NAME, POLICY
 from .context import generate_id, latest_state, not_found_error, remove, require_acls, store
+from .warnings import role_peers, warns_of
+
+ROUTES = Routes("acl", before=require_acls)
 
 
+@ROUTES.add("GET /v1/acl/roles", ACL_READ, list[answers.Role], POLICY, IMPORTED, blocking)
 async def list_roles(call: Call) -> Reply:
-    require_acls(call)
+    """List roles."""
     state = latest_state(call)
-    policy = call.query.text("policy")
+    policy = POLICY.of(call.query)
     rows = [row for row in state[ROLES].values() if not policy or policy in row.grants.policies]
     shown = [views.render_role(row, state) for row in rows]
-    if call.query.boolean("imported") and not policy:
+    if IMPORTED.of(call.query) and not policy:
         shown += (imported.render_role(row, state) for row in imported.list_rows(state, ROLE))
     return call.json(shown)
 
 
-async def create(call: Call) -> Reply:
-    require_acls(call)
-    row = _parse_body(call)
+@ROUTES.add("PUT /v1/acl/role", ACL_WRITE, answers.Role)
+async def create(call: Call, body: bodies.RoleBody) -> Reply:
+    """Create a role."""
+    row = bodies.to_role(body, latest_state(call))
     if row.id:
         raise BadRequest("Cannot specify the ID when creating a new role")
     return await _save_role(call, replace(row, id=generate_id(call)), Mode.CREATE)
 
 
+@ROUTES.add("GET /v1/acl/role/{id}", ACL_READ, answers.Role, ID, NOT_FOUND, blocking)
 async def read(call: Call) -> Reply:
-    require_acls(call)
+    """Read a role."""
     if shared := get_imported(latest_state(call), ROLE, call.name):
         return call.json(imported.render_role(shared, latest_state(call)))
     return _role_reply(call, get_role(latest_state(call), call.require_name("Missing role ID")))
 
 
+@ROUTES.add("GET /v1/acl/role/name/{name}", ACL_READ, answers.Role, NAME, NOT_FOUND, blocking)
 async def read_by_name(call: Call) -> Reply:
-    require_acls(call)
+    """Read a role by name."""
     if "@" in call.name:
         for row in imported.list_rows(latest_state(call), ROLE):
             if qualified(row.role().name, row.peer) == call.name:
@@ -49,11 +62,13 @@ async def read_by_name(call: Call) -> Reply:
     return _role_reply(call, role_by_name(latest_state(call), call.require_name("Missing role Name")))
 
 
-async def update(call: Call) -> Reply:
-    require_acls(call)
+@ROUTES.add(
+    "PUT /v1/acl/role/{id}", ACL_WRITE, answers.Role, ID, *EDITS, warns_of(role_peers), imported.refusing
+)
+async def update(call: Call, body: bodies.RoleBody) -> Reply:
+    """Update a role."""
     role_id = call.require_name("Missing role ID")
-    imported.reject_if_imported(latest_state(call), role_id)
-    row = _parse_body(call)
+    row = bodies.to_role(body, latest_state(call))
     if row.id not in ("", role_id):
         raise BadRequest("Role ID in URL and payload do not match")
     old = get_role(latest_state(call), role_id)
@@ -62,18 +77,15 @@ async def update(call: Call) -> Reply:
     return await _save_role(call, replace(row, id=role_id, name=row.name or old.name), Mode.UPDATE)
 
 
+@ROUTES.add("DELETE /v1/acl/role/{id}", ACL_WRITE, bool, ID, *EDITS, warns_of(role_peers))
 async def delete(call: Call) -> Reply:
-    require_acls(call)
+    """Delete a role."""
     role_id = call.require_name("Missing role ID")
     imported.reject_if_imported(latest_state(call), role_id)
     if get_role(latest_state(call), role_id) is None:
         raise NotFound("Cannot find role to delete")
     await remove(call, role=role_id)
     return call.json(True)
-
-
-def _parse_body(call: Call) -> Role:
-    return call.parse_body(lambda fields: bodies.parse_role(fields, latest_state(call)))
 
 
 def _role_reply(call: Call, row: Role | None) -> Reply:

@@ -2,8 +2,11 @@
 
 from collections.abc import Iterator
 from functools import partial
+from typing import Annotated, NotRequired, TypedDict
 
+from weft.answers import Duration
 from weft.answers import acl as answers
+from weft.answers.marks import NEEDED
 from weft.kernel.durations import format_duration
 from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.catalog.v1.acl_pb2 import ShareRoles
@@ -32,35 +35,59 @@ from ...catalog.tables.shared_roles import (
     share_roles,
 )
 from ...identity.imported_tokens import ceiling_policy
-from ...local_services.fields import Fields
+from ...local_services.reader import seconds
 from ...peering.limits import SHARED_TOKENS_MAX
 from ...peering.links import PeerState
 from ...peering.role_outbox import export_role
 from .. import impact
+from ..http import parameters
+from ..http.declare import Routes
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call, Dependencies
+from ..http.operation import NOT_FOUND, WARNS
+from ..http.permission import ACL_READ, ACL_WRITE
 from ..http.respond import Reply
+from ..http.route import at_leader
 from . import bodies
+from .common_parameters import ACCESSOR
 from .context import latest_state, not_found_error, require_acls
 
 _NO_PEER = "Missing peer name"
 
+ROUTES = Routes("acl", before=require_acls)
+_PEER = parameters.text("peer", "The peering's name.")
+_ROLE = parameters.text("role", "The name of a local role.", is_needed=True)
 
+
+class RoleImportBody(TypedDict):
+    Ceiling: NotRequired[
+        Annotated[answers.Link, "The local policy that limits the rights of the peer's tokens.", NEEDED]
+    ]
+    MaxStale: Annotated[
+        Duration, "How long they work while the peer is cut off. Without it, the setting stays."
+    ]
+
+
+@ROUTES.add("PUT /v1/acl/export/{peer}", ACL_WRITE, bool, _PEER, _ROLE, NOT_FOUND, WARNS)
 async def export_role_to_peer(call: Call) -> Reply:
-    """Exports a role to a peer. Its tokens work there once the peer accepts, unless they are local."""
+    """Export a role to a peer.
+
+    Its tokens work there once the peer accepts, unless they are `Local`.
+    """
     role = _requested_role(call)
     await _propose(call, ShareRoles(peer=call.require_name(_NO_PEER), role=role.id))
     return call.json(True, warning_header(list(_local_login_warnings(latest_state(call), role))))
 
 
+@ROUTES.add("DELETE /v1/acl/export/{peer}", ACL_WRITE, bool, _PEER, _ROLE, NOT_FOUND)
 async def unexport_role(call: Call) -> Reply:
+    """Stop exporting a role."""
     peer = call.require_name(_NO_PEER)
     return await _propose(call, ShareRoles(peer=peer, role=_requested_role(call).id, withdraws=True))
 
 
 def _requested_role(call: Call) -> Role:
-    require_acls(call)
-    name = call.query.text("role")
+    name = _ROLE.of(call.query)
     if not name or "@" in name:
         raise BadRequest("role: must be the name of a local role; imported roles cannot be re-exported")
     if role := role_by_name(latest_state(call), name):
@@ -79,18 +106,16 @@ def _local_login_warnings(state: State, role: Role) -> Iterator[str]:
             )
 
 
-async def accept_roles(call: Call) -> Reply:
-    """Accepts the roles that a peer exports. A local policy is the ceiling of their rights."""
-    require_acls(call)
+@ROUTES.add("PUT /v1/acl/import/{peer}", ACL_WRITE, bool, _PEER, NOT_FOUND, WARNS)
+async def accept_roles(call: Call, body: RoleImportBody) -> Reply:
+    """Accept a peer's roles."""
     peer = call.require_name(_NO_PEER)
     state = latest_state(call)
     old = state[ROLE_IMPORTS].get((peer,))
-
-    def read(fields: Fields) -> RoleImport:
-        stale_s = fields.duration_s("MaxStale", (old.max_stale_ms if old else STALE_MS_DEFAULT) / 1000)
-        return RoleImport(peer, bodies.parse_policy_link(fields, "Ceiling", state), round(stale_s * 1000))
-
-    row = call.parse_body(read)
+    if "Ceiling" not in body:
+        raise BadRequest('Ceiling: must specify a policy, as in {"Name": "read-only"}')
+    stale_s = seconds(body["MaxStale"], (old.max_stale_ms if old else STALE_MS_DEFAULT) / 1000)
+    row = RoleImport(peer, bodies.resolve_policy_id(body["Ceiling"], state), round(stale_s * 1000))
     if (ceiling := ceiling_policy(state, row)) is None:
         raise BadRequest(f"Ceiling: the policy's Datacenters must include {state.datacenter}")
     await _propose(call, ShareRoles(peer=peer, policy=row.ceiling, max_stale_ms=row.max_stale_ms))
@@ -103,25 +128,34 @@ async def accept_roles(call: Call) -> Reply:
     return call.json(True, warning_header(shown))
 
 
+@ROUTES.add("DELETE /v1/acl/import/{peer}", ACL_WRITE, bool, _PEER, NOT_FOUND, WARNS)
 async def reject_roles(call: Call) -> Reply:
-    """Stops accepting a peer's roles. All its tokens stop working here."""
+    """Stop accepting a peer's roles.
+
+    All its tokens stop working here.
+    """
     await _propose(call, ShareRoles(peer=call.require_name(_NO_PEER), policy="", withdraws=True))
     return call.json(True, warning_header(list(impact.surviving_credentials(call, call.name))))
 
 
+@ROUTES.add("PUT /v1/acl/block/{accessor}", ACL_WRITE, bool, ACCESSOR, NOT_FOUND, WARNS)
 async def block_token(call: Call) -> Reply:
-    """Blocks an imported token in this cluster. This works even if the peer that issued it is unreachable."""
+    """Block an imported token.
+
+    This works while its home is cut off. The block outlives the peering.
+    """
     await _set_block(call, withdraws=False)
     texts = impact.surviving_credentials(call, split_qualified(call.name)[1], call.name)
     return call.json(True, warning_header(list(texts)))
 
 
+@ROUTES.add("DELETE /v1/acl/block/{accessor}", ACL_WRITE, bool, ACCESSOR, NOT_FOUND)
 async def unblock_token(call: Call) -> Reply:
+    """Unblock an imported token."""
     return await _set_block(call, withdraws=True)
 
 
 async def _set_block(call: Call, *, withdraws: bool) -> Reply:
-    require_acls(call)
     state = latest_state(call)
     (token, peer) = split_qualified(call.require_name("Missing token AccessorID"))
     if not get_imported(state, TOKEN, call.name) and not (peer and is_blocked(state, token)):
@@ -130,14 +164,13 @@ async def _set_block(call: Call, *, withdraws: bool) -> Reply:
 
 
 async def _propose(call: Call, consent: ShareRoles) -> Reply:
-    require_acls(call)
     await call.parts.writer.propose(partial(share_roles, consent=consent))
     return call.json(True)
 
 
+@ROUTES.add("GET /v1/acl/peers", ACL_READ, list[answers.RoleSharing], at_leader)
 async def list_peers(call: Call) -> Reply:
-    """Lists what is shared with each peer. The leader answers, because it holds the streams."""
-    require_acls(call)
+    """List what is shared with each peer."""
     state = latest_state(call)
     return call.json([sharing_status(call.parts, state, peering) for peering in established_peers(state)])
 

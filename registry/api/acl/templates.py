@@ -1,36 +1,51 @@
 """`/v1/acl/templated-polic*`, `/v1/acl/replication` and `/v1/internal/acl/authorize`."""
 
-from functools import partial
+from typing import Annotated
 
 from weft.answers import acl as answers
+from weft.answers.marks import MAY_BE_EMPTY, Limit
 
 from ...acl.access import LABELLED, PLAIN, Access
 from ...acl.templates import TEMPLATES, Template
-from ...local_services.fields import Fields, decode_json, decode_object, read_strict
+from ..http import parameters
+from ..http.declare import Routes
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call
+from ..http.operation import NOT_FOUND, Rights
+from ..http.permission import ACL_READ, IN_HANDLER, OPEN
 from ..http.respond import Reply
+from ..http.route import diagnostic, with_meta
 from . import views
+from .bodies import TemplateVariables
 from .context import require_acls
 
-CHECKS_MAX = 64
+ROUTES = Routes("acl", before=require_acls)
+_NAME = parameters.text("name", "The template's name, such as `builtin/service`.")
+_Templates = Annotated[dict[str, answers.PolicyTemplate], "By name."]
+_Checks = list[answers.Authorization]
 
 
+@ROUTES.add("GET /v1/acl/templated-policies", ACL_READ, _Templates, with_meta)
 async def list_templates(call: Call) -> Reply:
-    require_acls(call)
+    """List policy templates."""
     return call.json(views.render_templates())
 
 
+@ROUTES.add(
+    "GET /v1/acl/templated-policy/name/{name}", ACL_READ, answers.PolicyTemplate, _NAME, NOT_FOUND, with_meta
+)
 async def read(call: Call) -> Reply:
-    require_acls(call)
+    """Read a policy template."""
     return call.json(views.render_template(_require_template(call)))
 
 
-async def preview(call: Call) -> Reply:
-    require_acls(call)
+@ROUTES.add(
+    "POST /v1/acl/templated-policy/preview/{name}", ACL_READ, answers.Policy, _NAME, NOT_FOUND, diagnostic
+)
+async def preview(call: Call, body: Annotated[TemplateVariables, MAY_BE_EMPTY]) -> Reply:
+    """Preview the policy that a template makes."""
     template = _require_template(call)
-    body = decode_object(call.body) if call.body.strip() else {}
-    name = read_strict(body, "", lambda fields: fields.text("Name"))
+    name = body["Name"]
     shown: answers.Policy = {
         "ID": "",
         "Name": f"synthetic-policy-{template.name.rpartition('/')[2]}-{name}".rstrip("-"),
@@ -51,9 +66,12 @@ def _require_template(call: Call) -> Template:
     return TEMPLATES[name]
 
 
+@ROUTES.add("GET /v1/acl/replication", OPEN, answers.Replication, with_meta)
 async def replication_status(call: Call) -> Reply:
-    """Reports that ACL replication is off. Each datacenter has its own ACLs."""
-    require_acls(call)
+    """Read the state of ACL replication.
+
+    It is always off.
+    """
     shown: answers.Replication = {
         "Enabled": False,
         "Running": False,
@@ -67,19 +85,16 @@ async def replication_status(call: Call) -> Reply:
     return call.json(shown)
 
 
-async def authorize(call: Call) -> Reply:
-    require_acls(call)
-    questions = decode_json(call.body)
-    if not isinstance(questions, list) or len(questions) > CHECKS_MAX:
-        raise BadRequest(f"the body must be a list of at most {CHECKS_MAX} permission checks")
-    check = partial(_check_permission, call)
-    return call.json([read_strict(question, f"[{n}]", check) for n, question in enumerate(questions)])
+@ROUTES.add("POST /v1/internal/acl/authorize", IN_HANDLER, _Checks, Rights("none"), diagnostic)
+async def authorize(call: Call, body: Annotated[_Checks, Limit(64), "At most 64."]) -> Reply:
+    """Check rights of the request's own token."""
+    return call.json([_check_permission(call, question) for question in body])
 
 
-def _check_permission(call: Call, fields: Fields) -> answers.Authorization:
-    resource = fields.text("Resource")
-    segment = fields.text("Segment")
-    word = fields.text("Access")
+def _check_permission(call: Call, question: answers.Authorization) -> answers.Authorization:
+    resource = question["Resource"]
+    segment = question["Segment"]
+    word = question["Access"]
     if word not in ("read", "list", "write"):
         raise BadRequest('Access: must be "read", "list" or "write"')
     access = Access[word.upper()]

@@ -1,9 +1,11 @@
 """`/v1/acl/token*` and `/v1/acl/bootstrap`."""
 
 from dataclasses import replace
+from typing import Annotated, TypedDict
 
 from ca.sealing import NONCE_BYTES
 from weft.answers import acl as answers
+from weft.answers.marks import MAY_BE_EMPTY, Reading
 from weft.kernel.codes import Code
 from weft.protocol import holders
 from weft.protocol.warning_header import warning_header
@@ -30,12 +32,19 @@ from ...errors import Conflict
 from ...identity.authenticator import Authenticator
 from ...identity.errors import TokenUnknown
 from ...identity.holdings import unrecorded_leaves
-from ...local_services.fields import Fields, decode_object, read_strict
 from ...replica.attempts import rely_on
+from ..http import parameters
+from ..http.declare import Routes
 from ..http.errors import BadRequest, Forbidden, NotFound
 from ..http.handling import Call
+from ..http.operation import Header, Rights, Status, Text
+from ..http.permission import ACL_READ, ACL_WRITE, IN_HANDLER, OPEN
 from ..http.respond import Reply
+from ..http.route import at_leader
+from ..http.tenancy import Tenancy
 from . import bodies, imported, views
+from .blocking import blocking
+from .common_parameters import ACCESSOR, AUTH_METHOD, EDITS, IMPORTED, POLICY
 from .context import (
     client_secret,
     generate_id,
@@ -47,24 +56,54 @@ from .context import (
     require_acls,
     store,
 )
+from .warnings import token_peers, warns_of
 
 SECRET_CHARS_MIN = 8  # a shorter secret is easy to guess; a UUID has 36
-_CLONE = "/clone"
-_REVOKE = "revoke"
-_KEEP = "keep"
+
+ROUTES = Routes("acl", before=require_acls)
+_ROLE = parameters.text("role", "Only tokens with the role of this id.")
+_SERVICE = parameters.text("servicename", "Only tokens with this service identity. It excludes `authmethod`.")
+_SUBJECT = parameters.text("subject", "Only tokens from logins of this subject.")
+_RULE = parameters.text("bindingrule", "Only tokens from the binding rule with this id.")
+_ENDED = parameters.boolean("ended", "Also list the ended tokens of logins whose credentials still work.")
+_FILTERS = (POLICY, _ROLE, AUTH_METHOD, _SERVICE, _SUBJECT, _RULE, IMPORTED, _ENDED)
+_EXPANDED = parameters.flag("expanded", "Add the token's policies and roles in full.")
+_CREDENTIALS = parameters.choice(
+    "credentials",
+    "`revoke`, the default, also ends the instances and credentials that the token has obtained, even if it "
+    "has ended already.",
+    "revoke",
+    "keep",
+)
+_OBTAINED = tuple(
+    map(Header, ("X-Weft-Credentials", "X-Weft-Credential-Holders", "X-Weft-Unlinked-Credentials"))
+)
+_ID_IN_USE = Status(409, Annotated[Text, "The `AccessorID` is in use."])
+_Copy = Annotated[answers.Token, "The copy, with new ids."]
 
 
-async def bootstrap(call: Call) -> Reply:
-    """Creates the first management token. The call needs no token and works only once."""
+class BootstrapRequest(TypedDict):
+    BootstrapSecret: Annotated[str, "The token's secret. The server makes one by default."]
+
+
+@Reading(ignores=bodies.READ_ONLY)
+class CloneRequest(Tenancy):
+    Description: str
+
+
+@ROUTES.add("PUT /v1/acl/bootstrap", OPEN, answers.BootstrapToken, at_leader)
+async def bootstrap(call: Call, body: Annotated[BootstrapRequest, MAY_BE_EMPTY]) -> Reply:
+    """Create the first management token.
+
+    It works once, and not at all if a server is configured with a management token.
+    """
     authenticator = require_acls(call)
-    body = decode_object(call.body) if call.body.strip() else {}
-    secret = read_strict(body, "", lambda fields: fields.text("BootstrapSecret"))
     row = Token(
         generate_id(call),
         description="Bootstrap Token (Global Management)",
         grants=Grants((GLOBAL_MANAGEMENT_ID,)),
     )
-    row, secret = _encrypt_secret(call, row, secret)
+    row, secret = _encrypt_secret(call, row, body["BootstrapSecret"])
     reset = _bootstrap_reset_index(call, authenticator)
     try:
         await call.parts.writer.propose(lambda stamp: bootstrap_acl(stamp, row, reset))
@@ -91,16 +130,17 @@ def _bootstrap_reset_index(call: Call, authenticator: Authenticator) -> int:
     return reset
 
 
+@ROUTES.add("GET /v1/acl/tokens", ACL_READ, list[answers.Token], *_FILTERS, blocking)
 async def list_tokens(call: Call) -> Reply:
-    require_acls(call)
+    """List tokens."""
     query = call.query
     state = latest_state(call)
-    policy = query.text("policy")
-    role = query.text("role")
-    method = query.text("authmethod")
-    service = query.text("servicename")
-    subject = query.text("subject")
-    rule = query.text("bindingrule")
+    policy = POLICY.of(query)
+    role = _ROLE.of(query)
+    method = AUTH_METHOD.of(query)
+    service = _SERVICE.of(query)
+    subject = _SUBJECT.of(query)
+    rule = _RULE.of(query)
     if service and method:
         raise BadRequest("can only filter by one of servicename and authmethod at a time")
     now_ms = call.parts.writer.now_ms()
@@ -122,13 +162,13 @@ async def list_tokens(call: Call) -> Reply:
 
     rows = filter(matches, (*anonymous, *state[TOKENS].values()))
     shown = [views.render_token(row, state, _visible_secret(call, row)) for row in rows]
-    if query.boolean("imported"):
+    if IMPORTED.of(query):
         shown += (
             imported.render_token(row, state)
             for row in imported.list_rows(state, TOKEN)
             if matches(row.token())
         )
-    if query.boolean("ended"):
+    if _ENDED.of(query):
         ended = (Token(accessor, login=login) for accessor, login in orphaned_logins(state).items())
         shown += (
             views.render_token(token, state, HIDDEN) | {"Ended": True} for token in ended if matches(token)
@@ -136,42 +176,42 @@ async def list_tokens(call: Call) -> Reply:
     return call.json(shown)
 
 
-async def create(call: Call) -> Reply:
-    """Creates a token. An accessor id that already exists is a conflict."""
-    require_acls(call)
-    now_ms = call.parts.writer.now_ms()
-    row, secret = call.parse_body(lambda fields: bodies.parse_token(fields, latest_state(call), now_ms))
+@ROUTES.add("PUT /v1/acl/token", ACL_WRITE, answers.Token, _ID_IN_USE)
+async def create(call: Call, body: bodies.TokenBody) -> Reply:
+    """Create a token."""
+    row = bodies.to_token(body, latest_state(call), call.parts.writer.now_ms())
     if row.auth_method:
         raise BadRequest("AuthMethod: must be empty; only a login sets it")
     if not row.accessor_id:
         row = replace(row, accessor_id=generate_id(call))
-    row, secret = _encrypt_secret(call, row, secret)
+    row, secret = _encrypt_secret(call, row, body["SecretID"])
     await store(call, row, Mode.CREATE)
     return call.json(_render_token(call, row.accessor_id, secret))
 
 
+@ROUTES.add("GET /v1/acl/token/{accessor}", ACL_READ, answers.Token, ACCESSOR, _EXPANDED, blocking)
 async def read(call: Call) -> Reply:
-    require_acls(call)
+    """Read a token.
+
+    An unknown token gets 403, as in Consul.
+    """
     if shared := get_imported(latest_state(call), TOKEN, call.name):
         return _imported_token_reply(call, shared, HIDDEN)
     row = _require_token(call, call.require_name("Missing token AccessorID"))
     shown = views.render_token(row, latest_state(call), _visible_secret(call, row))
-    if call.query.flag("expanded"):
+    if _EXPANDED.of(call.query):
         shown = views.expand_token(shown, row, latest_state(call))
     return call.json(shown)
 
 
+@ROUTES.add("GET /v1/acl/token/self", IN_HANDLER, answers.Token, Rights("none"), _EXPANDED, blocking)
 async def read_self(call: Call) -> Reply:
-    """Returns the request's own token. The call needs no permission.
-
-    A request without a token does not get the secret of a server's or an agent's default token.
-    A browser's session gets no secret either.
-    """
+    """Read the request's own token."""
     authenticator = require_acls(call)
     state = call.parts.log.view()
     if call.caller.runs:
         return call.json(views.render_machine_token(call.caller, call.caller.runs, state))
-    secret = client_secret(call)
+    secret = client_secret(call)  # never show a default token, or the token behind a browser's session
     if not secret or authenticator.session(secret):
         secret = ANONYMOUS_SECRET if call.caller.is_anonymous else HIDDEN
     if shared := get_imported(state, TOKEN, call.caller.accessor_id):
@@ -180,26 +220,34 @@ async def read_self(call: Call) -> Reply:
     if row is None:
         raise TokenUnknown("ACL not found")
     shown = views.render_token(row, state, secret)
-    return call.json(views.expand_token(shown, row, state) if call.query.flag("expanded") else shown)
+    return call.json(views.expand_token(shown, row, state) if _EXPANDED.of(call.query) else shown)
 
 
 def _imported_token_reply(call: Call, row: Imported, secret: str) -> Reply:
     shown = imported.render_token(row, latest_state(call), secret)
-    return call.json(imported.expand_token(call, shown, row) if call.query.flag("expanded") else shown)
+    return call.json(imported.expand_token(call, shown, row) if _EXPANDED.of(call.query) else shown)
 
 
-async def update(call: Call) -> Reply:
-    require_acls(call)
+@ROUTES.add(
+    "PUT /v1/acl/token/{accessor}",
+    ACL_WRITE,
+    answers.Token,
+    ACCESSOR,
+    *EDITS,
+    warns_of(token_peers),
+    imported.refusing,
+)
+async def update(call: Call, body: bodies.TokenBody) -> Reply:
+    """Update a token.
+
+    Its ids, its auth method, its expiry and `Local` cannot change.
+    """
     accessor = call.require_name("Missing token AccessorID")
-    imported.reject_if_imported(latest_state(call), accessor.removesuffix(_CLONE))
-    if accessor.endswith(_CLONE):
-        return await _clone(call, accessor.removesuffix(_CLONE))
     old = _require_token(call, accessor)
-    now_ms = call.parts.writer.now_ms()
-    row, secret = call.parse_body(lambda fields: bodies.parse_token(fields, latest_state(call), now_ms))
+    row = bodies.to_token(body, latest_state(call), call.parts.writer.now_ms())
     if row.accessor_id not in ("", accessor):
         raise BadRequest("Token Accessor ID in URL and payload do not match")
-    if secret and secret not in (_decrypt_secret(call, old), HIDDEN):
+    if body["SecretID"] and body["SecretID"] not in (_decrypt_secret(call, old), HIDDEN):
         raise BadRequest("Changing a token's SecretID is not permitted")
     if row.expires_ms not in (0, old.expires_ms):
         raise BadRequest("Cannot change expiration time")
@@ -217,39 +265,40 @@ async def update(call: Call) -> Reply:
     return call.json(_render_token(call, accessor, _visible_secret(call, old)))
 
 
-async def _clone(call: Call, accessor: str) -> Reply:
-    old = _require_token(call, accessor)
-    body = decode_object(call.body) if call.body.strip() else {}
-    description = read_strict(body, "", _parse_description)
-    if accessor == ANONYMOUS_ACCESSOR:
+@ROUTES.add("PUT /v1/acl/token/{accessor}/clone", ACL_WRITE, _Copy, ACCESSOR, imported.refusing)
+async def clone(call: Call, body: Annotated[CloneRequest, MAY_BE_EMPTY]) -> Reply:
+    """Copy a token."""
+    old = _require_token(call, call.name)
+    if call.name == ANONYMOUS_ACCESSOR:
         raise BadRequest("Cannot clone the anonymous token")
-    rely_on(TOKENS, accessor)
-    clone_id = generate_id(call)
-    row = replace(old, accessor_id=clone_id, description=description or f"Clone of: {old.description}"[:256])
+    rely_on(TOKENS, call.name)
+    description = body["Description"] or f"Clone of: {old.description}"[:256]
+    row = replace(old, accessor_id=generate_id(call), description=description)
     row, secret = _encrypt_secret(call, row, "")
     await store(call, row, Mode.CREATE)
     return call.json(_render_token(call, row.accessor_id, secret))
 
 
-def _parse_description(fields: Fields) -> str:
-    bodies.ignore_read_only(fields)
-    return fields.text("Description")
-
-
+@ROUTES.add(
+    "DELETE /v1/acl/token/{accessor}",
+    ACL_WRITE,
+    bool,
+    ACCESSOR,
+    *EDITS,
+    _CREDENTIALS,
+    *_OBTAINED,
+    warns_of(token_peers),
+)
 async def delete(call: Call) -> Reply:
-    """Deletes a token, and revokes what it has obtained, even if it has ended already.
+    """Delete a token.
 
-    With `?credentials=keep`, nothing else ends. Either way, response headers list what it had obtained.
+    It revokes what the token has obtained, but for the instances that belong to their machines.
     """
-    require_acls(call)
     accessor = call.require_name("Missing token AccessorID")
     if accessor == ANONYMOUS_ACCESSOR:
         raise BadRequest("Delete operation not permitted on the anonymous token")
     _reject_if_configured(call, accessor)
-    choice = call.query.text("credentials") if call.query.flag("credentials") else _REVOKE
-    if choice not in (_REVOKE, _KEEP):
-        raise BadRequest(f"Invalid credentials: the parameter must be {_REVOKE} or {_KEEP}")
-    revokes = choice == _REVOKE
+    revokes = _CREDENTIALS.of(call.query) == "revoke"
     state = latest_state(call)
     shared = get_imported(state, TOKEN, accessor)
     if shared and not (revokes and is_blocked(state, shared.id)):

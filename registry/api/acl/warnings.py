@@ -1,8 +1,10 @@
 """Warnings for ACL writes: unreachable peers that still hold the old object."""
 
+import dataclasses
 import json
 from collections.abc import Callable, Iterable
 from functools import wraps
+from typing import cast
 
 from msgspec.structs import replace
 
@@ -17,15 +19,28 @@ from ...catalog.tables.acl_tokens import TOKENS, Token, get_token
 from ...catalog.tables.peer_health import health_of
 from ...catalog.tables.peerings import established_peer
 from ...catalog.tables.shared_roles import FORMER_EXPORTS, ROLE_EXPORTS, exported_to
+from ..http.declare import Option, with_facts
 from ..http.handling import Call, CallHandler
+from ..http.operation import WARNS, Header
 from ..http.respond import Reply
+from ..http.route import Route
 from .context import latest_state
 
 Holders = Callable[[State, Call], set[str]]
 """Returns the peers that may hold the object of a request."""
 
 
-def with_warnings(handler: CallHandler, holders: Holders) -> CallHandler:
+def warns_of(holders: Holders) -> Option:
+    """Makes a write name the peers that may hold the old object, and warn of those that are cut off."""
+
+    def option(route: Route) -> Route:
+        handler = _with_warnings(cast(CallHandler, route.handler), holders)
+        return with_facts(dataclasses.replace(route, handler=handler), WARNS, Header(HOLDING_PEERS))
+
+    return option
+
+
+def _with_warnings(handler: CallHandler, holders: Holders) -> CallHandler:
     @wraps(handler)
     async def write(call: Call) -> Reply:
         peers = sorted(holders(latest_state(call), call))

@@ -89,12 +89,12 @@ def _with_body(handler: Any, body: Any, before: Callable[[Any], object] | None) 
 def _merge(routes: list[Route]) -> Route:
     """Serves paths that differ only after their first parameter, such as `{id}` and `{id}/clone`.
 
-    The longest that matches wins, and else the shortest. `call.name` loses a fixed ending. The first route's
+    Of those that match, the longest fixed part wins. `call.name` loses a fixed ending. The first route's
     guard and settings hold for all.
     """
     assert len({route.guard for route in routes}) == 1, f"{routes[0].path} has two guards"
     tails = {route.operations[0].path.partition("}")[2]: route.handler for route in routes}
-    choices = [(_name_pattern(tail), tails[tail]) for tail in sorted(tails, key=len, reverse=True)]
+    choices = [(_name_pattern(tail), tails[tail]) for tail in sorted(tails, key=_fixed_length, reverse=True)]
 
     def serve(call: Any) -> Any:
         for pattern, handler in choices:
@@ -108,3 +108,7 @@ def _merge(routes: list[Route]) -> Route:
 def _name_pattern(tail: str) -> re.Pattern[str]:
     """Its group is the name that the handler gets."""
     return re.compile(f"(.*?{re.sub('{.*?}', '.*', tail)})" if "{" in tail else f"(.*){tail}", re.S)
+
+
+def _fixed_length(tail: str) -> int:
+    return len(re.sub("{.*?}", "", tail))

@@ -1,7 +1,9 @@
 """`/v1/ui-session`: signing in and out. `acl.browser_sessions` explains the two halves of a session."""
 
 import hashlib
+from typing import Annotated
 
+from weft.answers.marks import Limit
 from weft.kernel.timestamps import rfc3339_ms
 
 from ...acl.browser_sessions import LIFETIME_S, BrowserSession, split_session_token
@@ -10,11 +12,11 @@ from ...catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR
 from ...catalog.tables.ui_sessions import SignOut, end_ui_session
 from ...identity.errors import TokenUnknown
 from ...identity.management import extract_token
-from ...local_services.fields import Fields
+from ...local_services.reader import read_body
 from ...replica.audit_context import AUDIT_TRAIL
 from ..acl.context import latest_state, require_acls
 from ..acl.login import token_for_bearer
-from ..acl.oidc import Completion, parse_callback, token_for_sign_in
+from ..acl.oidc import Completion, OidcCallbackRequest, to_completion, token_for_sign_in
 from ..http.current_caller import caller_for_token
 from ..http.errors import BadRequest, Forbidden
 from ..http.handling import Call
@@ -23,6 +25,11 @@ from ..http.respond import Reply
 PATH = "/v1/ui-session"
 COOKIE_PREFIX = "weft-session-"
 SCHEME_HEADER = "X-Forwarded-Proto"
+
+
+class SignIn(OidcCallbackRequest):
+    Token: Annotated[str, Limit(None)]
+    BearerToken: Annotated[str, Limit(None)]
 
 
 def cookie_name(key: str) -> str:
@@ -43,7 +50,7 @@ async def get_identity(call: Call) -> Reply:
 
 async def sign_in(call: Call) -> Reply:
     authenticator = require_acls(call)
-    method, secret = call.parse_body(_parse_credentials)
+    method, secret = _credentials(read_body(SignIn, call.body))
     if method:
         await call.parts.log.read_index()  # the auth method's binding rules may have changed
     if isinstance(secret, Completion):
@@ -76,17 +83,16 @@ async def sign_out(call: Call) -> Reply:
     return call.json(True, _set_cookie(call, halves.key, "", 0) if halves else None)
 
 
-def _parse_credentials(fields: Fields) -> tuple[str, str | Completion]:
-    """Parses a UI login into the auth method's name, or "", and the credential. Raises BadRequest.
+def _credentials(body: SignIn) -> tuple[str, str | Completion]:
+    """Returns the auth method's name, or "", and the credential. Raises BadRequest.
 
     The credential is an ACL token's secret, a JWT, or the parameters of an OIDC provider's redirect.
     """
-    if fields.has("State"):
-        asked = parse_callback(fields)
-        return asked.method, asked
-    method = fields.text("AuthMethod")
-    secret = fields.raw("BearerToken" if method else "Token")  # a JWT may be too long for `fields.text`
-    if not secret or not isinstance(secret, str):
+    method = body["AuthMethod"]
+    if body["State"]:
+        return method, to_completion(body)
+    secret = body["BearerToken"] if method else body["Token"]
+    if not secret or (body["BearerToken"] and body["Token"]):
         raise BadRequest("Either Token, or AuthMethod and BearerToken, must be set")
     return method, secret
 

@@ -17,15 +17,18 @@ from multidict import MultiDict
 
 import registry.api
 import registry.local_services
-from registry.api.acl import bodies, login
+from registry.api.acl import bodies
 from registry.api.catalog import bodies as catalog_bodies
 from registry.api.catalog import coordinate, prepared_query
 from registry.api.connect import intentions
 from registry.api.http.query import Query
 from registry.api.kv import session, txn
+from registry.api.openapi.typed import named_types
+from registry.api.routes import ROUTES
 from registry.catalog.state import State
 from registry.local_services.check_definition import read_check
 from registry.local_services.fields import Fields, decode_object, read_strict
+from registry.local_services.reader import read
 from registry.local_services.service_definition import NodeRef, parse_service, read_service
 from weft.formats.hcl import loads
 from weft.kernel.errors import UsageError
@@ -42,13 +45,17 @@ READERS: dict[str, Callable[[Fields], object]] = {
     "coordinate": coordinate._parse_update,
     "query service": prepared_query._parse_service,
     "query template": prepared_query._parse_template,
-    "token": lambda fields: bodies.parse_token(fields, State(), 0),
-    "policy": bodies.parse_policy,
-    "role": lambda fields: bodies.parse_role(fields, State()),
-    "auth method": bodies.parse_auth_method,
-    "binding rule": bodies.parse_binding_rule,
-    "login": login._parse_request,
     "transaction": lambda fields: txn._parse_op(fields, "dc1"),
+}
+
+
+DECLARED = {kind: None for route in ROUTES for each in route.operations for kind in named_types(each.body)}
+TO_ROW: dict[type, Callable[[Any], object]] = {
+    bodies.TokenBody: lambda body: bodies.to_token(body, State(), 0),
+    bodies.PolicyBody: bodies.to_policy,
+    bodies.RoleBody: lambda body: bodies.to_role(body, State()),
+    bodies.AuthMethodBody: bodies.to_auth_method,
+    bodies.BindingRuleBody: bodies.to_binding_rule,
 }
 
 
@@ -58,7 +65,7 @@ def asked_for() -> list[str]:
     for package in (registry.local_services, registry.api):
         for path in Path(package.__path__[0]).rglob("*.py"):
             found |= set(re.findall(r'"([A-Z][A-Za-z0-9]{1,40})"', path.read_text()))
-    return sorted(found)
+    return sorted(found | {name for kind in DECLARED for name in kind.__annotations__})
 
 
 NAMES = asked_for()
@@ -125,6 +132,15 @@ def test_arbitrary_field_value_never_crashes_parser(name: str, data: st.DataObje
     """Each field alone, so that none hides behind another's refusal."""
     body = {data.draw(st.sampled_from(NAMES)): data.draw(JSON) for _ in range(2)}
     refuses_or_answers(lambda: read_strict(body, "", READERS[name]))
+
+
+@pytest.mark.parametrize("kind", DECLARED, ids=lambda kind: kind.__name__)
+@settings(max_examples=15)
+@given(data=st.data())
+@pytest.mark.system
+def test_arbitrary_field_value_never_crashes_declared_body(kind: type, data: st.DataObject) -> None:
+    body = data.draw(st.dictionaries(st.sampled_from(list(kind.__annotations__)), JSON, max_size=2))
+    refuses_or_answers(lambda: TO_ROW.get(kind, repr)(read(kind, body)))
 
 
 @given(st.binary(max_size=300))
