@@ -50,3 +50,12 @@ def assert_accessible(tab: Page) -> None:
         tab.emulate_media(color_scheme=theme)
         found = Axe().run(tab, options={"resultTypes": ["violations"], "preload": 0, **rules})
         assert not found.violations_count, f"{tab.url} ({theme}): {found.generate_report()}"
+
+
+def button(scope, name):
+    return scope.get_by_role("button", name=name, exact=True)
+
+
+def submit(tab, name):
+    button(tab.get_by_role("dialog"), name).click()
+    expect(tab.get_by_role("dialog")).to_have_count(0)

@@ -4,6 +4,7 @@ import http.client
 import json
 import threading
 import uuid
+from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
@@ -23,6 +24,13 @@ CALLS = {  # caller -> upstream -> calls a second
     "shipping": {},
 }
 EDGES = [(source, destination) for source, upstreams in CALLS.items() for destination in upstreams]
+CANARY = {
+    "Kind": "service-canary",
+    "Name": "orders",
+    "ServiceSubset": "v2",
+    "Steps": [25, 50, 100],
+    "Interval": "1h",
+}
 ENTRIES = (
     {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}},
     {
@@ -106,9 +114,18 @@ class Shop:
             with connection.getresponse() as response:
                 return response.status
 
+    def count(self, source, destination, calls=40):
+        """How many of so many requests get each status."""
+        return Counter(self.call(source, destination) for _ in range(calls))
+
     def keep_calling(self, source, destination, stop):
         while not stop.wait(1 / CALLS[source][destination]):
             self.call(source, destination)
+
+
+def start_fault(shop, service, **fault):
+    fault = {"Percent": 30, "Abort": {"HTTPStatus": 503}} | fault
+    shop.api("PUT", "mesh/chaos/experiment", {"Name": "outage-drill", "Service": service, "Fault": fault})
 
 
 @contextmanager

@@ -243,7 +243,9 @@ def test_a_config_entry_is_planned_saved_and_deleted(server, tab):
     assert hcl.loads(editor.input_value())["Meta"] == server.ok("GET", path)["Meta"] == entry["Meta"]
     expect(tab.get_by_role("table", name="History")).to_contain_text(HOSTILE)
 
+    editor.fill(editor.input_value() + "\n")
     server.ok("PUT", "/v1/config", entry | {"Protocol": "grpc"})
+    shows(tab, "The entry has changed since you began to edit")
     click(tab, "Show plan")
     shows(tab, "Someone changed this entry")
     tab.locator("main").get_by_role("link").click()
@@ -251,7 +253,7 @@ def test_a_config_entry_is_planned_saved_and_deleted(server, tab):
     click(tab, "orders", "link")
     click(tab, "Delete")
     submit(tab, "Delete")
-    shows(tab, "New entry")
+    shows(tab, "This entry is deleted")
     assert server.call("GET", path)[0] == 404
 
 

@@ -56,7 +56,10 @@ def test_intention_matrix_matches_server_decisions(tab, dev, ui):
     tab.get_by_label("Search destinations").press("Tab")
     for key in "ArrowDown", "ArrowDown", "ArrowRight", "ArrowRight", "Enter":
         tab.keyboard.press(key)
-    expect(tab.get_by_role("dialog", name="a → b")).to_be_visible()
+    expect(tab.get_by_role("dialog", name="a → b")).to_contain_text("Now: allow by intention * → b")
+    tab.keyboard.press("Escape")
+    tab.get_by_role("button", name="a → c: deny, by intention * → c").click()
+    expect(tab.get_by_label("Action")).to_have_value("deny")
 
 
 def test_intention_matrix_shows_sameness_group_intention_for_each_member(tab, dev, ui):

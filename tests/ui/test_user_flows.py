@@ -10,17 +10,10 @@ from playwright.sync_api import expect
 from bench.chromium import disable_cache, transferred_bytes
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
-from tests.ui.browser import HOSTILE, assert_accessible, sign_in, visit
-from tests.ui.shop import CALLS, EDGES, running_shop
+from tests.ui.browser import HOSTILE, assert_accessible, button, submit, visit
+from tests.ui.shop import EDGES, start_fault
 
 PAGE_BYTES_MAX = 150_000
-CANARY = {
-    "Kind": "service-canary",
-    "Name": "orders",
-    "ServiceSubset": "v2",
-    "Steps": [25, 50, 100],
-    "Interval": "1h",
-}
 READ_ONLY = 'service_prefix "" { policy = "read" }\nnode_prefix "" { policy = "read" }'
 # axe does not judge text in SVG. The formula is that of WCAG 2.2.
 LEAST_CONTRAST = """(texts) => {
@@ -32,61 +25,8 @@ LEAST_CONTRAST = """(texts) => {
 }"""
 
 
-@pytest.fixture(scope="module")
-def running(tmp_path_factory):
-    with running_shop(tmp_path_factory.mktemp("shop")) as shop:
-        yield shop
-
-
-@pytest.fixture
-def shop(running):
-    yield running
-    running.api("DELETE", "mesh/chaos/experiments")
-    for name in CALLS:
-        sources = [{"Name": source, "Action": "allow"} for source, it in EDGES if it == name]
-        if sources:
-            running.api("PUT", "config", {"Kind": "service-intentions", "Name": name, "Sources": sources})
-
-
-@pytest.fixture
-def canary(shop):
-    shop.api("PUT", "config", CANARY)
-    eventually(lambda: shop.api("GET", "mesh/canaries")[0]["Weight"] == 25, "the canary takes its first step")
-    yield
-    if "Live" in shop.api("GET", "mesh/canaries")[0]:
-        shop.api("PUT", "mesh/canary/abort/orders")
-    for kind in "service-canary", "service-splitter":
-        shop.api("DELETE", f"config/{kind}/orders")
-
-
-@pytest.fixture
-def enter(tab, shop):
-    """Follows a colleague's link, and signs in there."""
-
-    def follow(address, token=shop.token):
-        visit(tab, shop.ui + address)
-        sign_in(tab, token)
-        assert tab.url.startswith(shop.ui + address)
-
-    return follow
-
-
 def edge(tab, source, destination, state=""):
     return tab.get_by_role("application").get_by_role("button", name=f"{source} → {destination}: {state}")
-
-
-def button(scope, name):
-    return scope.get_by_role("button", name=name, exact=True)
-
-
-def submit(tab, name):
-    button(tab.get_by_role("dialog"), name).click()
-    expect(tab.get_by_role("dialog")).to_have_count(0)
-
-
-def start_fault(shop, service, **fault):
-    fault = {"Percent": 30, "Abort": {"HTTPStatus": 503}} | fault
-    shop.api("PUT", "mesh/chaos/experiment", {"Name": "outage-drill", "Service": service, "Fault": fault})
 
 
 def addresses(tab, selector):
@@ -188,6 +128,10 @@ def test_fault_injection_can_be_started_seen_in_graph_and_stopped(tab, shop, ent
     expect(tab.get_by_role("dialog").get_by_role("alert")).to_contain_text("Duration")
     assert_accessible(tab)
     tab.get_by_label("Duration").fill("5m")
+    tab.get_by_label("Percent of requests").fill("101")
+    button(tab, "Start").click()
+    expect(tab.get_by_role("dialog").get_by_role("alert")).to_have_text(re.compile("^Percent of requests"))
+    tab.get_by_label("Percent of requests").fill("100")
     submit(tab, "Start")
     tab.get_by_role("link", name="Show in the mesh").click()
     edge(tab, "web", "catalog", "failing").locator(".label").click()
@@ -236,12 +180,43 @@ def test_service_page_says_that_a_healthy_instance_is_busy(tab, enter):
 def test_explain_tab_shows_matching_route_and_intention(tab, shop, enter):
     enter("service?name=orders&tab=explain&source=web")
     expect(tab.get_by_text("route default matches")).to_be_visible()
+    expect(tab.locator(".outcome .badge")).to_have_text(["delivered"])
+    start_fault(shop, "orders", Percent=100)
+    eventually(lambda: shop.call("web", "orders") == 503, "the fault hits")
+    tab.get_by_label("Headers").fill("Host: orders.example")
+    button(tab, "Explain").click()
+    expect(tab.locator(".outcome .badge")).to_have_text(["failed with 503"])
     shop.intend("web", "orders", Action="deny")
     tab.get_by_label("Headers").fill("x-beta: 1")
     button(tab, "Explain").click()
     expect(tab.get_by_text("route orders/0 matches")).to_be_visible()
     expect(tab.get_by_text("orders refuses it with 403")).to_contain_text("intention web => orders")
+    expect(tab.locator(".outcome .badge")).to_have_text(["refused with 403"])
     assert "x-beta" not in tab.url
+
+
+def test_new_token_is_made_once_and_its_secret_is_shown(tab, shop, enter):
+    for number in range(9):
+        shop.api("PUT", "acl/policy", {"Name": f"team-{number}"})
+    held = []
+    tab.route("**/v1/acl/token", lambda route: held.append(route))
+    enter("access")
+    button(tab, "New token").click()
+    dialog = tab.get_by_role("dialog", name="New token")
+    dialog.get_by_label("Description").fill("once")
+    dialog.get_by_role("searchbox", name="policies").fill("team-8")
+    tab.keyboard.press("Enter")
+    dialog.get_by_label("team-8").check()
+    button(dialog, "Create").dblclick()
+    button(dialog, "Cancel").click(force=True)
+    expect(dialog).to_contain_text("Waiting for the server")
+    for _ in range(3):  # a browser lets no page ignore Escape for ever
+        tab.keyboard.press("Escape")
+    (request,) = held
+    request.continue_()
+    expect(tab.get_by_role("dialog", name="Token created")).to_be_visible()
+    (token,) = (row for row in shop.api("GET", "acl/tokens") if row["Description"] == "once")
+    assert [policy["Name"] for policy in token["Policies"]] == ["team-8"]
 
 
 def test_read_only_token_sees_no_edit_controls_and_cannot_write(tab, shop, enter, canary):

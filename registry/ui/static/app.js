@@ -1,20 +1,24 @@
 /** The shell: the menu, the theme, and the page that the address names. */
 
-import { ApiError } from "./lib/api.js";
+import { ApiError, get } from "./lib/api.js";
 import { showClusterName } from "./lib/cluster.js";
 import { watchUnconfirmed } from "./lib/confirmations.js";
 import { byId, h, redraw } from "./lib/dom.js";
 import { messageOf } from "./lib/format.js";
 import { isCallback } from "./lib/oidc.js";
+import { Poll } from "./lib/poll.js";
 import { forgetRights } from "./lib/rights.js";
 import { startRouter } from "./lib/router.js";
-import { accountPanel, finishProviderSignIn, signInForm } from "./lib/session.js";
+import { accountPanel, finishProviderSignIn, hasSession, sessionEnd, signInForm } from "./lib/session.js";
 import { themeSwitch } from "./lib/theme.js";
 import { button, heading, icon, notice } from "./lib/widgets.js";
 import { HOME, MENU, routeOf } from "./routes.js";
 
 /** @import { Page } from "./lib/router.js" */
 /** @import { Route } from "./routes.js" */
+
+const SESSION_POLL_MS = 10_000;
+const TIME_PARAMETERS = ["at", "window"];
 
 /** @param {Route | undefined} current */
 function menu(current) {
@@ -63,10 +67,26 @@ function errorPage(error) {
   if (status === 403) return [heading("Permission denied"), notice("denied", message), signInForm()];
   if (status === 404) return [heading("Not found"), notice("info", message)];
   if (!(error instanceof ApiError)) reportError(error);
-  const retry = button("Try again", () => location.reload());
-  return [heading("This page failed to load", { actions: [retry] }), notice("bad", message)];
+  const action = (status === 400 && liveLink()) || button("Try again", () => location.reload());
+  return [heading("This page failed to load", { actions: [action] }), notice("bad", message)];
+}
+
+/** A link to this page without the time in its address, if it has one. */
+function liveLink() {
+  const address = new URL(location.href);
+  const given = TIME_PARAMETERS.filter((name) => address.searchParams.has(name));
+  for (const name of given) address.searchParams.delete(name);
+  return given.length > 0 && h("a", { href: address.href }, "Show the live view");
 }
 
 byId("account").append(accountPanel(), themeSwitch());
 startRouter(open, errorPage);
 watchUnconfirmed();
+// An editor asks the server nothing, but must go when the session ends.
+if (hasSession)
+  new Poll(
+    () => get("ui-session"),
+    SESSION_POLL_MS,
+    sessionEnd,
+    () => {},
+  ).run();

@@ -4,6 +4,7 @@ import re
 from graphlib import TopologicalSorter
 
 from registry.ui.files import FOLDER
+from weft.kernel.grpc_status import STATUSES
 
 IMPORT = re.compile(r'^(?:import |(?:import|export) [^;"]*\bfrom )"([^"]+)";', re.MULTILINE)
 
@@ -16,3 +17,7 @@ def test_modules_have_no_import_cycle():
     }
     assert set() < set().union(*imports.values()) <= imports.keys()
     TopologicalSorter(imports).prepare()  # raises CycleError, which names the modules
+
+
+def test_tap_knows_the_grpc_statuses_by_their_numbers():
+    assert tuple(re.findall(r'"(\w+)"', (FOLDER / "pages/service/grpc.js").read_text())) == STATUSES

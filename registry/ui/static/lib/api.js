@@ -1,6 +1,6 @@
 /** Requests to the HTTP API, in the user's session. Paths are relative to `/v1/`. */
 
-import { sessionHeaders } from "./session.js";
+import { endSession, sessionHeaders } from "./session.js";
 import { toast } from "./widgets.js";
 
 /** @typedef {Record<string, string | number | boolean | string[] | null | undefined>} Query */
@@ -14,11 +14,13 @@ export class ApiError extends Error {
    * @param {number} status 0 if no response came.
    * @param {string} message
    * @param {string | null} [code] The header X-Weft-Code.
+   * @param {Record<string, any>} [facts] The header X-Weft-Facts.
    */
-  constructor(status, message, code) {
+  constructor(status, message, code, facts = {}) {
     super(message);
     this.status = status;
     this.code = code;
+    this.facts = facts;
   }
 }
 
@@ -62,13 +64,19 @@ export async function request(method, route, { query = {}, json, body, signal } 
     cache: "no-store",
     signal: signal ?? AbortSignal.timeout(TIMEOUT_MS),
   }).catch(() => {
-    throw new ApiError(0, "The server did not respond.");
+    const doubt = ["PUT", "DELETE"].includes(method)
+      ? " It may have made the change, so look before you try again."
+      : "";
+    throw new ApiError(0, `The server did not respond.${doubt}`);
   });
   if (response.ok) return response;
   const fromProxy = response.headers.get("Content-Type")?.includes("html");
   const message = fromProxy ? "" : (await response.text()).trim();
   const text = message || `The request failed with status ${response.status}.`;
-  throw new ApiError(response.status, text, response.headers.get("X-Weft-Code"));
+  const facts = JSON.parse(response.headers.get("X-Weft-Facts") ?? "{}");
+  const error = new ApiError(response.status, text, response.headers.get("X-Weft-Code"), facts);
+  if (response.headers.get("WWW-Authenticate") === "Weft-Session") endSession(error);
+  throw error;
 }
 
 /**

@@ -63,6 +63,17 @@ export function planView({ Entries, Warnings, Traffic, Notes }) {
   ];
 }
 
+/** @param {string} owner Of the folder that has the entry, or "". */
+export function ownerNotice(owner) {
+  return (
+    owner &&
+    notice(
+      "warn",
+      `${owner} applies this from a folder. Change the file too, or the next apply stops or reverts your edit.`,
+    )
+  );
+}
+
 /**
  * Shows a change of the history, and offers its undo.
  * @param {number} number
@@ -78,9 +89,10 @@ export async function openChange(number) {
       ["Watch", change.Watch && [change.Watch.Outcome, change.Watch.Reason].filter(Boolean).join(": ")],
     ]),
     diff(change.Entries),
+    change.UndoRefusal && notice("info", `This change cannot be undone: ${change.UndoRefusal}.`),
   ];
   const title = `Change ${number}`;
-  return change.MayUndo
+  return change.MayUndo && !change.UndoRefusal
     ? dialog(title, "Undo", () => undo(number, change.Entries), body)
     : inform(title, body);
 }

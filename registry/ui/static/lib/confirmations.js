@@ -25,7 +25,7 @@ const reports = new Map();
  * Call it after a write that may take access away. It shows `done` as a success once that is confirmed.
  * @param {string} done Such as "Saved web → orders".
  * @param {Loss} loss
- * @param {string} [remaining] Access that the write has left. It turns the success into a warning.
+ * @param {string} [remaining] What is left in doubt, such as access. It turns the success into a warning.
  */
 export function announce(done, loss, remaining) {
   const change = { id: `${Date.now()} ${Math.random()}`, done, loss, remaining };

@@ -2,32 +2,61 @@
 
 import { h } from "./dom.js";
 import { form } from "./form.js";
-import { button } from "./widgets.js";
+import { messageOf } from "./format.js";
+import { button, toast } from "./widgets.js";
 
 /** @import { Child } from "./dom.js" */
-/** @import { Values } from "./form.js" */
 
 /**
- * A form that stays open until `submit` succeeds or the user cancels.
- * @param {string} title
+ * A form that stays open until `submit` succeeds or the user cancels. A request that is under way cannot be
+ * taken back, so Cancel then does nothing. If the browser closes the dialog anyway, the result still counts.
+ * @param {string} title It names the object, and its version if it has one.
  * @param {string} label
- * @param {(values: Values) => unknown} submit
+ * @param {import("./form.js").Submit} submit
  * @param {...Child} children
  * @returns {Promise<boolean>} Whether `submit` succeeded.
  */
-export function dialog(title, label, submit, ...children) {
+export async function dialog(title, label, submit, ...children) {
   const element = h("dialog", { "aria-label": title }, h("h2", {}, title));
+  const cancel = button("Cancel", () => body.ariaBusy || element.close());
+  const progress = h("span", { role: "status", class: "muted" });
+  let succeeded = Promise.resolve(false);
+
+  /** @type {(values: Record<string, string>, isOverride: boolean) => Promise<void>} */
+  async function attempt(values, isOverride) {
+    cancel.ariaDisabled = "true";
+    progress.textContent = "Waiting for the server…";
+    try {
+      await submit(values, isOverride);
+      element.close();
+    } catch (error) {
+      if (!element.open) toast(`${title}: ${messageOf(error)}`, "bad");
+      throw error;
+    } finally {
+      cancel.ariaDisabled = null;
+      progress.textContent = "";
+    }
+  }
+
   const body = form(
     label,
-    async (values) => {
-      await submit(values);
-      element.close("done");
+    (values, isOverride) => {
+      const pending = attempt(values, isOverride);
+      succeeded = pending.then(
+        () => true,
+        () => false,
+      );
+      return pending;
     },
     children,
   );
-  body.lastElementChild?.append(button("Cancel", () => element.close()));
+  body.lastElementChild?.append(cancel, progress);
   element.append(body);
-  return show(element);
+  element.oncancel = (event) => {
+    if (body.ariaBusy) event.preventDefault();
+  };
+  await show(element);
+  return succeeded;
 }
 
 /**
@@ -35,16 +64,17 @@ export function dialog(title, label, submit, ...children) {
  * @param {string} title
  * @param {...Child} children
  */
-export function inform(title, ...children) {
+export async function inform(title, ...children) {
   const close = h("form", { method: "dialog" }, h("button", {}, "Close"));
-  return show(
+  await show(
     h("dialog", { "aria-label": title }, h("h2", {}, title), h("div", { class: "stack" }, children, close)),
   );
+  return false;
 }
 
 /**
  * @param {HTMLDialogElement} element
- * @returns {Promise<boolean>}
+ * @returns {Promise<void>} Resolves when it has closed.
  */
 function show(element) {
   document.body.append(element);
@@ -52,7 +82,7 @@ function show(element) {
   return new Promise((resolve) => {
     element.onclose = () => {
       element.remove();
-      resolve(element.returnValue === "done");
+      resolve();
     };
   });
 }

@@ -1,17 +1,19 @@
 /** Forms and their fields. */
 
 import { h, redraw, stateful } from "./dom.js";
-import { messageOf } from "./format.js";
-import { notice } from "./widgets.js";
+import { Overridable, wordedFor } from "./refusals.js";
+import { button, notice } from "./widgets.js";
 
 /** @import { Child } from "./dom.js" */
 /** @import { Page } from "./router.js" */
 /** @typedef {Record<string, string>} Values */
+/** @typedef {(values: Values, isOverride: boolean) => unknown} Submit */
 
 /**
  * @typedef {object} FieldOptions
  * @property {string | number | boolean} [value]
  * @property {Child} [hint]
+ * @property {string} [api] Its name in the API. An error shows the label in place of a path with this name.
  * @property {string} [type]
  * @property {string} [placeholder]
  * @property {boolean} [required]
@@ -28,12 +30,13 @@ let fieldCount = 0;
  * @param {string} name
  * @param {FieldOptions} [settings]
  */
-export function field(label, name, { value = "", hint, options, suggestions, ...rest } = {}) {
+export function field(label, name, { value = "", hint, api, options, suggestions, ...rest } = {}) {
   const id = `field-${++fieldCount}`;
   const common = {
     ...rest,
     id,
     name,
+    "data-api": api,
     autocomplete: "off",
     spellcheck: "false",
     "aria-describedby": hint ? `${id}-hint` : null,
@@ -81,9 +84,10 @@ export function valuesOf(element) {
 }
 
 /**
- * A form. If `submit` throws, the form shows the error and keeps the input.
+ * A form. If `submit` throws, the form shows the error and keeps the input. After an `Overridable`, it offers
+ * to submit the same input with `isOverride`.
  * @param {string} label
- * @param {(values: Values) => unknown} submit
+ * @param {Submit} submit
  * @param {...Child} children
  */
 export function form(label, submit, ...children) {
@@ -95,18 +99,30 @@ export function form(label, submit, ...children) {
     problem,
     h("div", { class: "row" }, h("button", { class: "primary" }, label)),
   );
-  element.onsubmit = async (event) => {
-    event.preventDefault();
+
+  /** @param {boolean} isOverride */
+  async function run(isOverride) {
     if (element.ariaBusy) return;
     element.ariaBusy = "true";
     redraw(problem);
     try {
-      await submit(valuesOf(element));
+      await submit(valuesOf(element), isOverride);
     } catch (error) {
-      redraw(problem, notice("bad", messageOf(error)));
+      const offer = error instanceof Overridable && button(error.label, () => run(true), "danger");
+      redraw(problem, notice("bad", wordedFor(error, element), offer && h("div", {}, offer)));
     } finally {
       element.ariaBusy = null;
     }
+  }
+
+  element.onsubmit = (event) => {
+    event.preventDefault();
+    run(false);
+  };
+  element.oninput = () => problem.querySelector("button")?.remove(); // the offer was for other input
+  element.onkeydown = (event) => {
+    const isSearch = event.target instanceof HTMLInputElement && event.target.type === "search";
+    if (isSearch && event.key === "Enter") event.preventDefault();
   };
   return stateful(element);
 }

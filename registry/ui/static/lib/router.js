@@ -5,6 +5,7 @@ import { setTitle } from "./cluster.js";
 import { byId, h, nodes, redraw } from "./dom.js";
 import { clock, messageOf } from "./format.js";
 import { Poll } from "./poll.js";
+import { sessionEnd } from "./session.js";
 
 /** @import { Query } from "./api.js" */
 /** @import { Child } from "./dom.js" */
@@ -168,7 +169,9 @@ export function startRouter(open, errorPage) {
     if (current) main.focus({ preventScroll: true });
     const page = (current = new Page(errorPage));
     main.ariaBusy = "true";
+    sessionEnd.addEventListener("abort", () => page.fail(sessionEnd.reason), { signal: page.signal });
     await open(page).catch((error) => page.fail(error));
+    if (sessionEnd.aborted) page.fail(sessionEnd.reason);
     if (page === current) main.ariaBusy = "false";
   }
 

@@ -16,6 +16,11 @@ const STORAGE_NAME = `weft-session ${ENDPOINT.pathname}`;
 const SIGN_OUT_MS = 3000;
 
 const key = storedKey();
+const session = new AbortController();
+
+/** Aborts when the server says that the session has ended. The reason is that error. */
+export const sessionEnd = session.signal;
+export const hasSession = key !== null;
 
 // A page must not show the data of a session that ended in another tab, or before the Back button.
 for (const event of ["storage", "pageshow"]) {
@@ -27,12 +32,18 @@ export function sessionHeaders() {
   return { "X-Weft-Session": key ?? "none" };
 }
 
+/** @param {Error} error The server's answer that the session has ended. */
+export function endSession(error) {
+  session.abort(error);
+}
+
 /** Shows who is signed in. "Sign out" needs no server, so a bad session cannot lock the user out. */
 export function accountPanel() {
   const name = h("div", { class: "muted" });
   const panel = h("div", { class: "stack" }, name, key !== null && button("Sign out", signOut));
+  sessionEnd.onabort = () => redraw(name);
   identity().then((account) => {
-    if (!account) return;
+    if (!account || sessionEnd.aborted) return;
     if (!account.ACLs) name.append("Access control is off");
     else if (key !== null) name.append(account.Description || `Token ${account.AccessorID.slice(0, 8)}`);
     else name.replaceWith(button("Sign in", () => dialog("Sign in", "Sign in", signIn, fields())));

@@ -18,6 +18,12 @@ import { empty } from "./widgets.js";
  * @property {boolean} [optional] The table leaves the column out while no row has a value.
  */
 
+/**
+ * `order` sorts in place of the value. The worst state has the least.
+ * @template Row
+ * @typedef {Column<Row> & {order?: (row: Row) => number}} SortedColumn
+ */
+
 const PAGE_ROWS = 100;
 const COLLATOR = new Intl.Collator("en", { numeric: true });
 
@@ -99,7 +105,7 @@ export function paged(label, rows, size, wanted, turn) {
 /**
  * With `search`, the table has a search box, and keeps its state in that page's address.
  * @template [Row=any]
- * @param {{label: string, columns: Column<Row>[], empty: Child, search?: Page}} options
+ * @param {{label: string, columns: SortedColumn<Row>[], empty: Child, search?: Page}} options
  */
 export function table({ label, columns, empty: reason, search }) {
   const state = { sort: search?.param("sort") ?? "", page: search?.param("page") ?? "" };
@@ -140,7 +146,8 @@ export function table({ label, columns, empty: reason, search }) {
             .includes(text),
         ),
     );
-    const value = columns.find((column) => column.title === state.sort.replace(/^-/, ""))?.value;
+    const sorted = columns.find((column) => column.title === state.sort.replace(/^-/, ""));
+    const value = sorted?.order ?? sorted?.value;
     const sign = state.sort.startsWith("-") ? -1 : 1;
     return value ? rows.sort((a, b) => sign * compare(value(a), value(b))) : rows;
   }

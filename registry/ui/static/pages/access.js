@@ -76,7 +76,7 @@ async function showOne(page, kind, mayWrite) {
     const row = await get(routeOf(kind, id));
     const actions = mayWrite &&
       !row.Home && [
-        !isBuiltIn && button("Delete", () => remove(kind, row), "danger"),
+        !isBuiltIn && button("Delete", () => remove(kind, id), "danger"),
         !(isBuiltIn && kind === KINDS.policies) && button("Edit", () => edit(page, kind, id), "primary"),
       ];
     const parent = link("access", { tab: kind.tab }, `All ${kind.tab}`);
@@ -124,35 +124,32 @@ function rightsOf({ Rules, Policies, Roles, ServiceIdentities, NodeIdentities, D
 async function edit(page, kind, id) {
   const route = routeOf(kind, id);
   const row = await get(route);
-  /** @param {Error} error */
-  async function explain(error) {
-    if ((await get(route)).ModifyIndex === row.ModifyIndex) throw error;
-    throw new Error(`Someone changed this ${kind.noun} meanwhile. Cancel, and edit it again.`);
-  }
   /** @param {Record<string, string>} values */
   async function save(values) {
     const json = { ...row, ...kind.read(values, row) };
-    const saved = await send("PUT", route, { query: { cas: row.ModifyIndex }, json }).catch(explain);
+    const saved = await send("PUT", route, { query: { cas: row.ModifyIndex }, json });
     if (rightsOf(saved) !== rightsOf(row))
       announce(`Saved the ${kind.noun} ${nameOf(row)}`, { tokens: true });
     await page.refresh();
   }
-  return dialog(`Edit ${kind.noun}`, "Save", save, await kind.fields(row));
+  return dialog(`Edit the ${kind.noun} ${nameOf(row)}`, "Save", save, await kind.fields(row));
 }
 
-/** @type {(kind: Kind, row: Row) => Promise<boolean>} */
-async function remove(kind, row) {
+/** @type {(kind: Kind, id: string) => Promise<boolean>} */
+async function remove(kind, id) {
+  const row = await get(routeOf(kind, id));
   const isToken = kind === KINDS.tokens;
   const held = isToken ? await holdingsOf(idOf(row)) : {};
   async function submit() {
     // Servers of 0.5.0 revoke only with the parameter.
-    await send("DELETE", routeOf(kind, idOf(row)), { query: isToken ? { credentials: "revoke" } : {} });
+    const query = { cas: row.ModifyIndex, credentials: isToken && "revoke" };
+    await send("DELETE", routeOf(kind, idOf(row)), { query });
     const loss = held.Credentials?.length ? { tokens: true, revocations: true } : { tokens: true };
     announce(`Deleted the ${kind.noun} ${nameOf(row)}`, loss);
     go("access", { tab: kind.tab });
   }
   return dialog(
-    `Delete ${kind.noun}`,
+    `Delete the ${kind.noun} ${nameOf(row)}`,
     held.Credentials?.length ? "Delete and revoke" : "Delete",
     submit,
     listed("warn", "These instances and certificates are revoked, and their calls fail:", held.Credentials),

@@ -24,8 +24,8 @@ export default async function ca(page) {
     body,
   );
   await page.poll(async () => {
-    /** @type {[{TrustDomain: string, Roots: Root[]}, Settings | null]} */
-    const [{ TrustDomain, Roots }, settings] = await Promise.all([
+    /** @type {[{TrustDomain: string, ActiveRootID: string, Roots: Root[]}, Settings | null]} */
+    const [{ TrustDomain, ActiveRootID, Roots }, settings] = await Promise.all([
       get("connect/ca/roots"),
       mayRead ? get(SETTINGS) : null,
     ]);
@@ -37,7 +37,7 @@ export default async function ca(page) {
           button("Edit settings", () => edit(page, settings)),
           settings.State.Rotation === "steady" &&
             !chain &&
-            button("Rotate the root", () => rotate(page, settings)),
+            button("Rotate the root", () => rotate(page, settings, ActiveRootID)),
         ],
     );
     redraw(
@@ -138,13 +138,15 @@ function edit(page, { Config, ModifyIndex }) {
     "CA settings",
     "Save",
     save,
-    field("Leaf lifetime", "LeafCertTTL", { value: Config.LeafCertTTL, required: true }),
+    field("Leaf lifetime", "LeafCertTTL", { api: "LeafCertTTL", value: Config.LeafCertTTL, required: true }),
     field("Root lifetime", "RootCertTTL", {
+      api: "RootCertTTL",
       value: Config.RootCertTTL,
       required: true,
       hint: "Applies to the next root.",
     }),
     field("Signatures per second", "rate", {
+      api: "CSRMaxPerSecond",
       value: Config.CSRMaxPerSecond,
       type: "number",
       required: true,
@@ -153,10 +155,9 @@ function edit(page, { Config, ModifyIndex }) {
   );
 }
 
-/** @type {(page: Page, settings: Settings) => Promise<boolean>} */
-function rotate(page, { ModifyIndex }) {
-  const text =
-    "The CA creates a new root, and every sidecar renews its certificate. The old root stays trusted until its leaves expire.";
+/** @type {(page: Page, settings: Settings, rootId: string) => Promise<boolean>} */
+function rotate(page, { ModifyIndex }, rootId) {
+  const text = `The CA replaces the root ${rootId}, and every sidecar renews its certificate. The old root stays trusted until its leaves expire.`;
   return confirm("Rotate the root", text, "Rotate", async () => {
     await send("PUT", SETTINGS, { query: { rotate: true, cas: ModifyIndex }, json: {} });
     await page.refresh();

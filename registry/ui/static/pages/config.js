@@ -1,20 +1,22 @@
 /** Config entries: the list, and with `?kind=&name=` the editor. `?kind=` alone starts a new entry. */
 
-import { ApiError, get, path, send } from "../lib/api.js";
-import { openChange, planView } from "../lib/changes.js";
+import { ApiError, get, path, send, unless } from "../lib/api.js";
+import { ownerNotice, planView } from "../lib/changes.js";
 import { announce } from "../lib/confirmations.js";
 import { confirm, dialog } from "../lib/dialog.js";
 import { h, redraw } from "../lib/dom.js";
-import { field, form } from "../lib/form.js";
+import { field, form, valuesOf } from "../lib/form.js";
 import { go, link } from "../lib/router.js";
-import { grid, table } from "../lib/table.js";
-import { button, card, code, heading, notice, time } from "../lib/widgets.js";
+import { table } from "../lib/table.js";
+import { button, card, code, heading, notice } from "../lib/widgets.js";
+import { historyCard, recentChanges, watchNotice } from "./config/history.js";
 
 /** @import { Page } from "../lib/router.js" */
 /** @typedef {{Kind: string, OnlyName: string, MayCreate: boolean, Entries: {Name: string, MayWrite: boolean}[]}} Kind */
 /** @typedef {{Kind: string, Name: string}} Entry */
 /** @typedef {{Type: string, Status: string, Reason: string, Message: string}} Condition */
-/** @typedef {{Number: number, Time: string, Actor: string, Note: string}} Change */
+/** @typedef {{Text: string, Since: number}} Source */
+/** @typedef {{number: number, entry: any, source: any, mayWrite: boolean}} Version A deleted entry has nulls. */
 
 const WATCH = "2m";
 const CHANGED = "Someone changed this entry after you opened it. Reload the page to see the new version.";
@@ -33,6 +35,7 @@ export default async function config(page) {
 /** @param {Page} page */
 async function showList(page) {
   const actions = h("div");
+  const recent = h("div");
   const list = table({
     label: "Config entries",
     empty: "There is no config entry that your token may read.",
@@ -45,9 +48,11 @@ async function showList(page) {
   page.show(
     heading("Config entries", { about: "The rules for routing, resilience and gateways.", actions }),
     list.element,
+    recent,
   );
   await page.poll(async () => {
-    const kinds = await readKinds();
+    const [kinds, changes] = await Promise.all([readKinds(), recentChanges()]);
+    redraw(recent, historyCard(page, "Recent changes", changes));
     const options = kinds.filter((kind) => kind.MayCreate).map((kind) => kind.Kind);
     const choose = () =>
       dialog(
@@ -75,35 +80,65 @@ async function showNew(page, { Kind, MayCreate }) {
 }
 
 /** @type {(page: Page, kind: Kind) => Promise<void>} */
-async function showEntry(page, { Kind, Entries }) {
+async function showEntry(page, { Kind }) {
   const name = page.param("name");
-  const [entry, source, changes] = await Promise.all([
-    get(path`config/${Kind}/${name}`),
-    get(path`internal/ui/config-text/${Kind}/${name}`),
-    get("mesh/changes", { kind: Kind, name, limit: 10 }),
+  const body = h("div", { class: "stack" });
+  /** @type {Version | undefined} */
+  let stored;
+  /** @type {{from: Version, form: HTMLFormElement} | undefined} */
+  let draft;
+
+  /**
+   * The editor follows the stored entry, unless the user has typed in it.
+   * @param {Version} latest
+   */
+  function editorFor(latest) {
+    const isEdited = draft && valuesOf(draft.form).body !== draft.from.source.Text;
+    if (!draft || (draft.from !== latest && !isEdited))
+      draft = { from: latest, form: editor(latest.source, latest.entry) };
+    const discard = button("Discard my edit", () => go("config", { kind: Kind, name }), "link");
+    return [
+      draft.from !== latest && notice("warn", "The entry has changed since you began to edit. ", discard),
+      draft.form,
+    ];
+  }
+
+  await page.poll(async () => {
+    const changes = await recentChanges(Kind, name);
+    const number = changes[0]?.Number ?? stored?.number ?? 0; // the history forgets old changes
+    if (stored?.number !== number) stored = await readVersion(Kind, name, number);
+    const { entry, source, mayWrite } = stored;
+    const exists = entry && source;
+    if (!exists && !changes.length) throw new ApiError(404, `There is no ${Kind} named ${name}.`);
+    const actions = mayWrite && button("Delete", () => remove(page, entry, number), "danger");
+    redraw(
+      body,
+      heading(name, { about: Kind, parent: link("config", {}, "Config entries"), actions }),
+      h(
+        "div",
+        { class: "stack", role: "status", "data-key": "notices" },
+        watchNotice(changes),
+        !exists && notice("info", "This entry is deleted. Undo its last change to restore it."),
+        entry?.Status?.Conditions?.map(condition),
+        ownerNotice(source?.Owner),
+      ),
+      exists && card(null, mayWrite ? editorFor(stored) : code(source.Text)),
+      historyCard(page, "History", changes),
+    );
+  });
+  page.show(body);
+}
+
+/** @type {(kind: string, name: string, number: number) => Promise<Version>} */
+async function readVersion(kind, name, number) {
+  const [entry, source, kinds] = await Promise.all([
+    unless([404], get(path`config/${kind}/${name}`)),
+    unless([404], get(path`internal/ui/config-text/${kind}/${name}`)),
+    readKinds(),
   ]);
-  const mayWrite = Entries.some((listed) => listed.Name === name && listed.MayWrite);
-  const actions = mayWrite && button("Delete", () => remove(entry, entry.ModifyIndex), "danger");
-  const open = async (/** @type {number} */ number) => (await openChange(number)) && go("config");
-  /** @type {import("../lib/table.js").Column<Change>[]} */
-  const columns = [
-    {
-      title: "Change",
-      value: (change) => `${change.Number}`,
-      cell: (change) => button(`Change ${change.Number}`, () => open(change.Number)),
-    },
-    { title: "When", value: (change) => change.Time, cell: (change) => time(change.Time) },
-    { title: "By", value: (change) => change.Actor },
-    { title: "Note", value: (change) => change.Note },
-  ];
-  page.show(
-    heading(name, { about: Kind, parent: link("config", {}, "Config entries"), actions }),
-    entry.Status?.Conditions?.map(condition),
-    source.Owner &&
-      notice("info", `${source.Owner} applies this entry from files, which must follow an edit.`),
-    card(null, mayWrite ? editor(source, entry) : code(source.Text)),
-    changes.length > 0 && card("History", grid("History", columns, changes)),
-  );
+  const names = kinds.find((candidate) => candidate.Kind === kind)?.Entries ?? [];
+  const mayWrite = Boolean(entry) && names.some((listed) => listed.Name === name && listed.MayWrite);
+  return { number, entry, source, mayWrite };
 }
 
 /** @param {Condition} state */
@@ -111,7 +146,7 @@ const condition = (state) =>
   notice("info", `${state.Type}: ${state.Status}. ${state.Message || state.Reason}`);
 
 /**
- * @param {{Text: string, Since: number}} source
+ * @param {Source} source
  * @param {Entry} [entry] Absent for a new entry.
  */
 function editor({ Text, Since }, entry) {
@@ -134,11 +169,17 @@ function editor({ Text, Since }, entry) {
         json: { ...json, Watch: watch ? WATCH : "" },
       }).catch(explain);
       go("config", { kind: Kind, name: Name });
-      announce(`Saved ${Kind} ${Name}`, { entry: [`${Kind}/${Name}`] });
+      announce(
+        `Saved ${Kind} ${Name}`,
+        {
+          entry: [`${Kind}/${Name}`],
+        },
+        watch && "its watch may still undo it",
+      );
     }
 
     const guard = field(`Undo if calls fail or are denied within ${WATCH}`, "watch", { type: "checkbox" });
-    await dialog("Plan", "Save", save, planView(plan), field("Note", "note"), guard);
+    await dialog(`Plan for ${Kind} ${Name}`, "Save", save, planView(plan), field("Note", "note"), guard);
   }
 
   return form("Show plan", review, field("Entry as HCL or JSON", "body", { value: Text, rows: 20 }));
@@ -149,11 +190,12 @@ function explain(error) {
   throw error instanceof ApiError && error.status === 409 ? new Error(CHANGED) : error;
 }
 
-/** @type {(entry: Entry, cas: number) => Promise<boolean>} */
-function remove({ Kind, Name }, cas) {
-  return confirm("Delete entry", `The sidecars stop applying ${Kind} ${Name}.`, "Delete", async () => {
+/** @type {(page: Page, entry: Entry & {ModifyIndex: number}, change: number) => Promise<boolean>} */
+function remove(page, { Kind, Name, ModifyIndex: cas }, change) {
+  const text = `The sidecars stop applying it${change ? `, as change ${change} left it` : ""}. Its history can restore it.`;
+  return confirm(`Delete ${Kind} ${Name}`, text, "Delete", async () => {
     if (!(await send("DELETE", path`config/${Kind}/${Name}`, { query: { cas } }))) throw new Error(CHANGED);
     announce(`Deleted ${Kind} ${Name}`, { entry: [`${Kind}/${Name}`] });
-    go("config");
+    await page.refresh();
   });
 }

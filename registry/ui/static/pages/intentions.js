@@ -8,10 +8,10 @@ import { table } from "../lib/table.js";
 import { button, heading, time } from "../lib/widgets.js";
 import { editIntention, newIntention } from "./intentions/editor.js";
 import { matrix } from "./intentions/matrix.js";
-import { actionBadge, actionOf, nameOf, sourceOf } from "./intentions/rules.js";
+import { actionBadge, actionOf, nameOf, ownerOf, sourceOf } from "./intentions/rules.js";
 
 /** @import { Page } from "../lib/router.js" */
-/** @import { Intention } from "./intentions/rules.js" */
+/** @import { Intention, Listing } from "./intentions/rules.js" */
 
 /** @param {Page} page */
 export default async function intentions(page) {
@@ -42,12 +42,7 @@ export default async function intentions(page) {
           service.ConnectedWithProxy || service.ConnectedWithGateway || service.Kind === "ingress-gateway",
       )
       .map((service) => service.Name);
-    await view.update(
-      listing.Intentions,
-      names,
-      { ...listing.Defaults, "*": listing.Default },
-      listing.OfMembers ?? [],
-    );
+    await view.update(listing, names);
     redraw(actions, listing.MayCreate && button("New intention", () => newIntention(page, names), "primary"));
   }, LIST_POLL_MS);
 
@@ -60,7 +55,7 @@ export default async function intentions(page) {
  * @param {(source: string, destination: string) => unknown} edit
  */
 function list(page, edit) {
-  /** @type {import("../lib/table.js").Column<Intention>[]} */
+  /** @type {import("../lib/table.js").Column<Intention & {owner: string}>[]} */
   const columns = [
     {
       title: "Intention",
@@ -70,6 +65,7 @@ function list(page, edit) {
     },
     { title: "Action", value: actionOf, cell: (intention) => actionBadge(actionOf(intention)) },
     { title: "Description", value: (intention) => intention.Description },
+    { title: "Owner", optional: true, value: (intention) => intention.owner },
     { title: "Precedence", numeric: true, value: (intention) => intention.Precedence },
     {
       title: "Changed",
@@ -78,10 +74,17 @@ function list(page, edit) {
       cell: (intention) => time(intention.UpdatedAt),
     },
   ];
-  return table({
+  const { element, update } = table({
     label: "Intentions",
     columns,
     search: page,
     empty: "No intention exists, or your token may read none.",
   });
+  /** @param {Listing} listing */
+  const withOwners = (listing) =>
+    listing.Intentions.map((intention) => ({
+      ...intention,
+      owner: ownerOf(listing, intention.DestinationName),
+    }));
+  return { element, update: (/** @type {Listing} */ listing) => update(withOwners(listing)) };
 }

@@ -165,7 +165,7 @@ function create(prefix) {
 
 /** @param {Entry} entry */
 function remove({ Key, ModifyIndex }) {
-  return confirm("Delete key", `You cannot undo the deletion of ${Key}.`, "Delete", async () => {
+  return confirm(`Delete the key ${Key}`, "You cannot undo this.", "Delete", async () => {
     if (!(await send("DELETE", path`kv/${Key}`, { query: { cas: ModifyIndex } }))) throw new Error(CHANGED);
     go("keys", { prefix: foldersAbove(Key).join("") });
   });
@@ -173,9 +173,14 @@ function remove({ Key, ModifyIndex }) {
 
 /** @param {string} prefix */
 function removeFolder(prefix) {
-  return confirm("Delete folder", `This deletes every key that begins with ${prefix}`, "Delete", async () => {
-    if (prefix.startsWith("/")) await transact("delete-tree", prefix);
-    else await send("DELETE", path`kv/${prefix}`, { query: { recurse: true } });
-    go("keys", { prefix: foldersAbove(prefix).join("") });
-  });
+  return confirm(
+    `Delete the folder ${prefix}`,
+    `This deletes every key that begins with ${prefix}`,
+    "Delete",
+    async () => {
+      if (prefix.startsWith("/")) await transact("delete-tree", prefix);
+      else await send("DELETE", path`kv/${prefix}`, { query: { recurse: true } });
+      go("keys", { prefix: foldersAbove(prefix).join("") });
+    },
+  );
 }

@@ -11,6 +11,8 @@ import { severity } from "./nodes.js";
 /** @import { Page } from "../lib/router.js" */
 /** @typedef {{Status: string, ServiceID: string}} Check */
 
+const SICK = 1.5; // the severity of failing calls: between a warning and a critical check
+
 /** @param {Page} page */
 export default async function node(page) {
   const name = page.param("name");
@@ -75,6 +77,7 @@ function instanceTable() {
       {
         title: "Health",
         value: (instance) => instance.calls?.State ?? instance.Status,
+        order: (instance) => -Math.max(severity(instance), instance.calls ? SICK : 0),
         cell: (instance) => instanceBadge(instance.Status, instance.calls),
       },
       { title: "Port", value: (instance) => instance.SocketPath ?? (instance.Port || "") },
@@ -93,7 +96,12 @@ function checkTable() {
         value: (check) => check.Name,
         cell: (check) => [check.Name, h("div", { class: "muted" }, check.Notes)],
       },
-      { title: "Status", value: (check) => check.Status, cell: (check) => health(check.Status) },
+      {
+        title: "Status",
+        value: (check) => check.Status,
+        order: (check) => -severity(check),
+        cell: (check) => health(check.Status),
+      },
       { title: "Instance", value: (check) => check.ServiceID || "all" },
       { title: "Last output", cell: (check) => check.Output && code(check.Output) },
     ],

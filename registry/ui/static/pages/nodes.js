@@ -25,9 +25,19 @@ export default async function nodes(page) {
         value: (node) => node.Node,
         cell: (node) => link("node", { name: node.Node }, node.Node),
       },
-      { title: "Health", value: (node) => node.Status, cell: (node) => health(node.Status) },
+      {
+        title: "Health",
+        value: (node) => node.Status,
+        order: (node) => -severity(node),
+        cell: (node) => health(node.Status),
+      },
       { title: "Address", value: (node) => node.Address },
-      { title: "Instances", value: failing, cell: (node) => instances(node.Instances) },
+      {
+        title: "Instances",
+        value: failing,
+        order: (node) => -failing(node),
+        cell: (node) => instances(node.Instances),
+      },
     ],
   });
   page.show(heading("Nodes", { about: "The machines of this datacenter." }), list.element);

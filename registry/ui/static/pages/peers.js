@@ -7,6 +7,7 @@ import { h, redraw } from "../lib/dom.js";
 import { field } from "../lib/form.js";
 import { duration, messageOf, millis } from "../lib/format.js";
 import { may } from "../lib/rights.js";
+import { offerOverride } from "../lib/refusals.js";
 import { link } from "../lib/router.js";
 import { handOver } from "../lib/secret.js";
 import { table } from "../lib/table.js";
@@ -18,6 +19,7 @@ import { badge, button, card, empty, facts, heading, health, notice, tags, time 
 /** @type {Record<string, Tone>} */
 const TONES = { ACTIVE: "good", FAILING: "bad", PENDING: "info", ESTABLISHING: "info" };
 const POLL_MS = 5000;
+const INHERIT = "Inherit these rules";
 
 /** @param {Page} page */
 export default async function peers(page) {
@@ -66,7 +68,7 @@ export default async function peers(page) {
 }
 
 /** @type {(page: Page, peering: any, mayWrite: boolean) => HTMLElement} */
-function peer(page, { Name, State, Remote, StreamStatus, Link }, mayWrite) {
+function peer(page, { Name, State, Remote, StreamStatus, Link, ModifyIndex }, mayWrite) {
   const shared = Link.SharedRoles;
   return card(
     `Peer ${Name}`,
@@ -91,7 +93,7 @@ function peer(page, { Name, State, Remote, StreamStatus, Link }, mayWrite) {
       h(
         "div",
         {},
-        button(`Delete ${Name}`, () => remove(page, Name), "danger"),
+        button(`Delete ${Name}`, () => remove(page, Name, ModifyIndex), "danger"),
       ),
   );
 }
@@ -100,13 +102,19 @@ function peer(page, { Name, State, Remote, StreamStatus, Link }, mayWrite) {
 const warnings = ({ Warnings = [] }) => Warnings.map((warning) => notice("warn", warning));
 
 const nameField = () =>
-  field("Peer name", "PeerName", { required: true, hint: "What this cluster calls the other one." });
+  field("Peer name", "PeerName", {
+    api: "PeerName",
+    required: true,
+    hint: "What this cluster calls the other one.",
+  });
 
 /** @param {Page} page */
 async function invite(page) {
   let created = { PeeringToken: "", Warnings: [] };
-  /** @param {Record<string, string>} json */
-  const create = async (json) => (created = await send("POST", "peering/token", { json }));
+  /** @type {(values: Record<string, string>, isOverride: boolean) => Promise<void>} */
+  async function create(json, inherit) {
+    created = await send("POST", "peering/token", { json, query: { inherit } }).catch(offerOverride(INHERIT));
+  }
   if (!(await dialog("Invite a peer", "Create token", create, nameField()))) return;
   page.refresh();
   await handOver(
@@ -119,12 +127,13 @@ async function invite(page) {
 
 /** @param {Page} page */
 function accept(page) {
-  /** @param {Record<string, string>} json */
-  async function submit(json) {
-    const establish = () => send("POST", "peering/establish", { json });
-    const notices = warnings(await send("POST", "peering/establish", { json, query: { "dry-run": true } }));
+  /** @type {(values: Record<string, string>, isOverride: boolean) => Promise<void>} */
+  async function submit(json, inherit) {
+    const establish = () => send("POST", "peering/establish", { json, query: { inherit } });
+    const trial = send("POST", "peering/establish", { json, query: { inherit, "dry-run": true } });
+    const notices = warnings(await trial.catch(offerOverride(INHERIT)));
     await (notices.length
-      ? dialog("Exports for this peer exist", "Peer anyway", establish, notices)
+      ? dialog(`Peer with ${json.PeerName}`, "Peer anyway", establish, notices)
       : establish());
     await page.refresh();
   }
@@ -133,18 +142,18 @@ function accept(page) {
     "Establish",
     submit,
     nameField(),
-    field("Peering token", "PeeringToken", { type: "password", required: true }),
+    field("Peering token", "PeeringToken", { api: "PeeringToken", type: "password", required: true }),
   );
 }
 
-/** @type {(page: Page, name: string) => Promise<boolean>} */
-function remove(page, name) {
+/** @type {(page: Page, name: string, cas: number) => Promise<boolean>} */
+function remove(page, name, cas) {
   return confirm(
-    "Delete peering",
+    `Delete the peering ${name}`,
     `All calls to and from ${name} fail. A new peering needs a new token.`,
     "Delete",
     async () => {
-      await send("DELETE", path`peering/${name}`);
+      await send("DELETE", path`peering/${name}`, { query: { cas } });
       announce(`Deleted the peering ${name}`, { service: ["*"], tokens: true });
       await page.refresh();
     },

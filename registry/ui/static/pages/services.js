@@ -8,15 +8,16 @@ import { FIGURES, healthy, notes, onset, rank, serviceLink, stateBadge } from ".
 import { firstTags, heading } from "../lib/widgets.js";
 
 /** @import { Summary } from "../lib/catalog.js" */
-/** @import { Column } from "../lib/table.js" */
+/** @import { SortedColumn } from "../lib/table.js" */
 /** @import { Graph, Service } from "../lib/traffic.js" */
 
-/** @type {Column<Partial<Summary> & Service>[]} */
+/** @type {SortedColumn<Partial<Summary> & Service>[]} */
 const COLUMNS = [
   { title: "Service", value: (service) => service.Name, cell: (service) => serviceLink(service.Name) },
   {
     title: "State",
     value: (service) => service.State,
+    order: rank,
     cell: (service) => [
       h("span", { title: service.Why }, stateBadge(service)),
       service.Origin && h("small", { class: "remark onset bad" }, onset(service)),

@@ -9,7 +9,10 @@ import { badge, code, heading, notice, stats, time } from "../lib/widgets.js";
 
 /** @import { Page } from "../lib/router.js" */
 /** @import { Tone } from "../lib/widgets.js" */
-/** @typedef {{State: string, Version: string, Refused: string, CertificateExpires: string, Gaps: string[]}} Sidecar */
+/**
+ * @typedef {Record<"Instance" | "Service" | "State" | "Version" | "Server" | "Since", string> &
+ * {Refused: string, CertificateExpires: string, Gaps: string[]}} Sidecar
+ */
 
 const POLL_MS = 5000; // the server asks all other servers
 
@@ -31,7 +34,12 @@ export default async function sidecars(page) {
         value: (sidecar) => sidecar.Service,
         cell: (sidecar) => link("service", { name: sidecar.Service }, sidecar.Service),
       },
-      { title: "State", value: (sidecar) => sidecar.State, cell: state },
+      {
+        title: "State",
+        value: (sidecar) => sidecar.State,
+        order: (sidecar) => STATES.indexOf(sidecar.State),
+        cell: state,
+      },
       { title: "Version", value: (sidecar) => sidecar.Version },
       {
         title: "Certificate expires",

@@ -61,7 +61,11 @@ export async function grantFields(grants, groups) {
   const value = grants.ServiceIdentities?.map((identity) => identity.ServiceName).join(", ");
   return [
     await Promise.all(groups.map((group) => choices(group, grants[group] ?? []))),
-    field("Service identities", "services", { value, hint: "Service names, separated by commas." }),
+    field("Service identities", "services", {
+      api: "ServiceIdentities",
+      value,
+      hint: "Service names, separated by commas.",
+    }),
   ];
 }
 

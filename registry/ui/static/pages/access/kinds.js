@@ -58,7 +58,10 @@ export const KINDS = {
     fields: async (row) => [
       description(row),
       !row.AccessorID &&
-        field("Lifetime", "ttl", { hint: "Such as 8h. Without one, the token never expires." }),
+        field("Lifetime", "ttl", {
+          api: "ExpirationTTL",
+          hint: "Such as 8h. Without one, the token never expires.",
+        }),
       await grantFields(row, ["Policies", "Roles"]),
     ],
     read: (values, row) => ({

@@ -1,6 +1,7 @@
 /** The dialog for one intention. Before the user saves, it shows what the change would have done. */
 
 import { get, send, unless } from "../../lib/api.js";
+import { ownerNotice } from "../../lib/changes.js";
 import { announce } from "../../lib/confirmations.js";
 import { dialog, inform } from "../../lib/dialog.js";
 import { h, redraw } from "../../lib/dom.js";
@@ -8,7 +9,7 @@ import { field, valuesOf } from "../../lib/form.js";
 import { clock, messageOf, plural, withLocalTimes } from "../../lib/format.js";
 import { may } from "../../lib/rights.js";
 import { code, facts, notice, toast } from "../../lib/widgets.js";
-import { actionBadge, actionOf, pairName } from "./rules.js";
+import { actionBadge, actionOf, decider, ownerOf, pairName, sourceOf } from "./rules.js";
 
 /** @import { Values } from "../../lib/form.js" */
 /** @import { Page } from "../../lib/router.js" */
@@ -18,6 +19,7 @@ import { actionBadge, actionOf, pairName } from "./rules.js";
 /** @typedef {{Summary: string, Since: string, WouldDeny: number, Notes: string[], Edges: Effect[]}} Preview */
 
 const EXACT = "connect/intentions/exact";
+const SUMMARIES = "internal/ui/intention-summaries";
 const ACTIONS = { allow: "Allow", deny: "Deny", permissions: "Decide by request" };
 const EXAMPLE = [{ Action: "allow", HTTP: { PathPrefix: "/", Methods: ["GET"] } }];
 const EFFECTS_MAX = 8;
@@ -35,17 +37,27 @@ const read = (pair) => unless([404], get(EXACT, pair));
  */
 export async function editIntention(page, source, destination) {
   const pair = { source, destination };
-  const [old, writable] = await Promise.all([read(pair), may("intention", destination, "write")]);
+  const [old, writable, listing] = await Promise.all([
+    read(pair),
+    may("intention", destination, "write"),
+    get(SUMMARIES),
+  ]);
+  const { action, origin, rule } = decider(listing)(source, destination);
+  const inherited =
+    !old &&
+    rule &&
+    !rule.Action &&
+    (await read({ source: sourceOf(rule), destination: rule.DestinationName }));
   if (page.signal.aborted) return;
   const title = pairName(source, destination);
+  const isKnown = await may("intention", destination, "read");
   const absent =
     !old &&
-    h(
-      "p",
-      { class: "muted" },
-      "This pair has no intention of its own. A group, a wildcard or the default policy decides.",
-    );
-  if (writable) return open(page, title, old, () => pair, absent);
+    isKnown &&
+    h("p", {}, "This pair has no intention of its own. Now: ", actionBadge(action), ` ${origin}.`);
+  const draft = old || inherited || { Action: action === "allow" || action === "audit" ? "allow" : "deny" };
+  if (writable)
+    return open(page, title, old, draft, () => pair, [absent, ownerNotice(ownerOf(listing, destination))]);
   await inform(
     title,
     absent,
@@ -68,13 +80,22 @@ export function newIntention(page, services) {
   const ends = h(
     "div",
     { class: "fields" },
-    field("Caller", "source", { ...options, hint: "A name, name@peer, name@group:name, or * for all." }),
-    field("Destination", "destination", { ...options, hint: "A name, or * for all." }),
+    field("Caller", "source", {
+      ...options,
+      api: "SourceName",
+      hint: "A name, name@peer, name@group:name, or * for all.",
+    }),
+    field("Destination", "destination", {
+      ...options,
+      api: "DestinationName",
+      hint: "A name, or * for all.",
+    }),
   );
   return open(
     page,
     "New intention",
     null,
+    { Action: "allow" },
     (values) => ({ source: values.source.trim(), destination: values.destination.trim() }),
     ends,
   );
@@ -84,17 +105,18 @@ export function newIntention(page, services) {
  * @param {Page} page
  * @param {string} title
  * @param {Intention | null} old
+ * @param {{Action: string, Permissions?: object[]}} draft What the form begins with.
  * @param {(values: Values) => Pair} pairOf
  * @param {import("../../lib/dom.js").Child} introduction
  */
-async function open(page, title, old, pairOf, introduction) {
+async function open(page, title, old, draft, pairOf, introduction) {
   const action = field("Action", "action", {
-    value: old ? old.Action || "permissions" : "allow",
+    value: draft.Action || "permissions",
     options: old ? { ...ACTIONS, delete: "Delete this intention" } : ACTIONS,
   });
   const permissions = field("Permissions", "permissions", {
     rows: 10,
-    value: JSON.stringify(old?.Permissions ?? EXAMPLE, null, 2),
+    value: JSON.stringify(draft.Permissions ?? EXAMPLE, null, 2),
     hint: "A JSON list. The first permission that matches decides.",
   });
   const effect = h("div", { class: "stack preview", role: "status" });
@@ -178,16 +200,27 @@ async function save(pair, old, { action, permissions, description }) {
       `The intention ${name} ${old ? "has changed meanwhile" : "exists already"}. Cancel, and open it again.`,
     );
   }
+  const query = { ...pair, cas: old?.ModifyIndex ?? 0 };
   const loss = { service: [pair.destination] };
   if (action === "delete") {
-    await send("DELETE", EXACT, { query: pair });
+    await send("DELETE", EXACT, { query });
     if (old?.Action === "deny") return toast(`Deleted ${name}.`);
     return announce(`Deleted ${name}`, loss, await remainingAccess(pair));
   }
-  const decision = action === "permissions" ? { Permissions: JSON.parse(permissions) } : { Action: action };
-  await send("PUT", EXACT, { query: pair, json: { ...decision, Description: description, Meta: old?.Meta } });
+  const decision =
+    action === "permissions" ? { Permissions: parsePermissions(permissions) } : { Action: action };
+  await send("PUT", EXACT, { query, json: { ...decision, Description: description, Meta: old?.Meta } });
   if (action === "allow") toast(`Saved ${name}.`);
   else announce(`Saved ${name}`, loss, action === "deny" ? await remainingAccess(pair) : "");
+}
+
+/** @param {string} text */
+function parsePermissions(text) {
+  try {
+    return JSON.parse(text);
+  } catch (error) {
+    throw new Error(`Permissions is not valid JSON: ${messageOf(error)}`, { cause: error });
+  }
 }
 
 /**

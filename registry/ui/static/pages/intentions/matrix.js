@@ -5,9 +5,9 @@ import { searchBox } from "../../lib/form.js";
 import { may } from "../../lib/rights.js";
 import { compare, paged } from "../../lib/table.js";
 import { button, empty } from "../../lib/widgets.js";
-import { actionBadge, actionOf, deciding, nameOf, pairName, sourceOf } from "./rules.js";
+import { actionBadge, decider, nameOf, ownerOf, pairName, sourceOf } from "./rules.js";
 
-/** @import { Action, Intention, OfMember } from "./rules.js" */
+/** @import { Intention, Listing } from "./rules.js" */
 
 const ROWS = 25;
 const COLUMNS = 10;
@@ -23,30 +23,22 @@ export function matrix(page, edit) {
   const body = h("div", { class: "stack" });
   /** @type {Map<string, Intention>} */
   let rules = new Map();
-  /** @type {Map<string, Intention>} The rules, and those of groups under the names of their members. */
-  let inForce = new Map();
-  /** @type {string[]} */
-  let members = [];
+  /** @type {Listing} */
+  let listing = { Intentions: [], Default: null, Defaults: {} };
+  let decide = decider(listing);
   /** @type {string[]} */
   let services = [];
-  /** @type {Map<string, Action>} By destination; `*` stands for all others. */
-  let defaults = new Map();
   let drawings = 0;
 
   /**
-   * @param {Intention[]} intentions
+   * @param {Listing} latest
    * @param {string[]} names
-   * @param {Record<string, Action>} policy
-   * @param {OfMember[]} ofMembers
    */
-  async function update(intentions, names, policy, ofMembers) {
-    rules = new Map(intentions.map((intention) => [nameOf(intention), intention]));
-    inForce = new Map(rules);
-    for (const intention of ofMembers)
-      inForce.set(pairName(intention.Member, intention.DestinationName), intention);
-    members = ofMembers.map((intention) => intention.Member);
+  async function update(latest, names) {
+    listing = latest;
+    rules = new Map(listing.Intentions.map((intention) => [nameOf(intention), intention]));
+    decide = decider(listing);
     services = names;
-    defaults = new Map(Object.entries(policy));
     await draw();
   }
 
@@ -75,6 +67,7 @@ export function matrix(page, edit) {
       all.map((intention) => intention.DestinationName),
       "to",
     );
+    const members = listing.OfMembers?.map((intention) => intention.Member) ?? [];
     const sources = axis([...all.map(sourceOf), ...members], "from");
     // Most cells of a large matrix are empty, so names with a rule come to the first page.
     const searched = new Set(page.param("from") ? sources : []);
@@ -101,7 +94,7 @@ export function matrix(page, edit) {
       "tr",
       {},
       h("th", { scope: "col" }, "Caller ↓ Destination →"),
-      columns.shown.map((destination) => header("col", destination)),
+      columns.shown.map((destination) => header("col", destination, ownerOf(listing, destination))),
     );
     const lines = rows.shown.map((from) =>
       h(
@@ -133,16 +126,11 @@ export function matrix(page, edit) {
    */
   function cell(source, destination, readable) {
     const pair = pairName(source, destination);
-    const rule = deciding(inForce, source, destination);
-    const byDefault = defaults.get(destination) ?? defaults.get("*") ?? "unknown";
-    const fallback = source.includes("@") ? "deny" : byDefault; // a peer's service always needs an intention
-    const isOpen = !rule && source.includes("@group:");
-    const action = readable && !isOpen ? (rule ? actionOf(rule) : fallback) : "unknown";
-    const unruled = isOpen ? "see the rows of its members" : "by default";
-    const origin = rule ? `by intention ${nameOf(rule)}` : unruled;
+    const { action, origin } = readable
+      ? decide(source, destination)
+      : { action: /** @type {const} */ ("unknown"), origin: "your token may not read it" };
     const control = button(actionBadge(action), () => edit(source, destination));
-    control.title =
-      control.ariaLabel = `${pair}: ${action}, ${readable ? origin : "your token may not read it"}`;
+    control.title = control.ariaLabel = `${pair}: ${action}, ${origin}`;
     control.tabIndex = -1;
     return h("td", { "data-key": destination, class: rules.has(pair) ? "exact" : "inherited" }, control);
   }
@@ -166,8 +154,12 @@ export function matrix(page, edit) {
 /**
  * @param {"row" | "col"} scope
  * @param {string} name
+ * @param {string} [owner] Of the folder that has the intentions of this column.
  */
-const header = (scope, name) => h("th", { scope }, name === "*" ? "All services (*)" : name);
+function header(scope, name, owner) {
+  const remark = owner && h("small", { class: "remark" }, `owned by ${owner}`);
+  return h("th", { scope }, name === "*" ? "All services (*)" : name, remark);
+}
 
 /**
  * Moves `first` to the front, if `names` fill more than a page.

@@ -1,5 +1,6 @@
 /** The side panel. It shows the selected box or edge, or else everything that needs attention. */
 
+import { canaryBadge, listCanaries, reasonOf } from "../../lib/canaries.js";
 import { h, redraw } from "../../lib/dom.js";
 import { count, millis, percent, plural, rate } from "../../lib/format.js";
 import { instanceBadge, routeName, serviceDetail, trouble } from "../../lib/instances.js";
@@ -63,14 +64,21 @@ export function panel(page, select) {
     ];
   }
 
-  /** @param {Picture} picture */
-  function attention({ Boxes, Edges }) {
+  /**
+   * @param {Picture} picture
+   * @param {HTMLElement[]} stuck
+   */
+  function attention({ Boxes, Edges }, stuck) {
     const boxes = Boxes.filter((box) => box.Origin || box.State === "down" || healthy(box) < box.Instances);
     const parts = [...boxes, ...Edges.filter(isSick)].sort((a, b) => urgency(a) - urgency(b));
     const calm = Edges.length
       ? notice("good", "No edge is failing or denied.")
       : notice("idle", "No calls were measured.");
-    return [h("h2", {}, "Needs attention"), parts.length ? list(parts) : calm];
+    return [
+      h("h2", {}, "Needs attention"),
+      stuck.length > 0 && h("ul", { class: "findings" }, stuck),
+      parts.length ? list(parts) : !stuck.length && calm,
+    ];
   }
 
   /** @param {Picture} picture */
@@ -159,7 +167,11 @@ export function panel(page, select) {
   /** @param {Picture} picture */
   async function update(picture) {
     const part = find(picture, page.param("select"));
-    if (!part) return redraw(element, attention(picture), slowest(picture));
+    if (!part) {
+      const stuck = page.param("at") ? [] : await stuckCanaries();
+      if (find(picture, page.param("select"))) return; // the user chose one meanwhile
+      return redraw(element, attention(picture, stuck), slowest(picture));
+    }
     const details = "from" in part ? await edgeDetails(part) : await boxDetails(part, picture);
     if (part.ID !== page.param("select")) return; // the user chose another meanwhile
     redraw(
@@ -177,6 +189,24 @@ export function panel(page, select) {
   }
 
   return { element, update, selector };
+}
+
+/** The canaries that do harm now, and wait for a person. */
+async function stuckCanaries() {
+  const stuck = (await listCanaries()).filter((canary) => canary.Stuck);
+  return stuck.map((canary) => {
+    const title = link(
+      "service",
+      { name: canary.Name, tab: "canary" },
+      `Canary ${canary.ServiceSubset} of ${canary.Name}`,
+    );
+    return h(
+      "li",
+      {},
+      h("div", { class: "row spread" }, title, canaryBadge(canary)),
+      h("small", { class: "muted" }, reasonOf(canary)),
+    );
+  });
 }
 
 /**

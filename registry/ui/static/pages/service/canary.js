@@ -1,40 +1,40 @@
 /** A service's canary: its step, its evidence, its history, and the operator's buttons. */
 
-import { get, path, send } from "../../lib/api.js";
+import { ApiError, path, send } from "../../lib/api.js";
+import { canaryBadge, listCanaries, reasonOf, stateOf } from "../../lib/canaries.js";
 import { dialog } from "../../lib/dialog.js";
 import { h, redraw } from "../../lib/dom.js";
 import { field } from "../../lib/form.js";
 import { count, millis, percent } from "../../lib/format.js";
+import { offerOverride } from "../../lib/refusals.js";
 import { grid } from "../../lib/table.js";
-import { badge, button, card, empty, stats, time } from "../../lib/widgets.js";
+import { button, card, empty, notice, stats, time } from "../../lib/widgets.js";
 
+/** @import { Canary, CanaryEvent } from "../../lib/canaries.js" */
 /** @import { Tab } from "../service.js" */
-/** @typedef {{Time: string, Event: string, Weight?: number, Reason?: string}} CanaryEvent */
-/** @typedef {{Requests: number, ErrorRate: number, P99Ms: number}} Figures */
-/**
- * @typedef {object} Canary
- * @property {string} ServiceSubset
- * @property {number[]} Steps
- * @property {number} Weight
- * @property {number} [MaxErrorPercent]
- * @property {string} [MaxP99]
- * @property {{Phase?: string, History?: CanaryEvent[]}} [Status]
- * @property {Figures & {Old?: Figures, Waiting: number, Next: string}} [Live]
- */
 
-/** @type {Record<string, import("../../lib/widgets.js").Tone>} */
-const TONES = { running: "info", paused: "warn", promoted: "good", "rolled-back": "bad" };
-
+/** A safe command gives the new version no more calls, so it holds even if the canary has taken a step. */
 const ACTIONS = [
-  { label: "Pause", phases: ["running"], effect: "The canary stays at this step, unless it does harm." },
-  { label: "Resume", phases: ["paused"], effect: "The leader judges this step again." },
   {
+    command: "pause",
+    label: "Pause",
+    isSafe: true,
+    effect: "The canary stays at this step, unless it does harm.",
+  },
+  { command: "resume", label: "Resume", isSafe: false, effect: "The leader judges this step again." },
+  {
+    command: "promote",
     label: "Promote",
-    phases: ["running", "paused"],
+    isSafe: false,
     effect: "The canary jumps to its last step without evidence.",
   },
-  { label: "Abort", phases: ["running", "paused"], effect: "The original splitter returns." },
-  { label: "Roll back", phases: ["promoted"], effect: "All requests return to the old version." },
+  { command: "abort", label: "Abort", isSafe: true, effect: "The original splitter returns." },
+  {
+    command: "rollback",
+    label: "Roll back",
+    isSafe: true,
+    effect: "All requests return to the old version.",
+  },
 ];
 
 /** @type {import("../../lib/table.js").Column<CanaryEvent>[]} */
@@ -48,7 +48,7 @@ const HISTORY = [
 /** @param {Tab} tab */
 export default async function canary(tab) {
   await tab.page.poll(async () => {
-    const [rollout] = await get("mesh/canaries", { service: tab.name });
+    const [rollout] = await listCanaries(tab.name);
     redraw(
       tab.body,
       rollout
@@ -66,11 +66,12 @@ export default async function canary(tab) {
  * @param {Tab} tab
  * @param {Canary} canary
  */
-function view(tab, { ServiceSubset, Steps, Weight, Status, Live, MaxErrorPercent, MaxP99 }) {
+function view(tab, canary) {
+  const { Steps, Weight, Status, Live, MaxErrorPercent, MaxP99 } = canary;
   const old = Live?.Old?.Requests ? Live.Old : undefined;
   const errorLimit = MaxErrorPercent === undefined ? undefined : `${MaxErrorPercent}%`;
-  const phase = Status?.Phase ?? "running";
-  const actions = ACTIONS.filter((action) => tab.rights.write && action.phases.includes(phase));
+  const state = stateOf(canary);
+  const actions = tab.rights.write ? offered(canary) : [];
   const steps = Steps.map((weight) =>
     h(
       "li",
@@ -84,20 +85,17 @@ function view(tab, { ServiceSubset, Steps, Weight, Status, Live, MaxErrorPercent
       h(
         "div",
         { class: "row spread" },
+        h("div", { class: "row" }, h("h2", {}, share(canary)), canaryBadge(canary)),
         h(
           "div",
           { class: "row" },
-          h("h2", {}, `${ServiceSubset} takes ${Weight}% of the requests`),
-          badge(TONES[phase] ?? "idle", phase),
-        ),
-        h(
-          "div",
-          { class: "row" },
-          actions.map((action) => button(action.label, () => act(tab, action))),
+          actions.map((action) => button(action.label, () => act(tab, canary, action))),
         ),
       ),
-      h("ol", { class: "steps", "aria-label": "Steps" }, steps),
-      Live && h("p", { class: "muted" }, Live.Next),
+      state !== "ended" && h("ol", { class: "steps", "aria-label": "Steps" }, steps),
+      canary.Stuck
+        ? notice("bad", h("strong", {}, "The leader cannot roll this canary back. "), reasonOf(canary))
+        : h("p", { class: "muted" }, Live ? Live.Next : reasonOf(canary)),
     ),
     Live &&
       stats([
@@ -113,6 +111,21 @@ function view(tab, { ServiceSubset, Steps, Weight, Status, Live, MaxErrorPercent
   ];
 }
 
+/** @param {Canary} canary */
+function share({ ServiceSubset, Weight, LeastWeight }) {
+  if (LeastWeight === undefined) return `${ServiceSubset} takes ${Weight}% of the requests`;
+  return `${ServiceSubset} takes ${LeastWeight}% to ${Weight}% of the requests, by route`;
+}
+
+/**
+ * The server says which commands apply. While Abort does, Roll back adds nothing.
+ * @param {Canary} canary
+ */
+function offered({ Commands = [] }) {
+  const commands = Commands.includes("abort") ? Commands.filter((name) => name !== "rollback") : Commands;
+  return ACTIONS.filter((action) => commands.includes(action.command));
+}
+
 /**
  * A figure's label, with its limit or the old version's value.
  * @param {string} label
@@ -126,15 +139,34 @@ function against(label, limit, old) {
 
 /**
  * @param {Tab} tab
+ * @param {Canary} canary As the user saw it.
  * @param {(typeof ACTIONS)[number]} action
  */
-async function act({ page, name }, { label, effect }) {
-  const route = path`mesh/canary/${label.toLowerCase().replace(" ", "")}/${name}`;
+async function act({ page, name }, canary, { command, label, isSafe, effect }) {
+  /** @type {(values: Record<string, string>, isOverride: boolean) => Promise<void>} */
+  async function submit({ Reason }, Force) {
+    /** @param {Canary} seen */
+    const sendFor = (seen) =>
+      send("PUT", path`mesh/canary/${command}/${name}`, {
+        query: { cas: seen.ModifyIndex },
+        json: { Reason, Force },
+      });
+    /** @param {unknown} error */
+    async function followStep(error) {
+      if (!(isSafe && error instanceof ApiError && error.code === "changed")) throw error;
+      const [latest] = await listCanaries(name);
+      if (latest?.ServiceSubset !== canary.ServiceSubset) throw error;
+      return sendFor(latest);
+    }
+    await sendFor(canary)
+      .catch(followStep)
+      .catch(offerOverride(`${label} anyway`));
+  }
   await dialog(
-    `${label} the canary of ${name}`,
+    `${label} ${canary.ServiceSubset} of ${name}`,
     label,
-    (json) => send("PUT", route, { json }),
-    h("p", {}, effect),
+    submit,
+    h("p", {}, `${share(canary)}. ${effect}`),
     field("Reason", "Reason", { hint: "Optional. The history keeps it." }),
   );
   await page.refresh();

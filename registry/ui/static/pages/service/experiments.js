@@ -36,12 +36,13 @@ export default async function experiments({ page, name, body, rights }) {
     await page.refresh();
   }
 
-  /** @type {import("../../lib/table.js").Column<Experiment>[]} */
+  /** @type {import("../../lib/table.js").SortedColumn<Experiment>[]} */
   const columns = [
     { title: "Experiment", value: (experiment) => experiment.Name },
     {
       title: "Status",
       value: (experiment) => experiment.Status,
+      order: (experiment) => Number(!runs(experiment)),
       cell: (experiment) => badge(runs(experiment) ? "warn" : "idle", experiment.Status),
     },
     {
@@ -105,12 +106,26 @@ function fields(service) {
       { class: "fields" },
       field("Name", "name", { value: `${service}-fault`, required: true }),
       field("Duration", "duration", { value: "5m", required: true }),
-      field("Percent of requests", "percent", { value: 10, type: "number", required: true }),
-      field("HTTP status", "status", { value: 503, type: "number", hint: "Empty for a delay only." }),
-      field("Delay", "delay", { hint: "Such as 200ms." }),
-      field("Caller", "source", { hint: "Empty for all." }),
+      field("Percent of requests", "percent", {
+        api: "Percent",
+        value: 10,
+        type: "number",
+        required: true,
+      }),
+      field("HTTP status", "status", {
+        api: "HTTPStatus",
+        value: 503,
+        type: "number",
+        hint: "Empty for a delay only.",
+      }),
+      field("Delay", "delay", { api: "Delay", hint: "Such as 200ms." }),
+      field("Caller", "source", { api: "Sources", hint: "Empty for all." }),
     ),
-    field("Stop if", "stopIf", { rows: 2, hint: "One condition per line, such as: error-rate>20%" }),
+    field("Stop if", "stopIf", {
+      api: "StopIf",
+      rows: 2,
+      hint: "One condition per line, such as: error-rate>20%",
+    }),
   ];
 }
 
@@ -119,6 +134,7 @@ function fields(service) {
  * @param {Values} values
  */
 function experimentOf(service, { name, duration, percent, status, delay, source, stopIf }) {
+  if (!status && !delay) throw new Error("Fill in HTTP status, Delay, or both.");
   return {
     Name: name.trim(),
     Service: service,

@@ -6,7 +6,11 @@ import { field, form, lines } from "../../lib/form.js";
 import { badge, card, notice, tags } from "../../lib/widgets.js";
 
 /** @typedef {[text: string, next: any[]]} Step */
-/** @typedef {{Steps: Step[], Arrivals: Record<string, {Service: string, Allowed?: boolean}>}} Explanation */
+/** @typedef {{Kind: string, Reason: string, Status: number, Percent: number}} Outcome */
+/** @typedef {{Steps: Step[], Outcomes?: Outcome[], Arrivals: Record<string, {Service: string}>}} Explanation */
+
+/** @type {Record<string, import("../../lib/widgets.js").Tone>} */
+const TONES = { failed: "bad", refused: "denied", stopped: "warn", unknown: "idle", delivered: "good" };
 
 /** @param {import("../service.js").Tab} tab */
 export default async function explain({ page, name, body }) {
@@ -16,21 +20,22 @@ export default async function explain({ page, name, body }) {
   const result = h("div", { class: "stack", "aria-live": "polite" });
 
   /** @param {import("../../lib/form.js").Values} values */
-  async function submit({ source, method, path, headers }) {
-    page.remember({ source, method, path: path.split("?")[0] }); // headers and queries may hold secrets
+  async function submit({ source, method, path, port, headers }) {
+    page.remember({ source, method, port, path: path.split("?")[0] }); // headers and queries may hold secrets
     redraw(result);
     const json = {
       Source: source.trim(),
       Destination: name,
       Method: method.trim(),
       Path: path.trim(),
+      Port: Number(port),
       Headers: parseHeaders(headers),
     };
     /** @type {Explanation} */
     const explanation = await send("POST", "mesh/explain", { json });
     redraw(
       result,
-      card([`${source} → ${name} `, verdicts(explanation)], tree(explanation.Steps)),
+      card(`${source} → ${name}`, explanation.Outcomes?.map(outcome), tree(explanation.Steps)),
       await gaps([json.Source, ...Object.values(explanation.Arrivals).map((arrival) => arrival.Service)]),
     );
   }
@@ -48,10 +53,16 @@ export default async function explain({ page, name, body }) {
       }),
       field("Method", "method", { value: page.param("method") || "GET", required: true }),
       field("Path", "path", { value: page.param("path") || "/", required: true }),
+      field("Gateway port", "port", {
+        api: "Port",
+        value: page.param("port"),
+        type: "number",
+        hint: "If the caller is an ingress gateway.",
+      }),
     ),
     field("Headers", "headers", {
       rows: 2,
-      hint: "One per line, such as content-type: application/grpc. The request is not sent.",
+      hint: "One per line, such as Host: shop.example or content-type: application/grpc. The request is not sent.",
     }),
   );
   body.append(card(null, question), result);
@@ -83,10 +94,10 @@ function parseHeaders(text) {
   return Object.fromEntries(headers);
 }
 
-/** @param {Explanation} explanation */
-function verdicts({ Arrivals }) {
-  const outcomes = new Set(Object.values(Arrivals).map((arrival) => arrival.Allowed));
-  return [outcomes.has(true) && badge("good", "allowed"), outcomes.has(false) && badge("denied", "refused")];
+/** @param {Outcome} outcome */
+function outcome({ Kind, Reason, Status, Percent }) {
+  const words = [Percent < 100 && `${Percent}%`, Kind, Status && `with ${Status}`].filter(Boolean);
+  return h("p", { class: "outcome" }, badge(TONES[Kind] ?? "idle", words.join(" ")), " ", Reason);
 }
 
 /**

@@ -5,7 +5,8 @@ import { h, redraw } from "../../lib/dom.js";
 import { field, form } from "../../lib/form.js";
 import { clock, messageOf, millis, plural } from "../../lib/format.js";
 import { table } from "../../lib/table.js";
-import { badge, button, card } from "../../lib/widgets.js";
+import { badge, button, card, notice } from "../../lib/widgets.js";
+import { GRPC_STATUSES } from "./grpc.js";
 
 /**
  * @typedef {Record<"source" | "destination" | "method" | "path" | "reason" | "sidecar", string> &
@@ -43,6 +44,7 @@ export default async function tap({ page, name, body }) {
   });
   const status = h("span", { role: "status", class: "muted" });
   const skipped = h("span", { class: "muted" });
+  const remarks = h("div", { class: "stack", role: "alert" });
   const stopButton = button("Stop", () => stop("Stopped."));
   let stream = new AbortController();
   /** @type {Call[]} */
@@ -59,6 +61,7 @@ export default async function tap({ page, name, body }) {
   /** @param {import("../../lib/form.js").Values} filters */
   async function start(filters) {
     stop("");
+    redraw(remarks);
     page.remember(filters);
     stream = new AbortController();
     const signal = AbortSignal.any([stream.signal, page.signal]);
@@ -83,7 +86,9 @@ export default async function tap({ page, name, body }) {
     for await (const line of jsonLines(response)) {
       if (!line.tap) calls = [line, ...calls].slice(0, ROWS_MAX);
       else if (line.tap.lost) lost += line.tap.lost;
-      else redraw(status, line.tap.note ?? `Listening to ${plural(line.tap.sidecars, "sidecar")}.`);
+      else if (line.tap.note) remarks.append(notice("warn", line.tap.note));
+      else if (line.tap.sidecars) redraw(status, `Listening to ${plural(line.tap.sidecars, "sidecar")}.`);
+      else redraw(status, `No sidecar of ${name} is connected, so no request can appear.`);
     }
   }
 
@@ -101,7 +106,7 @@ export default async function tap({ page, name, body }) {
   );
   stopButton.disabled = true;
   controls.lastElementChild?.append(stopButton, status, skipped);
-  body.append(card(null, controls), list.element);
+  body.append(card(null, controls), remarks, list.element);
   await page.poll(() => {
     list.update(calls);
     redraw(skipped, lost > 0 && `${plural(lost, "request")} not shown.`);
@@ -128,5 +133,8 @@ function outcome({ outcome: word, reason }) {
 
 /** @param {Call} call */
 function statusOf({ http_status: http, grpc_status: grpc, reason }) {
-  return [grpc === undefined ? http : `gRPC ${grpc}`, reason].filter(Boolean).join(" ") || "none";
+  return (
+    [grpc === undefined ? http : `gRPC ${GRPC_STATUSES[grpc] ?? grpc}`, reason].filter(Boolean).join(" ") ||
+    "none"
+  );
 }
