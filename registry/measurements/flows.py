@@ -13,7 +13,20 @@ from .gauges import Level
 from .graph import Link, build_links, service_and_subset
 from .operations import is_path
 from .reasons import DENIED, unpack_reasons
-from .tally import HOST, INSTANCE, METHOD, QUEUE, STATE_KINDS, TROUBLE, Edge, Part, Row, Tally
+from .tally import (
+    FORBIDDEN_IN,
+    FORBIDDEN_OUT,
+    HOST,
+    INSTANCE,
+    METHOD,
+    QUEUE,
+    STATE_KINDS,
+    TROUBLE,
+    Edge,
+    Part,
+    Row,
+    Tally,
+)
 from .window import Batch, K
 
 T = TypeVar("T")
@@ -27,7 +40,7 @@ Arrival = tuple[str, int, int]
 Callers = Counter[tuple[str, State]]
 """The number of sidecars by their service, and by the state in which they see one instance."""
 
-HOSTS_MAX = 200  # the most refused egress hosts kept per time span; those with the most calls win
+LISTED_MAX = 200  # the most refused egress hosts, and forbidden pairs, of a time span; the busiest win
 TOTAL_MAX = 2**53  # caps sums of absurd reports at the largest exact JSON integer
 
 
@@ -81,6 +94,7 @@ class Flow(NamedTuple):
     by_caller: bool = True
     onset_s: float | None = None  # when this flow's failures began
     dead_ends: Sequence[str] = ()  # destinations outside the mesh; only flows from the history have this
+    rule: Sequence[str] = ()  # the fields of the `Cause` of its state; only flows from the history have this
 
     @property
     def arrivals(self) -> Sequence[Arrival]:
@@ -127,8 +141,11 @@ class Traffic:
     states: Mapping[Pair, Callers] = field(default_factory=dict)  # by (instance, service)
     links: Mapping[Pair, Link] = field(default_factory=dict)
     reports: Reports | None = None
+    # The successful calls that intentions forbid. They are in no flow, because a sidecar can make them up.
+    forbidden: Mapping[Pair, int] = field(default_factory=dict)
 
     def total(self, flows: Sequence[Flow]) -> Figures:
+        flows = [flow for flow in flows if flow.figures is not NO_FIGURES]
         if len(flows) <= 1 or not self.links:
             return merge_figures([flow.figures for flow in flows])
         figures = to_figures(Tally.merge(self.links[flow.source, flow.destination].calls for flow in flows))
@@ -264,7 +281,7 @@ def sum_parts(
         instances.append(Flow(key, service, to_figures(own)))
         yield
     hosts = {(part.service, part.name): tally.ended for part, tally in tallies.items() if part.kind == HOST}
-    return instances, top_refused_hosts(hosts), ejected, states
+    return instances, busiest(hosts), ejected, states
 
 
 def sum_states(open_parts: Mapping[Part, Level]) -> dict[Pair, Callers]:
@@ -289,8 +306,17 @@ def _add_caller_failures(own: Tally, trouble: Tally) -> None:
         own.failed += trouble.failed - own_failures
 
 
-def top_refused_hosts(hosts: Mapping[Pair, int]) -> dict[Pair, int]:
-    return dict(Counter(hosts).most_common(HOSTS_MAX))
+def busiest(calls: Mapping[Pair, int]) -> dict[Pair, int]:
+    return dict(Counter(calls).most_common(LISTED_MAX))
+
+
+def sum_forbidden(reports: Reports) -> Steps[dict[Pair, int]]:
+    """Returns the value for `Traffic.forbidden`. Both sides may report a call, so the higher count wins."""
+    sides = {FORBIDDEN_IN: Counter[Pair](), FORBIDDEN_OUT: Counter[Pair]()}
+    tallies = yield from _sum_batches(reports.parts, {}, lambda part: part.kind in sides)
+    for part, tally in tallies.items():
+        sides[part.kind][part.name, part.service] = min(tally.ended, TOTAL_MAX)
+    return busiest(sides[FORBIDDEN_IN] | sides[FORBIDDEN_OUT])
 
 
 def sum_by_route(reports: Reports, service: str) -> Steps[dict[Edge, Tally]]:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from .columns import CHUNK_FLOWS, Chunk, Columns, Sum, filter_rows, pack_flows, to_columns
-from .flows import Figures, Flow, LeftOut, Pair, Steps, Traffic, merge_figures, top_refused_hosts
+from .flows import Figures, Flow, LeftOut, Pair, Steps, Traffic, busiest, merge_figures
 
 STEP_S = 10
 HOUR_S = 3600
@@ -36,6 +36,7 @@ class Block:
     flows: list[Chunk]
     instances: list[Chunk]
     refused_hosts: Mapping[Pair, int]
+    forbidden: Mapping[Pair, int]
     total: Figures  # the sum of all flows
     # Readers skip these (source, destination) pairs, because the next interval counts the same calls.
     repeated: set[Pair] = field(default_factory=set)
@@ -99,7 +100,9 @@ class History:
         chunks = yield from pack_flows(flows)
         instances = yield from pack_flows(span.instances)
         times = span.since_s, span.until_s
-        block = Block(number, steps, *times, span.left_out, chunks, instances, span.refused_hosts, total)
+        block = Block(
+            number, steps, *times, span.left_out, chunks, instances, span.refused_hosts, span.forbidden, total
+        )
         self.bytes += block.bytes
         return block
 
@@ -200,8 +203,10 @@ def _sum_blocks(
                 total.add(columns)
                 yield
     hosts = Counter[Pair]()
+    forbidden = Counter[Pair]()
     for span in spans:
         hosts.update(span.refused_hosts)
+        forbidden.update(span.forbidden)
     return Traffic(
         spans[0].since_s,
         spans[-1].until_s,
@@ -209,9 +214,10 @@ def _sum_blocks(
         LeftOut.combine(span.left_out for span in spans),
         (yield from flows.flows()),
         (yield from instances.flows()),
-        top_refused_hosts(hosts),
+        busiest(hosts),
         rest[0].ejected if rest else {},
         rest[0].states if rest else {},
+        forbidden=busiest(forbidden),
     )
 
 
@@ -225,14 +231,11 @@ def chunks_for_service(block: Block, service: str) -> list[Chunk]:
 
 
 def sum_block(block: Block, service: str, may_read: Callable[[str], bool]) -> Steps[Figures]:
-    """Sums the calls to `service` (or to all, if empty) whose caller and callee both pass `may_read`."""
+    """Sums the calls to `service` (or to all, if empty) whose callee passes `may_read`."""
     parts = []
     for chunk in chunks_for_service(block, service):
         columns = block.columns(chunk)
-        pairs = zip(columns["source"], columns["destination"], strict=True)
-        wanted = [
-            service in ("", called) and may_read(called) and may_read(caller) for caller, called in pairs
-        ]
+        wanted = [service in ("", called) and may_read(called) for called in columns["destination"]]
         columns = filter_rows(columns, wanted)
         parts.append(merge_figures(list(map(Figures, *(columns[name] for name in Figures._fields)))))
         yield

@@ -3,9 +3,10 @@
 Any holder of the sidecar's credential can send a false report. So a report counts only for calls that
 intentions allow, and for failed calls to a service outside the mesh. If a canary, an experiment or a
 watch depends on a report, the server adds the reporting instance, so that the leader can weigh it.
+Successful calls that intentions forbid are counted apart, only for display.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import lru_cache, partial
 from operator import is_
 from typing import NamedTuple
@@ -43,7 +44,18 @@ from .graph import routed_service, service_and_subset
 from .method_callers import MethodCallers
 from .monitored import Monitored, find_monitored
 from .report_interval import PERIODS_S, period_s
-from .tally import INSTANCE, QUEUE, STATE_KINDS, TROUBLE, UNREACHABLE, Edge, Part, Tally
+from .tally import (
+    FORBIDDEN_IN,
+    FORBIDDEN_OUT,
+    INSTANCE,
+    QUEUE,
+    STATE_KINDS,
+    TROUBLE,
+    UNREACHABLE,
+    Edge,
+    Part,
+    Tally,
+)
 from .wire import (
     CALLS_MAX,
     COUNT_MAX,
@@ -58,6 +70,7 @@ from .wire import (
 
 PAIRS_MAX = 65_536  # the size at which a cache in `CatalogCache` is cleared
 GRACE_REPORTS = 2  # after a new deny intention, this many reports may still contain earlier, allowed calls
+FORBIDDEN_MAX = 20  # the most forbidden edges of one report, so that no sidecar crowds out the others
 EGRESS = "egress"
 OVERFLOW = "other"
 NO_SERVICES = frozenset((EGRESS, OVERFLOW, OUTSIDE))
@@ -173,8 +186,9 @@ class Reporter:
 
     def read(self, state: State, message: Measurements) -> Report:
         """Decodes one sidecar message, and returns its accepted tallies. Raises InvalidMeasurement."""
-        calls = list(self.accepted_calls(state, message))
-        parts = list(parse_sidecar_parts(message, self.service))
+        forbidden: list[tuple[Part, Tally]] = []
+        calls = list(self.accepted_calls(state, message, partial(_take_forbidden, forbidden)))
+        parts = [*parse_sidecar_parts(message, self.service), *forbidden]
         methods = message.methods[:]
         named = set(message.grpc_only_callers.split("\n", CALLS_MAX))
         unnamed = [
@@ -236,7 +250,12 @@ class Reporter:
                     (gauge := Tally()).open = 1
                     yield Part(kind, service, instance, self.service), gauge
 
-    def accepted_calls(self, state: State, message: Measurements) -> Counted:
+    def accepted_calls(
+        self,
+        state: State,
+        message: Measurements,
+        take_forbidden: Callable[[Edge, int], bool] = lambda _edge, _calls: False,
+    ) -> Counted:
         """Yields (edge, tally) for the reported calls that the catalog and intentions make plausible.
 
         Raises InvalidMeasurement.
@@ -260,7 +279,9 @@ class Reporter:
         credit = partial(self._attribute_cached, state)
         leads_nowhere = partial(self._is_unknown_target, state)
         linked = partial(self._is_linked, state) if self._row.kind == TERMINATING_GATEWAY else None
-        counted = parse_sidecar_calls(message, self.service, credit, self._was_allowed, leads_nowhere, linked)
+        counted = parse_sidecar_calls(
+            message, self.service, credit, self._was_allowed, leads_nowhere, linked, take_forbidden
+        )
         if not monitored.guarded:
             return counted
         return ((self._with_reporter(monitored, edge), tally) for edge, tally in counted)
@@ -368,6 +389,15 @@ class Reporter:
             self._target = next(targets, "")
             self._stamp = stamp
         return self._target
+
+
+def _take_forbidden(parts: list[tuple[Part, Tally]], edge: Edge, calls: int) -> bool:
+    """Adds successful calls that intentions forbid to `parts`. Returns False if it leaves them out."""
+    service = edge.destination if edge.inbound else routed_service(edge)
+    if len(parts) >= FORBIDDEN_MAX or split_qualified(service)[1]:  # a peer's own intentions decide
+        return False
+    parts.append((Part(FORBIDDEN_IN if edge.inbound else FORBIDDEN_OUT, service, edge.source), Tally(calls)))
+    return True
 
 
 def _is_refused(tally: Tally) -> bool:

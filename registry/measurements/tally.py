@@ -68,8 +68,8 @@ class Edge(NamedTuple):
         return self[:3]
 
 
-PART_KINDS = "instance", "method", "trouble", "host", "unreachable", "fault"
-INSTANCE, METHOD, TROUBLE, HOST, UNREACHABLE, FAULT = PART_KINDS
+PART_KINDS = "instance", "method", "trouble", "host", "unreachable", "fault", "forbidden-in", "forbidden-out"
+INSTANCE, METHOD, TROUBLE, HOST, UNREACHABLE, FAULT, FORBIDDEN_IN, FORBIDDEN_OUT = PART_KINDS
 QUEUE = "queue"
 STATE_KINDS = {f"state:{code}": state for code, state in REPORTED.items()}
 CHECK_FAILED = f"state:{State.CHECK_FAILED}"
@@ -84,12 +84,13 @@ class Part(NamedTuple):
     `service` that cannot connect to an instance. Each of the STATE_KINDS has in `open` the number of sidecars
     of `source` that see an instance of `service` in that state. QUEUE has in `open` the number of calls from
     `source` that wait for a request slot at an instance of `service`. FAULT counts the requests that a fault
-    hit.
+    hit. FORBIDDEN_IN and FORBIDDEN_OUT count the calls from `name` to `service` that succeeded although the
+    intentions forbid them, as the called side and the caller report them.
     """
 
     kind: str
     service: str
-    name: str  # instance key, method or path, host:port, or fault
+    name: str  # instance key, method or path, host:port, fault, or calling service
     source: str = ""
 
     @property

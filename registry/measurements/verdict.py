@@ -13,7 +13,6 @@ from weft.protocol.peers import split_qualified
 from ..catalog.state import State
 from ..catalog.tables.config_entries import CONFIG_ENTRIES
 from ..catalog.tables.experiments import EXPERIMENTS_BY_SERVICE
-from ..catalog.tables.intentions import Intention
 from ..config_entries.inbound import ServiceFaults, ServiceRateLimits
 from .calls import FAILED
 from .failed_checks import FailedChecks
@@ -33,14 +32,24 @@ class Health(IntEnum):
     DOWN = 0
     FAILING = 1
     DEGRADED = 2
-    REFUSED = 3
-    DENIED = 4
-    OK = 5
-    IDLE = 6
+    FORBIDDEN = 3  # calls succeed although the intentions forbid them
+    REFUSED = 4
+    DENIED = 5
+    OK = 6
+    IDLE = 7
+    UNKNOWN = 8  # no call is known, but reports are missing
 
     @property
     def label(self) -> str:
         return self.name.lower()
+
+
+_KINDS_OF_RULES = {
+    Health.FAILING: (ServiceFaults.KIND,),
+    Health.DEGRADED: (ServiceFaults.KIND,),
+    Health.REFUSED: (ServiceRateLimits.KIND,),
+    Health.DENIED: ("intention", "default"),
+}
 
 
 class Cause(NamedTuple):
@@ -50,7 +59,8 @@ class Cause(NamedTuple):
     name: str
     service: str
     action: str = ""
-    intention: Intention | None = None
+    source: str = ""  # of an intention
+    destination: str = ""  # likewise
 
     def __str__(self) -> str:
         if self.kind == "default":
@@ -98,22 +108,33 @@ class HealthEvaluator:
         return flow.dead_ends if self._past_ms else dead_ends(flow, partial(is_in_mesh, self._state))
 
     def find_cause(self, flow: Flow, health: Health) -> Cause | None:
+        """A past flow gets the rule that the history has kept, so that no later change alters its story."""
+        is_failure = health in (Health.FAILING, Health.DEGRADED)
+        if is_failure and (experiment := self._find_experiment(flow.source, flow.arrivals[0][0])):
+            return experiment
+        if not self._past_ms:
+            return self.find_rule(flow, health)
+        kept = Cause(*flow.rule) if flow.rule else None
+        return kept if kept and kept.kind in _KINDS_OF_RULES.get(health, ()) else None
+
+    def find_rule(self, flow: Flow, health: Health) -> Cause | None:
+        """Returns the intention or config entry that explains the health in the present catalog."""
         service = flow.arrivals[0][0]
         reasons = flow.figures.reasons
         if health in (Health.FAILING, Health.DEGRADED):
-            entry = self._find_entry(ServiceFaults.KIND, service) if FAULT in reasons else None
-            return self._find_experiment(flow.source, service) or entry
+            return self._find_entry(ServiceFaults.KIND, service) if FAULT in reasons else None
         if health is Health.REFUSED and "unauthenticated" not in reasons:
             return self._find_entry(ServiceRateLimits.KIND, service) if RATE_LIMITED in reasons else None
         if not intentions_apply(self._state, flow.source, service):
             return None
         action, row, _ = self._rules.decide(self._state, flow.source, service)
-        is_newer = row is not None and self._past_ms is not None and row.updated_ms > self._past_ms[1]
-        if is_newer or action == ("allow" if health is Health.DENIED else "deny"):
+        if action == ("allow" if health in (Health.DENIED, Health.FORBIDDEN) else "deny"):
             return None  # the current intention was not the one in force during these calls
         if row is None:
             return Cause("default", f"default {action}", service, action)
-        return Cause("intention", f"{row.source} => {row.destination}", service, action, row)
+        return Cause(
+            "intention", f"{row.source} => {row.destination}", service, action, row.source, row.destination
+        )
 
     def _find_entry(self, kind: str, service: str) -> Cause | None:
         return Cause(kind, service, service) if (kind, service) in self._state[CONFIG_ENTRIES] else None
@@ -126,6 +147,16 @@ class HealthEvaluator:
             if ran and (not sources or source in sources):
                 return Cause("experiment", row.name, service)
         return None
+
+
+def with_causes(state: State, rules: CatalogCache, flow: Flow) -> Flow:
+    """Returns the flow for the history, with the `dead_ends` and the `rule` that explain it now."""
+    if not flow.figures.reasons:
+        return flow
+    health = health_of(flow.figures)
+    judge = HealthEvaluator(state, rules, FailedChecks(state, {}))
+    rule = judge.find_rule(flow, health) if health < Health.OK else None
+    return flow._replace(dead_ends=judge.dead_ends(flow), rule=tuple(rule or ()))
 
 
 def intentions_apply(state: State, source: str, service: str) -> bool:
@@ -175,9 +206,17 @@ def was_denied(figures: Figures) -> bool:
 
 
 def explain_health(
-    figures: Figures, health: Health, rule: Cause | None = None, *, is_allowed: bool = False
+    figures: Figures,
+    health: Health,
+    rule: Cause | None = None,
+    *,
+    is_allowed: bool = False,
+    forbidden: int = 0,
 ) -> str:
-    """Explains the health in one line, with its cause first. `is_allowed` is as in `health_of`."""
+    """Explains the health in one line, with its cause first. `is_allowed` is as in `health_of`.
+
+    `forbidden` is the number of further calls, which succeeded although the intentions forbid them.
+    """
     of_all = f"of {figures.requests:,} calls"
     denied = _denied_count(figures)
     is_quick = 2 * figures.given_up > figures.requests and figures.p50_us < GIVEN_UP_S * 1e6
@@ -189,6 +228,8 @@ def explain_health(
     }
     first = {Health.DENIED: "were denied", Health.REFUSED: "were refused"}.get(health)
     facts = []
+    if forbidden:
+        facts.append(f"{forbidden:,} forbidden call{'s' * (forbidden != 1)} got through, as sidecars report")
     if health is Health.DENIED and not denied:
         facts.append("new calls are denied")
     elif figures.stalled:

@@ -4,6 +4,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Sequence
 from itertools import takewhile
+from operator import attrgetter
 from typing import Generic, NamedTuple, TypeVar
 
 from .tally import Edge, Part, Row, Tally
@@ -34,6 +35,7 @@ class Window(Generic[K]):
 
     def __init__(self) -> None:
         self._batches: deque[Batch[K]] = deque()  # oldest first
+        self._made_s: deque[float] = deque()  # when each of `_batches` was made
         self.held = 0
         self.added = 0
         self.dropped = 0
@@ -42,8 +44,8 @@ class Window(Generic[K]):
     def add(self, now_s: float, edge: K, tally: Tally) -> bool:
         return self.add_batch(Batch(now_s, (edge,), (tally.row,)))
 
-    def add_batch(self, batch: Batch[K]) -> bool:
-        """Appends the batch. Returns False if it was dropped instead, because the window is full."""
+    def add_batch(self, batch: Batch[K], late_s: float = 0.0) -> bool:
+        """Appends a batch that arrives `late_s` after it was made. Returns False if the window is full."""
         size = len(batch.rows)
         self.expire(batch.at_s)
         while self.held + size > TALLIES_MAX:
@@ -51,6 +53,7 @@ class Window(Generic[K]):
                 self.dropped += size
                 return False
         self._batches.append(batch)
+        self._made_s.append(batch.at_s - late_s)
         self.held += size
         self.added += size
         return True
@@ -63,6 +66,7 @@ class Window(Generic[K]):
         if not self._batches or self._batches[0].at_s > until_s:
             return False
         oldest = self._batches.popleft()
+        self._made_s.popleft()
         self.held -= len(oldest.rows)
         self.complete_since_s = oldest.at_s
         return True
@@ -71,6 +75,16 @@ class Window(Generic[K]):
         """Returns the batches in (since_s, until_s], newest first."""
         recent = takewhile(lambda batch: batch.at_s > since_s, reversed(self._batches))
         return [batch for batch in recent if batch.at_s <= until_s]
+
+    def dated_batches(self, since_s: float, until_s: float) -> list[Batch[K]]:
+        """Like `batches`, but by the time when each was made, which replaces its `at_s`."""
+        newest_first = zip(reversed(self._batches), reversed(self._made_s), strict=True)
+        dated = [
+            batch if made_s == batch.at_s else batch._replace(at_s=made_s)
+            for batch, made_s in takewhile(lambda pair: pair[0].at_s > since_s, newest_first)
+            if since_s < made_s <= until_s
+        ]
+        return sorted(dated, key=attrgetter("at_s"), reverse=True)
 
     def edges(
         self, now_s: float, span_s: float = SPAN_S, wanted: Callable[[K], bool] = match_all

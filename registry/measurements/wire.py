@@ -72,6 +72,7 @@ def parse_sidecar_calls(
     was_allowed: Callable[[Edge], bool] = lambda _: False,
     leads_nowhere: Callable[[Edge], bool] = lambda _: False,
     linked: Callable[[str], bool] | None = None,
+    take_forbidden: Callable[[Edge, int], bool] = lambda _edge, _calls: False,
 ) -> Counted:
     """Yields the calls that a sidecar of `service` has measured. Raises InvalidMeasurement.
 
@@ -79,6 +80,7 @@ def parse_sidecar_calls(
     its denied calls, with two exceptions. All calls count if the edge `was_allowed` a moment ago. Failed
     calls count if the edge `leads_nowhere`, because no sidecar exists there to deny them.
     The calls that an egress gateway receives count for the service that they were for, if that is `linked`.
+    `take_forbidden` is offered a denied edge's successful calls. Those that it declines count as NOT_ALLOWED.
     """
     _require(count_calls(message) <= CALLS_MAX, f"more than {CALLS_MAX} calls in one message")
     others = (
@@ -93,7 +95,10 @@ def parse_sidecar_calls(
         elif tally.failed + tally.unanswered == tally.ended and leads_nowhere(edge):
             yield edge, tally
         else:
-            yield from _denied_tallies(call, edge, tally, was_allowed(edge))
+            is_recent = was_allowed(edge)
+            successes = tally.ended - tally.failed - tally.unanswered - tally.client_errors - tally.refused
+            is_taken = successes and not is_recent and take_forbidden(edge, successes)
+            yield from _denied_tallies(call, edge, tally, is_recent, successes if is_taken else 0)
 
 
 def count_calls(message: Measurements) -> int:
@@ -132,13 +137,17 @@ def _encoded_edge(service: str, names: bytes) -> tuple[Edge, Measurement]:
     ), Measurement(target=measurement.target)
 
 
-def _denied_tallies(call: Measurement, edge: Edge, tally: Tally, was_allowed: bool) -> Counted:
-    """Yields the tallies for an edge that intentions deny. Denied calls are recognised by their status."""
+def _denied_tallies(call: Measurement, edge: Edge, tally: Tally, was_allowed: bool, taken: int) -> Counted:
+    """Yields the tallies for an edge that intentions deny. Denied calls are recognised by their status.
+
+    `taken` of the other calls are counted elsewhere.
+    """
     denied = sum(
         result.requests for result in call.ended if may_be_denied(result.status_class, result.grpc_status)
     )
     if denied < tally.ended and not was_allowed:
-        yield NOT_ALLOWED, Tally(tally.ended - denied)
+        if (left_out := tally.ended - denied - taken) > 0:
+            yield NOT_ALLOWED, Tally(left_out)
         tally = Tally(denied)
     if not (was_allowed and tally.fine):
         tally.count_as_refused(denied)

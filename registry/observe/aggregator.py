@@ -2,6 +2,7 @@
 
 A failed report is never retried, because it might count twice. The next report counts the lost calls.
 `measurements/reporter.py` decides which of a sidecar's measurements count.
+The graph and the history count a report when it was made, and whatever judges counts it when it arrives.
 """
 
 import asyncio
@@ -16,14 +17,18 @@ import structlog
 from weft.kernel.errors import WeftError
 from weft.pb.server.v1.server_pb2 import ReportRequest
 
+from ..catalog.state import State
 from ..cluster.forward import LeaderClient
 from ..identity.server_proof import ServerProof
 from ..measurements.coverage import Coverage
+from ..measurements.flows import Flow
 from ..measurements.gauges import Sample
 from ..measurements.graph import routed_service, service_and_subset
+from ..measurements.lateness import Gap, Gaps, ReportDates
 from ..measurements.meter import Meter
 from ..measurements.reporter import CatalogCache, Report
 from ..measurements.tally import INSTANCE, METHOD, Edge, Part, Tally
+from ..measurements.verdict import with_causes
 from ..measurements.window import SPAN_S, Batch, Window
 from ..measurements.wire import (
     NOT_ALLOWED,
@@ -45,6 +50,8 @@ CONNECTED_S = 3.0  # how long another server's report of a connected sidecar sta
 ELECTION_S = 5.0  # a new leader ignores reported losses for this long, because the election caused them
 RECONNECT_S = 10.0  # the sidecars report to a new leader within this time, which is their longest back-off
 STALL_S = 15.0  # a leader that has stood still for this long has missed reports, like a new one
+LATE_S = 2.0  # reports wait for a server whose event loop has been blocked for this long
+LOSS_S = 4.0  # after this long, sidecars may give up their streams and the reports in them
 
 Listener = Callable[[Sequence[tuple[Edge, Tally]]], None]
 
@@ -106,7 +113,8 @@ class Aggregator:
     """Collects the measurements of this server's sidecars in `store`. The leader has those of all sidecars.
 
     `to_leader` is None if this is the only server. `now` is a monotonic clock in seconds.
-    `default_allow` applies to calls that no intention matches. `is_in_mesh` looks a service up.
+    `default_allow` applies to calls that no intention matches. `view` returns the catalog.
+    `lag_s` returns the total time for which the event loop has been blocked.
     """
 
     def __init__(
@@ -115,7 +123,8 @@ class Aggregator:
         to_leader: LeaderClient | None,
         proof: ServerProof,
         default_allow: bool,
-        is_in_mesh: Callable[[str], bool] = lambda _: True,
+        view: Callable[[], State],
+        lag_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
         self.rules = CatalogCache(default_allow)
         self.meters: tuple[Meter, ...] = ()  # separate counters for canaries, whose steps outlast the window
@@ -131,7 +140,9 @@ class Aggregator:
         self._now = now
         self._to_leader = to_leader
         self._proof = proof
-        self._is_in_mesh = is_in_mesh
+        self._view = view
+        self._lag_s = lag_s
+        self._seen_lag_s = lag_s()
         self._reset(leads=to_leader is None)
 
     def _reset(self, *, leads: bool) -> None:
@@ -139,7 +150,10 @@ class Aggregator:
         self.leads = leads
         self._started_s = self._active_s = self._now()
         self.complete_since_s = self._started_s + RECONNECT_S  # all sidecars report from this time on
-        self.store = TrafficStore(self._started_s, self._is_in_mesh)
+        self.store = TrafficStore(self._started_s, self._with_causes)
+        self._gaps = Gaps()
+        self._dates = ReportDates()
+        self._told_s = self._started_s  # the leader has this follower's reports up to here
         self._answers = Window[Edge]()  # per answering instance, for the stop conditions of experiments
         self._unsent: dict[Edge, Tally] = {}
         self._unsent_methods: dict[Edge, Tally] = {}
@@ -157,7 +171,27 @@ class Aggregator:
         last_s, self._active_s = self._active_s, self._now()
         if self._active_s - last_s > STALL_S:
             self.complete_since_s = self._active_s + RECONNECT_S
+        self._notice_stall(self._active_s)
         return self._active_s
+
+    def _notice_stall(self, now: float) -> None:
+        seen_s, self._seen_lag_s = self._seen_lag_s, self._lag_s()
+        if (stalled_s := self._seen_lag_s - seen_s) >= LATE_S:
+            self._dates.on_stall(now - stalled_s, now)
+            if stalled_s >= LOSS_S or not self.leads:  # a follower forwards its late reports without dates
+                self._gaps.add(now - stalled_s, now + RECONNECT_S)
+
+    def gaps(self, since_s: float, until_s: float) -> list[Gap]:
+        """Returns the parts of the span in which this server may have missed reports after it began."""
+        return self._gaps.within(max(since_s, self._started_s), until_s)
+
+    @property
+    def reconnected_s(self) -> float:
+        """When all sidecars had found this leader."""
+        return max(self._started_s, min(self._started_s + RECONNECT_S, self.complete_since_s))
+
+    def _with_causes(self, flow: Flow) -> Flow:
+        return with_causes(self._view(), self.rules, flow)
 
     @property
     def window(self) -> Window[Edge]:
@@ -167,10 +201,10 @@ class Aggregator:
     def collecting_since_s(self) -> float:
         return self._started_s
 
-    async def recent_traffic(self, span_s: float, period_s: int) -> CachedTraffic:
+    async def recent_traffic(self, span_s: float, period_s: int, *, is_dated: bool = False) -> CachedTraffic:
         """Returns the traffic of the last `span_s` seconds. `period_s` is the sidecars' report interval."""
         now = self.now()
-        return await self.store.query_recent(now, span_s, now - self._started_s, period_s)
+        return await self.store.query_recent(now, span_s, now - self._started_s, period_s, is_dated=is_dated)
 
     def instance_tallies(self, service: str, span_s: float) -> tuple[Tally, ...]:
         """Returns one tally per instance: the calls that it reported answering in the last `span_s` seconds.
@@ -212,21 +246,23 @@ class Aggregator:
     def has_losses(self, service: str, since_s: float) -> bool:
         return self._incomplete.get(service, -math.inf) > since_s
 
-    def add_calls(self, counted: Counted) -> None:
+    def add_calls(self, counted: Counted, late_s: float = 0.0) -> None:
         """Counts a connected sidecar's calls. Counts nothing if `counted` raises InvalidMeasurement."""
         tallies = list(counted)
-        self._record_calls(tallies)
+        self._record_calls(tallies, late_s)
         if not self.leads and (lost := _buffer(self._unsent, tallies)):
             self._count_lost(lost)
 
     def on_sidecar_report(self, message: Report, sample: Sample) -> None:
+        now = self.now()
+        late_s = now - self._dates.date(now, sample.stream, sample.period_s)
         self.on_own(message.calls)
         self.on_own_unnamed(message.unnamed)
-        self.add_calls(pair for pair in message.calls if pair[1].has_activity or pair[0].reporter)
+        self.add_calls((pair for pair in message.calls if pair[1].has_activity or pair[0].reporter), late_s)
         if message.methods:
             self._add_methods(message.methods)
         parts = [pair for pair in message.parts if pair[1].has_activity]
-        self._record_parts(parts, (sample,))
+        self._record_parts(parts, (sample,), late_s)
         if self.leads:
             return
         self._unsent_samples[sample.stream] = sample
@@ -270,11 +306,13 @@ class Aggregator:
         self.store.count_dropped(now, not_allowed=request.not_allowed)
         if now - self._started_s >= ELECTION_S:
             self.store.count_dropped(now, lost=request.left_out)
+            if request.gap_ms:
+                self._gaps.add(now - request.gap_ms / 1000, now)
             self._incomplete |= dict.fromkeys(request.incomplete, now)
             for meter in self.meters:
                 meter.has_losses |= service_and_subset(meter.target)[0] in request.incomplete
 
-    def _record_calls(self, tallies: list[tuple[Edge, Tally]]) -> None:
+    def _record_calls(self, tallies: list[tuple[Edge, Tally]], late_s: float = 0.0) -> None:
         now = self.now()
         edges = []
         rows = []
@@ -287,16 +325,18 @@ class Aggregator:
                 rows.append(tally.row)
             if edge.reporter or (has_news and self.meters):
                 self._record_monitored(now, edge, tally)
-        if rows and not self.window.add_batch(Batch(now, tuple(edges), tuple(rows))):
+        if rows and not self.window.add_batch(Batch(now, tuple(edges), tuple(rows)), late_s):
             self.store.count_dropped(now, lost=Tally.from_rows(rows).ended)
         self.store.gauges.record_responses(now, tallies)
         self.on_any(tallies)
 
-    def _record_parts(self, parts: list[tuple[Part, Tally]], samples: Iterable[Sample]) -> None:
+    def _record_parts(
+        self, parts: list[tuple[Part, Tally]], samples: Iterable[Sample], late_s: float = 0.0
+    ) -> None:
         now = self.now()
         if parts:
             self.store.parts.add_batch(
-                Batch(now, [part for part, _ in parts], [tally.row for _, tally in parts])
+                Batch(now, [part for part, _ in parts], [tally.row for _, tally in parts]), late_s
             )
             self.store.gauges.record_responses(now, parts)
             self.on_parts(parts)
@@ -323,13 +363,14 @@ class Aggregator:
         now = self.now()
         self.store.expire(now)
         self._answers.expire(now)
+        self._dates.expire(now)
         self.rules.method_callers.expire(now)
         self._connected = {name: at for name, at in self._connected.items() if now - at < SPAN_S}
         if self._to_leader is not None and not self.leads:
             await self._report_to_leader(self._to_leader)
         else:
             self._incomplete = {name: at for name, at in self._incomplete.items() if now - at < SPAN_S}
-            await self.store.record(now)
+            await self.store.record(self._dates.settled_s(now))
 
     async def flush(self) -> None:
         with suppress(TimeoutError):
@@ -344,7 +385,11 @@ class Aggregator:
         samples, self._unsent_samples = self._unsent_samples, {}
         losses, self._unsent_losses = self._unsent_losses, 0
         incomplete, self._incomplete = self._incomplete, {}
+        now = self.now()
+        told_s, self._told_s = self._told_s, now
+        gaps = self._gaps.within(told_s, now)
         request = ReportRequest(
+            gap_ms=round((now - gaps[0].since_s) * 1000) if gaps else 0,
             left_out=losses,
             not_allowed=unsent.pop(NOT_ALLOWED, Tally()).ended,
             incomplete=list(incomplete),
@@ -359,6 +404,8 @@ class Aggregator:
             except (grpc.aio.AioRpcError, WeftError) as error:
                 log.debug("failed to send measurements to the leader", error=str(error))
                 if not self.leads:
+                    self._told_s = gaps[0].since_s if gaps else told_s
+                    self._gaps.add(self._told_s, now)
                     self._unsent_losses += request.left_out
                     self._incomplete |= incomplete
                     for lost in portion, *rest:

@@ -7,7 +7,18 @@ from collections.abc import Awaitable, Callable, Hashable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
-from ..measurements.flows import Figures, Flow, LeftOut, Pair, Reports, Steps, Traffic, sum_parts, sum_reports
+from ..measurements.flows import (
+    Figures,
+    Flow,
+    LeftOut,
+    Pair,
+    Reports,
+    Steps,
+    Traffic,
+    sum_forbidden,
+    sum_parts,
+    sum_reports,
+)
 from ..measurements.gauges import Gauges
 from ..measurements.graph import routed_service
 from ..measurements.history import STEP_S, Block, History, Totals, sum_block
@@ -15,7 +26,6 @@ from ..measurements.last_calls import LastCalls
 from ..measurements.onsets import Onsets, first_bad_reports
 from ..measurements.tally import Edge, Part
 from ..measurements.usual_latency import UsualLatency
-from ..measurements.verdict import dead_ends
 from ..measurements.window import SPAN_S, Window
 from ..replica.slicing import run_in_slices
 
@@ -45,15 +55,18 @@ class CachedTraffic:
 
 
 class TrafficStore:
-    """Holds recent reports and the hour's history. Times are monotonic seconds."""
+    """Holds recent reports and the hour's history. Times are monotonic seconds.
 
-    def __init__(self, now_s: float, is_in_mesh: Callable[[str], bool]) -> None:
+    `with_causes` adds to a flow what the catalog says of it now, because that may differ when it is read.
+    """
+
+    def __init__(self, now_s: float, with_causes: Callable[[Flow], Flow]) -> None:
         self.window = Window[Edge]()
         self.parts = Window[Part]()
         self.gauges = Gauges()
         self.history = History()
         self.last_calls = LastCalls()
-        self._is_in_mesh = is_in_mesh
+        self._with_causes = with_causes
         self._onsets = Onsets(), Onsets()  # one for flows, one for instances
         self._usual_latency = UsualLatency()
         self._recorded_s = now_s  # the history ends here
@@ -97,27 +110,18 @@ class TrafficStore:
         yield from self._onsets[0].record(step.flows, step.since_s, began)
         yield from self._onsets[1].record(step.instances, step.since_s, began, step.ejected)
         yield from self._usual_latency.record(step.flows, until_s)
-        step = replace(step, flows=[self._with_dead_ends(flow) for flow in step.flows])
+        step = replace(step, flows=[self._with_causes(flow) for flow in step.flows])
         yield from self.history.record(self._with_onsets(step, began))
         span = step.since_s, until_s
         yield from self.last_calls.record(self.window.batches(*span), self.parts.batches(*span), until_s)
-
-    def _with_dead_ends(self, flow: Flow) -> Flow:
-        """Returns the flow with `dead_ends` set to its destinations that are not in the mesh.
-
-        It is set only if calls failed for lack of an instance. The destinations are recorded now, because the
-        catalog may differ when the flow is read.
-        """
-        ends = dead_ends(flow, self._is_in_mesh)
-        return flow._replace(dead_ends=ends) if ends else flow
 
     def _first_bad_reports(self, traffic: Traffic) -> Steps[dict[Pair, float]]:
         """Dates the failures of flows and instances by the reports that the history has not recorded yet."""
         span = max(traffic.since_s, self._recorded_s), traffic.until_s
         slow_above_s = self._usual_latency.slow_above_s
-        of_flows = yield from first_bad_reports(traffic.flows, self.window.batches(*span), slow_above_s)
+        of_flows = yield from first_bad_reports(traffic.flows, self.window.dated_batches(*span), slow_above_s)
         of_instances = yield from first_bad_reports(
-            traffic.instances, self.parts.batches(*span), slow_above_s
+            traffic.instances, self.parts.dated_batches(*span), slow_above_s
         )
         return of_flows | of_instances
 
@@ -128,21 +132,23 @@ class TrafficStore:
         return replace(traffic, flows=flows, instances=instances)
 
     async def query_recent(
-        self, now_s: float, wanted_s: float, known_s: float, period_s: int
+        self, now_s: float, wanted_s: float, known_s: float, period_s: int, *, is_dated: bool
     ) -> CachedTraffic:
         """Returns the traffic of the last `wanted_s` seconds, or of as many as were measured.
 
         A short span is rounded to a multiple of the sidecars' report period, or the rates would be wrong.
+        Its reports count when they were made if `is_dated`, and otherwise when they arrived.
         """
         if min(wanted_s, known_s) > SPAN_S:
             steps = self._sum_with_history(now_s, wanted_s)
             return await self._cached_query(wanted_s, now_s, STEP_S, steps, is_long=True)
         span_s = min(wanted_s, known_s, now_s - self._complete_since_s)
         span_s = max(period_s, span_s // period_s * period_s if period_s > 1 else span_s)
-        return await self._cached_query(wanted_s, now_s, period_s, self._sum_window(now_s, span_s))
+        summing = self._sum_window(now_s, span_s, is_dated)
+        return await self._cached_query((wanted_s, is_dated), now_s, period_s, summing)
 
-    def _sum_window(self, now_s: float, span_s: float) -> Steps[Traffic]:
-        traffic = yield from self._sum_span(now_s - span_s, now_s, span_s, with_links=True)
+    def _sum_window(self, now_s: float, span_s: float, is_dated: bool) -> Steps[Traffic]:
+        traffic = yield from self._sum_span(now_s - span_s, now_s, span_s, with_links=True, is_dated=is_dated)
         return self._with_onsets(traffic, (yield from self._first_bad_reports(traffic)))
 
     def _sum_with_history(self, now_s: float, wanted_s: float) -> Steps[Traffic]:
@@ -227,17 +233,28 @@ class TrafficStore:
             return reading
 
     def _sum_span(
-        self, since_s: float, until_s: float, span_s: float, *, with_links: bool = False
+        self,
+        since_s: float,
+        until_s: float,
+        span_s: float,
+        *,
+        with_links: bool = False,
+        is_dated: bool = True,
     ) -> Steps[Traffic]:
         first_s = math.floor(since_s)
         left_out = LeftOut.combine(
             omitted for at, omitted in self._left_out.items() if first_s < at <= until_s
         )
-        batches = self.window.batches(since_s, until_s), self.parts.batches(since_s, until_s)
+        span = since_s, until_s
+        if is_dated:
+            batches = self.window.dated_batches(*span), self.parts.dated_batches(*span)
+        else:
+            batches = self.window.batches(*span), self.parts.batches(*span)
         reports = Reports(*batches, *self.gauges.open_counts())
         flows, links = yield from sum_reports(
             reports, self._usual_latency.slow_above_s, with_links=with_links
         )
         parts = yield from sum_parts(reports)
+        forbidden = yield from sum_forbidden(reports)
         kept_reports = reports if with_links else None
-        return Traffic(since_s, until_s, span_s, left_out, flows, *parts, links, kept_reports)
+        return Traffic(since_s, until_s, span_s, left_out, flows, *parts, links, kept_reports, forbidden)

@@ -72,7 +72,6 @@ from ..local_services.last_run import LastRun
 from ..local_services.probes import Prober
 from ..local_services.registrations import LocalServices
 from ..local_services.runner import CheckRunner
-from ..measurements.reporter import is_in_mesh
 from ..mesh.compile import ProxyCompiler
 from ..mesh.compile import Settings as CompileSettings
 from ..observe.aggregator import Aggregator
@@ -415,7 +414,8 @@ class Registry:
             to_leader,
             proof,
             self.settings.default_allow,
-            lambda service: is_in_mesh(self.log.view(), service),
+            self.log.view,
+            self.lag.total_lag_s,
         )
         self._closers.append(self.aggregator.flush)  # runs after the sidecars' streams have ended
         drains = Drains(self._writer)

@@ -41,13 +41,23 @@ class Figures(TypedDict):
 
 class Window(Coverage):
     Window: Duration
+    Live: Annotated[bool, "The window ends now."]
+    Measured: Annotated[bool, "The leader has most reports of the window, so what has no calls was idle."]
     HistorySince: Annotated[Time | None, "The range for `at`."]
     HistoryUntil: Annotated[Time | None, "The range for `at`."]
     ReportSeconds: Annotated[float, "How often the sidecars report."]
 
 
+class Census(TypedDict):
+    Instances: Annotated[int, "The present instances that the token may read, also for a past window."]
+    Passing: Annotated[int, "Those that pass their checks."]
+    Healthy: Annotated[int, "Those that pass their checks, and are no `SickInstances`."]
+    InstancesHidden: Annotated[bool, "There are further instances. `State` includes their checks."]
+
+
 class SickInstance(TypedDict):
-    """Instances that pass their checks, but fail more calls than the others or are ejected."""
+    """Instances that fail more calls than the others or are ejected; in a live window, only if they pass
+    their checks."""
 
     Node: str
     ID: str
@@ -85,12 +95,13 @@ class Verdict(TypedDict):
 
 
 class Edge(Pair, Figures, Verdict):
+    Forbidden: Annotated[
+        int, "The calls that succeeded although the intentions forbid them. They are in no other figure."
+    ]
+
+
+class GraphService(ServiceHealth, Figures, Census):
     pass
-
-
-class GraphService(ServiceHealth, Figures):
-    Instances: int
-    Passing: int
 
 
 class EdgeTarget(Figures):
@@ -148,19 +159,17 @@ class Totals(TypedDict):
     States: dict[str, int]
 
 
-class Box(ServiceHealth):
+class Box(ServiceHealth, Census):
     """At most 80."""
 
     ID: str
-    Kind: Literal["service", "folded"]
+    Kind: Literal["service", "folded", "hidden"]
     X: float
     Y: float
     Width: float
     Height: float
     RequestsPerSecond: float
     Column: int
-    Instances: int
-    Passing: int
     Count: int
     Match: Annotated[bool, "It matches `focus` or `search`."]
     Members: Annotated[list[str], "Up to 20 services of a folded box."]
@@ -218,6 +227,8 @@ class MethodTraffic(Figures):
 class ServiceTraffic(Window, ServiceHealth, Figures):
     """Each list has the worst first."""
 
+    Known: Annotated[bool, "The name has an instance, a config entry, or calls in the last hour."]
+    Similar: Annotated[str, "For an unknown name, the service that may be meant, or empty."]
     Instances: list[InstanceTraffic]
     Routes: list[RouteTraffic]
     Methods: list[MethodTraffic]
@@ -227,6 +238,7 @@ class Point(TypedDict):
     """The observed steps. Each covers `StepSeconds` from its `Time`."""
 
     Time: Time
+    Incomplete: Annotated[bool, "Reports of this step may be missing."]
     Requests: int
     Errors: int
     GivenUp: int
@@ -433,5 +445,5 @@ class Stopped(TypedDict):
 INLINE = (
     SickInstance, GraphService, EdgeTarget, GraphEdge, RefusedHost, Unreachable, Unserved, Totals, Box,
     Arrow, InstanceTraffic, RouteTraffic, MethodTraffic, Point, Mark, ProxyStatus, LiveCanary, Observation,
-    Failures, Verdict, ProxyMetadata, CanaryEvent, CanaryStatus, CanaryEntry, ListedCanary,
+    Census, Failures, Verdict, ProxyMetadata, CanaryEvent, CanaryStatus, CanaryEntry, ListedCanary,
 )  # fmt: skip

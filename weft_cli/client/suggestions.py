@@ -1,10 +1,10 @@
 """Warns of a name that the catalog lacks, and suggests a similar name."""
 
 from collections.abc import Iterable
-from difflib import get_close_matches
 
 from weft.kernel.errors import WeftError
 from weft.protocol.peers import split_qualified
+from weft.protocol.similar_names import similar_name
 
 from ..views.output import say
 from .api import ApiClient
@@ -46,6 +46,5 @@ def warn_unknown_group(api: ApiClient, group: str) -> None:
 
 
 def did_you_mean(name: str, existing: Iterable[str]) -> str:
-    by_folded = {candidate.casefold(): candidate for candidate in existing if not candidate.endswith(SIDECAR)}
-    near = [by_folded[match] for match in get_close_matches(name.casefold(), by_folded, 1)]
-    return f"; did you mean {near[0]}?" if near and name not in existing else ""
+    near = similar_name(name, (candidate for candidate in existing if not candidate.endswith(SIDECAR)))
+    return f"; did you mean {near}?" if near and name not in existing else ""

@@ -18,11 +18,13 @@ from weft.kernel.durations import format_duration, parse_duration_s
 STATE_COLOURS = {  # worst first
     "down": "red",
     "failing": "red",
+    "forbidden": "red",
     "denied": "magenta",
     "refused": "blue",
     "degraded": "yellow",
     "ok": "green",
     "idle": "dim",
+    "unknown": "dim",
 }
 _RANKS = {state: at for at, state in enumerate(STATE_COLOURS)}
 HOSTS_MAX = 10  # the most refused egress hosts to list
@@ -35,7 +37,7 @@ class ShownGraph(Graph, total=False):
 
 
 def is_unhealthy(figures: Figures) -> bool:
-    return figures.get("State", "ok") not in ("ok", "idle")
+    return figures.get("State", "ok") not in ("ok", "idle", "unknown")
 
 
 def state_rank(figures: Judged) -> int:

@@ -7,6 +7,7 @@ from rich.text import Text
 
 from weft.answers.traffic import EdgeTarget, Figures, Graph, GraphEdge, GraphService
 from weft.kernel.escape import printable
+from weft.protocol.hidden_services import HIDDEN_CALLERS
 from weft.protocol.peers import qualified, split_qualified
 
 from .figures import (
@@ -111,15 +112,15 @@ def tree_lines(graph: Graph) -> list[Line]:
     busiest = max((edge["RequestsPerSecond"] for edge in graph["Edges"]), default=0.0) or 1.0
     walk = _Walk(services, outgoing, busiest)
     called = {edge["Destination"] for edge in graph["Edges"]}
-    callers = [name for name in services if name in outgoing and name not in called]
+    callers = [name for name in (HIDDEN_CALLERS, *services) if name in outgoing and name not in called]
     tree = [line for name in callers for line in walk.root_lines(name)]
     circular = [name for name in outgoing if name not in walk.seen]
     for name in circular:  # services in a call cycle have no root above them, so start at any of them
         if name not in walk.seen:
             tree += walk.root_lines(name)
-    idle = [name for name in services if name not in outgoing and name not in called]
-    if idle:
-        tree.append(Line(f"no calls: {', '.join(idle)}", style="dim"))
+    if idle := [name for name in services if name not in outgoing and name not in called]:
+        is_unknown = any(services[name].get("State") == "unknown" for name in idle)
+        tree.append(Line(f"{'no figures' if is_unknown else 'no calls'}: {', '.join(idle)}", style="dim"))
     return tree
 
 

@@ -16,6 +16,7 @@ _STYLES = {  # colour and dashes
     "down": ("#b3261e", "none"),
     "denied": ("#7b2cbf", "2 4"),
     "failing": ("#b3261e", "8 4"),
+    "forbidden": ("#b3261e", "2 4"),
     "refused": ("#0b57d0", "8 3 2 3"),
     "degraded": ("#8a5a00", "14 4"),
 }
@@ -38,7 +39,7 @@ def to_svg(picture: Picture) -> str:
     for edge in _non_overlapping([edge for edge in edges if edge not in plain]):
         _draw_label(canvas, edge)
     for box in picture["Boxes"]:
-        _draw_box(canvas, box)
+        _draw_box(canvas, box, is_live=picture.get("Live", True))
     indent(root)
     return tostring(root).decode()
 
@@ -89,12 +90,14 @@ def _edge_metric(edge: Arrow) -> str:
     lost = failure_rate(edge)
     if lost and edge["State"] in ("failing", "degraded"):
         return format_percent(lost)
+    if edge["State"] == "forbidden":
+        return f"{edge['Forbidden']:,} passed"
     if not edge["Requests"] and edge["Open"]:
         return f"{edge['Open']} open"
     return format_rate(edge["RequestsPerSecond"])
 
 
-def _draw_box(canvas: Element, box: Box) -> None:
+def _draw_box(canvas: Element, box: Box, *, is_live: bool) -> None:
     (colour, dashes) = _STYLES.get(box["State"], _PLAIN)
     name = box["Name"]
     width = box["Width"]
@@ -114,17 +117,17 @@ def _draw_box(canvas: Element, box: Box) -> None:
     )
     short = name if len(name) <= NAME_CHARS_MAX else f"{name[: NAME_CHARS_MAX - 1]}…"
     _add(group, "text", short, x=width // 2, y=19, font_weight="bold")
-    summary = _summary(box)
+    summary = _summary(box, is_live)
     size = min(12, round(12 * (width - 8) / (len(summary) * CHAR_WIDTH), 1))
     _add(group, "text", summary, x=width // 2, y=35, fill=colour, font_size=size)
 
 
-def _summary(box: Box) -> str:
+def _summary(box: Box, is_live: bool) -> str:
     if box["Origin"]:
         return "failures begin here"
-    if not box["Instances"] or box["Kind"] == "folded":
+    if not (is_live and box["Instances"]) or box["Kind"] == "folded":
         return box["State"]
-    healthy = box["Passing"] - len(box["SickInstances"])
+    healthy = box.get("Healthy", box["Passing"])
     return f"{box['State']}, {healthy}/{box['Instances']} healthy"
 
 

@@ -1,17 +1,18 @@
 """`/v1/mesh/graph`: recent calls between services, with the rates and errors that sidecars measured."""
 
 from weft.answers import traffic as answers
+from weft.protocol.hidden_services import HIDDEN
 from weft.protocol.peers import split_qualified
 
 from ...acl.authorizer import Authorizer
 from ...catalog.tables.services import SERVICES
-from ...measurements.flows import Flow, Steps, to_figures
+from ...measurements.flows import Pair, Steps, to_figures
 from ...measurements.graph import service_and_subset
-from ...measurements.verdict import Health
 from ..http import can_read
 from ..http.handling import Call
 from ..http.respond import Reply
-from .service_states import ServiceState, evaluate_health, render_failures
+from .service_states import ServiceState, evaluate_health, render_census, render_failures
+from .shown_edges import ShownEdge, render_edge, shown_edges
 from .traffic_view import TrafficView, cached_reply
 from .unreachable import list_unreachable
 from .unserved import list_unserved
@@ -26,7 +27,7 @@ def _build_response(view: TrafficView) -> Steps[answers.Graph]:
     readable = view.flows()
     only = query.text("service")
     has_edges = not query.text("edges") or query.boolean("edges")
-    flows = [flow for flow in readable if only in ("", flow.source, flow.destination)]
+    flows = [flow for flow in readable if not only or only in view.shown_pair(flow)]
     busy = {name for flow in flows for name in (flow.source, flow.destination)}
     names = view.filter_readable(busy | ({only} if only else _service_names(view)))
     states, calls = yield from evaluate_health(view, names, readable)
@@ -36,8 +37,8 @@ def _build_response(view: TrafficView) -> Steps[answers.Graph]:
         services.append(_render_service(view, name, state))
         yield
     if has_edges:
-        for flow in flows:
-            edges.append(_render_edge(view, flow, calls[flow.source, flow.destination]))
+        for pair, edge in shown_edges(view, flows, calls).items():
+            edges.append(_render_edge(view, pair, edge))
             yield
     return {
         **view.coverage(),
@@ -64,8 +65,7 @@ def _service_names(view: TrafficView) -> set[str]:
 def _render_service(view: TrafficView, name: str, state: ServiceState) -> answers.GraphService:
     return {
         "Name": name,
-        "Instances": state.instances,
-        "Passing": state.passing,
+        **render_census((state,)),
         **view.rates(view.traffic.total(state.inbound)),
         "State": state.health.label,
         "Why": state.reason(view),
@@ -78,16 +78,16 @@ def _may_read_target(may: Authorizer, target: str) -> bool:
     return can_read.mesh_service(may, service_and_subset(target)[0])
 
 
-def _render_edge(view: TrafficView, flow: Flow, health: Health) -> answers.GraphEdge:
-    link = view.traffic.links.get((flow.source, flow.destination))
+def _render_edge(view: TrafficView, pair: Pair, edge: ShownEdge) -> answers.GraphEdge:
+    link = view.traffic.links.get(pair) if HIDDEN.isdisjoint(pair) else None
     tallies = link.targets if link else {}
-    rates = view.rates(flow.figures)
     targets = [
-        _render_target(target, rates if len(tallies) == 1 else view.rates(to_figures(tallies[target])))
+        _render_target(
+            target, view.rates(edge.flows[0].figures if len(tallies) == 1 else to_figures(tallies[target]))
+        )
         for target in view.call.read_filter.filter(sorted(tallies), _may_read_target)
     ]
-    verdict = view.render_health(flow, health)
-    return {"Source": flow.source, "Destination": flow.destination, **rates, **verdict, "Targets": targets}
+    return {**render_edge(view, pair, edge), "Targets": targets}
 
 
 def _render_target(target: str, rates: answers.Figures) -> answers.EdgeTarget:

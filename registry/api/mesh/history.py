@@ -12,10 +12,18 @@ from ..changes.timeline import timeline_marks
 from ..http import can_read
 from ..http.handling import Call
 from ..http.respond import Reply
-from .traffic_view import QUANTILES_NOTE, data_start_note, render_coverage, require_readable, to_rfc3339
+from .traffic_view import (
+    QUANTILES_NOTE,
+    data_start_note,
+    find_gaps,
+    render_coverage,
+    require_readable,
+    to_rfc3339,
+)
 
 # With more stored flows than this, the response has one point per minute. Unpacking this many takes 0.5 s.
 FLOWS_MAX = 400_000
+GAP_MIN_S = 0.01  # a gap that ends with a step must not spill into the next one by rounding
 
 
 async def get_history(call: Call) -> Reply:
@@ -43,7 +51,7 @@ async def get_history(call: Call) -> Reply:
         totals = await store.series((service, may), blocks, service, may_read)
     notes = (
         data_start_note(call) if now - aggregator.collecting_since_s < HOUR_S else "",
-        "" if reads_all else "This counts only the services that the token may read.",
+        "" if reads_all or service else "This counts only the calls to services that the token may read.",
         QUANTILES_NOTE,
     )
     points = [_render_point(call, *block_and_total) for block_and_total in zip(blocks, totals, strict=True)]
@@ -53,8 +61,10 @@ async def get_history(call: Call) -> Reply:
 
 
 def _render_point(call: Call, block: Block, figures: Figures) -> answers.Point:
+    gaps = find_gaps(call.parts.server.aggregator, block.since_s, block.until_s)
     return {
         "Time": to_rfc3339(call, block.since_s),
+        "Incomplete": block.left_out.lost > 0 or any(gap.until_s - gap.since_s > GAP_MIN_S for gap in gaps),
         "Requests": figures.requests,
         "Errors": figures.errors,
         "GivenUp": figures.given_up,

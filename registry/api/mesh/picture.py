@@ -3,11 +3,13 @@
 import zlib
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from itertools import chain
 
 from weft.answers import traffic as answers
+from weft.protocol.hidden_services import HIDDEN
 
 from ...acl.access import Access
-from ...measurements.flows import Flow, Pair, Steps
+from ...measurements.flows import Pair, Steps
 from ...measurements.verdict import Health
 from ...ui.picture.fold import FOLDED, Box, fold
 from ...ui.picture.layers import BOX_HEIGHT, BOX_WIDTH, Curve, Point
@@ -15,11 +17,13 @@ from ...ui.picture.layout import is_small, lay_out
 from ..http.errors import BadRequest
 from ..http.handling import Call
 from ..http.respond import Reply
-from .service_states import ServiceState, evaluate_health, render_failures
+from .service_states import ServiceState, evaluate_health, render_census, render_failures
+from .shown_edges import ShownEdge, render_edge, shown_edges
 from .traffic_view import TrafficView, cached_reply
 
 MEMBERS_MAX = 20  # a box that stands for several services lists at most this many names
 WIDTH_DIGITS_MAX = 5
+HIDDEN_REASON = "it stands for all services that the token may not read"
 
 
 async def get_picture(call: Call) -> Reply:
@@ -28,17 +32,25 @@ async def get_picture(call: Call) -> Reply:
 
 
 def _build_response(view: TrafficView) -> Steps[answers.Picture]:
-    flows = {(flow.source, flow.destination): flow for flow in view.flows()}
-    busy = {name for pair in flows for name in pair}
+    flows = view.flows()
+    busy = {name for flow in flows for name in view.shown_pair(flow)} - HIDDEN
     readable = busy | set(view.filter_readable(view.mesh_services()))
     wanted = _selected_services(view, readable)
     if wanted is None:
         names = readable if view.call.query.flag("idle") else busy
     else:
-        flows = {pair: flow for pair, flow in flows.items() if not wanted.isdisjoint(pair)}
-        names = wanted.union(*flows)
-    services, calls = yield from evaluate_health(view, names if view.is_known else (), flows.values())
-    boxes, edges = fold({name: service.health for name, service in services.items()}, calls, wanted or ())
+        flows = [flow for flow in flows if not wanted.isdisjoint(flow[:2])]
+        names = wanted.union(*map(view.shown_pair, flows)) - HIDDEN
+    services, healths = yield from evaluate_health(view, names if view.is_known else (), flows)
+    shown = shown_edges(view, flows, healths)
+    calls = {pair: edge.health for pair, edge in shown.items()}
+    # Nothing is told of the hidden services themselves.
+    hidden = {
+        name: ServiceState((), False, 0, 0, Health.UNKNOWN)
+        for name in sorted(HIDDEN.intersection(chain(*shown)))
+    }
+    drawn = services | hidden
+    boxes, edges = fold({name: service.health for name, service in drawn.items()}, calls, wanted or ())
     yield
     columns = frozenset((key, box.column) for key, box in boxes.items())
     layout = lay_out(columns, frozenset(edges), _parse_width(view.call.query.text("width")))
@@ -52,18 +64,18 @@ def _build_response(view: TrafficView) -> Steps[answers.Picture]:
         "Layout": f"{zlib.crc32(repr(layout.corners).encode()):08x}",
         "Totals": {
             "Services": len(services),
-            "Edges": len(flows),
+            "Edges": len(shown),
             "Folded": len(services.keys() - boxes.keys()),
             "Idle": len(readable - busy),
-            "EdgesNotDrawn": len(flows) - sum(map(len, edges.values())),
+            "EdgesNotDrawn": len(shown) - sum(map(len, edges.values())),
             "States": {health.label: count for health, count in sorted(Counter(calls.values()).items())},
         },
         "Empty": "" if boxes else _empty_reason(view, readable, wanted),
         "Boxes": [
-            _render_box(view, key, boxes[key], at, services, wanted) for key, at in layout.corners.items()
+            _render_box(view, key, boxes[key], at, drawn, wanted) for key, at in layout.corners.items()
         ],
         "Edges": [
-            _render_edge(view, ends, layout.curves[ends], [flows[pair] for pair in pairs], calls[pairs[0]])
+            _render_arrow(view, ends, layout.curves[ends], {pair: shown[pair] for pair in pairs})
             for ends, pairs in edges.items()
         ],
     }
@@ -89,7 +101,7 @@ def _empty_reason(view: TrafficView, readable: set[str], wanted: set[str] | None
     if wanted is not None:
         return "no-match"
     if readable:
-        return "no-calls"
+        return "no-calls" if view.without_calls is Health.IDLE else "no-reports"
     return "no-services" if view.call.caller.may.allows_all("service", Access.READ) else "no-rights"
 
 
@@ -107,17 +119,16 @@ def _render_box(
     return {
         "ID": key,
         "Name": f"{len(members)} more" if is_folded else key,
-        "Kind": "folded" if is_folded else "service",
+        "Kind": "folded" if is_folded else "hidden" if key in HIDDEN else "service",
         "X": corner[0],
         "Y": corner[1],
         "Width": BOX_WIDTH,
         "Height": BOX_HEIGHT,
         "Column": box.column,
         "State": members[0].health.label,
-        "Why": _health_reason(view, members),
+        "Why": HIDDEN_REASON if key in HIDDEN else _health_reason(view, members),
         **render_failures(view, members),
-        "Instances": sum(member.instances for member in members),
-        "Passing": sum(member.passing for member in members),
+        **render_census(members),
         "RequestsPerSecond": round(requests / view.traffic.span_s, 3),
         "Match": wanted is not None and not wanted.isdisjoint(box.members),
         "Count": len(members),
@@ -132,20 +143,19 @@ def _health_reason(view: TrafficView, members: Sequence[ServiceState]) -> str:
     return members[0].reason(view)
 
 
-def _render_edge(
-    view: TrafficView, ends: Pair, curve: Curve, flows: Sequence[Flow], health: Health
+def _render_arrow(
+    view: TrafficView, ends: Pair, curve: Curve, edges: Mapping[Pair, ShownEdge]
 ) -> answers.Arrow:
-    worst = flows[0]
-    verdict = view.render_health(worst, health)
-    if ends != (worst.source, worst.destination):
-        verdict["Why"] = f"{worst.source} to {worst.destination}: {verdict['Why']}"
+    """`edges` has the worst first. There are several if one end is a folded box."""
+    pair, worst = next(iter(edges.items()))
+    flows = [flow for edge in edges.values() for flow in edge.flows]
+    rendered = render_edge(view, ends, ShownEdge(flows, worst.health))
+    if ends != pair:
+        rendered["Why"] = f"{pair[0]} to {pair[1]}: {rendered['Why']}"
     return {
-        "Source": ends[0],
-        "Destination": ends[1],
+        **rendered,
         "Path": curve.path,
         "LabelX": curve.label[0],
         "LabelY": curve.label[1],
-        "Count": len(flows),
-        **view.rates(view.traffic.total(flows)),
-        **verdict,
+        "Count": len(edges),
     }

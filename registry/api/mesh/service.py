@@ -19,11 +19,14 @@ from ...measurements.flows import (
     to_figures,
 )
 from ...measurements.graph import routed_service
+from ...measurements.tally import Edge, Tally
 from ...measurements.verdict import Health, explain_health, failure_level, health_of
 from ..http.errors import BadRequest
 from ..http.handling import Call
 from ..http.respond import Reply
+from .known_services import is_known_service, similar_service
 from .service_states import (
+    MISSING_REPORTS,
     ServiceState,
     count_by_state,
     evaluate_health,
@@ -61,9 +64,12 @@ def _build_response(view: TrafficView) -> Steps[answers.ServiceTraffic]:
     methods = [] if reports is None else (yield from _method_rows(view, name, reports))
     if reports is None and view.is_known:
         coverage["Notes"].append(NO_ROUTES_NOTE)
+    is_known = is_known_service(view, name)
     return {
         **coverage,
         "Name": name,
+        "Known": is_known,
+        "Similar": "" if is_known else similar_service(view, name),
         "State": state.health.label,
         "Why": state.reason(view),
         **render_failures(view, (state,)),
@@ -88,13 +94,16 @@ def _worst_first(key: str, rows: list[tuple[_Rank, _Row]], notes: list[str]) -> 
 def _instance_rows(
     view: TrafficView, name: str, state: ServiceState
 ) -> Iterator[tuple[_Rank, answers.InstanceTraffic]]:
-    """Yields the registered instances, and deregistered instances that had calls."""
+    """Yields the registered instances, and deregistered instances that had calls.
+
+    For the past it yields only those that had calls, because the others may not have existed.
+    """
     measured = (instance for instance in view.traffic.instances if instance.destination == name)
     flows = {
         node_and_id(instance): instance for instance in view.call.read_filter.filter(measured, is_readable)
     }
     statuses = {(entry.node.name, entry.service.id): entry.status for entry in state.entries}
-    for place in sorted(flows.keys() | statuses.keys()):
+    for place in sorted(flows.keys() | (statuses.keys() if view.is_live else set())):
         flow = flows.get(place) or Flow("", name, NO_FIGURES)
         status = statuses.get(place, "")
         callers = view.traffic.ejected.get(flow[:2], 0)
@@ -102,6 +111,9 @@ def _instance_rows(
         health, reason = _instance_health(
             flow.figures, status if view.is_live else "", count_by_state(states) or {}
         )
+        if health is Health.IDLE and view.without_calls is Health.UNKNOWN:
+            health = Health.UNKNOWN
+            reason = MISSING_REPORTS
         row: answers.InstanceTraffic = {
             "Node": place[0],
             "ID": place[1],
@@ -145,24 +157,29 @@ def _route_rows(
     view: TrafficView, name: str, reports: Reports
 ) -> Steps[list[tuple[_Rank, answers.RouteTraffic]]]:
     tallies = yield from sum_by_route(reports, name)
+    by_shown: dict[Edge, list[Edge]] = {}  # the hidden callers of a route share one row
+    for edge in view.call.read_filter.filter(tallies, lambda _, edge: view.may_read(routed_service(edge))):
+        by_shown.setdefault(edge._replace(source=view.shown_caller(edge.source)), []).append(edge)
     rows = []
-    for edge in view.call.read_filter.filter(
-        sorted(tallies), lambda _, edge: view.may_read(edge.source) and view.may_read(routed_service(edge))
-    ):
-        if (figures := to_figures(tallies[edge])) != NO_FIGURES:
-            flow = Flow(edge.source, name, figures, ((routed_service(edge), figures.requests, 0),))
-            health = view.judge.health(flow)
+    for shown, edges in sorted(by_shown.items()):
+        if (figures := to_figures(Tally.merge(tallies[edge] for edge in edges))) != NO_FIGURES:
+            worst = min((_route_flow(edge, tallies[edge]) for edge in edges), key=view.judge.health)
+            health = view.judge.health(worst)
             row: answers.RouteTraffic = {
-                "Source": edge.source,
-                "Route": edge.route,
-                "Target": edge.target,
-                "Why": view.render_health(flow, health)["Why"],
+                "Source": shown.source,
+                "Route": shown.route,
+                "Target": shown.target,
+                "Why": view.render_health(worst, health)["Why"],
                 "State": health.label,
                 **view.rates(figures),
             }
             rows.append((_rank(health, figures), row))
         yield
     return rows
+
+
+def _route_flow(edge: Edge, tally: Tally) -> Flow:
+    return Flow(edge.source, edge.destination, to_figures(tally), ((routed_service(edge), tally.ended, 0),))
 
 
 def _method_rows(

@@ -11,15 +11,17 @@ from weft.protocol.peers import split_qualified
 from ...acl.authorizer import Authorizer
 from ...acl.imports import may_read_imported
 from ...catalog.health import ServiceEntry
+from ...catalog.imported import read_qualified
 from ...catalog.tables.checks import CRITICAL, PASSING
 from ...catalog.tables.services import split_instance_key
 from ...measurements.flows import Callers, Flow, Pair, Steps, merge_figures
-from ...measurements.verdict import Health, failure_level, was_denied
+from ...measurements.verdict import Health, explain_health, failure_level, was_denied
 from ...rollouts.judge.culprits import does_worse, failing_operations
 from ..http import can_read
 from .traffic_view import TrafficView
 
 SICK_INSTANCES_MAX = 20  # a response lists at most this many failing instances per service
+MISSING_REPORTS = "reports are missing for this time"
 
 
 @dataclass(slots=True)
@@ -27,7 +29,8 @@ class ServiceState:
     """One service's health. `unhealthy` holds the instances that the token may read, and that callers avoid
     or that fail more calls than the service's other instances."""
 
-    entries: Sequence[ServiceEntry]
+    entries: Sequence[ServiceEntry]  # the present instances that the token may read
+    hides_instances: bool
     passing: int
     unchecked: int  # instances whose agent is lost, but that answer their callers
     health: Health = Health.IDLE
@@ -40,17 +43,57 @@ class ServiceState:
     def instances(self) -> int:
         return len(self.entries)
 
+    @property
+    def passing_places(self) -> set[Pair]:
+        return {(entry.node.name, entry.service.id) for entry in self.entries if entry.status == PASSING}
+
+    @property
+    def failing_despite_checks(self) -> int:
+        return (
+            len(self.passing_places.intersection(map(node_and_id, self.unhealthy))) if self.unhealthy else 0
+        )
+
     def reason(self, view: TrafficView) -> str:
         if self.worst is not None:
-            return f"from {self.worst.source}: {view.render_health(self.worst, self.health)['Why']}"
+            return self._explain_flow(view, self.worst)
         if self.health is Health.OK and (
             denied := [flow for flow in self.inbound if was_denied(flow.figures)]
         ):
-            return f"from {denied[0].source}: {view.render_health(denied[0], self.health)['Why']}"
-        if not self.instances:
-            return "no instance is known"
-        passing = f"{self.passing} of {self.instances} instances pass their checks"
-        return f"{passing}; {self.unchecked} without an agent still answer" if self.unchecked else passing
+            return self._explain_flow(view, denied[0])
+        if self.health is Health.UNKNOWN:
+            return MISSING_REPORTS
+        if view.is_live:
+            return self._explain_checks()
+        return (
+            explain_health(view.traffic.total(self.inbound), self.health)
+            if self.inbound
+            else "it got no call"
+        )
+
+    def _explain_flow(self, view: TrafficView, flow: Flow) -> str:
+        return f"from {view.shown_caller(flow.source)}: {view.render_health(flow, self.health)['Why']}"
+
+    def _explain_checks(self) -> str:
+        facts = []
+        if self.instances:
+            facts.append(f"{self.passing} of {self.instances} instances pass their checks")
+        if self.unchecked:
+            facts.append(f"{self.unchecked} without an agent still answer")
+        if self.hides_instances:
+            is_cause = self.health < Health.OK and self.passing == self.instances
+            what = "an instance that fails its checks is" if is_cause else "instances are"
+            facts.append(f"{what} hidden, because the token lacks node:read")
+        return "; ".join(facts) or "no instance is known"
+
+
+def render_census(services: Sequence[ServiceState]) -> answers.Census:
+    passing = sum(service.passing for service in services)
+    return {
+        "Instances": sum(service.instances for service in services),
+        "Passing": passing,
+        "Healthy": passing - sum(service.failing_despite_checks for service in services),
+        "InstancesHidden": any(service.hides_instances for service in services),
+    }
 
 
 def render_failures(view: TrafficView, services: Sequence[ServiceState]) -> answers.Failures:
@@ -65,7 +108,7 @@ def render_failures(view: TrafficView, services: Sequence[ServiceState]) -> answ
     onsets = (
         flow.onset_s for flow in sick if flow.onset_s is not None and failure_level(flow.figures) is worst
     )
-    instances = sorted(instance for service in services for instance in _failing_despite_checks(service))
+    instances = sorted(instance for service in services for instance in _sick_instances(view, service))
     slow = [flow for service in services for flow in service.inbound if flow.figures.slow]
     return {
         "Origin": any(flow.destination in view.failure_origins for flow in (*sick, *slow)),
@@ -81,14 +124,15 @@ def render_failures(view: TrafficView, services: Sequence[ServiceState]) -> answ
     }
 
 
-def _failing_despite_checks(service: ServiceState) -> list[tuple[Health, str, str]]:
+def _sick_instances(view: TrafficView, service: ServiceState) -> list[tuple[Health, str, str]]:
+    """Lists the unhealthy instances that pass their checks. The past has no checks, so there it lists all."""
     if not service.unhealthy:
         return []
-    passing = {(entry.node.name, entry.service.id) for entry in service.entries if entry.status == PASSING}
+    passing = service.passing_places
     places = (
         (node_and_id(flow), failure_level(flow.figures) or Health.DEGRADED) for flow in service.unhealthy
     )
-    return [(health, *place) for place, health in places if place in passing]
+    return [(health, *place) for place, health in places if place in passing or not view.is_live]
 
 
 def node_and_id(instance: Flow) -> Pair:
@@ -126,29 +170,21 @@ def evaluate_health(
         if any(state is State.UNCHECKED for _, state in states[key, service])
     }
     for name in names:
-        entries = view.instances(name)
-        unchecked = sum(
-            (name, entry.node.name, entry.service.id) in answering
-            for entry in entries
-            if entry.status != PASSING
-        )
-        service = ServiceState(entries, sum(entry.status == PASSING for entry in entries), unchecked)
-        services[name] = service
-        # Checks count only for the present, because the traffic history does not record them.
-        if view.is_live and service.passing < service.instances:
-            takes_calls = unchecked or any(entry.status != CRITICAL for entry in entries)
-            service.health = Health.DEGRADED if takes_calls else Health.DOWN
+        services[name] = _state_by_checks(view, name, answering)
         yield
     for flow in flows:
-        if (caller := services.get(flow.source)) and caller.health is Health.IDLE:
-            caller.health = Health.OK
-        if called := services.get(flow.destination):
-            health = calls[flow.source, flow.destination] = view.judge.health(flow)
+        caller = services.get(flow.source)
+        called = services.get(flow.destination)
+        if caller:
+            caller.health = min(caller.health, Health.OK)
+        if caller or called:
+            health = calls[flow.source, flow.destination] = view.health(flow)
+            yield
+        if called:
             called.inbound.append(flow)
             if health < called.health:
                 called.health = health
                 called.worst = flow if health < Health.OK else None
-            yield
     avoided = {pair for pair in states if any(state.rank is Rank.AVOIDED for _, state in states[pair])}
     by_service: dict[str, list[Flow]] = {}
     for instance in view.traffic.instances:
@@ -162,6 +198,27 @@ def evaluate_health(
         for name, operation in (yield from failing_operations(view.traffic.reports, failing)).items():
             services[name].operation = str(operation)
     return services, calls
+
+
+def _state_by_checks(view: TrafficView, name: str, answering: Container[tuple[str, ...]]) -> ServiceState:
+    """Rates a service by the checks of all its instances, but counts only those that the token may read.
+
+    `answering` has the (service, node, id) of the instances whose agent is lost, but that answer calls.
+    """
+
+    def count_unchecked(entries: Iterable[ServiceEntry]) -> int:
+        failing = (entry for entry in entries if entry.status != PASSING)
+        return sum((name, entry.node.name, entry.service.id) in answering for entry in failing)
+
+    everything = read_qualified(view.state, name).rows
+    entries = view.readable_instances(name, everything)
+    health = view.without_calls
+    # Checks count only for the present, because the traffic history does not record them.
+    if view.is_live and any(entry.status != PASSING for entry in everything):
+        takes_calls = count_unchecked(everything) or any(entry.status != CRITICAL for entry in everything)
+        health = Health.DEGRADED if takes_calls else Health.DOWN
+    passing = sum(entry.status == PASSING for entry in entries)
+    return ServiceState(entries, len(entries) < len(everything), passing, count_unchecked(entries), health)
 
 
 def _stand_out(instances: Sequence[Flow], avoided: Container[Pair]) -> list[Flow]:

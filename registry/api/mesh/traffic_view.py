@@ -10,11 +10,11 @@ from weft.answers import traffic as answers
 from weft.answers.intentions import Coverage
 from weft.kernel.durations import InvalidDuration, parse_duration_s
 from weft.kernel.timestamps import rfc3339_ms
+from weft.protocol.hidden_services import HIDDEN, HIDDEN_CALLERS, HIDDEN_UPSTREAMS
 from weft.protocol.peers import split_qualified
 
 from ...acl.access import Access
 from ...catalog.health import ServiceEntry
-from ...catalog.imported import read_qualified
 from ...catalog.state import State
 from ...catalog.tables.experiments import EXPERIMENTS
 from ...catalog.tables.services import SERVICES_BY_CONNECT
@@ -22,12 +22,14 @@ from ...config_entries.errors import InvalidEntry
 from ...config_entries.inbound import parse_time_ms
 from ...intentions.match import policy_tables
 from ...measurements.failed_checks import FailedChecks
-from ...measurements.flows import Figures, Flow, LeftOut, Steps, Traffic
+from ...measurements.flows import NO_FIGURES, Figures, Flow, LeftOut, Pair, Steps, Traffic
 from ...measurements.history import HOUR_S, STEP_S
+from ...measurements.lateness import Gap
 from ...measurements.origin import failure_origins
 from ...measurements.reasons import OVERLOADED
 from ...measurements.report_interval import period_s
 from ...measurements.verdict import Cause, Health, HealthEvaluator, explain_health
+from ...observe.aggregator import Aggregator
 from ...observe.traffic import CachedTraffic, compute_in_slices
 from ..http import can_read
 from ..http.compression import CompressibleBody
@@ -47,6 +49,7 @@ QUANTILES_NOTE = (
     "The history keeps no histograms: p99 is the highest p99 of any edge in any 10 s, "
     "and p50 is the geometric mean of their medians, weighted by calls."
 )
+PRESENT_NOTE = "The history keeps only calls. The registered instances and their checks are the present ones."
 
 
 class TrafficView:
@@ -67,23 +70,50 @@ class TrafficView:
         self.may_read = cache(partial(can_read.mesh_service, call.caller.may))
 
     def flows(self, service: str = "") -> list[Flow]:
-        may_read = self.may_read
+        """Returns the flows from or to a readable service. Show their names only by `shown_pair`."""
         flows = self.traffic.flows
-        return self.call.read_filter.filter(
-            [flow for flow in flows if service in flow[:2]] if service else flows,
-            lambda _, flow: may_read(flow.source) and may_read(flow.destination),
+        if forbidden := self.traffic.forbidden:
+            only_forbidden = forbidden.keys() - {flow[:2] for flow in flows}
+            flows = [*flows, *(Flow(*pair, NO_FIGURES) for pair in sorted(only_forbidden))]
+        if service:
+            flows = [flow for flow in flows if service in flow[:2]]
+        readable = set(self.filter_readable({name for flow in flows for name in flow[:2]}))
+        return [flow for flow in flows if flow.source in readable or flow.destination in readable]
+
+    def shown_pair(self, flow: Flow) -> Pair:
+        destination = flow.destination if self.may_read(flow.destination) else HIDDEN_UPSTREAMS
+        return self.shown_caller(flow.source), destination
+
+    def shown_caller(self, name: str) -> str:
+        return name if self.may_read(name) else HIDDEN_CALLERS
+
+    def forbidden(self, flow: Flow) -> int:
+        return self.traffic.forbidden.get(flow[:2], 0)
+
+    def health(self, flow: Flow) -> Health:
+        health = self.judge.health(flow)
+        return min(health, Health.FORBIDDEN) if self.forbidden(flow) else health
+
+    @cached_property
+    def without_calls(self) -> Health:
+        """The state of whatever has had no call. It is unknown if most of the reports may be lost."""
+        traffic = self.traffic
+        missed_s = sum(
+            gap.until_s - gap.since_s for gap in find_gaps(self._aggregator, traffic.since_s, traffic.until_s)
         )
+        measured_s = traffic.until_s - max(traffic.since_s, self._aggregator.collecting_since_s)
+        return Health.IDLE if self.is_known and 2 * missed_s <= measured_s else Health.UNKNOWN
 
     def filter_readable(self, names: Iterable[str]) -> list[str]:
-        return self.call.read_filter.filter(sorted(names), lambda _, name: self.may_read(name))
+        return self.call.read_filter.filter(sorted({*names} - HIDDEN), lambda _, name: self.may_read(name))
 
     def mesh_services(self) -> set[str]:
         """Returns the names of all services in the mesh, including those that the token may not read."""
         return {row.connects_to for row in self.state[SERVICES_BY_CONNECT].values()}
 
-    def instances(self, name: str) -> list[ServiceEntry]:
+    def readable_instances(self, name: str, entries: Iterable[ServiceEntry]) -> list[ServiceEntry]:
         readable = can_read.imported_entry if split_qualified(name)[1] else can_read.entry
-        return self.call.read_filter.filter(read_qualified(self.state, name).rows, readable)
+        return self.call.read_filter.filter(entries, readable)
 
     @cached_property
     def failure_origins(self) -> set[str]:
@@ -123,7 +153,7 @@ class TrafficView:
     def render_health(self, flow: Flow, health: Health) -> answers.Verdict:
         rule = self.judge.find_cause(flow, health)
         is_allowed = rule is not None and rule.action == "allow"
-        if rule is not None and not self._may_read_rule(rule):
+        if rule is not None and not self._may_read_rule(rule, flow):
             rule = None
         missing = filter(self.may_read, self.judge.dead_ends(flow))
         details = [
@@ -134,16 +164,22 @@ class TrafficView:
         target = flow.arrivals[0][0]
         if health is Health.DENIED and target != flow.destination and self.may_read(target):
             details.append(f"a route leads to {target}")
+        why = explain_health(
+            flow.figures, health, rule, is_allowed=is_allowed, forbidden=self.forbidden(flow)
+        )
         return {
             "State": health.label,
-            "Why": "; ".join((explain_health(flow.figures, health, rule, is_allowed=is_allowed), *details)),
+            "Why": "; ".join((why, *details)),
             "Rule": _render_rule(rule) if rule else None,
         }
 
-    def _may_read_rule(self, rule: Cause) -> bool:
+    def _may_read_rule(self, rule: Cause, flow: Flow) -> bool:
         """Whether the token may see the intention or other policy that decided a call. As in
-        `intentions/match`, the right to read a service's intentions covers matching wildcard intentions."""
+        `intentions/match`, the right to read a service's intentions covers matching wildcard intentions.
+        The intention of a hidden caller would tell who calls."""
         may = self.call.caller.may
+        if rule.action and not self.may_read(flow.source):
+            return False
         return self.may_read(rule.service) and (
             not rule.action or may.allows_intention(rule.service, Access.READ)
         )
@@ -152,12 +188,15 @@ class TrafficView:
         steps = self._aggregator.store.history.steps
         call = self.call
         is_summed = self.traffic.reports is None and self.traffic.span_s > STEP_S
+        notes = self._span_note(), QUANTILES_NOTE if is_summed else "", "" if self.is_live else PRESENT_NOTE
         return {
             "Window": f"{self._wanted_s:g}s",
+            "Live": self.is_live,
+            "Measured": self.without_calls is Health.IDLE,
             "HistorySince": to_rfc3339(call, steps[0].since_s) if steps else None,
             "HistoryUntil": to_rfc3339(call, steps[-1].until_s) if steps else None,
             "ReportSeconds": period_s(self.state),
-            **render_coverage(call, self.traffic, self._span_note(), QUANTILES_NOTE if is_summed else ""),
+            **render_coverage(call, self.traffic, *notes),
         }
 
     def _span_note(self) -> str:
@@ -185,6 +224,13 @@ class TrafficView:
         return f"It is empty until {STEP_S} s after {self.format_time(self._aggregator.collecting_since_s)}."
 
 
+def find_gaps(aggregator: Aggregator, since_s: float, until_s: float) -> list[Gap]:
+    """Returns the parts of the span whose reports may be missing. The first is a new leader's start."""
+    start = Gap(max(since_s, aggregator.collecting_since_s), min(until_s, aggregator.reconnected_s))
+    later = aggregator.gaps(max(since_s, start.until_s), until_s)
+    return [start, *later] if start.since_s < start.until_s else later
+
+
 def data_start_note(call: Call) -> str:
     since = to_rfc3339(call, call.parts.server.aggregator.collecting_since_s)
     return f"The figures begin at {since}, when this server started or the leader changed."
@@ -199,6 +245,9 @@ def render_coverage(call: Call, traffic: Traffic, *own_notes: str) -> Coverage:
     notes = [note for note in own_notes if note]
     if not aggregator.leads:
         notes.append("This server is not the leader, so it sees only its own sidecars' calls.")
+    if gaps := aggregator.gaps(traffic.since_s, traffic.until_s):
+        times = f"{to_rfc3339(call, gaps[0].since_s)} and {to_rfc3339(call, gaps[-1].until_s)}"
+        notes.append(f"Calls between {times} may be missing, because a server stood still or was cut off.")
     if lost:
         some = f"Up to {lost:,}" if reads_all else "Some"
         notes.append(f"{some} calls are left out, because reports were lost or the window was full.")
@@ -215,13 +264,11 @@ def render_coverage(call: Call, traffic: Traffic, *own_notes: str) -> Coverage:
 
 
 def _render_rule(rule: Cause) -> answers.DecidingRule:
-    row = rule.intention
-    source, destination = (row.source, row.destination) if row else ("", "" if rule.action else rule.service)
     return {
         "Kind": rule.kind,
         "Name": rule.name,
-        "Source": source,
-        "Destination": destination,
+        "Source": rule.source,
+        "Destination": rule.destination if rule.action else rule.service,
         "Action": rule.action,
     }
 
@@ -293,7 +340,8 @@ async def _load_traffic(call: Call) -> tuple[CachedTraffic, float, bool]:
         # sent back as `?at=`, falls inside its interval.
         at_s = _parse_unix_s(at) + 1 - _clock_offset_s(call)
         return await aggregator.store.query_past(now, at_s, wanted_s), wanted_s, False
-    return await aggregator.recent_traffic(wanted_s, period_s(call.parts.log.view())), wanted_s, True
+    period = period_s(call.parts.log.view())
+    return await aggregator.recent_traffic(wanted_s, period, is_dated=True), wanted_s, True
 
 
 def _parse_window_s(text: str, default_s: float) -> float:

@@ -36,7 +36,7 @@ def list_unserved(view: TrafficView, flows: Iterable[Flow]) -> Steps[list[answer
             count = 0 if any(map(is_served, reached)) else reasons.get(NO_INSTANCE, 0)
             count += reasons.get(CONNECT_FAILED, 0) if down.issuperset(reached) else 0
             if count and view.may_read(reached[0]):
-                failed.setdefault(reached[0], Counter())[flow.source] += count
+                failed.setdefault(reached[0], Counter())[view.shown_caller(flow.source)] += count
             yield
     worst = sorted(failed.items(), key=lambda failure: (-failure[1].total(), failure[0]))[:ROWS_MAX]
     return [{"Sources": sorted(by), "Destination": name, "Errors": by.total()} for name, by in worst]

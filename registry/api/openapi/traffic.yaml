@@ -39,7 +39,7 @@ operations:
   GET /v1/mesh/graph:
     summary: Read the service graph
     rights: &some '`service:read` on some service'
-    sees: &edges an edge with `service:read` on both services, and an instance also needs `node:read`
+    sees: &edges an edge with `service:read` on either service. The others are summed as `(hidden callers)` or `(hidden upstreams)`. An instance also needs `node:read`
     takes: window at service.only edges all
     200: Graph
   GET /v1/mesh/picture:
@@ -50,7 +50,6 @@ operations:
     200: Picture
   GET /v1/mesh/service/{service}:
     summary: Read the calls to a service
-    about: The figures of instances and methods include calls that the token cannot see.
     rights: '`service:read` on the service, and on `source`'
     sees: *edges
     takes: window at source.states
@@ -58,7 +57,7 @@ operations:
   GET /v1/mesh/history:
     summary: Read the calls of the last hour
     rights: '`service:read` on the service, or without one on some service'
-    sees: calls with `service:read` on both services
+    sees: the calls to the services that it may read
     takes: service.only
     200: TrafficHistory
   GET /v1/mesh/tap/{service}:

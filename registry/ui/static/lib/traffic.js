@@ -50,10 +50,12 @@ export const TONES = {
   down: "bad",
   failing: "bad",
   degraded: "warn",
+  forbidden: "bad",
   refused: "denied",
   denied: "denied",
   ok: "good",
   idle: "idle",
+  unknown: "idle",
 };
 
 /**
@@ -63,7 +65,7 @@ export const TONES = {
 export const rank = (subject) => Object.keys(TONES).indexOf(subject.State) - (subject.Origin ? 0.5 : 0);
 
 /** @param {{State: string}} subject */
-export const isSick = (subject) => subject.State !== "ok" && subject.State !== "idle";
+export const isSick = (subject) => !["ok", "idle", "unknown"].includes(subject.State);
 
 /**
  * The instances that pass their checks and serve their calls.

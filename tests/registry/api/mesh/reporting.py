@@ -77,7 +77,9 @@ def follower_of(mesh):
         mesh.aggregator.on_follower_report(request)
 
     link = SimpleNamespace(is_elsewhere=True, is_cut=False, report=report)
-    return Aggregator(lambda: mesh.now, link, mesh.aggregator._proof, True), link
+    return Aggregator(
+        lambda: mesh.now, link, mesh.aggregator._proof, True, mesh.client.registry.log.view
+    ), link
 
 
 class Sidecar:

@@ -222,8 +222,13 @@ async def test_proxy_list_requires_service_and_node_read(admin: Person, person: 
 async def test_graph_counts_only_readable_instances(admin: Person, person: Person) -> None:
     measured(admin.client)
     found = await person.get("/v1/mesh/graph")
-    assert [(it["Source"], it["Destination"]) for it in found["Edges"]] == [("web", "orders")]
-    assert [it["Target"] for it in found["Edges"][0]["Targets"]] == ["orders.default.default.dc1"]
+    assert [(it["Source"], it["Destination"]) for it in found["Edges"]] == [
+        ("(hidden callers)", "web"),
+        ("web", "(hidden upstreams)"),
+        ("web", "orders"),
+    ]
+    targets = [[target["Target"] for target in edge["Targets"]] for edge in found["Edges"]]
+    assert targets == [[], [], ["orders.default.default.dc1"]]
     assert {it["Name"]: it["Instances"] for it in found["Services"]} == {"orders": 1, "web": 1}
     _, headers, _ = await person.call("GET", "/v1/mesh/graph?service=orders")
     assert headers[FILTERED] == "true"

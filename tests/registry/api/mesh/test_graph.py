@@ -75,7 +75,7 @@ async def test_out_of_range_time_window_returns_400(client: Client, window: str)
     assert b"window" in body
 
 
-async def test_graph_hides_edges_of_unreadable_services() -> None:
+async def test_graph_hides_names_of_unreadable_services() -> None:
     async with running_registry(acl=AclSettings()) as client:
         management = await bootstrap(client)
         rules = 'service "orders" { policy = "read" }\nservice "stock" { policy = "read" }'
@@ -84,7 +84,7 @@ async def test_graph_hides_edges_of_unreadable_services() -> None:
         measured(client)
         _, headers, body = await client.call("GET", "/v1/mesh/graph", X_Consul_Token=token["SecretID"])
         found = json.loads(body)
-        assert rows(found) == [("orders", "stock")]
+        assert rows(found) == [("(hidden callers)", "orders"), ("orders", "stock")]
         assert {it["Name"] for it in found["Services"]} == {"orders", "stock"}
         assert headers["X-Consul-Results-Filtered-By-ACLs"] == "true"
         assert b"web" not in body

@@ -7,6 +7,7 @@ import pytest
 
 from registry.api.mesh import history, service_states
 from registry.api.mesh import service as mesh_service
+from registry.api.mesh.traffic_view import PRESENT_NOTE
 from registry.measurements import flows, wire
 from registry.measurements.errors import InvalidMeasurement
 from registry.processes.settings import AclSettings
@@ -229,7 +230,7 @@ async def test_instance_failure_reports_from_unauthorized_caller_are_ignored(mes
     web, _, _ = [await mesh.sidecar(it) for it in ("web", "orders", "db")]
     await mesh.intend("web", "db", "deny")
     claims = [trouble(service, "db", failed=9, is_ejected=True) for service in ("db", "orders")]
-    await mesh.runs(1, (web, told(instances=claims)))
+    await mesh.runs(25, (web, told(instances=claims)))
     for service in ("db", "orders"):
         assert [it["State"] for it in (await mesh.get(f"service/{service}"))["Instances"]] == ["idle"]
 
@@ -321,7 +322,7 @@ async def test_query_outside_traffic_history_reports_available_time_range(mesh):
     for path in ("graph", "picture", "service/orders"):
         found = await mesh.get(f"{path}?at=1000")
         held = f"It holds {found['HistorySince']} to {found['HistoryUntil']}."
-        assert found["Notes"] == [f"The history does not hold this time. {held}"]
+        assert found["Notes"] == [f"The history does not hold this time. {held}", PRESENT_NOTE]
 
 
 async def test_time_windows_up_to_one_hour_count_each_call_once(mesh):
@@ -385,7 +386,7 @@ async def test_traffic_views_filter_services_nodes_and_hosts_by_acls(guarded):
             status, _, body = await guarded.client.call("GET", f"/v1/mesh/{path}&{query}")
             assert status == 200 and b"secret" not in body and b"n1" not in body, (path, query)
     for path in ("history", "history?service=orders"):
-        assert (await guarded.get(path))["Points"][0]["Requests"] == 10
+        assert (await guarded.get(path))["Points"][0]["Requests"] == 110
     assert (await guarded.get("graph"))["RefusedHosts"] == [
         {"Source": "web", "Host": "a.test:443", "Requests": 4}
     ]
@@ -396,7 +397,7 @@ async def test_traffic_views_filter_services_nodes_and_hosts_by_acls(guarded):
 async def test_truncated_lists_keep_worst_rows(mesh, monkeypatch):
     monkeypatch.setitem(mesh_service.ROWS_MAX, "Methods", 2)
     monkeypatch.setattr(service_states, "SICK_INSTANCES_MAX", 1)
-    monkeypatch.setattr(flows, "HOSTS_MAX", 2)
+    monkeypatch.setattr(flows, "LISTED_MAX", 2)
     one, two = await mesh.sidecar("orders", "a"), await mesh.sidecar("orders", "b")
     methods = [measured(method=f"M{it}", ok=9, failed=it) for it in range(4)]
     hosts = {f"h{it}:80": it for it in range(1, 5)} | {"line\nbreak:80": 9}

@@ -48,7 +48,7 @@ async def test_intention_change_updates_live_graph_but_not_traffic_history(mesh,
     assert (found["State"], found["Rule"]["Name"]) == ("ok", "web => orders")
     span = await mesh.get("picture")
     then = await mesh.edge(f"at={span['HistorySince']}")
-    assert (then["State"], then["RequestsPerSecond"], then["Rule"]) == ("denied", 31.2, None)
+    assert (then["State"], then["RequestsPerSecond"], then["Rule"]["Name"]) == ("denied", 31.2, "* => orders")
     assert (await mesh.get(f"picture?at={span['HistoryUntil']}"))["Edges"] == []
     assert (await mesh.get("picture?at=1000"))["Empty"] == "no-history"
 
@@ -158,7 +158,7 @@ async def test_calls_made_just_before_deny_intention_are_still_counted(mesh):
 
     async def has(calls):
         found = await mesh.get("graph")
-        return sum(it["Requests"] for it in found["Edges"]) + found["LeftOut"] == calls and found
+        return sum(edge["Requests"] + edge["Forbidden"] for edge in found["Edges"]) == calls and found
 
     async with mesh.client.channel() as channel:
         stream = await begun(channel, web.metadata())
@@ -168,7 +168,7 @@ async def test_calls_made_just_before_deny_intention_are_still_counted(mesh):
         for _ in range(3):
             await stream.write(Observation(measurements=message({200: 7, 403: 3}, denied=3)))
         found = await until(partial(has, 40), "three more")
-    assert (found["Edges"][0]["Refused"], found["LeftOut"]) == (9, 7)
+    assert (found["Edges"][0]["Refused"], found["Edges"][0]["Forbidden"], found["LeftOut"]) == (9, 7, 0)
 
 
 async def test_route_to_unknown_service_shows_as_failing_in_service_graph(mesh):

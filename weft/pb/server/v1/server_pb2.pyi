@@ -95,12 +95,15 @@ class ReportRequest(_message.Message):
     PARTS_FIELD_NUMBER: _builtins.int
     OPEN_CALLS_FIELD_NUMBER: _builtins.int
     METHODS_FIELD_NUMBER: _builtins.int
+    GAP_MS_FIELD_NUMBER: _builtins.int
     names_reporters: _builtins.bool
     """Always set. Without it, a leader of 0.5.0 ignores `reporter`."""
     left_out: _builtins.int
     """Calls that the sender could not pass on, since its last report that arrived."""
     not_allowed: _builtins.int
     """Calls that sidecars reported as not refused, though intentions deny them."""
+    gap_ms: _builtins.int
+    """For how long before this message the sender's reports have been late or missing."""
     @_builtins.property
     def calls(self) -> _containers.RepeatedCompositeFieldContainer[Global___CallTally]: ...
     @_builtins.property
@@ -131,10 +134,11 @@ class ReportRequest(_message.Message):
         parts: _abc.Iterable[Global___PartTally] | None = ...,
         open_calls: _abc.Iterable[Global___OpenCalls] | None = ...,
         methods: _abc.Iterable[Global___CallTally] | None = ...,
+        gap_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "connected", b"connected", "incomplete", b"incomplete", "left_out", b"left_out", "methods", b"methods", "names_reporters", b"names_reporters", "not_allowed", b"not_allowed", "open_calls", b"open_calls", "parts", b"parts"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "connected", b"connected", "gap_ms", b"gap_ms", "incomplete", b"incomplete", "left_out", b"left_out", "methods", b"methods", "names_reporters", b"names_reporters", "not_allowed", b"not_allowed", "open_calls", b"open_calls", "parts", b"parts"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,0 +1,39 @@
+"""The edges that a token sees. All calls between one service and those that it may not read form one edge."""
+
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from weft.answers import traffic as answers
+
+from ...measurements.flows import Flow, Pair
+from ...measurements.verdict import Health
+from .traffic_view import TrafficView
+
+
+class ShownEdge(NamedTuple):
+    flows: list[Flow]  # the worst first; their names may be hidden ones
+    health: Health  # of the worst
+
+
+def shown_edges(
+    view: TrafficView, flows: Iterable[Flow], calls: Mapping[Pair, Health]
+) -> dict[Pair, ShownEdge]:
+    """Groups the flows by the names that the token sees. `calls` has the health of each flow."""
+    groups: dict[Pair, list[Flow]] = {}
+    for flow in flows:
+        groups.setdefault(view.shown_pair(flow), []).append(flow)
+    edges = {}
+    for pair in sorted(groups):  # the order of the flows would tell where a hidden name sorts
+        members = sorted(groups[pair], key=lambda flow: (calls[flow[:2]], -flow.figures.bad))
+        edges[pair] = ShownEdge(members, calls[members[0][:2]])
+    return edges
+
+
+def render_edge(view: TrafficView, pair: Pair, edge: ShownEdge) -> answers.Edge:
+    return {
+        "Source": pair[0],
+        "Destination": pair[1],
+        **view.rates(view.traffic.total(edge.flows)),
+        **view.render_health(edge.flows[0], edge.health),
+        "Forbidden": sum(map(view.forbidden, edge.flows)),
+    }

@@ -1,0 +1,102 @@
+"""The owner of one service sees all its calls, but no name that the token may not read."""
+
+import json
+
+import pytest
+
+from registry.processes.settings import AclSettings
+from tests.registry.api.mesh.reporting import ReportingSidecars, pick
+from tests.support.control_plane.acl_registry import bootstrap, make
+from tests.support.control_plane.registry import running_registry
+
+SECRET_NAMES = ("alpha", "zulu", "vault", "n1")
+
+
+class Owner:
+    def __init__(self, client, management, secret):
+        self.client = client
+        self.management = management
+        self.secret = secret
+        self.mesh = ReportingSidecars(client)
+
+    async def arrange(self, path, body):
+        status, _, answer = await self.client.call("PUT", path, body, X_Consul_Token=self.management)
+        assert status == 200, answer
+
+    async def get(self, path):
+        status, _, answer = await self.client.call("GET", f"/v1/mesh/{path}", X_Consul_Token=self.secret)
+        assert status == 200, answer
+        assert not [name for name in SECRET_NAMES if name in answer.decode()], answer
+        return json.loads(answer)
+
+
+@pytest.fixture
+async def owner():
+    async with running_registry(acl=AclSettings(default_allow=False)) as client:
+        management = await bootstrap(client)
+        policy = {"Name": "shop", "Rules": 'service "shop" { policy = "write" }'}
+        await make(client, management, "/v1/acl/policy", policy)
+        token = await make(client, management, "/v1/acl/token", {"Policies": [{"Name": "shop"}]})
+        owner = Owner(client, management, token["SecretID"])
+        for source, destination in ("alpha", "shop"), ("zulu", "shop"), ("shop", "vault"):
+            path = f"/v1/connect/intentions/exact?source={source}&destination={destination}"
+            await owner.arrange(path, {"Action": "allow"})
+        await owner.mesh.passes(10)
+        await owner.mesh.passes(10)
+        yield owner
+
+
+@pytest.fixture
+def incident(owner):
+    owner.mesh.calls("alpha", "shop", {503: 30})
+    owner.mesh.calls("zulu", "shop", {200: 70})
+    owner.mesh.calls("shop", "vault", {503: 30}, no_instance=30)
+    owner.mesh.calls("alpha", "vault", {200: 1000})
+
+
+@pytest.mark.parametrize("path", ["graph", "graph?service=shop", "picture", "picture?focus=shop"])
+@pytest.mark.parametrize("is_past", [False, True])
+async def test_hidden_callers_and_upstreams_form_one_edge_each(owner, incident, path, is_past):
+    await owner.mesh.passes(10)
+    if is_past:
+        at = (await owner.get("history"))["Points"][-1]["Time"]
+        path += f"{'&' if '?' in path else '?'}at={at}&window=30s"
+    edges = (await owner.get(path))["Edges"]
+    assert [pick(edge, "Source", "Destination", "State", "Requests", "Errors") for edge in edges] == [
+        ("(hidden callers)", "shop", "failing", 100, 30),
+        ("shop", "(hidden upstreams)", "failing", 30, 30),
+    ]
+
+
+async def test_service_has_its_own_totals_now_and_in_its_history(owner, incident):
+    found = await owner.get("service/shop")
+    assert pick(found, "State", "Requests", "Errors", "Origin") == ("failing", 100, 30, False)
+    assert found["Why"] == "from (hidden callers): 30 of 30 calls failed"
+    assert [pick(route, "Source", "Requests") for route in found["Routes"]] == [("(hidden callers)", 100)]
+    assert [service["Name"] for service in (await owner.get("graph"))["Services"]] == ["shop"]
+    await owner.mesh.passes(10)
+    for path in "history", "history?service=shop":
+        assert sum(point["Requests"] for point in (await owner.get(path))["Points"]) == 100
+
+
+@pytest.mark.parametrize("path", ["graph?service=", "picture?focus=", "picture?search="])
+async def test_asking_for_a_hidden_name_does_not_tell_whether_it_calls(owner, incident, path):
+    assert await owner.get(f"{path}alpha") == await owner.get(f"{path}nobody")
+
+
+@pytest.mark.parametrize("status", [200, 403])
+async def test_intention_of_a_hidden_caller_is_not_named(owner, status):
+    action = "allow" if status == 200 else "deny"
+    await owner.arrange("/v1/connect/intentions/exact?source=alpha&destination=shop", {"Action": action})
+    owner.mesh.calls("alpha", "shop", {status: 5}, **({"denied": 5} if status == 403 else {}))
+    (edge,) = (await owner.get("graph"))["Edges"]
+    assert pick(edge, "State", "Rule") == ("ok" if status == 200 else "denied", None)
+
+
+@pytest.mark.parametrize(("check", "state"), [("passing", "idle"), ("critical", "down")])
+async def test_hidden_instances_are_called_hidden_and_count_for_the_state(owner, check, state):
+    definition = {"Name": "shop", "Port": 80, "Check": {"TTL": "1h", "Status": check}}
+    await owner.arrange("/v1/agent/service/register", definition)
+    (shop,) = (await owner.get("graph?service=shop"))["Services"]
+    assert pick(shop, "State", "Instances", "InstancesHidden") == (state, 0, True)
+    assert shop["Why"].endswith("hidden, because the token lacks node:read")
