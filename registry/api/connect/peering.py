@@ -5,6 +5,7 @@ from typing import NamedTuple
 import structlog
 
 from weft.answers import peering as answers
+from weft.kernel.codes import Code
 from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.catalog.v1.peering_pb2 import DeletePeering
 from weft.protocol.peers import qualified
@@ -39,6 +40,7 @@ from .. import impact
 from ..acl import sharing
 from ..acl.warnings import offline_peer_warnings
 from ..http import can_read
+from ..http.cas import apply_cas
 from ..http.errors import BadRequest
 from ..http.handling import Call, Dependencies, ReadRequest, ReadResult, read_result
 from ..http.permission import PEERING_READ, PEERING_WRITE
@@ -126,10 +128,9 @@ def _check_leftovers(call: Call, peer: str) -> None:
     more = f" and {len(leftovers) - 1} more" if leftovers[1:] else ""
     may_see = _may_read_all(may, "") and may.allows_intention("*", Access.WRITE)
     what = leftovers[0] + more if may_see else "intentions or config entries"
-    raise Conflict(
-        f"a new peer {peer} would inherit {what} from the deleted peering of that name; "
-        "use another name, or ask for that with --inherit (?inherit=true)"
-    )
+    problem = f"a new peer {peer} would inherit {what} from the deleted peering of that name"
+    refusal = Conflict(f"{problem}; use another name, or ask for that with --inherit (?inherit=true)")
+    raise refusal.with_code(Code.NEEDS_OVERRIDE, option="inherit", problem=problem)
 
 
 def _new_peering_warnings(call: Call, peer: str) -> answers.PeeringWarnings:
@@ -145,6 +146,7 @@ async def delete(call: Call) -> Reply:
     """Deletes a peering with its imports and roots. The peer then shows TERMINATED."""
     state = call.parts.log.view()
     command = DeletePeering(name=call.require_name(_NO_NAME), remembers_name=is_upgraded(state))
+    apply_cas(call, "peering", PEER_LINKS, call.name)
     has_tokens = state[ROLE_EXPORTS].has_prefix((call.name,)) or (call.name,) in state[FORMER_EXPORTS]
     texts = offline_peer_warnings(state, [call.name] if has_tokens else [])
     texts += impact.of_peering_deletion(call, call.name)
