@@ -1,5 +1,7 @@
 """`weft chaos` against real sidecars: what it does, and that it always ends."""
 
+import re
+
 import grpc
 import pytest
 
@@ -72,7 +74,9 @@ async def test_experiment_stops_on_real_application_errors(mesh: DevMesh) -> Non
         async def ended() -> bool:
             for _ in range(20):
                 await status(client)
-            return "Reason: error-rate of watched is " in await weft(mesh, "chaos", "status", "exp6")
+            told = await weft(mesh, "chaos", "status", "exp6")
+            # Once the instance is critical, only its callers see the failures.
+            return bool(re.search("Reason: error-rate of watched (as its callers saw it )?is ", told))
 
         await until(ended, "the failures of the application end it")
 
