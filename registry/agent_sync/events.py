@@ -33,7 +33,7 @@ class LocalEvents:
         now = call.parts.clock.monotonic
         secret = extract_token(query.text("token"), call.headers) or call.parts.tokens.get("default")
         passed_on = [pair for pair in query.pairs() if pair[0] not in _LOCAL_PARAMS]
-        target = f"{PATH}?{urlencode([(EVERY_NODE, ''), *passed_on])}"
+        target = f"{PATH}?{urlencode([(EVERY_NODE.name, ''), *passed_on])}"
         client_index = query.index()
         deadline = now() + query.wait_s()
         parked = ""

@@ -27,9 +27,8 @@ from .connect import (
     intentions_by_id,
     peering,
 )
-from .http.errors import MethodNotAllowed, NotFound, ValueTooLarge
+from .http.errors import MethodNotAllowed, NotFound
 from .http.permission import (
-    EVENT_WRITE,
     IN_HANDLER,
     KEYRING_READ,
     KEYRING_WRITE,
@@ -53,7 +52,6 @@ from .http.route import (
     get_route,
     read,
     returns_secrets,
-    session_renewal,
     with_meta,
     write,
 )
@@ -78,6 +76,9 @@ ROUTES: tuple[Route, ...] = (
     *peering.ROUTES,
     *snapshot.ROUTES,
     *ui.ROUTES,
+    *keys.ROUTES,
+    *session.ROUTES,
+    *event.ROUTES,
     returns_secrets(
         at_leader(get_route("/v1/agent/connect/ca/leaf/:service", certificates.get_leaf, SERVICE_WRITE))
     ),
@@ -129,8 +130,6 @@ ROUTES: tuple[Route, ...] = (
     write("PUT", "/v1/coordinate/update", coordinate.update, IN_HANDLER),
     read("/v1/discovery-chain/:service", discovery_chain.get, SERVICE_READ),
     Route("POST", "/v1/discovery-chain/:service", discovery_chain.get, Requires.STATE, SERVICE_READ),
-    write("PUT", "/v1/event/fire/:name", event.fire, EVENT_WRITE),
-    read("/v1/event/list", event.list_all, PER_ROW),
     read("/v1/exported-services", exports.list_exported, MESH_READ),
     cached(read("/v1/health/checks/:service", health.service_checks, PER_ROW, PeerScope.SERVICE), rows.CHECK),
     cached(
@@ -147,11 +146,6 @@ ROUTES: tuple[Route, ...] = (
     ),
     cached(read("/v1/health/state/:state", health.state_checks, PER_ROW, PeerScope.ALL), rows.CHECK),
     read("/v1/imported-services", exports.list_imported, MESH_READ),
-    read("/v1/kv/:key", keys.get, IN_HANDLER),
-    Route(
-        "PUT", "/v1/kv/:key", keys.put, Requires.BODY, IN_HANDLER, too_large=ValueTooLarge, has_raw_body=True
-    ),
-    Route("DELETE", "/v1/kv/:key", keys.delete, Requires.BODY, IN_HANDLER, has_raw_body=True),
     get_route(openapi.PATH, openapi.serve(lambda: ROUTES), OPEN),
     with_meta(get_route("/v1/operator/autopilot/configuration", autopilot.get_config, OPERATOR_READ)),
     write("PUT", "/v1/operator/autopilot/configuration", autopilot.update_config, OPERATOR_WRITE),
@@ -171,12 +165,6 @@ ROUTES: tuple[Route, ...] = (
     write("DELETE", "/v1/query/:id", prepared_query.delete, IN_HANDLER),
     read("/v1/query/:id", prepared_query.get, IN_HANDLER),
     write("PUT", "/v1/query/:id", prepared_query.update, IN_HANDLER),
-    write("PUT", "/v1/session/create", session.create, IN_HANDLER),
-    write("PUT", "/v1/session/destroy/:session", session.destroy, IN_HANDLER),
-    read("/v1/session/info/:session", session.info, PER_ROW),
-    read("/v1/session/list", session.list_all, PER_ROW),
-    read("/v1/session/node/:node", session.list_for_node, PER_ROW),
-    session_renewal(write("PUT", "/v1/session/renew/:session", session.renew, IN_HANDLER)),
     get_route("/v1/status/leader", status.leader, OPEN),
     get_route("/v1/status/peers", status.peers, OPEN),
     Route("PUT", "/v1/txn", txn.put, Requires.BODY, IN_HANDLER, Outage.STALE),

@@ -1,6 +1,7 @@
 """The parameters that several kinds of ACL objects share."""
 
 from ..http import parameters
+from ..http.cas import CAS
 from ..http.operation import CONFLICT, NOT_FOUND
 
 ID = parameters.text("id", "The object's `ID`.")
@@ -11,6 +12,5 @@ ACCESSOR = parameters.text(
 AUTH_METHOD = parameters.text("authmethod", "Only those of this auth method.")
 POLICY = parameters.text("policy", "Only those with the policy of this id.")
 IMPORTED = parameters.boolean("imported", "Also list those that peers share with this cluster.")
-CAS = parameters.unsigned("cas", "Write only if this is the `ModifyIndex`. Otherwise the answer is 409.")
 EDITS = (CAS, NOT_FOUND, CONFLICT)
 """What each update and deletion takes and answers."""

@@ -14,7 +14,7 @@ from ...identity.management import extract_token
 from ...identity.managers import loses_last_manager
 from ...replica.attempts import rely_on
 from ...replica.port import Result
-from ..http.cas import apply_cas, parse_cas
+from ..http.cas import CAS, apply_cas
 from ..http.errors import AclDisabled, NotFound
 from ..http.handling import Call
 from .bodies import new_id
@@ -66,7 +66,7 @@ def keep_unchanged(call: Call, kind: str, key: str) -> int | None:
     command must hold too, since it has no conditions beside a server of 0.5.0. Raises Changed."""
     rely_on(ACL_TABLES[kind], key)
     apply_cas(call, kind.replace("_", " "), ACL_TABLES[kind], key)
-    return parse_cas(call)
+    return CAS.of(call.query)
 
 
 def has_configured_token(call: Call) -> bool:

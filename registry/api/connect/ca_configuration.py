@@ -27,7 +27,7 @@ from ...errors import Conflict
 from ...local_services.fields import Fields
 from ...replica.attempts import rely_on
 from .. import impact
-from ..http.cas import parse_cas, require_index
+from ..http.cas import CAS, require_index
 from ..http.errors import BadRequest
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
 from ..http.respond import Reply
@@ -102,7 +102,7 @@ async def update_config(call: Call) -> Reply:
     state = call.parts.log.view()
     settings = call.parse_body(lambda fields: _parse_request(fields, state))
     rely_on(AUTHORITY)  # which has given the omitted settings
-    expected = parse_cas(call) or 0
+    expected = CAS.of(call.query) or 0
     if expected:
         require_index(call, "CA's configuration", read_authority(state).rows.indexes.modify)
     rotate = call.query.boolean("rotate")

@@ -10,6 +10,7 @@ from .parameters import Parameter
 
 T = TypeVar("T")
 Text = Annotated[str, Media("text/plain")]
+Binary = Annotated[bytes, Media("application/octet-stream")]
 
 
 class Status(Struct, frozen=True):

@@ -56,7 +56,6 @@ class Route:
     renews_session: bool = False  # safe to repeat, so a follower retries at the next leader
     # If true, replies get the index headers that Consul's clients expect. STATE routes always send them.
     has_query_meta: bool = False
-    has_raw_body: bool = False  # the OpenAPI document describes the body as bytes, not JSON
     peer_scope: PeerScope | None = None  # None if the route refuses `?peer=`
     audited_params: tuple[str, ...] = ()  # the query parameters that the audit log records; never a secret
     operations: tuple[Operation, ...] = ()  # what `declare` says of it; empty if a YAML file describes it

@@ -4,11 +4,13 @@ import base64
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import Any
+from typing import Annotated, Any
 
 from msgspec.structs import replace
 
-from weft.answers import Json
+from weft.answers import kv as answers
+from weft.answers import omit_empty
+from weft.answers.marks import MAY_BE_EMPTY
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.pb.catalog.v1.kv_pb2 import KvOp
 
@@ -30,8 +32,13 @@ from ...catalog.tables.kv import (
     validate_key,
 )
 from ...errors import InvalidSession
-from ..http.errors import BadRequest
+from ..http import parameters
+from ..http.declare import Routes
+from ..http.errors import BadRequest, ValueTooLarge
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
+from ..http.operation import NOT_FOUND, Binary, Rights, Sees, Text
+from ..http.parameters import Parameter
+from ..http.permission import IN_HANDLER
 from ..http.query import Query
 from ..http.respond import Reply
 
@@ -41,6 +48,29 @@ _SLASHES = re.compile(r"/(\.?/)+")
 RAW_TYPE = "text/plain"
 RAW_HEADERS = {"X-Content-Type-Options": "nosniff", "Content-Security-Policy": "sandbox"}
 """Headers for `?raw` responses. They stop a browser from running an untrusted KV value."""
+
+ROUTES = Routes("kv")
+_KEY = parameters.text("key", "The key. It may hold slashes.")
+_RECURSE = parameters.flag("recurse", "Take all keys with this prefix.")
+_KEYS = parameters.flag("keys", "List only the names of the keys with this prefix.")
+_SEPARATOR = Parameter(
+    "separator",
+    "With `keys`, cut each name after this text.",
+    str,
+    lambda query, name: query.text(name) or query.text("seperator"),  # Consul takes this spelling too
+)
+_RAW = parameters.flag("raw", "Answer with the value alone.")
+_FLAGS = parameters.unsigned("flags", "A number that is stored with the value.")
+_CAS = parameters.unsigned("cas", "Write only if this is the `ModifyIndex`. With 0, the key must be new.")
+_ACQUIRE = parameters.text("acquire", "Lock the key for this session.")
+_RELEASE = parameters.text("release", "Unlock the key from this session.")
+_MAY_READ = Rights(
+    "`key:read` on one key. A prefix needs `key:list` if the servers enable the key list policy"
+)
+_Found = list[answers.KeyValue] | list[str] | Text
+_Written = Annotated[
+    bool, "False if `cas`, `acquire` or `release` fails. An unknown session gives 500, as in Consul."
+]
 
 
 def authorize(caller: Caller, verb: int, key: str, *, key_list_policy: bool) -> None:
@@ -54,7 +84,21 @@ def authorize(caller: Caller, verb: int, key: str, *, key_list_policy: bool) -> 
         caller.require("key", key, Access.LIST)
 
 
+@ROUTES.add(
+    "GET /v1/kv/{key}",
+    IN_HANDLER,
+    _Found,
+    _MAY_READ,
+    Sees("keys with `key:read`"),
+    _KEY,
+    _RECURSE,
+    _KEYS,
+    _SEPARATOR,
+    _RAW,
+    NOT_FOUND,
+)
 def get(reading: ReadRequest) -> ReadResult:
+    """Read a key, or the keys with a prefix."""
     result = _get(reading)
     if result.missing is not None and (clean := _SLASHES.sub("/", reading.name)) != reading.name:
         with suppress(PermissionDenied):
@@ -65,9 +109,9 @@ def get(reading: ReadRequest) -> ReadResult:
 
 def _get(reading: ReadRequest) -> ReadResult:
     query = reading.query
-    if query.flag("keys"):
+    if _KEYS.of(query):
         return _list_keys(reading)
-    if query.flag("recurse"):
+    if _RECURSE.of(query):
         read, rows = _read_prefix(reading)
         return read_result(read, list(map(render_key, rows))) if rows else _not_found(read)
     key = _parse_key(reading.name)
@@ -75,7 +119,7 @@ def _get(reading: ReadRequest) -> ReadResult:
     one = read_key(reading.state, key)
     if one.rows is None:
         return _not_found(one)
-    if query.flag("raw"):
+    if _RAW.of(query):
         return ReadResult(one.rows.value, one.index, one.keys, RAW_TYPE, headers=RAW_HEADERS)
     return read_result(one, [render_key(one.rows)])
 
@@ -86,7 +130,7 @@ def _list_keys(reading: ReadRequest) -> ReadResult:
     prefix = _parse_key(reading.name, is_prefix=True)
     if not rows and prefix:
         return _not_found(read)
-    separator = reading.query.text("separator") or reading.query.text("seperator")
+    separator = _SEPARATOR.of(reading.query)
     return read_result(read, list(_truncate_at_separator((row.key for row in rows), prefix, separator)))
 
 
@@ -116,49 +160,73 @@ def _not_found(read: Read[Any]) -> ReadResult:
     return ReadResult(None, read.index, read.keys, missing="")
 
 
-def render_key(row: KeyValue, *, with_value: bool = True) -> Json:
+def render_key(row: KeyValue, *, with_value: bool = True) -> answers.KeyValue:
     """Returns a key as JSON. As in Consul, an empty value is null, and an unlocked key has no `Session`."""
     value = base64.b64encode(row.value).decode() if row.value and with_value else None
-    return {
+    shown: answers.KeyValue = {
         "LockIndex": row.lock_index,
         "Key": row.key,
         "Flags": row.flags,
         "Value": value,
-        **({"Session": row.session} if row.session else {}),
+        "Session": row.session,
         "CreateIndex": row.indexes.create,
         "ModifyIndex": row.indexes.modify,
     }
+    return omit_empty(shown, "Session")
 
 
-async def put(call: Call) -> Reply:
-    """Writes a key. Returns `true`, or `false` if `?cas=`, `?acquire=` or `?release=` fails."""
-    _reject_conflicting_flags(call.query, "cas", "acquire", "release")
+@ROUTES.add(
+    "PUT /v1/kv/{key}",
+    IN_HANDLER,
+    _Written,
+    Rights("`key:write` on the key"),
+    _KEY,
+    _FLAGS,
+    _CAS,
+    _ACQUIRE,
+    _RELEASE,
+    too_large=ValueTooLarge,
+)
+async def put(call: Call, body: Annotated[Binary, MAY_BE_EMPTY, "The value, up to 512 KiB."]) -> Reply:
+    """Write, lock or unlock a key."""
+    _reject_conflicting_flags(call.query, _CAS, _ACQUIRE, _RELEASE)
     key = _parse_key(call.name)
-    value = call.body
     _authorize(call, KvOp.SET, key)
     _refuse_namesake(call, key)
-    flags = call.query.unsigned("flags") or 0
-    expected = call.query.unsigned("cas")
-    acquire = call.query.text("acquire")
-    release = call.query.text("release")
-    if (call.query.flag("acquire") or call.query.flag("release")) and not (acquire or release):
+    flags = _FLAGS.of(call.query) or 0
+    expected = _CAS.of(call.query)
+    acquire = _ACQUIRE.of(call.query)
+    release = _RELEASE.of(call.query)
+    if (_ACQUIRE.is_in(call.query) or _RELEASE.is_in(call.query)) and not (acquire or release):
         raise InvalidSession(MISSING_SESSION)
 
     def build(stamp: Stamp) -> Command:
         if acquire:
-            return lock_kv(stamp, key, acquire, value, flags)
+            return lock_kv(stamp, key, acquire, body, flags)
         if release:
-            return unlock_kv(stamp, key, release, value, flags)
-        return set_kv(stamp, key, value, flags, expected_index=expected)
+            return unlock_kv(stamp, key, release, body, flags)
+        return set_kv(stamp, key, body, flags, expected_index=expected)
 
     return await _propose(call, build)
 
 
+@ROUTES.add(
+    "DELETE /v1/kv/{key}",
+    IN_HANDLER,
+    Annotated[bool, "False if the key exists and `cas` fails."],
+    Rights("`key:write` on the key, or on the whole prefix"),
+    _KEY,
+    _RECURSE,
+    _CAS,
+)
 async def delete(call: Call) -> Reply:
-    """Deletes a key. Returns `true` even for a missing key, and `false` if `?cas=` fails."""
-    _reject_conflicting_flags(call.query, "recurse", "cas")
-    expected = call.query.unsigned("cas")
-    if call.query.flag("recurse"):
+    """Delete a key, or the keys with a prefix.
+
+    An empty prefix deletes all keys. A prefix that begins with a slash is refused.
+    """
+    _reject_conflicting_flags(call.query, _RECURSE, _CAS)
+    expected = _CAS.of(call.query)
+    if _RECURSE.of(call.query):
         if call.name.startswith("/"):  # as from a shell's "$UNSET/"
             raise BadRequest(
                 f"Prefix {call.name[:256]!r}: this path ignores leading slashes, and would delete other "
@@ -199,6 +267,6 @@ def _parse_key(name: str, *, is_prefix: bool = False) -> str:
     return key
 
 
-def _reject_conflicting_flags(query: Query, *names: str) -> None:
-    if sum(query.flag(name) for name in names) > 1:
+def _reject_conflicting_flags(query: Query, *flags: Parameter[Any]) -> None:
+    if not query.is_empty and sum(flag.is_in(query) for flag in flags) > 1:
         raise BadRequest(f"Conflicting flags: {query.to_redacted_string()}\n")

@@ -1,8 +1,13 @@
 """`/v1/session/*`: sessions, which hold locks on keys."""
 
 from functools import partial
+from itertools import chain
+from typing import Annotated, NotRequired, TypedDict
 
-from weft.answers import Json
+from weft.answers import Duration, Schema
+from weft.answers import kv as answers
+from weft.answers.intentions import Created
+from weft.answers.marks import MAY_BE_EMPTY, Default, ReadBy, Reading
 from weft.kernel.durations import InvalidDuration, parse_duration_ns
 
 from ...acl.access import Access
@@ -24,42 +29,89 @@ from ...catalog.tables.sessions import (
 )
 from ...errors import SessionRefused
 from ...local_services.errors import Undecodable
-from ...local_services.fields import Fields, decode_object, read_strict
+from ...local_services.reader import read, seconds
 from ..acl.context import generate_id
-from ..http.errors import BadRequest, NotFound
+from ..catalog.common_parameters import NODE
+from ..http import parameters
+from ..http.declare import Routes
+from ..http.errors import NotFound
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
+from ..http.operation import NOT_FOUND, Rights, Sees
+from ..http.permission import IN_HANDLER, PER_ROW
 from ..http.respond import Reply
-from ..http.tenancy import require_default_tenancy
+from ..http.route import session_renewal
+from ..http.tenancy import Tenancy, Tenant, refuse_other
 
 LOCK_DELAY_DEFAULT_S = 15.0
 SECONDS_BELOW = 1000  # a numeric LockDelay below this value is in seconds, otherwise in nanoseconds
 MISSING = "Missing session"
 
+ROUTES = Routes("kv")
+_SESSION = parameters.text("session", "The session's `ID`.")
+_MAY_WRITE = Rights("`session:write` on its node")
+_SEES = Sees("sessions with `session:read` on their node")
+_Gone = Annotated[bool, "True, also if there was none."]
+_One = Annotated[list[answers.Session], "A list of one."]
 
-async def create(call: Call) -> Reply:
-    body = decode_object(call.body) if call.body.strip() else {}
-    node = call.parts.agent.node.name
-    row = read_strict(body, "", lambda fields: _parse_request(fields, generate_id(call), node))
+
+def _read_lock_delay(raw: object, path: str) -> float:
+    if isinstance(raw, int | float) and not isinstance(raw, bool):
+        return raw if raw < SECONDS_BELOW else raw / 10**9
+    if not isinstance(raw, str):
+        raise Undecodable("LockDelay must be a duration such as 15s")
+    return seconds(read(Duration, raw, path), LOCK_DELAY_DEFAULT_S)
+
+
+class CheckReferenceBody(TypedDict):
+    ID: str
+    Namespace: Annotated[str, ReadBy(refuse_other)]
+    Partition: NotRequired[Tenant]
+
+
+_NodeChecks = Annotated[
+    list[str] | None,
+    "It ends when one of these is critical. The default is `serfHealth`, and an empty list means none.",
+]
+
+
+@Reading(ignores=("ID", "CreateIndex", "ModifyIndex"))
+class SessionRequest(Tenancy):
+    Name: str
+    Node: Annotated[str, "The default is the node that is asked."]
+    TTL: Annotated[str, "From 10s to 24h. Without one, only its checks end the session."]
+    LockDelay: Annotated[
+        float,
+        Schema("duration"),
+        ReadBy(_read_lock_delay),
+        Default(LOCK_DELAY_DEFAULT_S),
+        "How long its keys stay locked after it ends, 15s by default.",
+    ]
+    Behavior: Annotated[str, "What happens to its keys at the end, `release` or `delete`."]
+    NodeChecks: _NodeChecks
+    Checks: _NodeChecks
+    ServiceChecks: list[CheckReferenceBody]
+
+
+@ROUTES.add("PUT /v1/session/create", IN_HANDLER, Created, _MAY_WRITE)
+async def create(call: Call, body: Annotated[SessionRequest, MAY_BE_EMPTY]) -> Reply:
+    """Create a session."""
+    row = to_session(body, generate_id(call), call.parts.agent.node.name)
     call.caller.require("session", row.node, Access.WRITE)
     await call.parts.writer.propose(lambda stamp: create_session(stamp, row))
-    return call.json({"ID": row.id})
+    return call.json(Created(ID=row.id))
 
 
-def _parse_request(fields: Fields, session_id: str, node: str) -> Session:
-    require_default_tenancy(fields)
-    for echoed in ("ID", "CreateIndex", "ModifyIndex"):
-        fields.raw(echoed)  # the registry sets these fields
-    named = [name for name in ("Checks", "NodeChecks") if fields.has(name)]
-    checks = tuple(dict.fromkeys(check_id for name in named for check_id in fields.texts(name)))
+def to_session(body: SessionRequest, session_id: str, own_node: str) -> Session:
+    named = [checks for checks in (body["Checks"], body["NodeChecks"]) if checks is not None]
     return Session(
         session_id,
-        fields.text("Node") or node,
-        fields.text("Name"),
-        round(min(_lock_delay_s(fields) * 1000, LOCK_DELAY_MS_MAX)),  # Consul also caps it silently
-        fields.text("Behavior") or RELEASE,
-        _parse_ttl(fields.text("TTL")),
-        checks if named else (NODE_ALIVE_ID,),
-        fields.children("ServiceChecks", _parse_service_check),
+        body["Node"] or own_node,
+        body["Name"],
+        round(min(body["LockDelay"] * 1000, LOCK_DELAY_MS_MAX)),  # Consul also caps it silently
+        body["Behavior"] or RELEASE,
+        _parse_ttl(body["TTL"]),
+        tuple(dict.fromkeys(chain.from_iterable(named))) if named else (NODE_ALIVE_ID,),
+        tuple(check["ID"] for check in body["ServiceChecks"]),
     )
 
 
@@ -75,24 +127,9 @@ def _parse_ttl(text: str) -> str:
     return text if ns else ""
 
 
-def _parse_service_check(fields: Fields) -> str:
-    require_default_tenancy(fields)
-    return fields.text("ID")
-
-
-def _lock_delay_s(fields: Fields) -> float:
-    raw = fields.raw("LockDelay")
-    if raw is None or raw == "":
-        return LOCK_DELAY_DEFAULT_S
-    if isinstance(raw, float) or (isinstance(raw, int) and not isinstance(raw, bool)):
-        return raw if raw < SECONDS_BELOW else raw / 10**9
-    if not isinstance(raw, str):
-        raise Undecodable("LockDelay must be a duration such as 15s")
-    return Fields({"LockDelay": raw}).duration_s("LockDelay")
-
-
+@ROUTES.add("PUT /v1/session/destroy/{session}", IN_HANDLER, _Gone, _MAY_WRITE, _SESSION)
 async def destroy(call: Call) -> Reply:
-    """Destroys a session. Returns `true` even for an unknown session."""
+    """End a session."""
     session_id = call.require_name(MISSING)
     row = call.parts.log.view()[SESSIONS].get((session_id,))
     if row is None:
@@ -102,8 +139,11 @@ async def destroy(call: Call) -> Reply:
     return call.json(True)
 
 
+@ROUTES.add(
+    "PUT /v1/session/renew/{session}", IN_HANDLER, _One, _MAY_WRITE, _SESSION, NOT_FOUND, session_renewal
+)
 async def renew(call: Call) -> Reply:
-    """Restarts a session's TTL. Only the leader tracks that time."""
+    """Restart a session's TTL."""
     session_id = call.require_name(MISSING)
     stored = call.parts.log.view()[SESSIONS].get((session_id,))
     if stored is not None:
@@ -114,23 +154,29 @@ async def renew(call: Call) -> Reply:
     return call.json([render_session(row)])
 
 
+@ROUTES.add("GET /v1/session/info/{session}", PER_ROW, list[answers.Session], _SEES, _SESSION)
 def info(reading: ReadRequest) -> ReadResult:
-    session_id = reading.name
-    if not session_id:
-        raise BadRequest(MISSING)
-    read = read_session(reading.state, session_id)
+    """Read a session.
+
+    The list is empty for an unknown session.
+    """
+    read = read_session(reading.state, reading.require_name(MISSING))
     rows = [read.rows] if read.rows else []
     return read_result(read, list(map(render_session, reading.read_filter.filter(rows, may_read))))
 
 
+@ROUTES.add("GET /v1/session/node/{node}", PER_ROW, list[answers.Session], _SEES, NODE)
 def list_for_node(reading: ReadRequest) -> ReadResult:
+    """List a node's sessions."""
     state = reading.state
     name = reading.require_name("Missing node name")
     read = case_insensitive.lookup_node(state, name, partial(read_node_sessions, state))
     return read_result(read, list(map(render_session, reading.read_filter.filter(read.rows, may_read))))
 
 
+@ROUTES.add("GET /v1/session/list", PER_ROW, list[answers.Session], _SEES)
 def list_all(reading: ReadRequest) -> ReadResult:
+    """List sessions."""
     read = read_sessions(reading.state)
     return read_result(read, list(map(render_session, reading.read_filter.filter(read.rows, may_read))))
 
@@ -139,7 +185,7 @@ def may_read(may: Authorizer, row: Session) -> bool:
     return may.allows("session", row.node, Access.READ)
 
 
-def render_session(row: Session) -> Json:
+def render_session(row: Session) -> answers.Session:
     return {
         "ID": row.id,
         "Name": row.name,

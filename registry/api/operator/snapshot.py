@@ -120,7 +120,7 @@ async def _receive_upload(upload: AsyncIterator[bytes] | None, into: IO[bytes]) 
 
 ROUTES = (
     backup_route(with_meta(get_route("/v1/snapshot", save, ACL_WRITE))),
-    Route("PUT", "/v1/snapshot", restore, Requires.UPLOAD, ACL_WRITE, has_raw_body=True),
+    Route("PUT", "/v1/snapshot", restore, Requires.UPLOAD, ACL_WRITE),
     with_meta(get_route("/v1/operator/backup", last_backup, OPERATOR_READ)),
     write("PUT", "/v1/operator/backup", mark_backup_taken, ACL_WRITE),
 )

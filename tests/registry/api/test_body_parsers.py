@@ -41,7 +41,6 @@ READERS: dict[str, Callable[[Fields], object]] = {
     "catalog service": lambda fields: catalog_bodies.parse_service(fields, HOME),
     "catalog check": lambda fields: catalog_bodies.parse_check(fields, "n1"),
     "intention": lambda fields: intentions.read_body(fields, "a", "b"),
-    "session": lambda fields: session._parse_request(fields, "id", "n1"),
     "coordinate": coordinate._parse_update,
     "query service": prepared_query._parse_service,
     "query template": prepared_query._parse_template,
@@ -56,6 +55,7 @@ TO_ROW: dict[type, Callable[[Any], object]] = {
     bodies.RoleBody: lambda body: bodies.to_role(body, State()),
     bodies.AuthMethodBody: bodies.to_auth_method,
     bodies.BindingRuleBody: bodies.to_binding_rule,
+    session.SessionRequest: lambda body: session.to_session(body, "id", "n1"),
 }
 
 
