@@ -42,6 +42,7 @@ from .http.body import buffer_request, iter_body, read_body
 from .http.errors import BadRequest, BodyTooLarge, Forbidden
 from .http.handling import Call, CallHandler, Dependencies, match_all
 from .http.machine_token import with_machine_token
+from .http.parameters import NOTE
 from .http.query import Consistency, Query
 from .http.read_barrier import catch_up
 from .http.reads import ParsedRead, Reads, mark_filtered, query_meta
@@ -337,7 +338,7 @@ class Api:
             # Backups and session renewals must work even while the audit log is unavailable.
             if not (route.works_with_full_disk or route.renews_session):
                 self._parts.audit.check_writable()
-            context.trail.note = call.query.text("note")
+            context.trail.note = NOTE.of(call.query)
             with audit_scope(context.trail):
                 reply = await _attempt_write(handler, call, admit)
         if route.has_query_meta:

@@ -47,6 +47,10 @@ class ReadBy:
         self.read = read
 
 
+AS_SENT = ReadBy(lambda value, _path: value)
+"""The handler gives the field to another parser, which checks its type."""
+
+
 class Media:
     """The media type of a body or an answer that is not JSON."""
 

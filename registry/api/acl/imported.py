@@ -1,8 +1,6 @@
 """Imported roles and tokens as JSON. They look like local ones, and also have a `Home`."""
 
 from collections.abc import Iterator
-from dataclasses import replace
-from typing import cast
 
 from weft.answers import acl as answers
 from weft.protocol.peers import qualified, split_qualified
@@ -16,9 +14,9 @@ from ...catalog.tables.imported_acl import IMPORTED_ACL, Imported, imported_role
 from ...catalog.tables.shared_roles import ROLE_IMPORTS, is_blocked
 from ...identity.errors import TokenUnknown
 from ...identity.imported_tokens import imported_permissions
+from ..http.declare import first
 from ..http.errors import BadRequest
-from ..http.handling import Call, CallHandler
-from ..http.respond import Reply
+from ..http.handling import Call
 from ..http.route import Route
 from . import views
 from .context import latest_state
@@ -40,13 +38,7 @@ def reject_if_imported(state: State, qualified_id: str) -> None:
 
 def refusing(route: Route) -> Route:
     """Refuses a write to an imported object before its body is read, which may have fields of an import."""
-    handler = cast(CallHandler, route.handler)
-
-    async def write(call: Call) -> Reply:
-        reject_if_imported(latest_state(call), call.name)
-        return await handler(call)
-
-    return replace(route, handler=write)
+    return first(lambda call: reject_if_imported(latest_state(call), call.name))(route)
 
 
 def render_role(row: Imported, state: State) -> answers.Role:

@@ -72,6 +72,11 @@ def with_facts(route: Route, *facts: Fact) -> Route:
     return replace(route, operations=(structs.replace(operation, facts=(*operation.facts, *facts)),))
 
 
+def first(check: Callable[[Any], object]) -> Option:
+    """An option that runs `check` before the body is read, so that its refusal precedes a 400."""
+    return lambda route: replace(route, handler=_with_body(route.handler, None, check))
+
+
 def _with_body(handler: Any, body: Any, before: Callable[[Any], object] | None) -> Any:
     """Returns a handler of one argument, which reads the body."""
     if body is None and before is None:

@@ -77,6 +77,7 @@ MAX_STALE = Parameter(
     Duration,
     lambda query, _: query.max_stale_s(),
 )
+NOTE = text("note", "The reason, for the history and the audit log.")
 PEER = text("peer", "Read what this peer exports to this cluster.")
 PRETTY = flag("pretty", "Indent the JSON.")
 STALE = flag("stale", "Any server may answer, also without a leader.")
