@@ -3,15 +3,22 @@
 from typing import Annotated, Literal, NotRequired, TypedDict
 
 from . import Duration, Schema, Time
+from .marks import Default
+
+CA_PROVIDER = "consul"  # clients know the built-in CA by this name
+CA_KEY_TYPE = "ec"
+CA_KEY_BITS = 256
+MinQuorum = Annotated[
+    int, "The fewest voters that a cleanup leaves, counting new servers that have caught up."
+]
+CsrRate = Annotated[int, "0 means no limit."]
 
 
 class Autopilot(TypedDict):
     CleanupDeadServers: bool
     LastContactThreshold: Annotated[Duration, "A server is unhealthy after this time without contact."]
     MaxTrailingLogs: Annotated[int, "A server is unhealthy if it lacks more entries."]
-    MinQuorum: Annotated[
-        int, "The fewest voters that a cleanup leaves, counting new servers that have caught up."
-    ]
+    MinQuorum: MinQuorum
     ServerStabilizationTime: Annotated[Duration, "How long a new server must be healthy before it votes."]
     RedundancyZoneTag: Annotated[str, "Ignored."]
     UpgradeVersionTag: Annotated[str, "Ignored."]
@@ -23,13 +30,13 @@ class Autopilot(TypedDict):
 class CaSettings(TypedDict):
     LeafCertTTL: Duration
     RootCertTTL: Duration
-    CSRMaxPerSecond: Annotated[int, "0 means no limit."]
-    PrivateKeyType: Annotated[str, "Only `ec`."]
-    PrivateKeyBits: Annotated[int, "Only 256."]
+    CSRMaxPerSecond: CsrRate
+    PrivateKeyType: Annotated[str, "Only `ec`.", Default(CA_KEY_TYPE)]
+    PrivateKeyBits: Annotated[int, "Only 256.", Default(CA_KEY_BITS)]
 
 
 class CaConfiguration(TypedDict):
-    Provider: Annotated[str, "Only `consul`, the built-in CA."]
+    Provider: Annotated[str, "Only `consul`, the built-in CA.", Default(CA_PROVIDER)]
     Config: CaSettings
     State: Annotated[
         dict[str, str],
@@ -294,6 +301,22 @@ class Secrets(TypedDict):
     OperatorKey: Annotated[str, "The key's fingerprint."]
     ManagementAccessorID: str
     SealedByOlderKeys: Annotated[int, "The number of secrets that still wait for the new key."]
+
+
+class ClusterKeys(TypedDict):
+    """The format of `servers.join`."""
+
+    Version: int
+    Generation: int
+    AdmitsFrom: int
+    Datacenter: str
+    ServerCAPEM: str
+    OperatorKey: str
+    ManagementToken: str
+    ServerCAKeyPEM: Annotated[str, "Empty if the servers use certificates of your own."]
+    Servers: list[str]
+    RetiredOperatorKeys: list[str]
+    RevokedAccessors: list[str]
 
 
 INLINE = (CaSettings, Load, KnownServer, RaftServer, SerfHealth, Root, NamedSecret, Chained)

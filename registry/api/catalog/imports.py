@@ -16,6 +16,7 @@ from ...catalog.tables.peer_health import import_age_ms
 from ...catalog.tables.peerings import established_peer
 from ..http.handling import Dependencies, ReadHandler, ReadRequest, ReadResult, match_all, read_result
 from ..http.route import PeerScope, Route
+from .common_parameters import NODE_META
 
 AGE_HEADER = "X-Weft-Peer-Age"
 """Milliseconds since the peer last confirmed the imported rows; 0 while the stream is live."""
@@ -59,7 +60,7 @@ class ImportReads:
         name = reading.name
         key = watch_imports(peer)
         only_names = (
-            scope is PeerScope.NAMES and reading.matches is match_all and not reading.query.node_meta()
+            scope is PeerScope.NAMES and reading.matches is match_all and not NODE_META.of(reading.query)
         )
         needs = ("service",) if only_names else ("node",) if scope is PeerScope.NODES else ("service", "node")
         if not may_read_imported(reading.caller.may, *needs):

@@ -8,6 +8,7 @@ from ...catalog.state import Read
 from ...catalog.tables.coordinates import WATCH_COORDINATES
 from ..http import can_read
 from ..http.handling import ReadRequest
+from .common_parameters import NEAR
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -18,7 +19,7 @@ def sort_by_distance(
 ) -> tuple[Read[T], list[R]]:
     """Sorts `rows` by distance from the `?near=` node. Also returns `read`, extended to watch coordinates.
     Does not sort if the caller may not read that node, because the order would reveal its position."""
-    near = reading.query.text("near")
+    near = NEAR.of(reading.query)
     if not near:
         return read, list(rows)
     node = reading.node if near == "_agent" else near

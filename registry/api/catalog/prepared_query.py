@@ -1,11 +1,12 @@
 """`/v1/query*`: prepared queries, and their execution."""
 
-from typing import Any
+from typing import Annotated, Any
 
 import orjson
 
 from weft.answers import Json, omit_empty
 from weft.answers import catalog as answers
+from weft.answers.intentions import Created
 
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
@@ -26,24 +27,42 @@ from ...catalog.tables.prepared_queries import (
     set_query,
 )
 from ...errors import Conflict
-from ...local_services.fields import Fields, decode_object
 from ...replica.attempts import rely_on
 from ..acl.context import generate_id
-from ..http import can_read
-from ..http.errors import BadRequest, Forbidden, NameTaken
+from ..http import can_read, parameters
+from ..http.declare import Routes
+from ..http.errors import Forbidden, NameTaken
 from ..http.handling import Call, ReadRequest, ReadResult
+from ..http.operation import NOT_FOUND, Rights, Sees
+from ..http.permission import IN_HANDLER, PER_ROW
+from ..http.query import Query
 from ..http.respond import Reply
+from .common_parameters import (
+    NEAR,
+    SEES_INSTANCES,
+)
+from .query_bodies import TEMPLATE_TYPE, PreparedQueryBody, to_definition
 
-NOT_FOUND = "Query not found"
-TEMPLATE_TYPE = "name_prefix_match"
-_EXECUTE = "/execute"
-_EXPLAIN = "/explain"
+UNKNOWN = "Query not found"
+
+ROUTES = Routes("catalog")
+_ID = parameters.text("id", "The query's `ID`.")
+_ID_OR_NAME = parameters.text("id", "The query's `ID` or `Name`.")
+_LIMIT = parameters.Parameter("limit", "The most instances to return.", int, Query.unsigned)
+_CONNECT = parameters.boolean("connect", "Return the service's proxies and native instances.")
+_EXECUTING = (SEES_INSTANCES, _ID_OR_NAME, NEAR, _LIMIT, _CONNECT, NOT_FOUND)
+_MAY_READ = Rights("`query:read` on its name, if it has one")
+_MAY_WRITE = Rights("`query:write` on its name, if it has one")
+_SEES = Sees("named queries with `query:read`, and the others with `acl:write`")
+_One = Annotated[list[answers.PreparedQuery], "A list of one."]
 
 
 # Reading
 
 
+@ROUTES.add("GET /v1/query", PER_ROW, list[answers.PreparedQuery], _SEES)
 def list_all(reading: ReadRequest) -> ReadResult:
+    """List prepared queries."""
     read = reading.state.read(tuple(reading.state[QUERIES].values()), WATCH_QUERIES)
     rows = reading.read_filter.filter(read.rows, _may_list)
     return ReadResult([render_query(row) for row in rows], read.index, read.keys)
@@ -55,16 +74,13 @@ def _may_list(may: Authorizer, row: PreparedQuery) -> bool:
     return may.allows("acl", "", Access.WRITE)
 
 
+@ROUTES.add("GET /v1/query/{id}", IN_HANDLER, _One, _MAY_READ, _ID, NOT_FOUND)
 def get(reading: ReadRequest) -> ReadResult:
-    name = reading.name
-    if name.endswith(_EXECUTE):
-        return _execute(reading, name.removesuffix(_EXECUTE))
-    if name.endswith(_EXPLAIN):
-        return _explain(reading, name.removesuffix(_EXPLAIN))
+    """Read a prepared query."""
     row = reading.state[QUERIES].get((reading.require_name("Missing query ID"),))
     read = reading.state.read(row, WATCH_QUERIES)
     if row is None:
-        return ReadResult(None, read.index, read.keys, missing=NOT_FOUND)
+        return ReadResult(None, read.index, read.keys, missing=UNKNOWN)
     _require_hiding_name(reading.caller, row, Access.READ)
     return ReadResult([render_query(row)], read.index, read.keys)
 
@@ -91,26 +107,35 @@ def render_query(row: PreparedQuery) -> answers.PreparedQuery:
 # Writing
 
 
-async def create(call: Call) -> Reply:
-    row = _parse_query(call, generate_id(call), None)
+@ROUTES.add("POST /v1/query", IN_HANDLER, Created, _MAY_WRITE)
+async def create(call: Call, body: PreparedQueryBody) -> Reply:
+    """Create a prepared query."""
+    row = _to_query(call, body, generate_id(call), None)
     _require_access(call.caller, row, Access.WRITE)
     await _propose(call, row, update=False)
-    return call.json({"ID": row.id})
+    return call.json(Created(ID=row.id))
 
 
-async def update(call: Call) -> Reply:
+@ROUTES.add("PUT /v1/query/{id}", IN_HANDLER, None, _MAY_WRITE, _ID, NOT_FOUND)
+async def update(call: Call, body: PreparedQueryBody) -> Reply:
+    """Update a prepared query.
+
+    Keeping its `Token` by sending `<hidden>` needs `acl:write`. Leaving it out removes it.
+    """
     query_id = call.require_name("Missing query ID")
     rely_on(QUERIES, query_id)
     old = call.parts.log.view()[QUERIES].get((query_id,))
     if old is not None:
         _require_hiding_name(call.caller, old, Access.WRITE)
-    row = _parse_query(call, query_id, old)
+    row = _to_query(call, body, query_id, old)
     _require_access(call.caller, row, Access.WRITE)
     await _propose(call, row, update=True)
     return Reply()
 
 
+@ROUTES.add("DELETE /v1/query/{id}", IN_HANDLER, None, _MAY_WRITE, _ID)
 async def delete(call: Call) -> Reply:
+    """Delete a prepared query."""
     query_id = call.require_name("Missing query ID")
     rely_on(QUERIES, query_id)
     old = call.parts.log.view()[QUERIES].get((query_id,))
@@ -145,29 +170,13 @@ def _require_hiding_name(caller: Caller, row: PreparedQuery, access: Access) -> 
         caller.require_hiding_name("query", row.name, access)
 
 
-def _parse_query(call: Call, query_id: str, old: PreparedQuery | None) -> PreparedQuery:
-    """Parses the request's body into a prepared query. Raises Undecodable, BadRequest, TokenUnknown."""
-    fields = Fields(decode_object(call.body))
-    for name in ("ID", "CreateIndex", "ModifyIndex"):
-        fields.raw(name)
-    name = fields.text("Name")
-    session = fields.text("Session")
-    secret = fields.text("Token")
-    is_template, regexp, remove = fields.child("Template", _parse_template) or (False, "", False)
-    service = fields.child("Service", _parse_service)
-    if service is None:
-        raise BadRequest("Must provide a Service name to query")
-    ttl = fields.child("DNS", lambda dns: dns.text("TTL")) or ""
-    fields.reject_unknown()
-    document = {"DNS": {"TTL": ttl}, "RemoveEmptyTags": remove, "Service": service}
+def _to_query(call: Call, body: PreparedQueryBody, query_id: str, old: PreparedQuery | None) -> PreparedQuery:
+    """Raises BadRequest, TokenUnknown, PermissionDenied."""
+    definition = to_definition(body)
+    template = body["Template"]
+    owner = _owner_accessor_id(call, body["Token"], old.owner if old else "")
     return PreparedQuery(
-        query_id,
-        name,
-        session,
-        _owner_accessor_id(call, secret, old.owner if old else ""),
-        is_template,
-        regexp,
-        orjson.dumps(document, option=orjson.OPT_SORT_KEYS),
+        query_id, body["Name"], body["Session"], owner, bool(template["Type"]), template["Regexp"], definition
     )
 
 
@@ -186,62 +195,21 @@ def _owner_accessor_id(call: Call, secret: str, before: str) -> str:
     return authenticator.caller(call.parts.log.view(), secret).accessor_id
 
 
-def _parse_template(fields: Fields) -> tuple[bool, str, bool]:
-    kind = fields.text("Type")
-    if kind not in ("", TEMPLATE_TYPE):
-        raise BadRequest(f'Template.Type {kind[:40]!r}: must be "{TEMPLATE_TYPE}"')
-    return bool(kind), fields.text("Regexp"), fields.boolean("RemoveEmptyTags")
-
-
-def _parse_service(fields: Fields) -> Json:
-    for unsupported in ("SamenessGroup", "Peer", "Namespace", "Partition"):
-        if fields.text(unsupported) not in ("", "default"):
-            raise BadRequest(f"Service.{unsupported}: is not supported; omit it")
-    return {
-        "Service": fields.text("Service"),
-        "Failover": fields.child("Failover", _parse_failover)
-        or {"NearestN": 0, "Datacenters": [], "Targets": []},
-        "OnlyPassing": fields.boolean("OnlyPassing"),
-        "IgnoreCheckIDs": list(fields.texts("IgnoreCheckIDs")),
-        "Near": fields.text("Near"),
-        "Tags": list(fields.texts("Tags")),
-        "NodeMeta": fields.text_mapping("NodeMeta"),
-        "ServiceMeta": fields.text_mapping("ServiceMeta"),
-        "Connect": fields.boolean("Connect"),
-    }
-
-
 def _empty_to_null(service: Json) -> Any:
     """Replaces empty lists and maps with None, because Consul returns null for them."""
     nested = {key: _empty_to_null(value) if key == "Failover" else value for key, value in service.items()}
     return {key: None if value in ([], {}) else value for key, value in nested.items()}
 
 
-def _parse_failover(fields: Fields) -> Json:
-    """Parses `Failover`. Raises BadRequest, with Consul's message if Consul has the same check."""
-    nearest = fields.integer("NearestN")
-    datacenters = list(fields.texts("Datacenters"))
-    targets = list(fields.children("Targets", _parse_target))
-    if nearest < 0:
-        raise BadRequest(f"Bad NearestN '{nearest}', must be >= 0")
-    if targets and (nearest or datacenters):
-        raise BadRequest("Targets cannot be populated with NearestN or Datacenters")
-    return {"NearestN": nearest, "Datacenters": datacenters, "Targets": targets}
-
-
-def _parse_target(fields: Fields) -> Json:
-    peer = fields.text("Peer")
-    datacenter = fields.text("Datacenter")
-    if bool(peer) == bool(datacenter):
-        raise BadRequest(f"{fields.path('Peer')}: a target must have either Peer or Datacenter")
-    return {"Peer": peer, "Datacenter": datacenter}
-
-
 # Execution
 
 
-def _explain(reading: ReadRequest, name: str) -> ReadResult:
-    rendered = _resolve_query(reading, name)
+@ROUTES.add(
+    "GET /v1/query/{id}/explain", IN_HANDLER, answers.ExplainedQuery, _MAY_READ, _ID_OR_NAME, NOT_FOUND
+)
+def explain(reading: ReadRequest) -> ReadResult:
+    """Fill in a query's template."""
+    rendered = _resolve_query(reading)
     if isinstance(rendered, ReadResult):
         return rendered
     _require_hiding_name(reading.caller, rendered.query, Access.READ)
@@ -251,20 +219,22 @@ def _explain(reading: ReadRequest, name: str) -> ReadResult:
     return ReadResult(answers.ExplainedQuery(Query=explained), reading.state.index_of(WATCH_QUERIES), ())
 
 
-def _resolve_query(reading: ReadRequest, name: str) -> Rendered | ReadResult:
-    if not name:
-        raise BadRequest("Missing query ID")
-    rendered = find_query(reading.state, name)
-    return rendered or ReadResult(None, reading.state.index_of(WATCH_QUERIES), (), missing=NOT_FOUND)
+def _resolve_query(reading: ReadRequest) -> Rendered | ReadResult:
+    rendered = find_query(reading.state, reading.require_name("Missing query ID"))
+    return rendered or ReadResult(None, reading.state.index_of(WATCH_QUERIES), (), missing=UNKNOWN)
 
 
-def _execute(reading: ReadRequest, name: str) -> ReadResult:
-    """Executes the query. Returns healthy instances in random order, or by distance if `near` is set."""
-    rendered = _resolve_query(reading, name)
+@ROUTES.add("GET /v1/query/{id}/execute", IN_HANDLER, answers.QueryResult, *_EXECUTING)
+def execute(reading: ReadRequest) -> ReadResult:
+    """Run a prepared query.
+
+    A query with a `Token` runs with the rights of that token.
+    """
+    rendered = _resolve_query(reading)
     if isinstance(rendered, ReadResult):
         return rendered
     selector: answers.PreparedQueryService = rendered.document["Service"]
-    selector["Connect"] = selector["Connect"] or reading.query.boolean("connect")
+    selector["Connect"] = selector["Connect"] or _CONNECT.of(reading.query)
     reader = _effective_caller(reading, rendered.query)
     read_filter = reading.read_filter if reader is reading.caller else ReadFilter(reader)
     rows = read_filter.filter(query_rows.matching_instances(reading.state, selector), can_read.entry)
@@ -279,11 +249,11 @@ def _execute(reading: ReadRequest, name: str) -> ReadResult:
         failovers = ended.tried
         state = peer_state(state, peer, rows)
     ordered = sorted(rows, key=lambda _: reading.parts.random())
-    near = reading.query.text("near") or selector["Near"]
+    near = NEAR.of(reading.query) or selector["Near"]
     node = reading.node if near == "_agent" else near
     if node and can_read.node_name(reader.may, node):  # the order reveals the node's position
         ordered = distance.sort_by_distance(state, ordered, node, reading.parts.random)
-    limit = reading.query.unsigned("limit") or len(ordered)
+    limit = _LIMIT.of(reading.query) or len(ordered)
     body: answers.QueryResult = {
         "Service": selector["Service"],
         "Nodes": [render_health_entry(row, state, peer) for row in ordered[:limit]],

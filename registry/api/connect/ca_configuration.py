@@ -4,11 +4,15 @@ A Consul setting that this CA does not support is never ignored: the error names
 """
 
 import re
+from typing import Annotated
 
-from ca.authority import root_name
+from ca.authority import LEAF_TTL_MIN, root_name
 from ca.rotation import FALL_BACK, Phase, due_ms
+from weft.answers import Duration
 from weft.answers import operator as answers
-from weft.kernel.durations import format_duration
+from weft.answers.marks import Default, ReadBy, Reading
+from weft.answers.operator import CA_KEY_BITS, CA_KEY_TYPE, CA_PROVIDER
+from weft.kernel.durations import InvalidDuration, format_duration, parse_duration_s
 from weft.kernel.timestamps import rfc3339, rfc3339_ms
 from weft.protocol.warning_header import warning_header
 
@@ -24,17 +28,22 @@ from ...catalog.tables.authority import (
     rotation_state,
 )
 from ...errors import Conflict
-from ...local_services.fields import Fields
+from ...local_services.reader import seconds
 from ...replica.attempts import rely_on
 from .. import impact
+from ..http import parameters
 from ..http.cas import CAS, require_index
+from ..http.declare import Routes
 from ..http.errors import BadRequest
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
+from ..http.operation import CONFLICT, WARNS
+from ..http.permission import (
+    OPERATOR_READ,
+    OPERATOR_WRITE,
+)
+from ..http.query import Query
 from ..http.respond import Reply
 
-PROVIDER = "consul"  # clients know the built-in CA by this name
-KEY_TYPE = "ec"
-KEY_BITS = 256
 _UNSUPPORTED = {
     "PrivateKey": "a custom key is not supported: the CA generates and encrypts its own",
     "RootCert": "a custom root is not supported: the CA generates its own; see `weft ca csr`",
@@ -42,8 +51,35 @@ _UNSUPPORTED = {
     "CSRMaxConcurrent": "the CA signs one request at a time; use CSRMaxPerSecond",
 }
 
+ROUTES = Routes("operator")
+_ROTATE = parameters.boolean("rotate", "Also begin a rotation to a new root.")
+_DURATION = parameters.Parameter("duration", "The new `LeafCertTTL`.", Duration, Query.text)
+_Warnings = Annotated[list[str], "The warnings that the update would have."]
+_OMITTED = -1
 
+
+def _read_csr_rate(value: object, path: str) -> int:
+    """Accepts 50.0 too, because Go clients send floats."""
+    if isinstance(value, bool) or not isinstance(value, int | float) or value != int(value) or value < 0:
+        raise BadRequest(f"{path}: must be a whole number, 0 for no limit")
+    return int(value)
+
+
+@Reading(refuses={name: f"{why}; omit it" for name, why in _UNSUPPORTED.items()})
+class CaSettingsBody(answers.CaSettings):
+    CSRMaxPerSecond: Annotated[answers.CsrRate, ReadBy(_read_csr_rate), Default(_OMITTED)]
+
+
+class CaConfigurationBody(answers.CaConfiguration):
+    Config: CaSettingsBody
+
+
+INLINE = (CaSettingsBody,)
+
+
+@ROUTES.add("GET /v1/connect/ca/configuration", OPERATOR_READ, answers.CaConfiguration)
 def get_config(reading: ReadRequest) -> ReadResult:
+    """Read the CA's settings."""
     read = read_authority(reading.state)
     view = _render_config(reading.state, read.rows)
     if peers := peers_blocking_rotation(reading.state):
@@ -56,13 +92,13 @@ def get_config(reading: ReadRequest) -> ReadResult:
 def _render_config(state: State, row: Authority) -> answers.CaConfiguration:
     settings = row.settings
     return {
-        "Provider": PROVIDER,
+        "Provider": CA_PROVIDER,
         "Config": {
             "LeafCertTTL": _short_duration(settings.leaf_ttl_ms),
             "RootCertTTL": _short_duration(settings.root_ttl_ms),
             "CSRMaxPerSecond": settings.csr_per_s_max,
-            "PrivateKeyType": KEY_TYPE,
-            "PrivateKeyBits": KEY_BITS,
+            "PrivateKeyType": CA_KEY_TYPE,
+            "PrivateKeyBits": CA_KEY_BITS,
         },
         "State": _rotation_status(row) | _external_status(state, row),
         "ForceWithoutCrossSigning": False,
@@ -94,18 +130,19 @@ def _external_status(state: State, row: Authority) -> dict[str, str]:
     return status
 
 
-async def update_config(call: Call) -> Reply:
-    """Updates the CA's settings. An omitted field keeps its value.
+@ROUTES.add("PUT /v1/connect/ca/configuration", OPERATOR_WRITE, None, CAS, _ROTATE, WARNS, CONFLICT)
+async def update_config(call: Call, body: CaConfigurationBody) -> Reply:
+    """Update the CA's settings.
 
-    `?cas=<ModifyIndex>` makes the write conditional. The response is 200 with an empty body.
+    An omitted field keeps its value.
     """
     state = call.parts.log.view()
-    settings = call.parse_body(lambda fields: _parse_request(fields, state))
+    settings = to_settings(body, state)
     rely_on(AUTHORITY)  # which has given the omitted settings
     expected = CAS.of(call.query) or 0
     if expected:
         require_index(call, "CA's configuration", read_authority(state).rows.indexes.modify)
-    rotate = call.query.boolean("rotate")
+    rotate = _ROTATE.of(call.query)
     if rotate and rotation_state(state).has_external_chain:
         raise Conflict(
             "a rotation would drop the CA's external chain; renew it with `weft ca csr` and "
@@ -119,48 +156,38 @@ async def update_config(call: Call) -> Reply:
     return Reply(headers=warning_header(texts))
 
 
-def _parse_request(fields: Fields, state: State) -> CaSettings:
+def to_settings(body: CaConfigurationBody, state: State) -> CaSettings:
     row = read_authority(state).rows
-    provider = fields.text("Provider", PROVIDER)
-    if provider != PROVIDER:
-        raise BadRequest(f'Provider {provider[:40]!r} is not supported: use "{PROVIDER}", the built-in CA')
-    status = fields.text_mapping("State")
-    if status and status != _rotation_status(row) | _external_status(state, row):
+    config = body["Config"]
+    if (provider := body["Provider"]) != CA_PROVIDER:
+        raise BadRequest(f'Provider {provider[:40]!r} is not supported: use "{CA_PROVIDER}", the built-in CA')
+    if body["State"] and body["State"] != _rotation_status(row) | _external_status(state, row):
         raise BadRequest("Provider State is read-only: omit it, or send it back unchanged")
-    if fields.boolean("ForceWithoutCrossSigning"):
+    if body["ForceWithoutCrossSigning"]:
         raise BadRequest("ForceWithoutCrossSigning: this CA always cross-signs its next root; omit it")
-    for name in ("CreateIndex", "ModifyIndex"):  # clients send these back from a read
-        fields.integer(name)
-    return fields.child("Config", lambda config: _parse_settings(config, row.settings)) or row.settings
-
-
-def _parse_settings(config: Fields, now: CaSettings) -> CaSettings:
-    for name, why in _UNSUPPORTED.items():
-        if config.raw(name) not in (None, "", 0):
-            raise BadRequest(f"Config.{name}: {why}; omit it")
-    _check_key(config)
+    if (config["PrivateKeyType"], config["PrivateKeyBits"]) != (CA_KEY_TYPE, CA_KEY_BITS):
+        raise BadRequest(f'Config.PrivateKeyType: this CA\'s keys are "{CA_KEY_TYPE}" of {CA_KEY_BITS} bits')
+    now = row.settings
+    rate = config["CSRMaxPerSecond"]
     return CaSettings(
-        leaf_ttl_ms=round(config.duration_s("LeafCertTTL", now.leaf_ttl_ms / 1000) * 1000),
-        root_ttl_ms=round(config.duration_s("RootCertTTL", now.root_ttl_ms / 1000) * 1000),
-        csr_per_s_max=_parse_csr_rate(config, now.csr_per_s_max),
+        leaf_ttl_ms=round(seconds(config["LeafCertTTL"], now.leaf_ttl_ms / 1000) * 1000),
+        root_ttl_ms=round(seconds(config["RootCertTTL"], now.root_ttl_ms / 1000) * 1000),
+        csr_per_s_max=now.csr_per_s_max if rate == _OMITTED else rate,
     )
 
 
-def _check_key(config: Fields) -> None:
-    kind = config.text("PrivateKeyType", KEY_TYPE)
-    bits = config.integer("PrivateKeyBits", KEY_BITS)
-    if (kind, bits) != (KEY_TYPE, KEY_BITS):
-        raise BadRequest(f'Config.PrivateKeyType: this CA\'s keys are "{KEY_TYPE}" of {KEY_BITS} bits')
-
-
-def _parse_csr_rate(config: Fields, now: int) -> int:
-    """Parses `CSRMaxPerSecond`, which defaults to `now`. Accepts 50.0 too, because Go clients send floats."""
-    value = config.raw("CSRMaxPerSecond")
-    if value is None:
-        return now
-    if isinstance(value, bool) or not isinstance(value, int | float) or value != int(value) or value < 0:
-        raise BadRequest("Config.CSRMaxPerSecond: must be a whole number, 0 for no limit")
-    return int(value)
+@ROUTES.add("GET /v1/impact/leaf-ttl/{duration}", OPERATOR_READ, _Warnings, _DURATION)
+async def preview_leaf_ttl(call: Call) -> Reply:
+    """Say what a leaf lifetime would put at risk."""
+    state = call.parts.log.view()
+    try:
+        ttl_ms = round(parse_duration_s(call.name) * 1000)
+    except InvalidDuration as error:
+        raise BadRequest(f"LeafCertTTL: {error}") from None
+    if ttl_ms < LEAF_TTL_MIN.total_seconds() * 1000:
+        return call.json([])  # the write is refused
+    settings = read_authority(state).rows.settings.with_leaf_ttl(ttl_ms)
+    return call.json(list(impact.of_ca_settings(state, settings)))
 
 
 def _short_duration(ms: int) -> str:

@@ -1,27 +1,47 @@
 """`connect/ca/*`: the CA's roots, and leaf certificates for clients that handle TLS themselves."""
 
+from typing import Annotated
+
 from ca.bundle import chain_to_pem, colon_hex, der_to_pem, read_der, serial_bytes
 from ca.external_chain import without_root
 from weft.answers import operator as answers
+from weft.answers.marks import Media
 from weft.kernel.timestamps import rfc3339_ms
 
 from ...acl.access import Access
 from ...catalog.tables.revocations import WATCH_REVOCATIONS
 from ...catalog.tables.roots import WATCH_ROOTS, CaRoot, read_roots
 from ...identity.service_leaves import CachedLeaf
+from ..catalog.common_parameters import SERVICE
+from ..http import parameters
 from ..http.blocking import JITTER_DIVISOR, wait_for_change
+from ..http.declare import Routes
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
+from ..http.operation import Header
+from ..http.parameters import INDEX, WAIT
+from ..http.permission import (
+    OPEN,
+    SERVICE_WRITE,
+)
 from ..http.respond import Reply
+from ..http.route import at_leader, returns_secrets
 
 PEM_TYPE = "application/pem-certificate-chain"
 UINT64_MAX = 2**64 - 1
 
+ROUTES = Routes("operator")
+_PEM = parameters.boolean("pem", "Answer with the certificates as PEM.")
+_LEAF = (SERVICE, INDEX, WAIT, Header("X-Consul-Index"))
+_Roots = answers.Roots | Annotated[bytes, Media(PEM_TYPE)]
 
+
+@ROUTES.add("GET /v1/connect/ca/roots", OPEN, _Roots, _PEM)
 def get_roots(reading: ReadRequest) -> ReadResult:
+    """List the CA's roots."""
     read = read_roots(reading.state)
     cluster = reading.state.cluster
     own = [row for row in read.rows if cluster and row.trust_domain == cluster.trust_domain]
-    if reading.query.boolean("pem"):
+    if _PEM.of(reading.query):
         pem = chain_to_pem(row.certificate_der for row in own)
         return ReadResult(pem, read.index, read.keys, content_type=PEM_TYPE)
     body: answers.Roots = {
@@ -30,6 +50,12 @@ def get_roots(reading: ReadRequest) -> ReadResult:
         "Roots": [_render_root(row) for row in own],
     }
     return read_result(read, body)
+
+
+@ROUTES.add("GET /v1/agent/connect/ca/roots", OPEN, _Roots, _PEM)
+def get_roots_at_agent(reading: ReadRequest) -> ReadResult:
+    """List the CA's roots at an agent."""
+    return get_roots(reading)
 
 
 def _render_root(row: CaRoot) -> answers.Root:
@@ -68,13 +94,19 @@ def render_external_chain(row: CaRoot) -> answers.Chained:
     return {"ExternalChain": chain}
 
 
+@ROUTES.add(
+    "GET /v1/agent/connect/ca/leaf/{service}", SERVICE_WRITE, answers.Leaf, *_LEAF, at_leader, returns_secrets
+)
 async def get_leaf(call: Call) -> Reply:
-    """Returns a leaf certificate with its key. A blocking query returns on renewal or a change of roots."""
+    """Get a service's certificate with its key.
+
+    A blocking query returns when the certificate is renewed or the roots change.
+    """
     service = call.require_name("Missing service name")
     parts = call.parts
-    after = call.query.index()
+    after = INDEX.of(call.query)
     leaves = parts.server.leaves
-    wait_s = call.query.wait_s() * (1 + parts.random() / JITTER_DIVISOR)
+    wait_s = WAIT.of(call.query) * (1 + parts.random() / JITTER_DIVISOR)
     deadline = parts.clock.monotonic() + wait_s
     while True:
         state = parts.log.view()

@@ -1,6 +1,7 @@
 """`connect/ca/csr` and `connect/ca/chain`: the mesh's CA under an external root. Consul has neither."""
 
 from collections.abc import Iterator
+from typing import Annotated, TypedDict
 
 from cryptography.hazmat.primitives.serialization import Encoding
 
@@ -8,18 +9,44 @@ from ca.bundle import read_der
 from ca.certificate_files import read_certificates
 from ca.external_chain import chain_warnings
 from weft.answers import operator as answers
+from weft.answers.marks import NEEDED, Limit
 from weft.kernel.timestamps import rfc3339
 from weft.protocol.warning_header import warning_header
 
 from ...catalog.state import State
 from ...catalog.tables.roots import CaRoot, active_root
+from ..http import parameters
+from ..http.declare import Routes
 from ..http.handling import Call
+from ..http.operation import CONFLICT, WARNS
+from ..http.permission import (
+    OPERATOR_WRITE,
+)
 from ..http.respond import Reply
+from ..http.route import at_leader
 from .certificates import render_external_chain
 
+ROUTES = Routes("operator")
+_NEW_KEY = parameters.boolean("new-key", "Discard the pending key, so that earlier requests are void.")
 
+
+class CaChain(TypedDict):
+    Certificates: Annotated[
+        str,
+        NEEDED,
+        Limit(None),
+        "PEM, in any order. The signed certificate, and all above it. The root may be missing if an "
+        "intermediate CA has signed.",
+    ]
+
+
+@ROUTES.add("POST /v1/connect/ca/csr", OPERATOR_WRITE, answers.CaRequest, _NEW_KEY, at_leader)
 async def create_request(call: Call) -> Reply:
-    request = await call.parts.server.external_ca.request(new_key=call.query.boolean("new-key"))
+    """Get a signing request for an external CA.
+
+    Every request is for the same pending key, until a certificate for that key is installed.
+    """
+    request = await call.parts.server.external_ca.request(new_key=_NEW_KEY.of(call.query))
     cluster = call.parts.log.view().cluster
     shown: answers.CaRequest = {
         "CSR": request.public_bytes(Encoding.PEM).decode(),
@@ -29,14 +56,23 @@ async def create_request(call: Call) -> Reply:
     return call.json(shown)
 
 
-async def install_chain(call: Call) -> Reply:
-    text = call.parse_body(lambda fields: fields.long_text("Certificates"))
-    offered = read_certificates(text.encode(errors="replace"), "Certificates")
+@ROUTES.add("PUT /v1/connect/ca/chain", OPERATOR_WRITE, answers.CaChange, WARNS, CONFLICT, at_leader)
+async def install_chain(call: Call, body: CaChain) -> Reply:
+    """Install an external CA's chain.
+
+    The certified key signs from now on. The same chain again changes nothing.
+    """
+    offered = read_certificates(body["Certificates"].encode(errors="replace"), "Certificates")
     before = call.parts.log.view()
     return _render_change(call, before, changed=await call.parts.server.external_ca.install(offered))
 
 
+@ROUTES.add("DELETE /v1/connect/ca/chain", OPERATOR_WRITE, answers.CaChange, at_leader)
 async def remove_chain(call: Call) -> Reply:
+    """Go back to a self-signed root.
+
+    Without an external chain, this changes nothing.
+    """
     before = call.parts.log.view()
     return _render_change(call, before, changed=await call.parts.server.external_ca.remove())
 

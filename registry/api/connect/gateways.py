@@ -7,6 +7,8 @@ from msgspec.structs import replace
 
 from weft.answers import Json, omit_empty
 from weft.answers import config as answers
+from weft.answers.catalog import ServiceEntry
+from weft.answers.summaries import GatewayService
 from weft.kernel.timestamps import rfc3339_ms
 from weft.protocol.peers import qualified, split_qualified
 
@@ -18,6 +20,7 @@ from ...config_entries.acme_certificate import AcmeCertificate
 from ...config_entries.entry import Entry
 from ...config_entries.ingress_gateways import InlineCertificate
 from ...config_entries.terminating_gateway import LinkedService
+from ...filter.rows import HEALTH_ENTRY
 from ...mesh.gateways.egress_links import linked_services
 from ...mesh.gateways.ingress_bindings import (
     ExposedService,
@@ -28,20 +31,40 @@ from ...mesh.gateways.ingress_bindings import (
 )
 from ...mesh.gateways.ingress_status import backend_watch_keys, conditions, status_watch_keys
 from ..catalog import health
-from ..http import can_read
+from ..catalog.common_parameters import (
+    OF_SERVICE,
+    ONLY_PASSING,
+)
+from ..http import can_read, parameters
+from ..http.declare import Routes
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
+from ..http.operation import Sees
+from ..http.permission import PER_ROW
 
 T = TypeVar("T")
 
+ROUTES = Routes("catalog")
+_GATEWAY = parameters.text("gateway", "The gateway's service name.")
+_SEES_LINKED = Sees("services with `service:read` on them and on the gateway")
+_Entries = list[ServiceEntry]
 
+
+@ROUTES.add(
+    "GET /v1/health/ingress/{service}", PER_ROW, _Entries, ONLY_PASSING, *OF_SERVICE, filters=HEALTH_ENTRY
+)
 def list_ingress_gateways(reading: ReadRequest) -> ReadResult:
+    """List a service's ingress gateways with their checks."""
     name = reading.require_name("Missing service name")
     read = read_ingress_nodes(reading.state, name)
     may_read = can_read.mesh_service(reading.caller.may, name)
     return health.render_entries(reading, read if may_read else replace(read, rows=()))
 
 
+@ROUTES.add(
+    "GET /v1/catalog/gateway-services/{gateway}", PER_ROW, list[GatewayService], _SEES_LINKED, _GATEWAY
+)
 def list_services(reading: ReadRequest) -> ReadResult:
+    """List the services behind a gateway."""
     name = reading.require_name("Missing gateway name")
     state = reading.state
     linked = linked_services(state, name)
@@ -60,31 +83,37 @@ def list_services(reading: ReadRequest) -> ReadResult:
     return read_result(state.read(None, *keys), readable)
 
 
-def _qualified_name(row: Json) -> str:
+def _qualified_name(row: GatewayService) -> str:
     return qualified(row["Service"]["Name"], row.get("Peer", ""))
 
 
-def _terminating_row(gateway: str, service: str, linked: LinkedService) -> Json:
-    files = {"CAFile": linked.ca_file, "CertFile": linked.cert_file, "KeyFile": linked.key_file}
-    optional = {**files, "SNI": linked.sni, "FromWildcard": linked.name == "*"}
-    return _service_row(TERMINATING_GATEWAY, gateway, service, optional)
+def _terminating_row(gateway: str, service: str, linked: LinkedService) -> GatewayService:
+    row: GatewayService = {
+        "Gateway": {"Name": gateway},
+        "Service": {"Name": service},
+        "GatewayKind": TERMINATING_GATEWAY,
+        "CAFile": linked.ca_file,
+        "CertFile": linked.cert_file,
+        "KeyFile": linked.key_file,
+        "SNI": linked.sni,
+        "FromWildcard": linked.name == "*",
+    }
+    return omit_empty(row, "CAFile", "CertFile", "KeyFile", "SNI", "FromWildcard")
 
 
-def _ingress_row(kind: str, gateway: str, exposed: ExposedService) -> Json:
+def _ingress_row(kind: str, gateway: str, exposed: ExposedService) -> GatewayService:
     service, peer = split_qualified(exposed.service)
-    optional = {"Hosts": list(exposed.hosts), "FromWildcard": exposed.from_wildcard, "Peer": peer}
-    return _service_row(
-        kind, gateway, service, {"Port": exposed.port, "Protocol": exposed.protocol, **optional}
-    )
-
-
-def _service_row(kind: str, gateway: str, service: str, optional: Json) -> Json:
-    return {
+    row: GatewayService = {
         "Gateway": {"Name": gateway},
         "Service": {"Name": service},
         "GatewayKind": kind,
-        **{key: value for key, value in optional.items() if value},
+        "Port": exposed.port,
+        "Protocol": exposed.protocol,
+        "Hosts": list(exposed.hosts),
+        "FromWildcard": exposed.from_wildcard,
+        "Peer": peer,
     }
+    return omit_empty(row, "Port", "Protocol", "Hosts", "FromWildcard", "Peer")
 
 
 def prepare_for_storage(call: Call, entry: Entry) -> Entry:

@@ -93,10 +93,6 @@ class Query:
             raise BadRequest("Invalid wait time") from None
         return min(wait_s, WAIT_MAX_S) if wait_s > 0 else WAIT_DEFAULT_S
 
-    def node_meta(self) -> dict[str, str]:
-        pairs = (text.partition(":") for text in self.all("node-meta"))
-        return {key: value for key, _, value in pairs}
-
     def consistency(self, headers: Mapping[str, str]) -> Consistency:
         """Returns the requested consistency mode. Raises BadRequest if the query's flags conflict."""
         given = self._values

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from functools import partial
 
-from weft.answers import Json
+from weft.answers.summaries import Decision, Neighbour, Topology
 from weft.protocol.peers import split_qualified
 
 from ...catalog.health import ServiceEntry, read_service_nodes
@@ -24,28 +24,41 @@ from ...catalog.tables.services import (
 from ...discovery_chain.compile import declared_protocol
 from ...intentions.groups import WATCH_GROUPS
 from ...intentions.match import WATCH_DEFAULTS, allows_by_default, check
-from ..http import can_read
+from ..catalog.common_parameters import (
+    SEES_INSTANCES,
+    SERVICE,
+)
+from ..http import can_read, parameters
+from ..http.declare import Routes
 from ..http.errors import BadRequest
 from ..http.handling import ReadRequest, ReadResult, read_result
+from ..http.permission import SERVICE_READ
 from ..ui.catalog import service_summary
 
 REGISTRATION = "proxy-registration"  # Consul's `Source` for an upstream that a proxy declares
 
+ROUTES = Routes("catalog")
+_KIND = parameters.text("kind", "The service's kind. It is empty for an ordinary service.", is_needed=True)
 
+
+@ROUTES.add(
+    "GET /v1/internal/ui/service-topology/{service}", SERVICE_READ, Topology, SEES_INSTANCES, SERVICE, _KIND
+)
 def get(reading: ReadRequest) -> ReadResult:
+    """List a service's registered upstreams and downstreams."""
     service = reading.require_name("Missing service name")
     state = reading.state
-    if not reading.query.flag("kind"):
+    if not _KIND.is_in(reading.query):
         raise BadRequest("Missing service kind")
     called = reading.read_filter.filter(_upstreams(state, service), can_read.mesh_service)
     callers = reading.read_filter.filter(_downstreams(state, service), can_read.service_name)
-    shown: Json = {
+    shown: Topology = {
         "Protocol": declared_protocol(service, partial(get_config, state)),
         "TransparentProxy": _is_transparent(state, service),
         "Upstreams": [_render_summary(reading, name, service, name) for name in called],
         "Downstreams": [_render_summary(reading, name, name, service) for name in callers],
+        "FilteredByACLs": reading.read_filter.has_filtered,  # read last, after all rows have been filtered
     }
-    shown["FilteredByACLs"] = reading.read_filter.has_filtered  # read last, after all rows have been filtered
     keys = (WATCH_SERVICES, WATCH_CHECKS, WATCH_INTENTIONS, WATCH_GROUPS, WATCH_DEFAULTS)
     imports = (watch_imported(peer, name) for name, peer in map(split_qualified, called) if peer)
     return read_result(state.read(None, *keys, *imports, *_proxy_watch_keys(state)), shown)
@@ -75,7 +88,7 @@ def _downstreams(state: State, service: str) -> list[str]:
     return sorted({proxy.destination_service for proxy in callers})
 
 
-def _render_summary(reading: ReadRequest, name: str, source: str, destination: str) -> Json:
+def _render_summary(reading: ReadRequest, name: str, source: str, destination: str) -> Neighbour:
     state = reading.state
     keep = reading.read_filter.filter
     name, peer = split_qualified(name)
@@ -87,21 +100,24 @@ def _render_summary(reading: ReadRequest, name: str, source: str, destination: s
         entries = keep(read_service_nodes(state, name).rows, can_read.entry)
         has_proxy = _has_proxy(state, entries)
     checks = (entry_check for entry in entries for entry_check in entry.checks)
-    return {
-        **service_summary(name, reading.parts.datacenter, entries, checks),
+    summary = service_summary(name, reading.parts.datacenter, entries, checks, has_proxy=has_proxy)
+    shown: Neighbour = {
+        **summary,  # type: ignore[typeddict-item]  # it has neither of the optional keys
         "TransparentProxy": not peer and _is_transparent(state, name),
-        "ConnectedWithProxy": has_proxy,
         "Source": REGISTRATION,
-        # A peer's service gets no `Intention`, because only the peer knows its intentions.
-        **({"PeerName": peer} if peer else {"Intention": _render_decision(reading, source, destination)}),
     }
+    if peer:  # only the peer knows its intentions
+        shown["PeerName"] = peer
+    else:
+        shown["Intention"] = _render_decision(reading, source, destination)
+    return shown
 
 
 def _has_proxy(state: State, entries: list[ServiceEntry]) -> bool:
     return any(True for entry in entries for _ in sidecars_of(state, entry.service))
 
 
-def _render_decision(reading: ReadRequest, source: str, destination: str) -> Json:
+def _render_decision(reading: ReadRequest, source: str, destination: str) -> Decision:
     default = reading.parts.default_allow
     decision = check(reading.state, source, destination, default_allow=default).rows
     row = decision.intention

@@ -1,36 +1,36 @@
-"""`GET /v1/openapi.json`. The YAML files beside this module describe the API; `document` says how.
-
-A server reads them only when a client asks for the document.
-"""
+"""`GET /v1/openapi.json`. A server builds the document only when a client asks for it."""
 
 import asyncio
 import threading
-from collections.abc import Callable
+from typing import Annotated
+
+from weft.answers import Json
 
 from ..http.compression import CompressibleBody
-from ..http.handling import Call, CallHandler
+from ..http.declare import Routes
+from ..http.handling import Call
+from ..http.parameters import PRETTY
+from ..http.permission import OPEN
 from ..http.respond import JSON_TYPE, Reply, json_bytes
-from ..http.route import Route
 
-PATH = "/v1/openapi.json"
+ROUTES = Routes("operator")
 _BUILDING = threading.Lock()
+_built: dict[bool, CompressibleBody] = {}
 
 
-def serve(routes: Callable[[], tuple[Route, ...]]) -> CallHandler:
-    """Returns the handler that serves the OpenAPI document. It builds it once, off the event loop."""
-    built: dict[bool, CompressibleBody] = {}
+@ROUTES.add("GET /v1/openapi.json", OPEN, Annotated[Json, "An OpenAPI 3.0 document."])
+async def serve(call: Call) -> Reply:
+    """Read this description."""
+    pretty = PRETTY.of(call.query)
+    body = _built[pretty] if pretty in _built else await asyncio.to_thread(_build, pretty)
+    return Reply(200, body.plain, JSON_TYPE, encoded=body)
 
-    def build(pretty: bool) -> CompressibleBody:
-        from .document import document
 
-        with _BUILDING:
-            if pretty not in built:
-                built[pretty] = CompressibleBody(json_bytes(document(routes()), pretty=pretty))
-        return built[pretty]
+def _build(pretty: bool) -> CompressibleBody:
+    from .. import routes
+    from .document import document
 
-    async def handler(call: Call) -> Reply:
-        pretty = call.query.flag("pretty")
-        body = built[pretty] if pretty in built else await asyncio.to_thread(build, pretty)
-        return Reply(200, body.plain, JSON_TYPE, encoded=body)
-
-    return handler
+    with _BUILDING:
+        if pretty not in _built:
+            _built[pretty] = CompressibleBody(json_bytes(document(routes.ROUTES), pretty=pretty))
+    return _built[pretty]

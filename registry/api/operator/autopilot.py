@@ -1,8 +1,9 @@
 """`/v1/operator/autopilot/*`: the rules for removing dead servers, and each server's health."""
 
-from typing import cast
+from typing import Annotated, cast
 
 from weft.answers import operator as answers
+from weft.answers.marks import Default, Reading
 from weft.kernel.durations import format_duration
 from weft.kernel.timestamps import rfc3339_ms
 
@@ -11,23 +12,52 @@ from ...cluster import autopilot
 from ...cluster.autopilot import Health
 from ...errors import Conflict
 from ...local_services.errors import Undecodable
-from ...local_services.fields import Fields
-from ..http.errors import BadRequest
+from ...local_services.reader import seconds
+from ..http import parameters
+from ..http.declare import Routes
+from ..http.errors import BadRequest, CasInvalid
 from ..http.handling import Call
+from ..http.operation import Status, Text
+from ..http.permission import (
+    OPERATOR_READ,
+    OPERATOR_WRITE,
+)
+from ..http.query import Query
 from ..http.respond import Reply
+from ..http.route import at_leader, with_meta
 from .servers import raft_servers
 
 UNHEALTHY_STATUS = 429  # as in Consul; a load balancer can check the status without parsing JSON
-_READ_ONLY = (
-    "RedundancyZoneTag",
-    "DisableUpgradeMigration",
-    "UpgradeVersionTag",
-    "CreateIndex",
-    "ModifyIndex",
+
+ROUTES = Routes("operator")
+_IGNORED = ("RedundancyZoneTag", "DisableUpgradeMigration", "UpgradeVersionTag", "CreateIndex", "ModifyIndex")
+_UNHEALTHY = Status(
+    UNHEALTHY_STATUS,
+    Annotated[answers.AutopilotHealth | Text, "A server is unhealthy, or the client is over a rate limit."],
 )
+_AT_LEADER = (with_meta, at_leader)
+_Written = Annotated[bool, "False if `cas` does not match."]
 
 
+def _read_cas(query: Query, name: str) -> int | None:
+    try:
+        return query.unsigned(name)
+    except CasInvalid:
+        raise BadRequest(f"Error parsing cas value: {query.text(name)[:50]!r} is not a valid index") from None
+
+
+_CAS = parameters.Parameter("cas", "Write only if this is the `ModifyIndex`.", parameters.Unsigned, _read_cas)
+
+
+@Reading(ignores=_IGNORED)
+class AutopilotBody(answers.Autopilot):
+    CleanupDeadServers: Annotated[bool, Default(AUTOPILOT_DEFAULT.cleanup_dead_servers)]
+    MinQuorum: Annotated[answers.MinQuorum, Default(AUTOPILOT_DEFAULT.min_quorum)]
+
+
+@ROUTES.add("GET /v1/operator/autopilot/configuration", OPERATOR_READ, answers.Autopilot, with_meta)
 async def get_config(call: Call) -> Reply:
+    """Read the autopilot's settings."""
     row = call.parts.log.view()[AUTOPILOT]
     shown: answers.Autopilot = {
         "CleanupDeadServers": row.cleanup_dead_servers,
@@ -44,16 +74,12 @@ async def get_config(call: Call) -> Reply:
     return call.json(shown)
 
 
-async def update_config(call: Call) -> Reply:
-    """Updates the autopilot settings. Returns `true`, or `false` if the `?cas=` index does not match."""
-    settings = call.parse_body(_parse)
-    cas = call.query.text("cas")
-    if call.query.flag("cas") and not (
-        cas.isascii() and cas.isdigit() and len(cas) <= 20 and int(cas) < 2**64
-    ):
-        raise BadRequest(f"Error parsing cas value: {cas[:50]!r} is not a valid index")
+@ROUTES.add("PUT /v1/operator/autopilot/configuration", OPERATOR_WRITE, _Written, _CAS)
+async def update_config(call: Call, body: AutopilotBody) -> Reply:
+    """Replace the autopilot's settings."""
+    settings = to_config(body)
     # The state machine compares the index, because this server's state may be stale.
-    expected = int(cas) if cas else None
+    expected = _CAS.of(call.query)
     try:
         await call.parts.writer.propose(lambda stamp: configure_autopilot(stamp, settings, expected))
     except Conflict:
@@ -61,35 +87,39 @@ async def update_config(call: Call) -> Reply:
     return call.json(True)
 
 
-def _parse(fields: Fields) -> AutopilotConfig:
-    for echoed in _READ_ONLY:
-        fields.raw(echoed)  # ignored; clients send these back from a read
+def to_config(body: AutopilotBody) -> AutopilotConfig:
+    """Go's client sends 0 for an unset field."""
     base = AUTOPILOT_DEFAULT
+    contact_ms = _to_ms(body["LastContactThreshold"], "LastContactThreshold")
+    trailing = _check_count(body["MaxTrailingLogs"], "MaxTrailingLogs")
+    quorum = _check_count(body["MinQuorum"], "MinQuorum")
+    stable_ms = _to_ms(body["ServerStabilizationTime"], "ServerStabilizationTime")
     return AutopilotConfig(
-        cleanup_dead_servers=fields.boolean("CleanupDeadServers", base.cleanup_dead_servers),
-        last_contact_threshold_ms=_parse_ms(fields, "LastContactThreshold", base.last_contact_threshold_ms),
-        max_trailing_logs=_parse_count(fields, "MaxTrailingLogs", 0) or base.max_trailing_logs,
-        min_quorum=_parse_count(fields, "MinQuorum", base.min_quorum),
-        server_stabilization_ms=_parse_ms(fields, "ServerStabilizationTime", base.server_stabilization_ms),
+        cleanup_dead_servers=body["CleanupDeadServers"],
+        last_contact_threshold_ms=contact_ms or base.last_contact_threshold_ms,
+        max_trailing_logs=trailing or base.max_trailing_logs,
+        min_quorum=quorum,
+        server_stabilization_ms=stable_ms or base.server_stabilization_ms,
     )
 
 
-def _parse_ms(fields: Fields, name: str, default_ms: int) -> int:
-    value_ms = round(fields.duration_s(name, default_ms / 1000) * 1000)
-    if value_ms < 0:
+def _to_ms(duration: str, name: str) -> int:
+    if (value_ms := round(seconds(duration) * 1000)) < 0:
         raise Undecodable(f"{name} must not be negative")
-    return value_ms or default_ms  # Go's client sends 0 for an unset field
+    return value_ms
 
 
-def _parse_count(fields: Fields, name: str, default: int) -> int:
-    value = fields.integer(name, default)
+def _check_count(value: int, name: str) -> int:
     if not 0 <= value < 2**32:
         raise Undecodable(f"{name} is out of range")
     return value
 
 
+@ROUTES.add(
+    "GET /v1/operator/autopilot/health", OPERATOR_READ, answers.AutopilotHealth, _UNHEALTHY, *_AT_LEADER
+)
 async def health(call: Call) -> Reply:
-    """Returns the servers' health as the leader sees it. The status is 429 if a server is unhealthy."""
+    """Read the servers' health."""
     report = _health_report(call)
     shown: answers.AutopilotHealth = {
         "Healthy": report.healthy,
@@ -100,7 +130,9 @@ async def health(call: Call) -> Reply:
     return reply if report.healthy else Reply(UNHEALTHY_STATUS, reply.body, reply.content_type)
 
 
+@ROUTES.add("GET /v1/operator/autopilot/state", OPERATOR_READ, answers.AutopilotState, *_AT_LEADER)
 async def state(call: Call) -> Reply:
+    """Read the servers' health and roles."""
     report = _health_report(call)
     members = [row.server.member for row in report.servers]
     shown: answers.AutopilotState = {

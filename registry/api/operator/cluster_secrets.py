@@ -1,21 +1,31 @@
 """Rotates the servers' secrets, backs them up, and hands them to a new server."""
 
+from typing import TypedDict
+
 import structlog
 
 from weft.answers import operator as answers
 
 from ...acl.access import Access
-from ...local_services.fields import Fields
+from ..agent.token import TokenSecret
+from ..http.declare import Routes, first
 from ..http.disk_full_reads import backup_route
 from ..http.errors import BadRequest
 from ..http.handling import Call
-from ..http.permission import ACL_WRITE, OPEN, OPERATOR_READ
+from ..http.operation import CONFLICT, INTERNAL, Rights
+from ..http.permission import (
+    ACL_WRITE,
+    OPEN,
+    OPERATOR_READ,
+)
 from ..http.respond import JSON_TYPE, Reply
-from ..http.route import Route, get_route, with_meta, write
+from ..http.route import with_meta
 
 log = structlog.get_logger(__name__)
 
 _UNCACHED = {"Cache-Control": "no-store"}
+
+ROUTES = Routes("operator")
 
 
 def require_management(call: Call) -> None:
@@ -23,7 +33,20 @@ def require_management(call: Call) -> None:
     call.caller.require("operator", "", Access.WRITE)
 
 
+class ServerJoin(TypedDict):
+    ID: str
+    Secret: str
+    Node: str
+    Asker: str
+
+
+INLINE = (ServerJoin,)
+_MANAGEMENT = (Rights("`operator:write`"), first(require_management))
+
+
+@ROUTES.add("GET /v1/operator/secrets", OPERATOR_READ, answers.Secrets, with_meta)
 async def get_status(call: Call) -> Reply:
+    """Name the current operator key and management token."""
     keeper = call.parts.server.secrets
     rotating = keeper.held.rotating_secrets()
     token = keeper.held.management()
@@ -36,49 +59,32 @@ async def get_status(call: Call) -> Reply:
     return call.json(shown)
 
 
+@ROUTES.add("GET /v1/operator/keys", ACL_WRITE, answers.ClusterKeys, *_MANAGEMENT, with_meta, backup_route)
 async def export_keys(call: Call) -> Reply:
-    """Returns the secrets that the servers share, as the content of the file `servers.join`.
-
-    If the operator supplies the servers' certificates, it lacks the key of the servers' root.
-    """
-    require_management(call)
+    """Read the cluster's keys."""
     return Reply(200, call.parts.server.secrets.current().to_json(), JSON_TYPE, _UNCACHED)
 
 
+@ROUTES.add("POST /v1/operator/rotate-key", ACL_WRITE, answers.Secrets, *_MANAGEMENT, CONFLICT)
 async def rotate_key(call: Call) -> Reply:
-    """Replaces the operator key on all servers. The leader then seals all secrets again."""
-    require_management(call)
+    """Replace the operator key."""
     await call.parts.server.secrets.rotate_key()
     return await get_status(call)
 
 
-async def rotate_management_token(call: Call) -> Reply:
-    """Makes `Token` the management token of all servers, and revokes the one before."""
-    require_management(call)
-    token = call.parse_body(lambda fields: fields.text("Token"))
-    await call.parts.server.secrets.rotate_token(token)
+@ROUTES.add("POST /v1/operator/rotate-management-token", ACL_WRITE, answers.Secrets, *_MANAGEMENT, CONFLICT)
+async def rotate_management_token(call: Call, body: TokenSecret) -> Reply:
+    """Replace the management token."""
+    await call.parts.server.secrets.rotate_token(body["Token"])
     return await get_status(call)
 
 
-async def join(call: Call) -> Reply:
-    """Redeems a server's join token, which authenticates the call. Returns the current `servers.join`."""
-    token_id, token_secret, node, asker = call.parse_body(_parse_request)
-    shared = await call.parts.server.secrets.admit_server(token_id, token_secret, node, asker)
-    log.info("sent the cluster's secrets to a joining server", node=node, join_token=token_id)
-    return Reply(200, shared.to_json(), JSON_TYPE, _UNCACHED)
-
-
-def _parse_request(fields: Fields) -> list[str]:
-    values = [fields.text(name) for name in ("ID", "Secret", "Node", "Asker")]
-    if not all(values):
+@ROUTES.add("PUT /v1/join/server", OPEN, answers.ClusterKeys, INTERNAL)
+async def join(call: Call, body: ServerJoin) -> Reply:
+    """Join as a server."""
+    if not all(body.values()):
         raise BadRequest("ID, Secret, Node and Asker are required")
-    return values
-
-
-ROUTES: tuple[Route, ...] = (
-    write("PUT", "/v1/join/server", join, OPEN),
-    backup_route(with_meta(get_route("/v1/operator/keys", export_keys, ACL_WRITE))),
-    write("POST", "/v1/operator/rotate-key", rotate_key, ACL_WRITE),
-    write("POST", "/v1/operator/rotate-management-token", rotate_management_token, ACL_WRITE),
-    with_meta(get_route("/v1/operator/secrets", get_status, OPERATOR_READ)),
-)
+    node = body["Node"]
+    shared = await call.parts.server.secrets.admit_server(body["ID"], body["Secret"], node, body["Asker"])
+    log.info("sent the cluster's secrets to a joining server", node=node, join_token=body["ID"])
+    return Reply(200, shared.to_json(), JSON_TYPE, _UNCACHED)

@@ -1,11 +1,13 @@
 """`/v1/join-token*` and `/v1/operator/agent*`: join tokens, and the agents that have joined."""
 
-from typing import NamedTuple
+from typing import Annotated, TypedDict
 
 import structlog
 from google.protobuf import json_format
 
+from weft.answers import Duration, Json, Schema
 from weft.answers import operator as answers
+from weft.answers.marks import MAY_BE_EMPTY, Default
 from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.agent.v1.agent_pb2 import JoinRequest
 
@@ -15,68 +17,76 @@ from ...catalog.tables.leaves import leaves_of
 from ...catalog.tables.members import MEMBERS, WATCH_MEMBERS, Member, agent_leaf_key, has_left, remove_agent
 from ...identity.join_secrets import live_tokens
 from ...local_services.errors import Undecodable
-from ...local_services.fields import Fields, decode_object, read_strict
+from ...local_services.reader import seconds
+from ..catalog.common_parameters import NODE
+from ..http import parameters
+from ..http.declare import Routes
 from ..http.errors import BadRequest, BodyTooLarge
 from ..http.handling import Call, ReadRequest, ReadResult
+from ..http.operation import INTERNAL, Rights
 from ..http.permission import ACL_READ, ACL_WRITE, IN_HANDLER, OPEN, OPERATOR_READ, OPERATOR_WRITE
 from ..http.respond import JSON_TYPE, Reply
-from ..http.route import Route, read, write
 from . import cluster_secrets, machines
 
 log = structlog.get_logger(__name__)
 
-TTL_S_DEFAULT = 3600.0
 JOIN_BYTES_MAX = 16 * 1024  # a request with an RSA key of 8,192 bits takes 3 KiB
 
+ROUTES = Routes("operator")
+_ID = parameters.text("id", "The join token's `ID`.")
+_EPHEMERAL = parameters.flag("ephemeral", "The node is ephemeral.")
+_MAY_REMOVE = Rights("`operator:write`, or the token that this agent got when it joined")
+_Tokens = Annotated[list[answers.JoinToken], "Used ones stay until they expire."]
+_Gone = Annotated[bool, "True, also if there was none."]
 
-async def create(call: Call) -> Reply:
-    """Creates a join token. Only this response contains its secret."""
-    body = decode_object(call.body) if call.body.strip() else {}
-    wanted = read_strict(body, "", _parse_request)
-    if wanted.is_for_server:
+
+class JoinTokenRequest(TypedDict):
+    Node: Annotated[str, "The node that may join."]
+    NodePrefix: Annotated[str, "In place of `Node`, the prefix of its name."]
+    Reusable: Annotated[bool, "It admits any number of agents."]
+    Services: Annotated[
+        machines.Entries, "What the machine may run. Names of services, and `KIND/NAME` for gateways."
+    ]
+    Server: Annotated[bool, "It admits one server, and excludes the four fields above."]
+    ExpirationTTL: Annotated[Duration, "1h by default.", Default("1h")]
+    Description: str
+
+
+@ROUTES.add("PUT /v1/join-token", ACL_WRITE, answers.JoinToken)
+async def create(call: Call, body: Annotated[JoinTokenRequest, MAY_BE_EMPTY]) -> Reply:
+    """Create a join token.
+
+    Only this answer has the secret. A server's token also needs `operator:write`.
+    """
+    node = body["Node"]
+    prefix = body["NodePrefix"]
+    reusable = body["Reusable"]
+    services = machines.to_entries("Services", body["Services"])
+    ttl_ms = round(seconds(body["ExpirationTTL"]) * 1000)
+    if body["Server"]:
+        if node or prefix or reusable:
+            raise BadRequest("Server: a server join token cannot have Node, NodePrefix or Reusable")
+        if services:
+            raise BadRequest("Services: give a server its list once it has joined, with weft machine add")
         cluster_secrets.require_management(call)
-        ttl_ms = round(wanted.ttl_s * 1000)
-        row, line = await call.parts.server.secrets.create_server_token(ttl_ms, wanted.description)
+        row, line = await call.parts.server.secrets.create_server_token(ttl_ms, body["Description"])
         return call.json(answers.JoinToken({"Token": str(line), **render_token(row)}))
+    if bool(node) == bool(prefix) and not (reusable and not node):
+        raise BadRequest("Exactly one of Node and NodePrefix must be set, to select which nodes may join")
     row, text = await call.parts.server.enroller.create_token(
-        wanted.prefix or wanted.node,
-        round(wanted.ttl_s * 1000),
-        prefix=not wanted.node,
-        description=wanted.description,
-        reusable=wanted.reusable,
-        services=wanted.services,
+        prefix or node,
+        ttl_ms,
+        prefix=not node,
+        description=body["Description"],
+        reusable=reusable,
+        services=services,
     )
     return call.json(answers.JoinToken({"Token": str(text), **render_token(row)}))
 
 
-class _TokenRequest(NamedTuple):
-    node: str
-    prefix: str
-    ttl_s: float
-    description: str
-    reusable: bool
-    is_for_server: bool
-    services: tuple[str, ...]
-
-
-def _parse_request(fields: Fields) -> _TokenRequest:
-    node = fields.text("Node")
-    prefix = fields.text("NodePrefix")
-    reusable = fields.boolean("Reusable")
-    is_for_server = fields.boolean("Server")
-    if is_for_server and (node or prefix or reusable):
-        raise BadRequest("Server: a server join token cannot have Node, NodePrefix or Reusable")
-    services = machines.parse_entries(fields, "Services")
-    if is_for_server and services:
-        raise BadRequest("Services: give a server its list once it has joined, with weft machine add")
-    if not is_for_server and bool(node) == bool(prefix) and not (reusable and not node):
-        raise BadRequest("Exactly one of Node and NodePrefix must be set, to select which nodes may join")
-    ttl_s = fields.duration_s("ExpirationTTL") if fields.has("ExpirationTTL") else TTL_S_DEFAULT
-    return _TokenRequest(node, prefix, ttl_s, fields.text("Description"), reusable, is_for_server, services)
-
-
+@ROUTES.add("GET /v1/join-tokens", ACL_READ, _Tokens)
 def list_tokens(reading: ReadRequest) -> ReadResult:
-    """Lists the join tokens that work, and the used ones until they expire, without their secrets."""
+    """List join tokens."""
     state = reading.state
     parts = reading.parts
     rows = live_tokens(state, parts.server.secrets.held.keyring, parts.writer.now_ms())
@@ -84,8 +94,12 @@ def list_tokens(reading: ReadRequest) -> ReadResult:
     return ReadResult([render_token(row) for row in read.rows], read.index, read.keys)
 
 
+@ROUTES.add("DELETE /v1/join-token/{id}", ACL_WRITE, bool, _ID)
 async def delete(call: Call) -> Reply:
-    """Revokes a join token. Agents that used it stay members. Returns `true` even for an unknown id."""
+    """Revoke a join token.
+
+    Agents that used it stay members.
+    """
     token_id = call.require_name("Missing join token ID")
     await call.parts.writer.propose(lambda stamp: delete_join_token(stamp, token_id))
     return call.json(True)
@@ -109,7 +123,9 @@ def render_token(row: JoinToken) -> answers.JoinToken:
     }
 
 
+@ROUTES.add("GET /v1/operator/agents", OPERATOR_READ, list[answers.JoinedAgent])
 def list_members(reading: ReadRequest) -> ReadResult:
+    """List the agents that have joined."""
     read = reading.state.read(tuple(reading.state[MEMBERS].values()), WATCH_MEMBERS)
     return ReadResult([_render_member(reading.state, row) for row in read.rows], read.index, read.keys)
 
@@ -131,10 +147,11 @@ def _render_member(state: State, row: Member) -> answers.JoinedAgent:
     }
 
 
+@ROUTES.add("DELETE /v1/operator/agent/{node}", IN_HANDLER, _Gone, _MAY_REMOVE, NODE)
 async def remove_member(call: Call) -> Reply:
-    """Removes an agent with its certificates, token and node. Returns `true` even for an unknown node.
+    """Remove an agent.
 
-    The caller needs `operator:write`, or the token that this agent got when it joined.
+    Its certificates, its token and its node go with it.
     """
     node = call.require_name("Missing node name")
     member = call.parts.log.view()[MEMBERS].get((node,))
@@ -144,13 +161,17 @@ async def remove_member(call: Call) -> Reply:
     return call.json(True)
 
 
-async def join(call: Call) -> Reply:
-    """Redeems a join token, which authenticates the call. The body is weft.agent.v1.JoinRequest as JSON."""
-    if len(call.body) > JOIN_BYTES_MAX:
-        raise BodyTooLarge(JOIN_BYTES_MAX, len(call.body))
+@ROUTES.add("PUT /v1/join", OPEN, Json, _EPHEMERAL, INTERNAL)
+async def join(call: Call, body: Annotated[bytes, Schema("object")]) -> Reply:
+    """Join as an agent.
+
+    The body is `weft.agent.v1.JoinRequest`, whose join token authenticates the call.
+    """
+    if len(body) > JOIN_BYTES_MAX:
+        raise BodyTooLarge(JOIN_BYTES_MAX, len(body))
     request = JoinRequest()
     try:
-        json_format.Parse(call.body, request)
+        json_format.Parse(body, request)
     except (json_format.ParseError, UnicodeDecodeError) as error:
         raise Undecodable(" ".join(str(error).split())[:200]) from None
     server = call.parts.server
@@ -159,20 +180,8 @@ async def join(call: Call) -> Reply:
         request.secret,
         request.node,
         request.csr_der,
-        is_ephemeral=call.query.flag("ephemeral"),
+        is_ephemeral=_EPHEMERAL.of(call.query),
     )
     log.info("agent joined", node=request.node, serial=f"{joined.leaf.issued.serial:x}")
-    body = json_format.MessageToJson(server.cluster_info.join_response(joined), indent=None)
-    return Reply(200, body.encode(), JSON_TYPE)
-
-
-ROUTES: tuple[Route, ...] = (
-    *cluster_secrets.ROUTES,
-    *machines.ROUTES,
-    write("PUT", "/v1/join", join, OPEN),
-    write("PUT", "/v1/join-token", create, ACL_WRITE),
-    write("DELETE", "/v1/join-token/:id", delete, ACL_WRITE),
-    read("/v1/join-tokens", list_tokens, ACL_READ),
-    read("/v1/operator/agents", list_members, OPERATOR_READ),
-    write("DELETE", "/v1/operator/agent/:node", remove_member, IN_HANDLER),
-)
+    text = json_format.MessageToJson(server.cluster_info.join_response(joined), indent=None)
+    return Reply(200, text.encode(), JSON_TYPE)

@@ -1,6 +1,9 @@
 """`/v1/operator/machine*`: the services that each agent and server may run without a token."""
 
+from typing import Annotated, TypedDict
+
 from weft.answers import operator as answers
+from weft.answers.marks import Limit
 
 from ...catalog.cross_table.machine_lists import CHANGED, change_machine, instances_of
 from ...catalog.servers import SERVER_SERVICE, is_server_node, server_rows
@@ -10,26 +13,51 @@ from ...catalog.tables.machines import ENTRIES_MAX, MACHINES, WATCH_MACHINES, ch
 from ...catalog.tables.members import MEMBERS, WATCH_MEMBERS
 from ...catalog.tables.registrants import REGISTRANTS
 from ...catalog.tables.services import watch_service
-from ...local_services.fields import Fields
-from ..http.cas import apply_cas
+from ..catalog.common_parameters import NODE
+from ..http.cas import CAS, apply_cas
+from ..http.declare import Routes
 from ..http.errors import BadRequest
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
-from ..http.permission import ACL_WRITE, OPERATOR_READ
+from ..http.operation import Status, Text
+from ..http.permission import (
+    ACL_WRITE,
+    OPERATOR_READ,
+)
 from ..http.respond import Reply
-from ..http.route import Route, read, write
+
+ROUTES = Routes("operator")
+Entries = Annotated[list[Annotated[str, Limit(None)]], Limit(ENTRIES_MAX)]
+_UNKNOWN = Status(404, Annotated[Text, "The node is neither an agent that has joined nor a server."])
+_STALE = Status(409, Annotated[Text, "`cas` does not match."])
 
 
+class MachineRequest(TypedDict):
+    Add: Annotated[
+        Entries, "Names of services, and `KIND/NAME` for gateways, such as `mesh-gateway/mesh-gateway`."
+    ]
+    Remove: Entries
+
+
+@ROUTES.add("GET /v1/operator/machines", OPERATOR_READ, list[answers.Machine])
 def list_machines(reading: ReadRequest) -> ReadResult:
+    """List the services that each machine may run."""
     state = reading.state
     nodes = {member.node for member in state[MEMBERS].values()} | {row.node for row in server_rows(state)}
     found = state.read(sorted(nodes), WATCH_MACHINES, WATCH_MEMBERS, watch_service(SERVER_SERVICE))
     return read_result(found, [_render(state, node) for node in found.rows])
 
 
-async def change(call: Call) -> Reply:
-    """Adds entries to a machine's list, and takes others off, which revokes their instances there."""
+@ROUTES.add("PUT /v1/operator/machine/{node}", ACL_WRITE, answers.MachineChange, NODE, CAS, _UNKNOWN, _STALE)
+async def change(call: Call, body: MachineRequest) -> Reply:
+    """Change the services that a machine may run.
+
+    Taking one off deregisters its instances on that node, and revokes their certificates.
+    """
     node = call.require_name("Missing node name")
-    add, remove = call.parse_body(_parse_change)
+    add = to_entries("Add", body["Add"])
+    remove = to_entries("Remove", body["Remove"])
+    if both := set(add).intersection(remove):
+        raise BadRequest(f"{min(both)} is in both Add and Remove")
     apply_cas(call, "machine's list", MACHINES, node)
     before = call.parts.log.view()
     result = await call.parts.writer.propose(
@@ -51,18 +79,10 @@ def _working_tokens(call: Call, state: State, node: str, service_ids: list[str])
     return sorted({row.accessor_id for row in rows if acl and acl.by_accessor(state, row.accessor_id)})
 
 
-def parse_entries(fields: Fields, name: str) -> tuple[str, ...]:
-    entries = tuple(sorted(set(fields.long_texts(name, ENTRIES_MAX))))
+def to_entries(name: str, given: list[str]) -> tuple[str, ...]:
+    entries = tuple(sorted(set(given)))
     check_entries(name, entries)
     return entries
-
-
-def _parse_change(fields: Fields) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    add = parse_entries(fields, "Add")
-    remove = parse_entries(fields, "Remove")
-    if both := set(add).intersection(remove):
-        raise BadRequest(f"{min(both)} is in both Add and Remove")
-    return add, remove
 
 
 def _render(state: State, node: str) -> answers.Machine:
@@ -73,9 +93,3 @@ def _render(state: State, node: str) -> answers.Machine:
         "Services": list(row.entries) if row else [],
         "ModifyIndex": row.indexes.modify if row else 0,
     }
-
-
-ROUTES: tuple[Route, ...] = (
-    read("/v1/operator/machines", list_machines, OPERATOR_READ),
-    write("PUT", "/v1/operator/machine/:node", change, ACL_WRITE),
-)

@@ -1,9 +1,10 @@
 """`/v1/operator/*` and `/v1/agent/members`: the servers of the cluster."""
 
 from dataclasses import replace
+from typing import Annotated, Any
 
 from weft import __version__
-from weft.answers import Json
+from weft.answers import Json, Schema
 from weft.answers import operator as answers
 from weft.kernel.addresses import host_of, port_of
 
@@ -13,17 +14,30 @@ from ...catalog.tables.members import MEMBERS, Member, has_left
 from ...catalog.tables.nodes import NODES, Node
 from ...cluster.errors import EngineHasNoMembers
 from ...cluster.servers import NODE_VERSION_META, Members, Server, member_servers, servers_in_catalog
+from ...filter.rows import MEMBER
 from ...raft.errors import ChangeRefused
-from ..http import can_read
+from ..http import can_read, parameters
+from ..http.declare import Routes
 from ..http.errors import BadRequest, NoSuchPeer
 from ..http.handling import Call
+from ..http.operation import Sees
+from ..http.permission import OPERATOR_READ, OPERATOR_WRITE, PER_ROW
 from ..http.respond import Reply
+from ..http.route import at_leader, diagnostic, with_meta
 
 # Member statuses in Serf, Consul's gossip library.
 ALIVE = 1
 FAILED = 4
 
 RAFT_PROTOCOL = "3"  # the version that Consul's clients expect
+
+ROUTES = Routes("operator")
+AGENT_ROUTES = Routes("agent")
+_ID = parameters.text("id", "The server's id.")
+_ADDRESS = parameters.text("address", "The server's Raft address, in place of `id`.")
+_WAN = parameters.flag("wan", "List only servers.")
+_SEES = Sees("those with `node:read`")
+_Members = Annotated[Any, Schema("AgentMember[]")]
 
 
 def raft_members(call: Call) -> Members:
@@ -49,7 +63,11 @@ def all_servers(call: Call) -> tuple[Server, ...]:
     return raft_servers(call)
 
 
+@ROUTES.add(
+    "GET /v1/operator/raft/configuration", OPERATOR_READ, answers.RaftConfiguration, with_meta, at_leader
+)
 async def raft_config(call: Call) -> Reply:
+    """List the Raft members."""
     rows: list[answers.RaftServer] = [
         {
             "ID": server.member.id,
@@ -65,9 +83,14 @@ async def raft_config(call: Call) -> Reply:
     return call.json(answers.RaftConfiguration(Servers=rows, Index=0))  # 0 as in Consul
 
 
+@ROUTES.add("DELETE /v1/operator/raft/peer", OPERATOR_WRITE, None, _ID, _ADDRESS)
 async def remove_peer(call: Call) -> Reply:
-    server_id = call.query.text("id")
-    address = call.query.text("address")
+    """Remove a server.
+
+    It is refused if no live majority would remain. With etcd, the server must have stopped.
+    """
+    server_id = _ID.of(call.query)
+    address = _ADDRESS.of(call.query)
     if not server_id and not address:
         raise BadRequest(
             "Must specify either ?id with the server's ID or ?address with IP:port of peer to remove"
@@ -102,9 +125,14 @@ async def _retire_from_etcd(call: Call, server_id: str, address: str) -> Reply:
     return Reply()
 
 
+@ROUTES.add("POST /v1/operator/raft/transfer-leader", OPERATOR_WRITE, answers.Transferred, _ID)
 async def transfer_leader(call: Call) -> Reply:
+    """Transfer the leadership.
+
+    Without `id`, the leader picks its successor.
+    """
     members = raft_members(call)
-    wanted = call.query.text("id")
+    wanted = _ID.of(call.query)
     if wanted and wanted not in {member.id for member in members.members()}:
         raise NoSuchPeer("id", wanted)
     try:
@@ -116,11 +144,21 @@ async def transfer_leader(call: Call) -> Reply:
     return call.json(answers.Transferred(Success=True))
 
 
+@ROUTES.add("PUT /v1/operator/raft/transfer-leader", OPERATOR_WRITE, answers.Transferred, _ID)
+async def transfer_leader_by_put(call: Call) -> Reply:
+    """Transfer the leadership by PUT.
+
+    Without `id`, the leader picks its successor.
+    """
+    return await transfer_leader(call)
+
+
+@AGENT_ROUTES.add("GET /v1/agent/members", PER_ROW, _Members, _SEES, _WAN, diagnostic, filters=MEMBER)
 async def list_members(call: Call) -> Reply:
-    """Lists the cluster's servers and agents. With `?wan`, lists only servers."""
+    """List servers and agents."""
     rows = call.read_filter.filter(all_servers(call), lambda may, row: can_read.node_name(may, row.name))
     shown = [_render_server(call, server) for server in rows]
-    if call.query.flag("wan"):
+    if _WAN.of(call.query):
         shown = [row | {"Name": f"{row['Name']}.{call.parts.datacenter}"} for row in shown]
     else:
         state = call.parts.log.view()

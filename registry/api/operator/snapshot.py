@@ -3,9 +3,10 @@
 import asyncio
 import tempfile
 from collections.abc import AsyncIterator
-from typing import IO
+from typing import IO, Annotated, TypedDict
 
 from weft.answers import operator as answers
+from weft.answers.marks import NEEDED, Media
 from weft.kernel.timestamps import rfc3339_ms
 from weft.protocol.warning_header import warning_header
 
@@ -16,41 +17,66 @@ from ...backup.revived import Secret
 from ...backup.snapshot_saver import create_archive, record_backup_time
 from ...catalog.tables.last_backup import LAST_BACKUP
 from ...cluster.errors import ArchiveInvalid
-from ...local_services.fields import Fields
 from ..connect.external_ca import restore_warnings
+from ..http import parameters
+from ..http.declare import Routes
 from ..http.disk_full_reads import backup_route
 from ..http.errors import BadRequest, BodyTooLarge
 from ..http.handling import Call
-from ..http.permission import ACL_WRITE, OPERATOR_READ
+from ..http.operation import CONFLICT, WARNS, Binary, Text
+from ..http.permission import (
+    ACL_WRITE,
+    OPERATOR_READ,
+)
 from ..http.respond import Reply
-from ..http.route import Requires, Route, get_route, with_meta, write
+from ..http.route import Requires, with_meta
 
 ARCHIVE_TYPE = "application/x-gzip"
 LISTED_MAX = 10_000  # the length of each list in a restore's report (about 1 MB)
 
+ROUTES = Routes("operator")
+_REPLACE = parameters.boolean(
+    "replace-cluster", "Let the archive of another cluster replace a cluster that is in use."
+)
+_WIDEN = parameters.boolean(
+    "accept-widening", "Restore even if that widens intentions, exports, policies or logins."
+)
+_REVIVE = parameters.boolean(
+    "revive-secrets",
+    "Bring back the tokens, credentials, join tokens and agents that were revoked after the snapshot.",
+)
+_REPORT = parameters.boolean("report", "Say what the restore did to access.")
+_RESTORING = (_REPLACE, _WIDEN, _REVIVE, _REPORT, WARNS, CONFLICT)
+_Archive = Annotated[bytes, Media(ARCHIVE_TYPE), "The archive."]
+_Restored = Annotated[Text | answers.Restored, "Empty, unless `report` is set."]
 
+
+class VerifiedBackup(TypedDict):
+    ClusterID: Annotated[str, NEEDED]
+    Index: Annotated[int, NEEDED]
+
+
+@ROUTES.add("GET /v1/snapshot", ACL_WRITE, _Archive, parameters.STALE, with_meta, backup_route)
 async def save(call: Call) -> Reply:
-    """Returns a snapshot archive. With `?stale`, this server uses its own state."""
+    """Save a snapshot."""
     index, packed = await create_archive(call.parts.log, call.parts.writer.now_ms())
     headers = {"X-Consul-Index": str(index), "Cache-Control": "no-store"}
     return Reply(200, b"", ARCHIVE_TYPE, headers, file=packed)
 
 
-async def restore(call: Call) -> Reply:
-    """Replaces the cluster's state with a snapshot archive, and responds when that is done.
-
-    With `?report`, the answer says what that did to access.
-    """
+@ROUTES.add("PUT /v1/snapshot", ACL_WRITE, _Restored, *_RESTORING, needs=Requires.UPLOAD)
+async def restore(call: Call, body: Annotated[Binary, "The archive."]) -> Reply:
+    """Restore a snapshot."""
     request = RestoreRequest(
         call.caller.accessor_id,
-        replaces_cluster=call.query.boolean("replace-cluster"),
-        accepts_widening=call.query.boolean("accept-widening"),
-        revives_secrets=call.query.boolean("revive-secrets"),
+        replaces_cluster=_REPLACE.of(call.query),
+        accepts_widening=_WIDEN.of(call.query),
+        revives_secrets=_REVIVE.of(call.query),
     )
-    report = call.query.boolean("report")
-    with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as body:
-        await _receive_upload(call.upload, body)
-        archive = await asyncio.to_thread(read_archive, body)
+    report = _REPORT.of(call.query)
+    with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as file:
+        await _receive_upload(call.upload, file)  # `body` is empty, because it is streamed
+        archive = await asyncio.to_thread(read_archive, file)
     with archive:
         if (version := archive.meta.version) != META_VERSION:
             raise ArchiveInvalid(f"meta.json has version {version}; this Weft reads {META_VERSION}")
@@ -85,26 +111,26 @@ def _render_secrets(secrets: list[Secret]) -> list[answers.NamedSecret]:
     ]
 
 
+@ROUTES.add("GET /v1/operator/backup", OPERATOR_READ, answers.LastBackup, with_meta)
 async def last_backup(call: Call) -> Reply:
+    """Read the time of the last good backup."""
     row = call.parts.log.view()[LAST_BACKUP]
     kind = "scheduled" if row.scheduled else "backup"
     time = rfc3339_ms(row.time_ms) if row.time_ms else None
     return call.json(answers.LastBackup(Time=time, Index=row.index, Kind=kind if time else "", Node=row.node))
 
 
-async def mark_backup_taken(call: Call) -> Reply:
-    cluster_id, index = call.parse_body(_parse_backup)
+@ROUTES.add("PUT /v1/operator/backup", ACL_WRITE, bool)
+async def mark_backup_taken(call: Call, body: VerifiedBackup) -> Reply:
+    """Record a verified backup."""
+    index = body["Index"]
     cluster = call.parts.log.view().cluster
-    if cluster is None or cluster.id != cluster_id:
+    if cluster is None or cluster.id != body["ClusterID"]:
         raise BadRequest("ClusterID: the backup belongs to another cluster")
     if not 0 < index <= call.parts.log.view().index:
         raise BadRequest("Index: must be between 1 and the cluster's current index")
     await record_backup_time(call.parts.log, call.parts.writer, index, scheduled=False)
     return call.json(True)
-
-
-def _parse_backup(fields: Fields) -> tuple[str, int]:
-    return fields.text("ClusterID"), fields.integer("Index")
 
 
 async def _receive_upload(upload: AsyncIterator[bytes] | None, into: IO[bytes]) -> None:
@@ -116,11 +142,3 @@ async def _receive_upload(upload: AsyncIterator[bytes] | None, into: IO[bytes]) 
                 raise BodyTooLarge(ARCHIVE_BYTES_MAX, size)
             await asyncio.to_thread(into.write, block)
     into.seek(0)
-
-
-ROUTES = (
-    backup_route(with_meta(get_route("/v1/snapshot", save, ACL_WRITE))),
-    Route("PUT", "/v1/snapshot", restore, Requires.UPLOAD, ACL_WRITE),
-    with_meta(get_route("/v1/operator/backup", last_backup, OPERATOR_READ)),
-    write("PUT", "/v1/operator/backup", mark_backup_taken, ACL_WRITE),
-)

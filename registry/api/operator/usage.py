@@ -8,10 +8,19 @@ from ...catalog.servers import SERVER_SERVICE
 from ...catalog.state import State
 from ...catalog.tables.nodes import NODES
 from ...catalog.tables.services import SERVICES, read_service_names
+from ..http import parameters
 from ..http.blocking import await_consistency
+from ..http.declare import Routes
 from ..http.errors import BadRequest
 from ..http.handling import Call
+from ..http.operation import INTERNAL
+from ..http.permission import (
+    KEYRING_READ,
+    KEYRING_WRITE,
+    OPERATOR_READ,
+)
 from ..http.respond import Reply
+from ..http.route import with_meta
 
 _MESH_KINDS = (
     *("connect-native", "connect-proxy", "mesh-gateway"),
@@ -21,8 +30,12 @@ NO_KEYRING = (
     "there is no gossip keyring: servers authenticate with certificates; renew those instead (weft tls)"
 )
 
+ROUTES = Routes("operator")
 
+
+@ROUTES.add("GET /v1/operator/usage", OPERATOR_READ, answers.Usage, parameters.CONSISTENT, with_meta)
 async def usage(call: Call) -> Reply:
+    """Count nodes and services."""
     await await_consistency(call.parts.log, call.query.consistency(call.headers))  # for ?consistent
     state = call.parts.log.view()
     counts = {call.parts.datacenter: count(state)}
@@ -43,6 +56,10 @@ def count(state: State) -> answers.Counts:
     }
 
 
+@ROUTES.add("GET /v1/operator/keyring", KEYRING_READ, None, INTERNAL, with_meta)
+@ROUTES.add("POST /v1/operator/keyring", KEYRING_WRITE, None, INTERNAL)
+@ROUTES.add("PUT /v1/operator/keyring", KEYRING_WRITE, None, INTERNAL)
+@ROUTES.add("DELETE /v1/operator/keyring", KEYRING_WRITE, None, INTERNAL)
 async def keyring(_call: Call) -> Reply:
-    """Answers 400 for every method, because Weft has no gossip keyring."""
+    """Answer 400, because there is no gossip keyring."""
     raise BadRequest(NO_KEYRING)

@@ -7,8 +7,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from weft.answers import Json
+from weft.answers import Json, omit_empty
 from weft.answers.catalog import NodeInfo
+from weft.answers.summaries import CatalogOverview, HealthCounts, ServiceSummary, Summary
 
 from ...catalog import case_insensitive
 from ...catalog.health import ServiceEntry
@@ -18,9 +19,19 @@ from ...catalog.tables.checks import CHECKS, CRITICAL, PASSING, WARNING, Check, 
 from ...catalog.tables.nodes import NODES, WATCH_NODES, Node, watch_node
 from ...catalog.tables.services import CONNECT_PROXY, GATEWAY_KINDS, SERVICES, TERMINATING_GATEWAY, read_node
 from ...catalog.tables.virtual_addresses import virtual_address
+from ...filter.rows import HEALTH_ENTRY, NODE_INFO
+from ..catalog.common_parameters import (
+    NODE,
+    SEES_INSTANCES,
+)
 from ..connect import gateways
 from ..http import can_read
+from ..http.declare import Routes
 from ..http.handling import ReadRequest, ReadResult, match_all, read_result
+from ..http.operation import INTERNAL, NOT_FOUND
+from ..http.permission import OPERATOR_READ, PER_ROW
+
+ROUTES = Routes("catalog")
 
 
 class _Readable(NamedTuple):
@@ -35,12 +46,20 @@ class _Readable(NamedTuple):
         return worst_status(tuple(check for check in self.checks if not check.service_id))
 
 
+@ROUTES.add(
+    "GET /v1/internal/ui/nodes", PER_ROW, list[NodeInfo], SEES_INSTANCES, is_cached=True, filters=NODE_INFO
+)
 def list_nodes(reading: ReadRequest) -> ReadResult:
+    """List nodes with their instances and checks."""
     shown = (_render_node(reading, rows) for rows in _readable_nodes(reading))
     return _read_result(reading, [node for node in shown if reading.matches(node)])
 
 
+@ROUTES.add(
+    "GET /v1/internal/ui/node/{node}", PER_ROW, NodeInfo, SEES_INSTANCES, NODE, NOT_FOUND, is_cached=True
+)
 def get_node(reading: ReadRequest) -> ReadResult:
+    """Read a node with its instances and checks."""
     name = reading.require_name("Missing node name")
     read = case_insensitive.lookup_node(reading.state, name, partial(read_node, reading.state))
     if read.rows is None or not reading.read_filter.filter([read.rows[0]], can_read.node):
@@ -48,7 +67,11 @@ def get_node(reading: ReadRequest) -> ReadResult:
     return read_result(read, _render_node(reading, _filter_node(reading, read.rows[0])))
 
 
+@ROUTES.add(
+    "GET /v1/internal/ui/node-summaries", PER_ROW, list[Json], SEES_INSTANCES, INTERNAL, is_cached=True
+)
 def node_summaries(reading: ReadRequest) -> ReadResult:
+    """List nodes in short."""
     shown = [
         {
             "Node": rows.node.name,
@@ -61,8 +84,16 @@ def node_summaries(reading: ReadRequest) -> ReadResult:
     return _read_result(reading, shown)
 
 
+@ROUTES.add(
+    "GET /v1/internal/ui/services",
+    PER_ROW,
+    list[ServiceSummary],
+    SEES_INSTANCES,
+    is_cached=True,
+    filters=HEALTH_ENTRY,
+)
 def list_services(reading: ReadRequest) -> ReadResult:
-    """Summarises each service. `?filter=` selects instances, as in `/v1/health/service`."""
+    """Summarise each service."""
     instances: dict[str, list[ServiceEntry]] = defaultdict(list)
     proxies: dict[str, list[ServiceEntry]] = defaultdict(list)
     for entry in (entry for rows in _readable_nodes(reading) for entry in rows.entries):
@@ -82,24 +113,26 @@ def list_services(reading: ReadRequest) -> ReadResult:
         for row in link.body
         if row["GatewayKind"] == TERMINATING_GATEWAY
     }
-    shown = [
-        {
-            **({"Kind": kinds[name]} if kinds[name] else {}),
-            **service_summary(
-                name, reading.parts.datacenter, entries, _distinct_checks(entries + proxies[name])
-            ),
+    shown = []
+    for name, entries in sorted(instances.items()):
+        checks = _distinct_checks(entries + proxies[name])
+        summary: ServiceSummary = {
+            "Kind": kinds[name],
+            **service_summary(name, reading.parts.datacenter, entries, checks, has_proxy=bool(proxies[name])),
             "GatewayConfig": {"AssociatedServiceCount": len(links[name].body)} if name in links else {},
-            "ConnectedWithProxy": bool(proxies[name]),
             "ConnectedWithGateway": name in behind_gateway,
         }
-        for name, entries in sorted(instances.items())
-    ]
+        shown.append(omit_empty(summary, "Kind"))
     return _read_result(reading, shown, *(key for link in links.values() for key in link.keys))
 
 
+@ROUTES.add(
+    "GET /v1/internal/ui/catalog-overview", OPERATOR_READ, CatalogOverview, SEES_INSTANCES, is_cached=True
+)
 def overview(reading: ReadRequest) -> ReadResult:
+    """Count the catalog by health."""
     catalog = _readable_nodes(reading)
-    shown = {
+    shown: CatalogOverview = {
         "Nodes": [_count_statuses(rows.status for rows in catalog)] if catalog else [],
         "Services": _counts_by_name(
             (row.service.name, row.status) for rows in catalog for row in rows.entries
@@ -110,8 +143,8 @@ def overview(reading: ReadRequest) -> ReadResult:
 
 
 def service_summary(
-    name: str, datacenter: str, entries: Sequence[ServiceEntry], checks: Iterable[Check]
-) -> Json:
+    name: str, datacenter: str, entries: Sequence[ServiceEntry], checks: Iterable[Check], *, has_proxy: bool
+) -> Summary:
     statuses = Counter(check.status for check in checks)
     return {
         "Name": name,
@@ -126,6 +159,7 @@ def service_summary(
         "ChecksWarning": statuses[WARNING],
         "ChecksCritical": statuses[CRITICAL],
         "ConnectNative": any(entry.service.connect_native for entry in entries),
+        "ConnectedWithProxy": has_proxy,
     }
 
 
@@ -165,7 +199,7 @@ def _distinct_checks(entries: Iterable[ServiceEntry]) -> Iterable[Check]:
     return {(check.node, check.id): check for entry in entries for check in entry.checks}.values()
 
 
-def _count_statuses(statuses: Iterable[str]) -> Json:
+def _count_statuses(statuses: Iterable[str]) -> HealthCounts:
     counts = Counter(statuses)
     total = counts.total()
     passing = counts[PASSING]
@@ -173,7 +207,7 @@ def _count_statuses(statuses: Iterable[str]) -> Json:
     return {"Total": total, "Passing": passing, "Warning": warning, "Critical": total - passing - warning}
 
 
-def _counts_by_name(pairs: Iterable[tuple[str, str]]) -> list[Json]:
+def _counts_by_name(pairs: Iterable[tuple[str, str]]) -> list[HealthCounts]:
     statuses = defaultdict(list)
     for name, status in pairs:
         statuses[name].append(status)

@@ -3,6 +3,7 @@
 import hashlib
 from typing import Annotated
 
+from weft.answers import Json
 from weft.answers.marks import Limit
 from weft.kernel.timestamps import rfc3339_ms
 
@@ -12,24 +13,32 @@ from ...catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR
 from ...catalog.tables.ui_sessions import SignOut, end_ui_session
 from ...identity.errors import TokenUnknown
 from ...identity.management import extract_token
-from ...local_services.reader import read_body
 from ...replica.audit_context import AUDIT_TRAIL
 from ..acl.context import latest_state, require_acls
 from ..acl.login import token_for_bearer
 from ..acl.oidc import Completion, OidcCallbackRequest, to_completion, token_for_sign_in
 from ..http.current_caller import caller_for_token
+from ..http.declare import Routes, first
 from ..http.errors import BadRequest, Forbidden
 from ..http.handling import Call
+from ..http.operation import INTERNAL, Rights
+from ..http.permission import IN_HANDLER, OPEN
 from ..http.respond import Reply
+from ..http.route import diagnostic
 
 PATH = "/v1/ui-session"
 COOKIE_PREFIX = "weft-session-"
 SCHEME_HEADER = "X-Forwarded-Proto"
 
+ROUTES = Routes("operator")
+
 
 class SignIn(OidcCallbackRequest):
     Token: Annotated[str, Limit(None)]
     BearerToken: Annotated[str, Limit(None)]
+
+
+INLINE = (SignIn,)
 
 
 def cookie_name(key: str) -> str:
@@ -38,7 +47,9 @@ def cookie_name(key: str) -> str:
     return COOKIE_PREFIX + hashlib.sha256(key.encode()).hexdigest()[:12]
 
 
+@ROUTES.add(f"GET {PATH}", IN_HANDLER, Json, Rights("none"), INTERNAL, diagnostic)
 async def get_identity(call: Call) -> Reply:
+    """Read who is signed in."""
     authenticator = call.parts.server.authenticator
     row = authenticator.token(latest_state(call), call.caller.accessor_id) if authenticator else None
     shown = {
@@ -48,9 +59,11 @@ async def get_identity(call: Call) -> Reply:
     return call.json({"ACLs": authenticator is not None, **shown})
 
 
-async def sign_in(call: Call) -> Reply:
+@ROUTES.add(f"POST {PATH}", OPEN, Json, INTERNAL, first(require_acls), diagnostic)
+async def sign_in(call: Call, body: SignIn) -> Reply:
+    """Sign in to the web UI."""
     authenticator = require_acls(call)
-    method, secret = _credentials(read_body(SignIn, call.body))
+    method, secret = _credentials(body)
     if method:
         await call.parts.log.read_index()  # the auth method's binding rules may have changed
     if isinstance(secret, Completion):
@@ -68,8 +81,12 @@ async def sign_in(call: Call) -> Reply:
     return call.json(shown, _set_cookie(call, key, cookie, LIFETIME_S))
 
 
+@ROUTES.add(f"DELETE {PATH}", OPEN, bool, INTERNAL)
 async def sign_out(call: Call) -> Reply:
-    """Ends the session and removes its cookie. It revokes the token if the sign-in created it."""
+    """Sign out of the web UI.
+
+    It removes the cookie, and revokes the token if the sign-in created it.
+    """
     authenticator = require_acls(call)
     token = extract_token("", call.headers)
     session = authenticator.session(token)

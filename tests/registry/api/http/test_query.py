@@ -3,6 +3,7 @@
 import pytest
 from multidict import MultiDict
 
+from registry.api.catalog.common_parameters import NODE_META
 from registry.api.http.errors import BadRequest, NoSuchDatacenter
 from registry.api.http.query import WAIT_DEFAULT_S, WAIT_MAX_S, Consistency, Query
 
@@ -58,7 +59,7 @@ def test_a_bad_wait_is_refused() -> None:
 
 
 def test_node_meta_splits_at_the_first_colon() -> None:
-    assert query(("node-meta", "a:b:c"), ("node-meta", "d")).node_meta() == {"a": "b:c", "d": ""}
+    assert NODE_META.of(query(("node-meta", "a:b:c"), ("node-meta", "d"))) == {"a": "b:c", "d": ""}
 
 
 @pytest.mark.parametrize(
