@@ -3,7 +3,7 @@
 import hashlib
 from typing import Annotated
 
-from weft.answers import Json
+from weft.answers import Json, Schema
 from weft.answers.marks import Limit
 from weft.kernel.timestamps import rfc3339_ms
 
@@ -38,9 +38,6 @@ class SignIn(OidcCallbackRequest):
     BearerToken: Annotated[str, Limit(None)]
 
 
-INLINE = (SignIn,)
-
-
 def cookie_name(key: str) -> str:
     """Derives a cookie name from the session's key. With a fixed name, two clusters on different ports of one
     host would overwrite each other's cookie."""
@@ -60,7 +57,7 @@ async def get_identity(call: Call) -> Reply:
 
 
 @ROUTES.add(f"POST {PATH}", OPEN, Json, INTERNAL, first(require_acls), diagnostic)
-async def sign_in(call: Call, body: SignIn) -> Reply:
+async def sign_in(call: Call, body: Annotated[SignIn, Schema("object")]) -> Reply:
     """Sign in to the web UI."""
     authenticator = require_acls(call)
     method, secret = _credentials(body)

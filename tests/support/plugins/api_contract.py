@@ -179,6 +179,10 @@ def pytest_collection_finish() -> None:
     for it in ("flag", "text", "all", "boolean", "unsigned"):
         setattr(Query, it, noting(getattr(server.Query, it)))
 
+    parameter = sys.modules["registry.api.http.parameters"].Parameter
+    read_declared = parameter.of
+    parameter.of = lambda self, query: _read.get(set()).add(self.name) or read_declared(self, query)
+
     async def noting_body(*arguments: Any, **more: Any) -> bytes:
         bodies.get([]).append(body := await read_body(*arguments, **more))
         return body
