@@ -57,7 +57,7 @@ class Application(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
     def do_GET(self):
-        self.send_response_only(200)
+        self.send_response_only(500 if self.path == "/broken" else 200)
         self.send_header("Content-Length", "0")
         self.end_headers()
 
@@ -114,9 +114,9 @@ class Shop:
             with connection.getresponse() as response:
                 return response.status
 
-    def count(self, source, destination, calls=40):
-        """How many of so many requests get each status."""
-        return Counter(self.call(source, destination) for _ in range(calls))
+    def count(self, source, destination, path="/items"):
+        """How many of 40 requests get each status."""
+        return Counter(self.call(source, destination, path) for _ in range(40))
 
     def keep_calling(self, source, destination, stop):
         while not stop.wait(1 / CALLS[source][destination]):

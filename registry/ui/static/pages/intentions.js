@@ -43,7 +43,10 @@ export default async function intentions(page) {
       )
       .map((service) => service.Name);
     await view.update(listing, names);
-    redraw(actions, listing.MayCreate && button("New intention", () => newIntention(page, names), "primary"));
+    redraw(
+      actions,
+      listing.MayCreate && button("New intention", () => newIntention(page, names, listing), "primary"),
+    );
   }, LIST_POLL_MS);
 
   const [source, destination] = [page.param("source"), page.param("destination")];

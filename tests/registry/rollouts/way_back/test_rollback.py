@@ -46,6 +46,8 @@ async def test_canary_stays_at_its_step_if_old_version_is_stopped(shop):
     for action in "rollback", "abort":
         status, *_ = await shop.call("PUT", f"/v1/mesh/canary/{action}/orders")
         assert status == 409, "a pipeline's clean-up must not take the step either"
+    (canary,) = await shop.get("canaries")
+    assert (canary["Stuck"], canary["Commands"]) == (True, ["resume", "promote", "rollback"])
 
 
 @pytest.mark.parametrize(("down_s", "phase"), [(15, "rolled-back"), (RETURN_S, "paused")])

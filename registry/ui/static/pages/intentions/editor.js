@@ -1,6 +1,6 @@
 /** The dialog for one intention. Before the user saves, it shows what the change would have done. */
 
-import { get, send, unless } from "../../lib/api.js";
+import { ApiError, get, send, unless } from "../../lib/api.js";
 import { ownerNotice } from "../../lib/changes.js";
 import { announce } from "../../lib/confirmations.js";
 import { dialog, inform } from "../../lib/dialog.js";
@@ -13,8 +13,9 @@ import { actionBadge, actionOf, decider, ownerOf, pairName, sourceOf } from "./r
 
 /** @import { Values } from "../../lib/form.js" */
 /** @import { Page } from "../../lib/router.js" */
-/** @import { Intention } from "./rules.js" */
+/** @import { Intention, Listing } from "./rules.js" */
 /** @typedef {{source: string, destination: string}} Pair */
+/** @typedef {{Action: string, Permissions?: object[]}} Draft What the form begins with. */
 /** @typedef {{Source: string, Destination: string, Requests: number, Open?: number, Effect: string}} Effect */
 /** @typedef {{Summary: string, Since: string, WouldDeny: number, Notes: string[], Edges: Effect[]}} Preview */
 
@@ -37,27 +38,21 @@ const read = (pair) => unless([404], get(EXACT, pair));
  */
 export async function editIntention(page, source, destination) {
   const pair = { source, destination };
-  const [old, writable, listing] = await Promise.all([
+  const [old, readable, writable, listing] = await Promise.all([
     read(pair),
+    may("intention", destination, "read"),
     may("intention", destination, "write"),
     get(SUMMARIES),
   ]);
   const { action, origin, rule } = decider(listing)(source, destination);
-  const inherited =
-    !old &&
-    rule &&
-    !rule.Action &&
-    (await read({ source: sourceOf(rule), destination: rule.DestinationName }));
+  const draft = old ?? (await inherited(action, rule));
   if (page.signal.aborted) return;
   const title = pairName(source, destination);
-  const isKnown = await may("intention", destination, "read");
   const absent =
     !old &&
-    isKnown &&
+    readable &&
     h("p", {}, "This pair has no intention of its own. Now: ", actionBadge(action), ` ${origin}.`);
-  const draft = old || inherited || { Action: action === "allow" || action === "audit" ? "allow" : "deny" };
-  if (writable)
-    return open(page, title, old, draft, () => pair, [absent, ownerNotice(ownerOf(listing, destination))]);
+  if (writable) return open(page, title, { old, draft, listing }, () => pair, absent);
   await inform(
     title,
     absent,
@@ -72,10 +67,23 @@ export async function editIntention(page, source, destination) {
 }
 
 /**
+ * An intention that would decide a pair's calls as they are decided now.
+ * @param {string} action
+ * @param {Intention} [rule] The wildcard's or the group's.
+ * @returns {Promise<Draft>}
+ */
+async function inherited(action, rule) {
+  const whole =
+    rule && !rule.Action && (await read({ source: sourceOf(rule), destination: rule.DestinationName }));
+  return whole || { Action: ["allow", "audit"].includes(action) ? "allow" : "deny" };
+}
+
+/**
  * @param {Page} page
  * @param {string[]} services
+ * @param {Listing} listing
  */
-export function newIntention(page, services) {
+export function newIntention(page, services, listing) {
   const options = { required: true, suggestions: ["*", ...services] };
   const ends = h(
     "div",
@@ -94,8 +102,7 @@ export function newIntention(page, services) {
   return open(
     page,
     "New intention",
-    null,
-    { Action: "allow" },
+    { old: null, draft: { Action: "allow" }, listing },
     (values) => ({ source: values.source.trim(), destination: values.destination.trim() }),
     ends,
   );
@@ -104,12 +111,11 @@ export function newIntention(page, services) {
 /**
  * @param {Page} page
  * @param {string} title
- * @param {Intention | null} old
- * @param {{Action: string, Permissions?: object[]}} draft What the form begins with.
+ * @param {{old: Intention | null, draft: Draft, listing: Listing}} start
  * @param {(values: Values) => Pair} pairOf
  * @param {import("../../lib/dom.js").Child} introduction
  */
-async function open(page, title, old, draft, pairOf, introduction) {
+async function open(page, title, { old, draft, listing }, pairOf, introduction) {
   const action = field("Action", "action", {
     value: draft.Action || "permissions",
     options: old ? { ...ACTIONS, delete: "Delete this intention" } : ACTIONS,
@@ -120,10 +126,12 @@ async function open(page, title, old, draft, pairOf, introduction) {
     hint: "A JSON list. The first permission that matches decides.",
   });
   const effect = h("div", { class: "stack preview", role: "status" });
+  const owner = h("div");
   const inputs = h(
     "div",
     { class: "stack", onchange: changed },
     introduction,
+    owner,
     action,
     permissions,
     field("Description", "description", { value: old?.Description }),
@@ -137,6 +145,7 @@ async function open(page, title, old, draft, pairOf, introduction) {
     const question = JSON.stringify(query);
     if (question === lastQuestion) return;
     lastQuestion = question;
+    redraw(owner, ownerNotice(ownerOf(listing, query.destination)));
     permissions.hidden = values.action !== "permissions";
     redraw(effect, notice("idle", "Looking at the last hour…"));
     const shown = await preview(query).catch((error) => notice("warn", `No preview: ${messageOf(error)}`));
@@ -194,8 +203,9 @@ async function preview(query) {
  */
 async function save(pair, old, { action, permissions, description }) {
   const name = pairName(pair.source, pair.destination);
-  // The route has no compare-and-set. This catches a change made while the dialog was open.
-  if ((await read(pair))?.ModifyIndex !== old?.ModifyIndex) {
+  /** @param {unknown} error */
+  function explain(error) {
+    if (!(error instanceof ApiError && error.code === "changed")) throw error;
     throw new Error(
       `The intention ${name} ${old ? "has changed meanwhile" : "exists already"}. Cancel, and open it again.`,
     );
@@ -203,13 +213,15 @@ async function save(pair, old, { action, permissions, description }) {
   const query = { ...pair, cas: old?.ModifyIndex ?? 0 };
   const loss = { service: [pair.destination] };
   if (action === "delete") {
-    await send("DELETE", EXACT, { query });
+    await send("DELETE", EXACT, { query }).catch(explain);
     if (old?.Action === "deny") return toast(`Deleted ${name}.`);
     return announce(`Deleted ${name}`, loss, await remainingAccess(pair));
   }
   const decision =
     action === "permissions" ? { Permissions: parsePermissions(permissions) } : { Action: action };
-  await send("PUT", EXACT, { query, json: { ...decision, Description: description, Meta: old?.Meta } });
+  await send("PUT", EXACT, { query, json: { ...decision, Description: description, Meta: old?.Meta } }).catch(
+    explain,
+  );
   if (action === "allow") toast(`Saved ${name}.`);
   else announce(`Saved ${name}`, loss, action === "deny" ? await remainingAccess(pair) : "");
 }
