@@ -88,6 +88,8 @@ def render_entries(reading: ReadRequest, read: Read[tuple[ServiceEntry, ...]]) -
 def filter_instances(rows: Iterable[ServiceEntry], query: Query) -> list[ServiceEntry]:
     tags = {tag.lower() for tag in TAG.of(query)}
     meta = NODE_META.of(query)
+    if not tags and not meta:
+        return list(rows)
     return [
         row for row in rows if tags <= {tag.lower() for tag in row.service.tags} and has_meta(row.node, meta)
     ]

@@ -268,5 +268,5 @@ def _parse_key(name: str, *, is_prefix: bool = False) -> str:
 
 
 def _reject_conflicting_flags(query: Query, *flags: Parameter[Any]) -> None:
-    if not query.is_empty and sum(flag.is_in(query) for flag in flags) > 1:
+    if not query.is_empty and len([flag for flag in flags if query.flag(flag.name)]) > 1:
         raise BadRequest(f"Conflicting flags: {query.to_redacted_string()}\n")
