@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from weft.pb.catalog.v1.command_pb2 import Command
 
-from ..catalog.apply import Applied, apply, raise_if_refused
+from ..catalog.apply import Applied, apply, check_proposal, raise_if_refused
 from ..catalog.batches import split_into_batches
 from ..catalog.command import Stamp
 from ..catalog.cross_table.registrations import register
@@ -175,6 +175,7 @@ class LocalLog:
 
 
 def _apply_or_raise(state: State, command: Command) -> Applied:
+    check_proposal(command)
     applied = apply(state, command, state.index + 1)
     raise_if_refused(applied.answer)
     return applied

@@ -1,7 +1,8 @@
 """Applies one command to the state. The result is the same on every server.
 
-A known command with bad content has an error outcome. A command that this version does not know raises
-UnknownCommand: skipping it would let servers drift apart, so the server must halt.
+A command's input was validated before the log. One that conflicts with the state has an error outcome.
+A command that this version does not know raises UnknownCommand: skipping it would let servers drift apart, so
+the server must halt.
 """
 
 from collections.abc import Generator
@@ -18,7 +19,7 @@ from .command import REQUEST_ID_BYTES
 from .conditions import check_conditions
 from .cross_table.history import record_change
 from .draft import Draft
-from .handlers import run_handler
+from .handlers import run_handler, validate
 from .old_logs import relations_as_then, run_as_then
 from .request_dedup import CommandResult
 from .schema import new_draft
@@ -90,6 +91,7 @@ def _run(draft: Draft, before: State, command: Command) -> Generator[None, None,
 
 def dry_run(state: State, command: Command) -> State:
     """Returns the state that the command would produce now. Raises CommandRefused."""
+    validate(command)
     draft = new_draft(state, state.index + 1, max(state.time_ms, command.time_ms))
     run_steps(run_handler(draft, command))
     update_spares(draft, state)
@@ -99,6 +101,12 @@ def dry_run(state: State, command: Command) -> State:
 def raise_if_refused(answer: CommandResult) -> None:
     if answer.code:
         raise REFUSALS[ResultCode(answer.code)](answer.message)
+
+
+def check_proposal(command: Command) -> None:
+    """Raises UnknownCommand or InvalidCommand unless the command may enter a log."""
+    check_supported(command)
+    validate(command)
 
 
 def check_supported(command: Command) -> None:

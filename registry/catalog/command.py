@@ -44,7 +44,23 @@ class Handler:
 def handles(kind: str) -> Callable[[Apply], Handler]:
     """Returns a decorator that declares a function as the handler of the log commands of this kind.
 
-    The decorated function changes the draft and returns the answer's value, or raises CommandRefused. Long
-    work is a generator that yields about once a millisecond.
+    The decorated function changes the draft and returns the answer's value, or raises CommandRefused if the
+    command conflicts with the state. Long work is a generator that yields about once a millisecond.
     """
     return partial(Handler, kind)
+
+
+@dataclass(frozen=True, slots=True)
+class Validator:
+    """The function that checks the input of one kind of command, before the command enters the log."""
+
+    kind: str
+    run: Callable[[Any], None]
+
+
+def validates(kind: str) -> Callable[[Callable[[Any], None]], Validator]:
+    """Returns a decorator that declares a function as the validator of the commands of this kind.
+
+    It sees no state, and raises InvalidCommand. Only the proposer runs it, so the handler relies on it.
+    """
+    return partial(Validator, kind)

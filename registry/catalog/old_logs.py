@@ -3,8 +3,9 @@
 A small cluster never takes a snapshot, so its data is nothing but such commands, among them refused ones.
 Beside a server of the previous release, today's writes carry its version and come this way too.
 
-Today's handler does the work wherever it can. Whoever changes what a handler stores, accepts or refuses adds
-a name to `Since` with today's COMMAND_VERSION, keeps the old result here, and records a sample log.
+Today's handler does the work wherever it can. Whoever changes what a handler stores, or what it or a
+validator accepts, adds a name to `Since` with today's COMMAND_VERSION, keeps the old result here, and records
+a sample log.
 """
 
 from collections.abc import Generator, Iterator
@@ -23,6 +24,7 @@ from ..config_entries.kinds import decode_entry
 from ..config_entries.service_intentions import ServiceIntentions
 from ..errors import Conflict, InvalidCommand, TransactionRefused
 from . import rules
+from .cross_table.acl import check_as_read
 from .cross_table.history import add_change, add_revisions, record_change
 from .cross_table.lasting_revocations import keep_revocations
 from .cross_table.login_tokens import end_tokens_with_rule
@@ -31,13 +33,18 @@ from .cross_table.running import keep_running
 from .cross_table.txn import BY_ID
 from .draft import Draft, Relations, on_delete
 from .free_texts import free_text_in
-from .handlers import run_handler
+from .handlers import run_handler, validate
 from .restore import take_part
+from .rows import expect_modify_index
 from .schema import TRIGGERS, WATCHES
 from .state import State
 from .tables.acl_auth_methods import OIDC
+from .tables.acl_tokens import check_first_bootstrap
 from .tables.acme_orders import ACME_ORDERS, ORDER_FIELDS, get_order
+from .tables.authority import read_authority
+from .tables.autopilot import check_autopilot_index
 from .tables.change_watches import CHANGE_WATCHES, RUNNING_WATCHES
+from .tables.checks import require_check
 from .tables.intentions import INTENTION_DEFAULTS, INTENTIONS, Intention
 from .tables.join_tokens import JoinToken
 from .tables.last_restore import LAST_RESTORE, LastRestore, record_restore
@@ -81,6 +88,7 @@ class Since(IntEnum):
 def run_as_then(draft: Draft, before: State, command: Command) -> Steps:
     """Applies the command to a draft that has `relations_as_then`. Raises CommandRefused."""
     _refuse_as_then(before, command)
+    _validate_as_then(draft, command)
     value = yield from _handle_as_then(draft, command)
     if command.HasField("author"):
         number = yield from _record_change_as_then(draft, before, command)
@@ -106,6 +114,29 @@ def _refuse_as_then(state: State, command: Command) -> None:
     has_ended = (ending.number,) in state[CHANGE_WATCHES] and (ending.number,) not in state[RUNNING_WATCHES]
     if has_ended and command.version < Since.REVISED_VERDICTS:
         raise Conflict(f"the watch of change {ending.number} has ended")
+
+
+def _validate_as_then(draft: Draft, command: Command) -> None:
+    """Invalid input entered the log, and its handler refused it. Some looked for a conflict first."""
+    try:
+        validate(command)
+    except InvalidCommand:
+        match command.WhichOneof("body"):
+            case "bootstrap_acl":
+                check_first_bootstrap(draft.state, command.bootstrap_acl)
+            case "set_acl":
+                check_as_read(draft, command.set_acl)
+            case "configure_autopilot":
+                check_autopilot_index(draft.state, command.configure_autopilot)
+            case "configure_ca":
+                expect_modify_index(
+                    read_authority(draft.state).rows.indexes, command.configure_ca.expected_index
+                )
+            case "update_check":
+                update = command.update_check
+                check = require_check(draft, update.node, update.check_id)
+                expect_modify_index(check.indexes, update.expected_modify_index)
+        raise
 
 
 def _versions_needed(command: Command) -> Iterator[int]:

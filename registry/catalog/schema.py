@@ -1,4 +1,4 @@
-"""Collects the tables, handlers and triggers of `tables/` and `cross_table/`, in file name order."""
+"""Collects the declarations of `tables/` and `cross_table/`, in file name order."""
 
 from importlib import import_module
 from operator import attrgetter
@@ -6,7 +6,7 @@ from pkgutil import iter_modules
 from typing import Any, TypeVar
 
 from . import cross_table, tables
-from .command import Handler
+from .command import Handler, Validator
 from .draft import Draft, Relations, Trigger
 from .state import State
 from .table import Expiry, Single, Table, Watch
@@ -31,6 +31,7 @@ def _find_declarations(kind: type[T]) -> list[T]:
 TABLES: list[Table[Any] | Single[Any]] = [*_find_declarations(Table), *_find_declarations(Single)]
 TABLES.sort(key=attrgetter("place"))
 HANDLERS = _find_declarations(Handler)
+VALIDATORS = _find_declarations(Validator)
 EXPIRIES = _find_declarations(Expiry)
 TRIGGERS = _find_declarations(Trigger)
 WATCHES = _find_declarations(Watch)

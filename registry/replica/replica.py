@@ -20,7 +20,7 @@ from weft.kernel.troubles import Fault, Part, Trouble
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.pb.raft.v1 import raft_pb2 as pb
 
-from ..catalog.apply import check_supported, raise_if_refused
+from ..catalog.apply import check_proposal, raise_if_refused
 from ..catalog.limits import COMMAND_BYTES_MAX
 from ..catalog.snapshot import decode
 from ..catalog.state import State, WatchKey
@@ -244,7 +244,7 @@ class Replica:
     # The `port.Log` interface
 
     async def propose(self, command: Command) -> Result:
-        check_supported(command)
+        check_proposal(command)
         self._driver.fit_to_servers(command)  # a leader of the previous release would refuse today's version
         encoded = command.SerializeToString()
         if len(encoded) > COMMAND_BYTES_MAX:

@@ -9,7 +9,7 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from ...acl import limits
 from ...errors import Conflict, InvalidCommand
 from ..acl_rules import WATCH_ACL, Mode, put_by_mode
-from ..command import Stamp, handles, new_command
+from ..command import Stamp, handles, new_command, validates
 from ..draft import Draft
 from ..state import State
 from ..table import Table
@@ -18,6 +18,7 @@ from ..tables.acl_auth_methods import (
     AuthMethod,
     auth_method_from_pb,
     auth_method_to_pb,
+    require_auth_method,
     validate_auth_method,
 )
 from ..tables.acl_binding_rules import (
@@ -31,12 +32,29 @@ from ..tables.acl_policies import (
     BUILT_IN_POLICIES,
     POLICIES,
     Policy,
+    check_policy_name,
     policy_from_pb,
     policy_to_pb,
     validate_policy,
 )
-from ..tables.acl_roles import ROLES, Role, role_from_pb, role_to_pb, validate_role
-from ..tables.acl_tokens import ANONYMOUS_ACCESSOR, TOKENS, Token, put_token, token_from_pb, token_to_pb
+from ..tables.acl_roles import (
+    ROLES,
+    Role,
+    check_links,
+    check_role_name,
+    role_from_pb,
+    role_to_pb,
+    validate_role,
+)
+from ..tables.acl_tokens import (
+    ANONYMOUS_ACCESSOR,
+    TOKENS,
+    Token,
+    put_token,
+    token_from_pb,
+    token_to_pb,
+    validate_token,
+)
 from ..tables.used_sign_ins import UsedSignIn, use_sign_in
 
 AclRow = Token | Policy | Role | AuthMethod | BindingRule
@@ -110,9 +128,22 @@ def delete_acl(
     return command
 
 
-@handles("set_acl")
-def _apply_set_acl(draft: Draft, command: acl_pb2.SetAcl) -> str:
-    """Writes referenced rows first, so that one command can create both a policy and its token."""
+@validates("set_acl")
+def _validate_set_acl(command: acl_pb2.SetAcl) -> None:
+    for policy in command.policies:
+        validate_policy(policy_from_pb(policy))
+    for role in command.roles:
+        validate_role(role_from_pb(role))
+    for method in command.auth_methods:
+        validate_auth_method(auth_method_from_pb(method))
+    for rule in command.binding_rules:
+        validate_binding_rule(binding_rule_from_pb(rule))
+    for token in command.tokens:
+        validate_token(token_from_pb(token))
+
+
+def check_as_read(draft: Draft, command: acl_pb2.SetAcl) -> None:
+    """Raises Conflict unless the rows have the expected index, and the sign-in is unused. Uses it up."""
     for table, keys in (
         (POLICIES, [policy.id for policy in command.policies]),
         (ROLES, [role.id for role in command.roles]),
@@ -124,17 +155,23 @@ def _apply_set_acl(draft: Draft, command: acl_pb2.SetAcl) -> str:
             _check_cas_index(draft.state, table, key, command)
     if command.HasField("sign_in"):
         use_sign_in(draft, UsedSignIn(command.sign_in.ends_ms, command.sign_in.id))
+
+
+@handles("set_acl")
+def _apply_set_acl(draft: Draft, command: acl_pb2.SetAcl) -> str:
+    """Writes referenced rows first, so that one command can create both a policy and its token."""
+    check_as_read(draft, command)
     for policy in map(policy_from_pb, command.policies):
-        validate_policy(policy, draft.state)
+        check_policy_name(policy, draft.state)
         put_by_mode(draft, POLICIES, policy, command.mode)
     for role in map(role_from_pb, command.roles):
-        validate_role(role, draft.state)
+        check_role_name(role, draft.state)
+        check_links(role.grants, draft.state)
         put_by_mode(draft, ROLES, role, command.mode)
     for method in map(auth_method_from_pb, command.auth_methods):
-        validate_auth_method(method)
         put_by_mode(draft, AUTH_METHODS, method, command.mode)
     for rule in map(binding_rule_from_pb, command.binding_rules):
-        validate_binding_rule(rule, draft.state)
+        require_auth_method(draft.state, rule.auth_method)
         put_by_mode(draft, BINDING_RULES, rule, command.mode)
     for token in map(token_from_pb, command.tokens):
         put_token(draft, token, command.mode)
@@ -161,14 +198,18 @@ def _check_sizes(state: State) -> None:
             raise InvalidCommand(f"there are {limits.ROWS_MAX} of these already; delete some")
 
 
-@handles("delete_acl")
-def _apply_delete_acl(draft: Draft, command: acl_pb2.DeleteAcl) -> str:
-    kind = command.WhichOneof("row")
-    if kind is None:
+@validates("delete_acl")
+def _validate_delete_acl(command: acl_pb2.DeleteAcl) -> None:
+    if command.WhichOneof("row") is None:
         raise InvalidCommand("row: name what to delete")
     if command.token == ANONYMOUS_ACCESSOR:
         raise InvalidCommand("Delete operation not permitted on the anonymous token")
     if built_in := BUILT_IN_POLICIES.get(command.policy):
         raise InvalidCommand(f"Delete operation not permitted on the builtin {built_in.name} policy")
+
+
+@handles("delete_acl")
+def _apply_delete_acl(draft: Draft, command: acl_pb2.DeleteAcl) -> str:
+    kind = str(command.WhichOneof("row"))
     _check_cas_index(draft.state, ACL_TABLES[kind], getattr(command, kind), command)
     return "deleted" if draft.delete_key(ACL_TABLES[kind], getattr(command, kind)) else ""

@@ -12,8 +12,15 @@ from .. import limits, rules
 from ..acl_rules import WATCH_ACL, Mode, put_by_mode
 from ..command import Stamp, handles, new_command
 from ..draft import Draft
-from ..tables.acl_policies import POLICIES, Policy, policy_from_pb, policy_to_pb, validate_policy
-from ..tables.acl_tokens import TOKENS, Token, put_token, token_from_pb, token_to_pb
+from ..tables.acl_policies import (
+    POLICIES,
+    Policy,
+    check_policy_name,
+    policy_from_pb,
+    policy_to_pb,
+    validate_policy,
+)
+from ..tables.acl_tokens import TOKENS, Token, put_token, token_from_pb, token_to_pb, validate_token
 from ..tables.authority import read_authority
 from ..tables.cluster_secrets import AGENTS_TOKEN, SECRETS, WATCH_SECRETS, AgentsToken, SecretsRow
 from ..tables.join_tokens import JOIN_TOKENS, JoinToken, keyed_token_to_pb, put_join_token
@@ -140,8 +147,11 @@ def _save_agents_token(draft: Draft, command: pb.KeepAgentsToken) -> None:
         put_join_token(draft, command.create.token, command.create.coded_by)
     if command.HasField("services_token"):
         policy = policy_from_pb(command.services_policy)
-        validate_policy(policy, draft.state)
+        token = token_from_pb(command.services_token)
+        validate_policy(policy)
+        validate_token(token)
+        check_policy_name(policy, draft.state)
         put_by_mode(draft, POLICIES, policy, Mode.CREATE.value)
-        put_token(draft, token_from_pb(command.services_token), Mode.CREATE.value)
+        put_token(draft, token, Mode.CREATE.value)
     draft.put_single(AGENTS_TOKEN, AgentsToken(command.sealed))
     draft.touched.add(WATCH_SECRETS)

@@ -24,7 +24,7 @@ from ..tables.leaves import leaves_of
 from ..tables.log_time import settled_ms
 from ..tables.machines import AWAY_MS, entries_of
 from ..tables.members import MEMBERS, Member, agent_leaf_key, delete_member, is_server
-from ..tables.nodes import NODES, Node, node_from_pb, node_to_pb, put_node
+from ..tables.nodes import NODES, Node, node_from_pb, node_to_pb, put_node, validate_node
 from ..tables.services import SERVICES
 from ..tables.suspended_credentials import suspend_credentials
 
@@ -108,6 +108,7 @@ def _mark_alive(draft: Draft, member: Member, report: enrolment_pb2.AgentReport)
         if row.name != member.node:
             return False
         try:
+            validate_node(row)
             put_node(draft, row)
         except InvalidCommand:
             return False  # one agent's invalid node must not undo the reports about other agents

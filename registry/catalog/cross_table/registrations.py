@@ -5,9 +5,9 @@ from collections.abc import Iterable
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
-from ...errors import NotFound
+from ...errors import InvalidCommand, NotFound
 from .. import limits
-from ..command import Stamp, handles, new_command
+from ..command import Stamp, handles, new_command, validates
 from ..draft import Draft
 from ..rows import expect_modify_index, with_values
 from ..rules import refuse_unless
@@ -19,10 +19,11 @@ from ..tables.checks import (
     check_to_pb,
     put_check,
     require_check,
+    validate_check,
 )
-from ..tables.nodes import NODES, Node, node_from_pb, node_to_pb, put_node
+from ..tables.nodes import NODES, Node, node_from_pb, node_to_pb, put_node, validate_node
 from ..tables.registrants import record_registrant
-from ..tables.services import SERVICES, Service, put_service, service_from_pb, service_to_pb
+from ..tables.services import SERVICES, Service, service_from_pb, service_to_pb, validate_service_on
 from ..tables.suspended_credentials import SUSPENDED, end_suspension, suspend_credentials
 
 
@@ -95,9 +96,8 @@ def with_suspension(command: Command) -> Command:
     return command
 
 
-@handles("register")
-def _apply_register(draft: Draft, command: command_pb2.Register) -> str:
-    """Stores the node, its services and its checks. Registering unchanged rows wakes no blocking query."""
+@validates("register")
+def _validate_register(command: command_pb2.Register) -> None:
     refuse_unless(command.HasField("node"), "Node: missing")
     refuse_unless(
         len(command.services) <= limits.SERVICES_PER_COMMAND_MAX,
@@ -108,9 +108,22 @@ def _apply_register(draft: Draft, command: command_pb2.Register) -> str:
         f"Checks: more than {limits.CHECKS_PER_COMMAND_MAX} at once",
     )
     node = node_from_pb(command.node)
+    validate_node(node)
+    for service in map(service_from_pb, command.services):
+        validate_service_on(node, service)
+    for check in map(check_from_pb, command.checks):
+        if check.node != node.name:
+            raise InvalidCommand(f"Check {check.id[:64]!r}: belongs to another node")
+        validate_check(check)
+
+
+@handles("register")
+def _apply_register(draft: Draft, command: command_pb2.Register) -> str:
+    """Stores the node, its services and its checks. Registering unchanged rows wakes no blocking query."""
+    node = node_from_pb(command.node)
     put_node(draft, node)
     for service in map(service_from_pb, command.services):
-        put_service(draft, node, service)
+        draft.put(SERVICES, service)
         if draft.state[SUSPENDED]:
             end_suspension(draft, service, command.resumed_digest)
     if command.HasField("registrant"):
@@ -118,7 +131,7 @@ def _apply_register(draft: Draft, command: command_pb2.Register) -> str:
     checks = [check_from_pb(row) for row in command.checks]
     _drop_replaced_checks(draft, node.name, set(command.replace_checks_of), {row.id for row in checks})
     for check in checks:
-        put_check(draft, node, check)
+        put_check(draft, check)
     return ""
 
 

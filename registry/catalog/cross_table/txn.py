@@ -15,10 +15,10 @@ from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..rows import Indexes
 from ..rules import refuse_unless
-from ..tables.checks import CHECKS, Check, check_from_pb, check_to_pb, put_check
+from ..tables.checks import CHECKS, Check, check_from_pb, check_to_pb, put_check, validate_check
 from ..tables.kv import KV, KeyValue, delete_tree, run_op, scan_prefix, validate_op
-from ..tables.nodes import NODES, Node, node_from_pb, node_to_pb, put_node
-from ..tables.services import SERVICES, Service, put_service, service_from_pb, service_to_pb
+from ..tables.nodes import NODES, Node, node_from_pb, node_to_pb, put_node, validate_node
+from ..tables.services import SERVICES, Service, service_from_pb, service_to_pb, validate_service_on
 
 TXN_OPS_MAX = 128
 """The most operations per transaction, as in Consul."""
@@ -170,11 +170,16 @@ def _kv_result(row: KeyValue, *, with_value: bool = True) -> txn_pb2.TxnResult:
 
 def _run_node_op(draft: Draft, op: txn_pb2.TxnOp) -> list[txn_pb2.TxnResult]:
     row = node_from_pb(op.node)
+
+    def put() -> None:
+        validate_node(row)
+        put_node(draft, row)
+
     stored = _run_row_op(
         op,
         f'node "{row.name[:128]}"',
         lambda: draft.state[NODES].get((row.name,)),
-        lambda: put_node(draft, row),
+        put,
         partial(draft.delete, NODES),
     )
     return [txn_pb2.TxnResult(node=node_to_pb(stored))] if stored else []
@@ -184,7 +189,8 @@ def _run_service_op(draft: Draft, op: txn_pb2.TxnOp) -> list[txn_pb2.TxnResult]:
     row = service_from_pb(op.service)
 
     def put() -> None:
-        put_service(draft, _require_node(draft, row.node), row)
+        validate_service_on(_require_node(draft, row.node), row)
+        draft.put(SERVICES, row)
 
     stored = _run_row_op(
         op,
@@ -200,7 +206,9 @@ def _run_check_op(draft: Draft, op: txn_pb2.TxnOp) -> list[txn_pb2.TxnResult]:
     row = check_from_pb(op.check)
 
     def put() -> None:
-        put_check(draft, _require_node(draft, row.node), row)
+        _require_node(draft, row.node)
+        validate_check(row)
+        put_check(draft, row)
 
     stored = _run_row_op(
         op,

@@ -11,6 +11,7 @@ from ..acl_rules import acl_watch_keys, validate_acl_name
 from ..columns import Layout
 from ..rows import NO_INDEXES, Indexes
 from ..rules import refuse_unless
+from ..state import State
 from ..table import Table
 
 JWT = "jwt"
@@ -38,6 +39,10 @@ class AuthMethod:
 
 
 AUTH_METHODS = Table(Layout("acl_auth_method", AuthMethod), place=30, key=("name",), watches=acl_watch_keys)
+
+
+def require_auth_method(state: State, name: str) -> None:
+    refuse_unless((name,) in state[AUTH_METHODS], f"AuthMethod: {name[:64]!r} does not exist")
 
 
 def validate_auth_method(row: AuthMethod) -> None:

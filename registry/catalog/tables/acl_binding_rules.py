@@ -13,7 +13,6 @@ from ..columns import Layout
 from ..draft import Draft, on_delete
 from ..rows import NO_INDEXES, Indexes
 from ..rules import refuse_unless
-from ..state import State
 from ..table import Table
 from .acl_auth_methods import AUTH_METHODS, AuthMethod
 
@@ -45,11 +44,8 @@ def _delete_with_method(draft: Draft, method: AuthMethod) -> None:
     draft.delete(BINDING_RULES, *(row for row in rows if row.auth_method == method.name))
 
 
-def validate_binding_rule(row: BindingRule, state: State) -> None:
+def validate_binding_rule(row: BindingRule) -> None:
     rules.check_uuid("ID", row.id)
-    refuse_unless(
-        (row.auth_method,) in state[AUTH_METHODS], f"AuthMethod: {row.auth_method[:64]!r} does not exist"
-    )
     refuse_unless(
         row.bind_type in BIND_TYPES, f"BindType: {row.bind_type[:40]!r}: use {', '.join(BIND_TYPES)}"
     )

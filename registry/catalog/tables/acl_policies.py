@@ -51,14 +51,17 @@ def all_policies(state: State) -> list[Policy]:
     return [*BUILT_IN_POLICIES.values(), *state[POLICIES].values()]
 
 
-def validate_policy(row: Policy, state: State) -> None:
+def check_policy_name(row: Policy, state: State) -> None:
+    other = policy_by_name(state, row.name)
+    is_free = other is None or other.id == row.id
+    refuse_unless(is_free, f'Invalid Policy: A policy with name "{row.name}" already exists')
+
+
+def validate_policy(row: Policy) -> None:
     """Validates a policy and its ACL rules. Raises InvalidCommand, InvalidRules."""
     rules.check_uuid("ID", row.id)
     refuse_unless(row.id not in BUILT_IN_POLICIES, "ID: the built-in policies cannot be changed")
     validate_acl_name("Policy name", row.name)
-    other = policy_by_name(state, row.name)
-    is_free = other is None or other.id == row.id
-    refuse_unless(is_free, f'Invalid Policy: A policy with name "{row.name}" already exists')
     rules.check_length("Description", row.description, limits.DESCRIPTION_CHARS_MAX)
     validate_datacenters("Datacenters", row.datacenters)
     parse_rules(row.rules)

@@ -77,18 +77,28 @@ def role_by_name(state: State, name: str) -> Role | None:
 # Validation
 
 
-def validate_role(row: Role, state: State) -> None:
-    rules.check_uuid("ID", row.id)
-    validate_acl_name("Role name", row.name)
+def check_role_name(row: Role, state: State) -> None:
     other = role_by_name(state, row.name)
     is_free = other is None or other.id == row.id
     refuse_unless(is_free, f'Invalid Role: A role with name "{row.name}" already exists')
+
+
+def check_links(row: Grants, state: State) -> None:
+    for policy_id in row.policies:
+        refuse_unless(get_policy(state, policy_id), f"Policies: cannot find policy {policy_id[:64]!r}")
+    for role_id in row.roles:
+        refuse_unless(get_role(state, role_id), f"Roles: cannot find role {role_id[:64]!r}")
+
+
+def validate_role(row: Role) -> None:
+    rules.check_uuid("ID", row.id)
+    validate_acl_name("Role name", row.name)
     rules.check_length("Description", row.description, limits.DESCRIPTION_CHARS_MAX)
     refuse_unless(not row.grants.roles, "Roles: a role has no roles")
-    validate_grants(row.grants, state)
+    validate_grants(row.grants)
 
 
-def validate_grants(row: Grants, state: State) -> None:
+def validate_grants(row: Grants) -> None:
     links = (
         ("Policies", row.policies),
         ("Roles", row.roles),
@@ -98,12 +108,6 @@ def validate_grants(row: Grants, state: State) -> None:
     )
     for field, items in links:
         refuse_unless(len(items) <= limits.LINKS_MAX, f"{field}: use at most {limits.LINKS_MAX}")
-    for policy_id in row.policies:
-        if get_policy(state, policy_id) is None:
-            refuse_unless(False, f"Policies: cannot find policy {policy_id[:64]!r}")
-    for role_id in row.roles:
-        if get_role(state, role_id) is None:
-            refuse_unless(False, f"Roles: cannot find role {role_id[:64]!r}")
     for service in row.service_identities:
         service_identity(service.service_name)
         validate_datacenters("ServiceIdentities.Datacenters", service.datacenters)

@@ -18,14 +18,14 @@ from ...errors import Conflict, InvalidCommand
 from .. import rules
 from ..acl_rules import Mode, acl_watch_keys, put_by_mode
 from ..columns import Layout
-from ..command import Stamp, handles, new_command
+from ..command import Stamp, handles, new_command, validates
 from ..draft import Draft, on_delete
 from ..rows import NO_INDEXES, Indexes
 from ..rules import refuse_unless
 from ..state import State
 from ..table import Expiry, Single, Table
-from .acl_auth_methods import AUTH_METHODS, AuthMethod
-from .acl_roles import NO_GRANTS, Grants, grants_from_pb, grants_to_pb, validate_grants
+from .acl_auth_methods import AUTH_METHODS, AuthMethod, require_auth_method
+from .acl_roles import NO_GRANTS, Grants, check_links, grants_from_pb, grants_to_pb, validate_grants
 
 ANONYMOUS_ACCESSOR = "00000000-0000-0000-0000-000000000002"
 ANONYMOUS_SECRET = "anonymous"
@@ -109,9 +109,9 @@ def bootstrapped_at(state: State) -> int:
 
 
 def put_token(draft: Draft, row: Token, mode: int = Mode.ANY.value) -> None:
-    """Validates and stores a token. Raises InvalidCommand, or Conflict or NotFound if `mode` is violated."""
+    """Stores a valid token. Raises InvalidCommand, or Conflict or NotFound if `mode` is violated."""
     old = draft.state[TOKENS].get((row.accessor_id,))
-    validate_token(row, draft.state, draft.now_ms, is_new=old is None)
+    _check_against_state(row, draft.state, draft.now_ms, is_new=old is None)
     if old:
         row = replace(row, created_ms=old.created_ms, **_check_immutable_fields(row, old))
     else:
@@ -139,15 +139,18 @@ def bootstrap_acl(stamp: Stamp, token: Token, reset_index: int = 0) -> Command:
     return command
 
 
-@handles("bootstrap_acl")
-def _apply_bootstrap_acl(draft: Draft, command: acl_pb2.BootstrapAcl) -> str:
-    done_at = draft.state[ACL_HEAD].bootstrap_index
-    if done_at and command.reset_index != done_at:
-        raise Conflict(f"Permission denied: ACL bootstrap no longer allowed (reset index: {done_at})")
+@validates("bootstrap_acl")
+def _validate_bootstrap(command: acl_pb2.BootstrapAcl) -> None:
     row = token_from_pb(command.token)
     if GLOBAL_MANAGEMENT_ID not in row.grants.policies:
         raise InvalidCommand("Policies: the first token must be a management token")
-    put_token(draft, row, Mode.CREATE.value)
+    validate_token(row)
+
+
+@handles("bootstrap_acl")
+def _apply_bootstrap_acl(draft: Draft, command: acl_pb2.BootstrapAcl) -> str:
+    check_first_bootstrap(draft.state, command)
+    put_token(draft, token_from_pb(command.token), Mode.CREATE.value)
     draft.put_single(ACL_HEAD, AclHead(draft.index))
     return ""
 
@@ -158,6 +161,12 @@ def reseal_tokens(stamp: Stamp, rows: Iterable[Token]) -> Command:
     seals = (Token(row.accessor_id, row.secret, indexes=row.indexes) for row in rows)
     command.reseal_tokens.CopyFrom(acl_pb2.ResealTokens(tokens=map(token_to_pb, seals)))
     return command
+
+
+def check_first_bootstrap(state: State, command: acl_pb2.BootstrapAcl) -> None:
+    done_at = state[ACL_HEAD].bootstrap_index
+    if done_at and command.reset_index != done_at:
+        raise Conflict(f"Permission denied: ACL bootstrap no longer allowed (reset index: {done_at})")
 
 
 @handles("reseal_tokens")
@@ -176,7 +185,7 @@ def _delete_with_method(draft: Draft, method: AuthMethod) -> None:
     draft.delete(TOKENS, *(row for row in draft.state[TOKENS].values() if row.auth_method == method.name))
 
 
-def validate_token(row: Token, state: State, now_ms: int, *, is_new: bool) -> None:
+def validate_token(row: Token) -> None:
     rules.check_uuid("AccessorID", row.accessor_id.lower())
     rules.check_length("Description", row.description, limits.DESCRIPTION_CHARS_MAX)
     if row.accessor_id == ANONYMOUS_ACCESSOR:
@@ -185,6 +194,11 @@ def validate_token(row: Token, state: State, now_ms: int, *, is_new: bool) -> No
         )
     else:
         _validate_secret(row.secret)
+    validate_grants(row.grants)
+
+
+def _check_against_state(row: Token, state: State, now_ms: int, *, is_new: bool) -> None:
+    if row.accessor_id != ANONYMOUS_ACCESSOR:
         other = state[TOKENS_BY_CODE].get((row.secret.code,))
         is_free = other is None or other.accessor_id == row.accessor_id
         refuse_unless(is_free, "SecretID: another token has this secret")
@@ -194,9 +208,9 @@ def validate_token(row: Token, state: State, now_ms: int, *, is_new: bool) -> No
             left_ms + 1000 >= limits.TOKEN_TTL_MS_MIN and left_ms <= limits.TOKEN_TTL_MS_MAX + 1000,
             "ExpirationTime: use 1m to 24h from now",
         )
-    is_method_valid = not row.auth_method or (row.auth_method,) in state[AUTH_METHODS]
-    refuse_unless(is_method_valid, f"AuthMethod: {row.auth_method[:64]!r} does not exist")
-    validate_grants(row.grants, state)
+    if row.auth_method:
+        require_auth_method(state, row.auth_method)
+    check_links(row.grants, state)
 
 
 def _validate_secret(secret: SealedSecret) -> None:

@@ -27,7 +27,7 @@ from ...acl.secrets import SEALED_BYTES_MAX
 from ...errors import Conflict
 from .. import rules
 from ..columns import Layout
-from ..command import Stamp, handles, new_command
+from ..command import Stamp, handles, new_command, validates
 from ..draft import Draft
 from ..rows import NO_INDEXES, Indexes
 from ..rules import refuse_unless
@@ -196,13 +196,17 @@ def reseal_key(stamp: Stamp, key: SealedKey, expected_index: int) -> Command:
     return command
 
 
+@validates("configure_ca")
+def _validate_configure_ca(command: command_pb2.ConfigureCa) -> None:
+    validate_ca_settings(settings_from_pb(command.settings))
+
+
 @handles("configure_ca")
 def _apply_configure_ca(draft: Draft, command: command_pb2.ConfigureCa) -> str:
     row = draft.state[AUTHORITY] or Authority()
     if command.expected_index:
         _check_cas_index(row, command.expected_index)
     settings = settings_from_pb(command.settings)
-    validate_ca_settings(settings)
     phase = row.phase
     is_rotation_due = command.rotate and draft.now_ms >= row.retire_at_ms
     if is_rotation_due and (peers := peers_blocking_rotation(draft.state)):

@@ -7,11 +7,11 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import Conflict
 from ..columns import Layout
-from ..command import Stamp, handles, new_command
+from ..command import Stamp, handles, new_command, validates
 from ..draft import Draft
 from ..rows import NO_INDEXES, Indexes, indexes_from_pb, indexes_to_pb
 from ..rules import refuse_unless
-from ..state import WatchKey
+from ..state import State, WatchKey
 from ..table import Single
 
 OPERATOR_DURATION_MS_MAX = 24 * 60 * 60 * 1000
@@ -53,11 +53,9 @@ def configure_autopilot(
     return command
 
 
-@handles("configure_autopilot")
-def _apply_configure_autopilot(draft: Draft, command: command_pb2.ConfigureAutopilot) -> str:
+@validates("configure_autopilot")
+def _validate_settings(command: command_pb2.ConfigureAutopilot) -> None:
     row = autopilot_from_pb(command.settings)
-    old = draft.state[AUTOPILOT]
-    _check_cas_index(old.indexes.modify, command)
     refuse_unless(row.min_quorum <= MEMBERS_MAX, f"MinQuorum: use 0 to {MEMBERS_MAX}")
     refuse_unless(
         1 <= row.max_trailing_logs <= TRAILING_LOGS_MAX, f"MaxTrailingLogs: use 1 to {TRAILING_LOGS_MAX}"
@@ -67,13 +65,21 @@ def _apply_configure_autopilot(draft: Draft, command: command_pb2.ConfigureAutop
         ("ServerStabilizationTime", row.server_stabilization_ms),
     ):
         refuse_unless(1 <= value_ms <= OPERATOR_DURATION_MS_MAX, f"{name}: use 1ms to 24h")
+
+
+@handles("configure_autopilot")
+def _apply_configure_autopilot(draft: Draft, command: command_pb2.ConfigureAutopilot) -> str:
+    row = autopilot_from_pb(command.settings)
+    old = draft.state[AUTOPILOT]
+    check_autopilot_index(draft.state, command)
     if replace(row, indexes=old.indexes) != old or not old.indexes.create:
         draft.put_single(AUTOPILOT, draft.with_log_indexes(row, old))
         draft.touched.add(WATCH_AUTOPILOT)
     return ""
 
 
-def _check_cas_index(modified: int, command: command_pb2.ConfigureAutopilot) -> None:
+def check_autopilot_index(state: State, command: command_pb2.ConfigureAutopilot) -> None:
+    modified = state[AUTOPILOT].indexes.modify
     if command.if_unset and modified:
         raise Conflict(f"was set at index {modified}; read it again")
     if command.expected_index and command.expected_index != modified:

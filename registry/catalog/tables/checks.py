@@ -12,7 +12,7 @@ from weft.protocol.check_kinds import ALIAS, DIALLED, PROBED, SCRIPT, TTL, Check
 from ...errors import InvalidCommand, NotFound
 from .. import interning, limits, rules
 from ..columns import Layout
-from ..command import Stamp, handles, new_command
+from ..command import Stamp, handles, new_command, validates
 from ..draft import Draft, on_delete, on_put
 from ..proxy_config import parse_object
 from ..rows import NO_INDEXES, Indexes, expect_modify_index, indexes_to_pb, with_values
@@ -216,21 +216,22 @@ def update_check(
     return command
 
 
+@validates("update_check")
+def _validate_update(command: command_pb2.UpdateCheck) -> None:
+    validate_status(command.status)
+    rules.check_length("Output", command.output, OUTPUT_CHARS_MAX)
+
+
 @handles("update_check")
 def _apply_update_check(draft: Draft, command: command_pb2.UpdateCheck) -> str:
     check = require_check(draft, command.node, command.check_id)
     expect_modify_index(check.indexes, command.expected_modify_index)
-    validate_status(command.status)
-    rules.check_length("Output", command.output, OUTPUT_CHARS_MAX)
     draft.put(CHECKS, with_values(check, status=command.status, output=command.output, code=command.code))
     return ""
 
 
-def put_check(draft: Draft, node: Node, row: Check) -> None:
-    """Validates and stores a check. Raises InvalidCommand, or NotFound if its service is missing."""
-    if row.node != node.name:
-        raise InvalidCommand(f"Check {row.id[:64]!r}: belongs to another node")
-    validate_check(row)
+def put_check(draft: Draft, row: Check) -> None:
+    """Stores a valid check. Raises NotFound if its service is missing."""
     service = draft.state[SERVICES].get((row.node, row.service_id)) if row.service_id else None
     if row.service_id and not service:
         raise NotFound(f"ServiceID {row.service_id[:64]!r} does not exist on node {row.node!r}")

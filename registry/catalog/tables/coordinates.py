@@ -9,7 +9,7 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from ...errors import NotFound
 from .. import limits, rules
 from ..columns import Layout
-from ..command import Stamp, handles, new_command
+from ..command import Stamp, handles, new_command, validates
 from ..draft import Draft, on_delete, on_put
 from ..rules import refuse_unless
 from ..state import WatchKey
@@ -44,10 +44,9 @@ def set_coordinate(stamp: Stamp, row: Coordinate) -> Command:
     return command
 
 
-@handles("set_coordinate")
-def _apply_set_coordinate(draft: Draft, command: event_pb2.SetCoordinate) -> str:
-    message = command.coordinate
-    row = Coordinate(vec=tuple(message.vec), **{name: getattr(message, name) for name in _FIELDS})
+@validates("set_coordinate")
+def _validate_coordinate(command: event_pb2.SetCoordinate) -> None:
+    row = command.coordinate
     rules.check_length("Segment", row.segment, limits.NAME_CHARS_MAX)
     refuse_unless(not row.segment, "Segment: there is only the one without a name")
     refuse_unless(
@@ -55,6 +54,12 @@ def _apply_set_coordinate(draft: Draft, command: event_pb2.SetCoordinate) -> str
         and all(map(math.isfinite, (*row.vec, row.error, row.adjustment, row.height))),
         f"Coord: invalid coordinate; use {DIMENSIONS} finite numbers in Vec",
     )
+
+
+@handles("set_coordinate")
+def _apply_set_coordinate(draft: Draft, command: event_pb2.SetCoordinate) -> str:
+    message = command.coordinate
+    row = Coordinate(vec=tuple(message.vec), **{name: getattr(message, name) for name in _FIELDS})
     if (row.node,) not in draft.state[NODES]:
         raise NotFound(f"Node {row.node[:64]!r} does not exist")
     draft.put(COORDINATES, row)

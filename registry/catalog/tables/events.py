@@ -11,7 +11,7 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from ...errors import InvalidCommand
 from .. import rules
 from ..columns import Layout
-from ..command import Stamp, handles, new_command
+from ..command import Stamp, handles, new_command, validates
 from ..draft import Draft
 from ..rules import refuse_unless
 from ..state import WatchKey
@@ -49,10 +49,9 @@ def fire_event(stamp: Stamp, row: Event) -> Command:
     return command
 
 
-@handles("fire_event")
-def _apply_fire_event(draft: Draft, command: event_pb2.FireEvent) -> str:
-    message = command.event
-    row = Event(draft.index, **{name: getattr(message, name) for name in _FIELDS})
+@validates("fire_event")
+def _validate_event(command: event_pb2.FireEvent) -> None:
+    row = command.event
     rules.check_uuid("ID", row.id)
     rules.check_label("Name", row.name)
     refuse_unless(
@@ -64,6 +63,11 @@ def _apply_fire_event(draft: Draft, command: event_pb2.FireEvent) -> str:
     refuse_unless(
         row.service_filter or not row.tag_filter, "Cannot provide tag filter without service filter"
     )
+
+
+@handles("fire_event")
+def _apply_fire_event(draft: Draft, command: event_pb2.FireEvent) -> str:
+    row = Event(draft.index, **{name: getattr(command.event, name) for name in _FIELDS})
     draft.put(EVENTS, row)
     surplus = max(0, len(draft.state[EVENTS]) - EVENTS_MAX)
     for oldest in tuple(islice(draft.state[EVENTS].values(), surplus)):

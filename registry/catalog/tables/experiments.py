@@ -19,7 +19,7 @@ from ...config_entries.stop_conditions import parse
 from ...errors import Conflict, InvalidCommand
 from .. import rules
 from ..columns import Layout
-from ..command import Stamp, handles, new_command
+from ..command import Stamp, handles, new_command, validates
 from ..draft import Draft
 from ..rows import NO_INDEXES, Indexes, with_values
 from ..rules import refuse_unless
@@ -116,6 +116,19 @@ def end_experiments(stamp: Stamp, endings: Iterable[tuple[str, int]], reason: st
     return command
 
 
+@validates("start_experiment")
+def _validate_start(command: experiment_pb2.StartExperiment) -> None:
+    row = command.experiment
+    rule = decode_fault(row.fault)
+    rules.check_name("Name", row.name)
+    rules.check_name("Service", row.service)
+    refuse_unless(encode_fault(rule) == row.fault, "Fault: is not in its canonical form")
+    refuse_unless(rule.name == row.name, "Fault: has another name than the experiment")
+    refuse_unless(len(row.stop_if) <= CONDITIONS_MAX, f"StopIf: {CONDITIONS_MAX} conditions at most")
+    for at, condition in enumerate(row.stop_if):
+        parse(condition, f"StopIf[{at}]")
+
+
 @handles("start_experiment")
 def _apply_start_experiment(draft: Draft, command: experiment_pb2.StartExperiment) -> str:
     message = command.experiment
@@ -129,14 +142,7 @@ def _apply_start_experiment(draft: Draft, command: experiment_pb2.StartExperimen
         tuple(message.stop_if),
         message.owner,
     )
-    rules.check_name("Name", row.name)
-    rules.check_name("Service", row.service)
-    refuse_unless(encode_fault(rule) == row.fault, "Fault: is not in its canonical form")
-    refuse_unless(rule.name == row.name, "Fault: has another name than the experiment")
     _check_duration(row)
-    refuse_unless(len(row.stop_if) <= CONDITIONS_MAX, f"StopIf: {CONDITIONS_MAX} conditions at most")
-    for at, condition in enumerate(row.stop_if):
-        parse(condition, f"StopIf[{at}]")
     _evict_ended(draft, row)
     draft.put(EXPERIMENTS, row)
     return ""
@@ -168,9 +174,13 @@ def _evict_ended(draft: Draft, row: Experiment) -> None:
     draft.delete(EXPERIMENTS, min(ended, key=lambda experiment: (experiment.ended_ms, experiment.name)))
 
 
+@validates("end_experiments")
+def _validate_end(command: experiment_pb2.EndExperiments) -> None:
+    rules.check_length("Reason", command.reason, REASON_CHARS_MAX)
+
+
 @handles("end_experiments")
 def _apply_end_experiments(draft: Draft, command: experiment_pb2.EndExperiments) -> str:
-    rules.check_length("Reason", command.reason, REASON_CHARS_MAX)
     ended = []
     for ending in command.endings:
         row = draft.state[EXPERIMENTS].get((ending.name,))

@@ -26,7 +26,7 @@ from ...config_entries.service_intentions import (
 from ...errors import InvalidCommand, MissingEntry
 from .. import limits, rules
 from ..columns import Layout
-from ..command import Stamp, handles, new_command
+from ..command import Stamp, handles, new_command, validates
 from ..draft import Draft, on_delete
 from ..rows import NO_INDEXES, Indexes, indexes_from_pb, indexes_to_pb, with_values
 from ..rules import refuse_unless
@@ -167,12 +167,17 @@ def delete_intention(stamp: Stamp, source: str, destination: str) -> Command:
     return command
 
 
-@handles("set_intention")
-def _apply_set_intention(draft: Draft, command: command_pb2.SetIntention) -> str:
+@validates("set_intention")
+def _validate_set_intention(command: command_pb2.SetIntention) -> None:
     if command.intention.source != WILDCARD:
         rules.check_name("SourceName", command.intention.source)  # refuses `@`
     if command.intention.source_peer:
         check_peer_name(command.intention.source_peer, "SourcePeer")  # refuses `group:shops` as a peer
+    validate_intention(intention_from_pb(command.intention))
+
+
+@handles("set_intention")
+def _apply_set_intention(draft: Draft, command: command_pb2.SetIntention) -> str:
     return _put_intention(draft, intention_from_pb(command.intention)).id
 
 
@@ -183,7 +188,6 @@ def _apply_delete_intention(draft: Draft, command: command_pb2.DeleteIntention) 
 
 def _put_intention(draft: Draft, row: Intention) -> Intention:
     """Stores an intention. An update keeps the old id and creation time. Raises InvalidCommand."""
-    validate_intention(row)
     check_providers(draft.state, jwt_provider_names(row.permissions))
     _check_group(draft.state, row)
     old = draft.state[INTENTIONS].get((row.destination, row.source))
@@ -232,6 +236,7 @@ def _put_source(draft: Draft, destination: str, source: SourceIntention, positio
         position=position if old is None or old.position else 0,
     )
     if old is None or _comparable_fields(old) != _comparable_fields(row):
+        validate_intention(row)
         _put_intention(draft, row)
     elif row.position not in (0, old.position):
         draft.put(INTENTIONS, with_values(old, position=row.position))

@@ -9,7 +9,7 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import InvalidCommand, InvalidSession
 from ..columns import Layout
-from ..command import Stamp, handles, new_command
+from ..command import Stamp, handles, new_command, validates
 from ..draft import Draft, on_delete
 from ..rows import NO_INDEXES, Indexes, with_values
 from ..rules import refuse_unless
@@ -173,10 +173,14 @@ def delete_kv_tree(stamp: Stamp, prefix: str) -> Command:
     return _kv_command(stamp, kv_pb2.KvOp(verb=kv_pb2.KvOp.DELETE_TREE, key=prefix))
 
 
+@validates("change_kv")
+def _validate_change(command: kv_pb2.ChangeKv) -> None:
+    validate_op(command.op)
+
+
 @handles("change_kv")
 def _apply_change_kv(draft: Draft, command: kv_pb2.ChangeKv) -> Generator[None, None, str]:
     op = command.op
-    validate_op(op)
     if op.verb == kv_pb2.KvOp.DELETE_TREE:
         yield from delete_tree(draft, op.key)
         return "true"

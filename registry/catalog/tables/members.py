@@ -19,7 +19,7 @@ from ..rules import refuse_unless
 from ..servers import ID_META, SERVER_SERVICE, is_server_node
 from ..state import State, WatchKey
 from ..table import Table
-from .acl_tokens import TOKENS, Token, put_token, token_from_pb, token_to_pb
+from .acl_tokens import TOKENS, Token, put_token, token_from_pb, token_to_pb, validate_token
 from .join_tokens import JOIN_TOKENS, JoinToken
 from .leaves import LEAVES, LeafRecord, leaves_of, put_leaf, serial_bytes
 from .machines import give_list
@@ -319,7 +319,9 @@ def _replace_acl_token(draft: Draft, member: Member | None, command: enrolment_p
         draft.delete_key(TOKENS, member.accessor_id)
     if not command.HasField("acl_token"):
         return ""
-    put_token(draft, token_from_pb(command.acl_token))
+    token = token_from_pb(command.acl_token)
+    validate_token(token)
+    put_token(draft, token)
     return command.acl_token.accessor_id
 
 

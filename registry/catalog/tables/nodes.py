@@ -56,12 +56,11 @@ def node_by_id(state: State, text: str) -> Node | None:
 
 
 def put_node(draft: Draft, row: Node) -> None:
-    """Validates and stores a node if it has changed. Most registrations repeat an unchanged node."""
+    """Stores a valid node if it has changed. Most registrations repeat an unchanged node."""
     old = draft.state[NODES].get((row.name,))
     cluster = draft.state.cluster
     has_changed = not same_content(row, old)
     if has_changed:
-        validate_node(row)
         refuse_unless(row.address or old is None, "Address: missing; give the node's address")
     if cluster and row.datacenter != cluster.datacenter:
         raise InvalidCommand(f"Datacenter {row.datacenter!r}: this cluster is {cluster.datacenter!r}")

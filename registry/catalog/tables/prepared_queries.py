@@ -14,7 +14,7 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from ...errors import Conflict, InvalidCommand, InvalidSession, NotFound
 from .. import limits, rules
 from ..columns import Layout
-from ..command import Stamp, handles, new_command
+from ..command import Stamp, handles, new_command, validates
 from ..draft import Draft, on_delete
 from ..rows import NO_INDEXES, Indexes
 from ..rules import refuse_unless
@@ -86,7 +86,6 @@ def delete_query(stamp: Stamp, query_id: str) -> Command:
 @handles("set_query")
 def _apply_set_query(draft: Draft, command: query_pb2.SetQuery) -> str:
     row = PreparedQuery(**{name: getattr(command.query, name) for name in _FIELDS})
-    validate_query(row)
     old = draft.state[QUERIES].get((row.id,))
     if command.update and old is None:
         raise NotFound("Query not found")
@@ -116,7 +115,9 @@ def _delete_with_session(draft: Draft, session: Session) -> None:
 # Validation
 
 
-def validate_query(row: PreparedQuery) -> None:
+@validates("set_query")
+def _validate_query(command: query_pb2.SetQuery) -> None:
+    row = command.query
     rules.check_uuid("ID", row.id)
     rules.check_length("Name", row.name, limits.LABEL_BYTES_MAX)
     refuse_unless(len(row.definition) <= limits.JSON_BYTES_MAX, "Service: is too large")

@@ -260,15 +260,6 @@ def sidecars_of(state: State, row: Service) -> Iterator[Service]:
 # Changes
 
 
-def put_service(draft: Draft, node: Node, row: Service) -> None:
-    if row.node != node.name:
-        raise InvalidCommand(f"Service {row.id[:64]!r}: belongs to another node")
-    if row.datacenter != node.datacenter:
-        raise InvalidCommand(f"Service {row.id[:64]!r}: belongs to another datacenter than its node")
-    validate_service(row)
-    draft.put(SERVICES, row)
-
-
 def _as_listed(row: Service) -> tuple[object, ...]:
     return row.name, row.tags, is_supervised_sidecar(row)
 
@@ -297,6 +288,14 @@ def _delete_with_node(draft: Draft, node: Node) -> None:
 
 
 # Validation
+
+
+def validate_service_on(node: Node, row: Service) -> None:
+    if row.node != node.name:
+        raise InvalidCommand(f"Service {row.id[:64]!r}: belongs to another node")
+    if row.datacenter != node.datacenter:
+        raise InvalidCommand(f"Service {row.id[:64]!r}: belongs to another datacenter than its node")
+    validate_service(row)
 
 
 def validate_service(row: Service) -> None:

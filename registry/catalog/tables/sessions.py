@@ -9,7 +9,7 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from ...errors import Conflict, SessionRefused
 from .. import limits, rules
 from ..columns import Layout
-from ..command import Stamp, handles, new_command
+from ..command import Stamp, handles, new_command, validates
 from ..draft import Draft, on_delete, on_put
 from ..rows import NO_INDEXES, Indexes
 from ..rules import refuse_unless
@@ -101,7 +101,6 @@ def end_session(stamp: Stamp, session_id: str, *, expected_index: int = 0) -> Co
 @handles("create_session")
 def _apply_create_session(draft: Draft, command: session_pb2.CreateSession) -> str:
     row = session_from_pb(command.session)
-    validate_session(row)
     if (row.node,) not in draft.state[NODES]:
         raise SessionRefused(f"Missing node registration: {row.node[:128]!r}")
     if (row.id,) in draft.state[SESSIONS]:
@@ -148,7 +147,9 @@ def _end_on_node_delete(draft: Draft, node: Node) -> None:
     draft.delete(SESSIONS, *draft.state[SESSIONS_BY_NODE].prefix((node.name,)))
 
 
-def validate_session(row: Session) -> None:
+@validates("create_session")
+def _validate_session(command: session_pb2.CreateSession) -> None:
+    row = session_from_pb(command.session)
     rules.check_uuid("ID", row.id)
     validate_node_name(row.node)
     rules.check_length("Name", row.name, limits.LABEL_BYTES_MAX)

@@ -20,7 +20,7 @@ from weft.kernel.errors import ConfigError, WeftError
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.pb.etcd.v1.log_pb2 import Format, Server
 
-from ...catalog.apply import check_supported, raise_if_refused
+from ...catalog.apply import check_proposal, raise_if_refused
 from ...catalog.limits import COMMAND_BYTES_MAX
 from ...catalog.servers import versions_by_server
 from ...catalog.state import State, WatchKey
@@ -203,7 +203,7 @@ class EtcdLog:
     # The methods of `port.Log`
 
     async def propose(self, command: Command) -> Result:
-        check_supported(command)
+        check_proposal(command)
         if not is_upgraded(self._machine.state):
             fit_to_servers(command, self._machine.state, self._versions())
         encoded = command.SerializeToString()

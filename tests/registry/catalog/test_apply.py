@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from registry.catalog import snapshot
-from registry.catalog.apply import apply, check_supported
+from registry.catalog.apply import apply, check_proposal, check_supported
 from registry.catalog.command import Stamp
 from registry.catalog.cross_table.acl import delete_acl, set_acl
 from registry.catalog.cross_table.entries import delete_config_entry, set_config_entry
@@ -32,7 +32,7 @@ from registry.catalog.state import State
 from registry.catalog.tables import experiments
 from registry.catalog.tables.acl_tokens import bootstrap_acl
 from registry.catalog.tables.checks import read_checks_by_status, update_check
-from registry.catalog.tables.cluster_version import COMMAND_VERSION
+from registry.catalog.tables.cluster_version import COMMAND_VERSION, PREVIOUS_VERSION
 from registry.catalog.tables.config_entries import read_config_entries, read_config_entry
 from registry.catalog.tables.coordinates import COORDINATES, WATCH_COORDINATES, Coordinate, set_coordinate
 from registry.catalog.tables.credentials import (
@@ -79,7 +79,7 @@ from registry.catalog.tables.sessions import (
 from registry.catalog.tables.virtual_addresses import enable_addresses, enable_reuse_delay
 from registry.catalog.tree import Tree
 from registry.config_entries.schema import canonical_json
-from registry.errors import LogCorrupt, UnknownCommand
+from registry.errors import InvalidCommand, LogCorrupt, ResultCode, UnknownCommand
 from registry.intentions.entry import list_entries, read_entry
 from tests.support.control_plane.acl import acl_bootstrap, acl_id, acl_rows
 from tests.support.control_plane.catalog import (
@@ -341,19 +341,20 @@ _wild = st.builds(
 
 @pytest.mark.invariant("determinism")
 @settings(max_examples=400, deadline=None)
-@given(_wild)
-def test_a_known_command_with_any_content_never_raises(wild: tuple[int, bytes]) -> None:
-    """Any bytes that parse as a known command have an outcome, or are unknown and say so."""
+@given(_wild, st.sampled_from([PREVIOUS_VERSION, COMMAND_VERSION]))
+def test_a_known_command_with_any_content_never_raises(wild: tuple[int, bytes], version: int) -> None:
+    """Any bytes that can enter the log have an outcome. The previous release lets every known command in."""
     kind, data = wild
     head = expire(stamp())
     head.ClearField("expire")
+    head.version = version
     length = bytes([len(data) & 0x7F | 0x80, len(data) >> 7])
     tag = (kind << 3) | 2
     encoded = head.SerializeToString() + bytes([tag & 0x7F | 0x80, tag >> 7]) + length + data
     try:
         command = pb.Command.FromString(encoded)
-        check_supported(command)
-    except (DecodeError, UnknownCommand):
+        (check_proposal if version == COMMAND_VERSION else check_supported)(command)
+    except (DecodeError, UnknownCommand, InvalidCommand):
         return
     assert apply(MemoryCatalog.set_up().state, command, 3).state.index == 3
 
@@ -371,6 +372,17 @@ def test_a_known_command_with_any_content_never_raises(wild: tuple[int, bytes]) 
 def test_unknown_command_halts_state_machine(encoded: bytes) -> None:
     with pytest.raises(UnknownCommand):
         apply(State(), pb.Command.FromString(encoded), 1)
+
+
+@pytest.mark.invariant("versions")
+@pytest.mark.parametrize(("check_id", "code"), [("c", ResultCode.INVALID), ("missing", ResultCode.NOT_FOUND)])
+def test_invalid_input_in_an_old_log_keeps_its_refusal(check_id: str, code: ResultCode) -> None:
+    world = MemoryCatalog.set_up()
+    world.register(check("c"))
+    write = update_check(stamp(), "n1", check_id, "splendid", "")
+    write.version = PREVIOUS_VERSION
+    done = apply(world.state, write, world.state.index + 1)
+    assert (done.answer.code, done.touched) == (code, frozenset())
 
 
 def test_retried_command_gets_cached_result_without_reapplying() -> None:

@@ -13,7 +13,8 @@ from typing import Any, Protocol
 
 import pytest
 
-from registry.catalog.apply import apply, raise_if_refused
+from registry.catalog.apply import apply, check_proposal, raise_if_refused
+from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.cross_table.registrations import deregister_node, deregister_services, register
 from registry.catalog.expiry import expire
 from registry.catalog.health import read_service_nodes
@@ -140,9 +141,10 @@ async def refusals_are_those_of_the_state_machine(engine: Engine) -> None:
     index = (await log.propose(first)).index  # messages name indexes: the leader's own entries lie before
     state, refused = apply(State(index=index - 1), first, index).state, 0
     for command in _mistakes():
-        step = apply(state, command, state.index + 1)
-        state = step.state
         try:
+            check_proposal(command)
+            step = apply(state, command, state.index + 1)
+            state = step.state
             raise_if_refused(step.answer)
         except CommandRefused as error:
             refused += 1
@@ -159,7 +161,9 @@ async def what_is_unknown_or_too_large_never_gets_into_the_log(engine: Engine) -
     before = (await log.propose(_write())).index
     with pytest.raises(UnknownCommand):
         await log.propose(Command(version=1000))
-    huge = update_check(stamp(), "n1", "c", "passing", "x" * (4 * 1024 * 1024))
+    with pytest.raises(InvalidCommand, match="Invalid check status"):
+        await log.propose(update_check(stamp(), "n1", "c", "splendid", ""))
+    huge = set_config_entry(stamp(), b"x" * (4 * 1024 * 1024))
     with pytest.raises(InvalidCommand, match="bytes"):
         await log.propose(huge)
     assert (await log.propose(_write("db"))).index == before + 1

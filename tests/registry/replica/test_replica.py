@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 
 from registry.catalog.apply import apply
+from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.cross_table.registrations import deregister_node, deregister_services, register
 from registry.catalog.expiry import expire
 from registry.catalog.health import read_service_nodes
 from registry.catalog.snapshot import decode
 from registry.catalog.state import State
-from registry.catalog.tables.checks import update_check
 from registry.catalog.tables.intentions import set_intention
 from registry.catalog.tables.nodes import WATCH_NODES
 from registry.catalog.tables.roots import WATCH_ROOTS
@@ -89,18 +89,18 @@ async def test_acknowledged_write_is_visible_to_reads(log: Log) -> None:
     assert (await log.propose(set_intention(stamp(), intention("a", "b")))).value
 
 
-async def test_rejected_write_raises_but_consumes_log_index(log: Log) -> None:
+async def test_conflict_consumes_a_log_index_and_invalid_input_none(log: Log) -> None:
     with pytest.raises(NotFound):
         await log.propose(deregister_node(stamp(), "nope"))
     with pytest.raises(InvalidCommand):
         await log.propose(register(stamp(), node("no name")))
-    assert (await log.propose(_write())).index == 4
+    assert (await log.propose(_write())).index == 3
 
 
 async def test_an_unknown_or_too_large_command_never_gets_into_the_log(log: Log) -> None:
     with pytest.raises(UnknownCommand):
         await log.propose(Command(version=9))
-    huge = update_check(stamp(), "n1", "c", "passing", "x" * (4 * 1024 * 1024))
+    huge = set_config_entry(stamp(), b"x" * (4 * 1024 * 1024))
     with pytest.raises(InvalidCommand, match="bytes"):
         await log.propose(huge)
     assert log.view().index == 1

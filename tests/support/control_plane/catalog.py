@@ -6,9 +6,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from registry.catalog.apply import Applied, apply, raise_if_refused
+from registry.catalog.apply import Applied, apply, check_proposal, raise_if_refused
 from registry.catalog.command import Stamp, new_command
 from registry.catalog.cross_table.registrations import register
+from registry.catalog.request_dedup import CommandResult
 from registry.catalog.servers import COMMAND_VERSION_META, GRPC_META, ID_META
 from registry.catalog.state import Cluster, Read, State, WatchKey
 from registry.catalog.tables.checks import CHECKS, Check
@@ -19,6 +20,7 @@ from registry.catalog.tables.nodes import NODES, Node, watch_node
 from registry.catalog.tables.revocations import REVOCATIONS, WATCH_REVOCATIONS, Revocation
 from registry.catalog.tables.roots import CaRoot, root_to_pb
 from registry.catalog.tables.services import CONNECT_PROXY, Proxy, Service, get_instance, watch_instance
+from registry.errors import InvalidCommand, ResultCode
 from registry.mesh.compile import ProxyCompiler, Settings
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
@@ -107,7 +109,12 @@ class MemoryCatalog:
         return world
 
     def attempt(self, command: Command) -> Applied:
-        """Applies the command; its outcome may be a refusal."""
+        """Applies the command; its outcome may be a refusal. Invalid input does not enter the log."""
+        try:
+            check_proposal(command)
+        except InvalidCommand as refusal:
+            answer = CommandResult(self.state.time_ms, self.state.index, ResultCode.INVALID, str(refusal), "")
+            return Applied(self.state, answer, frozenset())
         done = apply(self.state, command, self.state.index + 1)
         self.log.append(command)
         self.state = done.state
