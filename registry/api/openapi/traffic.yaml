@@ -116,11 +116,11 @@ operations:
     200: Canary[]
   PUT /v1/mesh/canary/pause/{service}: &canary
     summary: Pause a canary
-    takes: note
+    takes: cas note
     body?: CanaryCommand
     200: ServiceCanary
     404: text
-    409: text The canary is in another phase, or somebody else has changed its splitter.
+    409: text The canary is in another phase, somebody else has changed its splitter, or `cas` does not match.
   PUT /v1/mesh/canary/resume/{service}: {<<: *canary, summary: Resume a canary}
   PUT /v1/mesh/canary/promote/{service}: {<<: *canary, summary: Send all calls to the new version}
   PUT /v1/mesh/canary/rollback/{service}: {<<: *canary, summary: Return all calls to the old version}

@@ -179,6 +179,26 @@ async def test_promotion_reverted_by_later_change_shows_as_ended(client: Client)
     assert (await canary(client))["Weight"] == 0
 
 
+@pytest.mark.parametrize("action", ["promote", "pause", "rollback", "abort"])
+async def test_command_with_an_index_leaves_a_later_canary_alone(client: Client, action: str) -> None:
+    await prepared(client)
+    await write(client, CANARY, Interval="1h")
+    shown = await canary(client)
+    await client.put("/v1/mesh/canary/abort/orders")
+    await write(client, CANARY, Interval="1h")
+    path = f"/v1/mesh/canary/{action}/orders"
+    status, headers, _ = await client.call("PUT", f"{path}?cas={shown['ModifyIndex']}")
+    assert (status, headers["X-Weft-Code"]) == (409, "changed")
+
+    async def at_first_step() -> Any:
+        row = await canary(client)
+        return row["Status"].get("Step") and row
+
+    shown = await until(at_first_step)
+    assert shown["Status"]["Phase"] == "running"
+    await client.put(f"{path}?cas={shown['ModifyIndex']}")
+
+
 async def overtaken(
     client: Client, monkeypatch: pytest.MonkeyPatch, action: str, *rivals: Callable[[], Awaitable[object]]
 ) -> tuple[int, str]:
