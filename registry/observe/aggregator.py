@@ -151,6 +151,7 @@ class Aggregator:
         self._started_s = self._active_s = self._now()
         self.complete_since_s = self._started_s + RECONNECT_S  # all sidecars report from this time on
         self.store = TrafficStore(self._started_s, self._with_causes)
+        self._reconnected_s = self.complete_since_s
         self._gaps = Gaps()
         self._dates = ReportDates()
         self._told_s = self._started_s  # the leader has this follower's reports up to here
@@ -170,6 +171,7 @@ class Aggregator:
             self._reset(leads=not self.leads)
         last_s, self._active_s = self._active_s, self._now()
         if self._active_s - last_s > STALL_S:
+            self._reconnected_s = self.reconnected_s
             self.complete_since_s = self._active_s + RECONNECT_S
         self._notice_stall(self._active_s)
         return self._active_s
@@ -188,7 +190,7 @@ class Aggregator:
     @property
     def reconnected_s(self) -> float:
         """When all sidecars had found this leader."""
-        return max(self._started_s, min(self._started_s + RECONNECT_S, self.complete_since_s))
+        return max(self._started_s, min(self._reconnected_s, self.complete_since_s))
 
     def _with_causes(self, flow: Flow) -> Flow:
         return with_causes(self._view(), self.rules, flow)

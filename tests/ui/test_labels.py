@@ -43,7 +43,7 @@ def picture_of(dev, shape, width=None):
     found = dev.ok("GET", "/v1/mesh/picture?idle")
     pairs = [(NAMES[one], NAMES[other]) for one, other in SHAPES[shape]]
     layout = lay_out(frozenset(columns(NAMES, pairs).items()), frozenset(pairs), width)
-    box = found["Boxes"][0] | {"State": "degraded", "Instances": 120, "Passing": 119}
+    box = found["Boxes"][0] | {"State": "degraded", "Instances": 120, "Passing": 119, "Healthy": 119}
     edges = [
         {"Source": one, "Destination": other, "State": STATES[at % len(STATES)], "Why": "", **FIGURES}
         | {"Path": it.path, "LabelX": it.label[0], "LabelY": it.label[1]}

@@ -152,7 +152,7 @@ def test_markup_in_graph_name_is_escaped(tab, dev, ui):
 def test_failing_instance_is_listed_before_denied_calls_even_if_retries_succeed(tab, dev, ui):
     picture = dev.ok("GET", "/v1/mesh/picture?idle")
     denied, retried = picture["Boxes"] = picture["Boxes"][:2]
-    denied |= {"State": "denied", "Instances": 2, "Passing": 1}
+    denied |= {"State": "denied", "Instances": 2, "Passing": 1, "Healthy": 1}
     retried |= {"State": "ok", "SickInstances": [{"Node": "vm-1", "ID": "stock-2", "State": "failing"}]}
     tab.route("**/v1/mesh/picture*", lambda route: route.fulfill(json=picture))
     visit(tab, ui + "mesh?idle=true")
@@ -180,7 +180,7 @@ def test_chart_shows_data_gaps_and_slider_announces_each_step(tab, dev, ui):
     tab.route("**/v1/mesh/history*", lambda route: route.fulfill(json=history))
     tab.route("**/v1/mesh/graph*", lambda route: route.fulfill(json=graph))
     visit(tab, ui + "service?name=a")
-    expect(tab.get_by_text("in the last 60 s; shaded times have no figures")).to_be_visible()
+    expect(tab.get_by_text("in the last 60 s; reports are missing for shaded times")).to_be_visible()
     failures = tab.get_by_role("img", name="Failures: at most 40%")
     spans = "(shapes) => shapes.map((it) => [it.getBBox().x, it.getBBox().width])"
     assert failures.locator(".gap").evaluate_all(spans) == [[20, 20]]

@@ -118,9 +118,12 @@ def tree_lines(graph: Graph) -> list[Line]:
     for name in circular:  # services in a call cycle have no root above them, so start at any of them
         if name not in walk.seen:
             tree += walk.root_lines(name)
-    if idle := [name for name in services if name not in outgoing and name not in called]:
-        is_unknown = any(services[name].get("State") == "unknown" for name in idle)
-        tree.append(Line(f"{'no figures' if is_unknown else 'no calls'}: {', '.join(idle)}", style="dim"))
+    quiet = [name for name in services if name not in outgoing and name not in called]
+    unknown = [name for name in quiet if services[name].get("State") == "unknown"]
+    idle = [name for name in quiet if services[name].get("State") != "unknown"]
+    for title, names in ("no calls", idle), ("no figures", unknown):
+        if names:
+            tree.append(Line(f"{title}: {', '.join(names)}", style="dim"))
     return tree
 
 

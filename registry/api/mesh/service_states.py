@@ -15,7 +15,9 @@ from ...catalog.imported import read_qualified
 from ...catalog.tables.checks import CRITICAL, PASSING
 from ...catalog.tables.services import split_instance_key
 from ...measurements.flows import Callers, Flow, Pair, Steps, merge_figures
+from ...measurements.reporter import is_in_mesh
 from ...measurements.verdict import Health, explain_health, failure_level, was_denied
+from ...mesh.gateways.egress_links import find_egress_link
 from ...rollouts.judge.culprits import does_worse, failing_operations
 from ..http import can_read
 from .traffic_view import TrafficView
@@ -37,6 +39,7 @@ class ServiceState:
     inbound: list[Flow] = field(default_factory=list)
     worst: Flow | None = None  # the flow that makes the service unhealthy
     unhealthy: list[Flow] = field(default_factory=list)
+    is_unmeasured: bool = False  # it runs outside the mesh, where nothing counts its calls
     operation: str = ""  # the one that has most of the failures
 
     @property
@@ -61,7 +64,7 @@ class ServiceState:
         ):
             return self._explain_flow(view, denied[0])
         if self.health is Health.UNKNOWN:
-            return MISSING_REPORTS
+            return "it has no sidecar, so nothing counts its calls" if self.is_unmeasured else MISSING_REPORTS
         if view.is_live:
             return self._explain_checks()
         return (
@@ -212,13 +215,22 @@ def _state_by_checks(view: TrafficView, name: str, answering: Container[tuple[st
 
     everything = read_qualified(view.state, name).rows
     entries = view.readable_instances(name, everything)
-    health = view.without_calls
+    is_unmeasured = view.is_live and _is_outside_mesh(view, name, everything)
+    health = Health.UNKNOWN if is_unmeasured else view.without_calls
     # Checks count only for the present, because the traffic history does not record them.
     if view.is_live and any(entry.status != PASSING for entry in everything):
         takes_calls = count_unchecked(everything) or any(entry.status != CRITICAL for entry in everything)
         health = Health.DEGRADED if takes_calls else Health.DOWN
     passing = sum(entry.status == PASSING for entry in entries)
-    return ServiceState(entries, len(entries) < len(everything), passing, count_unchecked(entries), health)
+    hides_instances = len(entries) < len(everything)
+    unchecked = count_unchecked(entries)
+    return ServiceState(entries, hides_instances, passing, unchecked, health, is_unmeasured=is_unmeasured)
+
+
+def _is_outside_mesh(view: TrafficView, name: str, entries: Sequence[ServiceEntry]) -> bool:
+    if not entries or entries[0].service.is_gateway:
+        return False
+    return not (is_in_mesh(view.state, name) or find_egress_link(view.state, name))
 
 
 def _stand_out(instances: Sequence[Flow], avoided: Container[Pair]) -> list[Flow]:

@@ -8,7 +8,7 @@ import { messageOf } from "./lib/format.js";
 import { isCallback } from "./lib/oidc.js";
 import { Poll } from "./lib/poll.js";
 import { forgetRights } from "./lib/rights.js";
-import { startRouter } from "./lib/router.js";
+import { href, startRouter } from "./lib/router.js";
 import { accountPanel, finishProviderSignIn, hasSession, sessionEnd, signInForm } from "./lib/session.js";
 import { themeSwitch } from "./lib/theme.js";
 import { button, heading, icon, notice } from "./lib/widgets.js";
@@ -27,7 +27,7 @@ function menu(current) {
     routes.map((route) =>
       h(
         "a",
-        { href: route.name, "aria-current": route === current && "page" },
+        { href: href(route.name), "aria-current": route === current && "page" },
         icon(route.icon),
         route.title,
       ),

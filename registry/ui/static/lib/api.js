@@ -1,5 +1,6 @@
 /** Requests to the HTTP API, in the user's session. Paths are relative to `/v1/`. */
 
+import { noteHidden } from "./hidden.js";
 import { endSession, sessionHeaders } from "./session.js";
 import { toast } from "./widgets.js";
 
@@ -91,7 +92,9 @@ export async function send(method, route, options) {
     toast(`Warning: ${warning}.`, "warn");
   const text = await response.text();
   if (!text) return null;
-  return response.headers.get("Content-Type")?.includes("json") ? JSON.parse(text) : text;
+  const answer = response.headers.get("Content-Type")?.includes("json") ? JSON.parse(text) : text;
+  if (method === "GET" && !route.startsWith("ui-session")) await noteHidden(answer, response.headers);
+  return answer;
 }
 
 /**

@@ -1,6 +1,7 @@
 /** The catalog's list of services. */
 
 import { get } from "./api.js";
+import { partOf } from "./hidden.js";
 
 /**
  * @typedef {object} Summary
@@ -18,5 +19,8 @@ export const LIST_POLL_MS = 10_000; // whole lists are large, and seldom change
 export async function listServices() {
   /** @type {Summary[]} */
   const all = await get("internal/ui/services");
-  return all.filter((service) => service.Kind !== "connect-proxy");
+  return partOf(
+    all,
+    all.filter((service) => service.Kind !== "connect-proxy"),
+  );
 }

@@ -58,7 +58,7 @@ export function planView({ Entries, Warnings, Traffic, Notes }) {
       ? Traffic.map((effect) =>
           effect.Effect === "deny" ? notice("denied", effect.Text) : h("p", {}, effect.Text),
         )
-      : h("p", {}, "No calls are affected."),
+      : h("p", {}, "No call that your token may see is affected."),
     h("small", { class: "muted" }, withLocalTimes(Notes.join(" "))),
   ];
 }

@@ -8,7 +8,7 @@ import { markButtons } from "./marks.js";
 /** @import { Coverage } from "./traffic.js" */
 
 /** @typedef {"Requests" | "Errors" | "GivenUp" | "P99Ms" | "Open" | "Waiting" | "Ejections"} Figure */
-/** @typedef {Record<Figure, number> & {Time: string}} Point */
+/** @typedef {Record<Figure, number> & {Time: string, Incomplete: boolean}} Point */
 /** @typedef {Point & {start: number, end: number, perSecond: number}} Step Times are Unix seconds. */
 /**
  * @typedef {object} Series
@@ -26,7 +26,13 @@ const HEIGHT = 100;
 
 /** @type {Series[]} */
 const SERIES = [
-  { title: "Requests", tone: "info", value: (step) => step.perSecond, format: rate, scale: 1 },
+  {
+    title: "Requests",
+    tone: "info",
+    value: (step) => (step.Incomplete ? null : step.perSecond),
+    format: rate,
+    scale: 1,
+  },
   {
     title: "Failures",
     tone: "bad",
@@ -41,6 +47,9 @@ const SERIES = [
 
 /** @param {string | null} moment */
 const unixSeconds = (moment) => (moment ? Date.parse(moment) / 1000 : 0);
+
+/** @param {string} at As in the URL: empty, Unix seconds, or RFC 3339. */
+const toUnix = (at) => (/^\d*$/.test(at) ? at : String(unixSeconds(at)));
 
 /** @param {(at: string) => unknown} pick Gets the chosen moment in Unix seconds, or "" for the present. */
 export function historyChart(pick) {
@@ -135,7 +144,12 @@ export function historyChart(pick) {
   async function update({ HistorySince, HistoryUntil }, service, at) {
     const wanted = `${service} ${HistoryUntil}`;
     if (wanted !== loaded) await load(service);
-    [since, until, loaded, chosen] = [unixSeconds(HistorySince), unixSeconds(HistoryUntil), wanted, at()];
+    [since, until, loaded, chosen] = [
+      unixSeconds(HistorySince),
+      unixSeconds(HistoryUntil),
+      wanted,
+      toUnix(at()),
+    ];
     subject = service ? `Calls to ${service}` : "All calls";
     slider.disabled = !until;
     slider.min = String(since);
@@ -181,7 +195,8 @@ function caption(subject, steps, seconds) {
   if (!steps) return "";
   if (!steps.length) return "The leader has no history yet";
   const span = seconds < HOUR_S - 60 ? duration(seconds) : "hour";
-  return `${subject} in the last ${span}${runs(steps).length > 1 ? "; shaded times have no figures" : ""}`;
+  const hasGaps = runs(steps).length > 1 || steps.some((step) => step.Incomplete);
+  return `${subject} in the last ${span}${hasGaps ? "; reports are missing for shaded times" : ""}`;
 }
 
 /**
@@ -219,13 +234,14 @@ function plot({ title, tone, value, format, scale }, steps, [since, until], poin
       svg("path", { class: "curve", d: line }),
     ];
   });
-  const ends = [since, ...runs(steps).flatMap((run) => [run[0].start, run[run.length - 1].end]), until];
+  const complete = runs(steps.filter((step) => !step.Incomplete));
+  const ends = [since, ...complete.flatMap((run) => [run[0].start, run[run.length - 1].end]), until];
   const gaps = ends.map((start, at) => {
     const width = at % 2 ? 0 : ends[at + 1] - start;
     return width > STEP_S / 2 && svg("rect", { class: "gap", x: start - since, width, height: HEIGHT });
   });
   const highest = peak && level(peak) > 0 && format(level(peak));
-  const label = `${title}: ${highest ? `at most ${highest}, at ${clock(peak.Time)}` : "none"}`;
+  const label = `${title}: ${highest ? `at most ${highest}, at ${clock(peak.Time)}` : complete.length ? "none" : "unknown"}`;
   const frame = { viewBox: `0 0 ${until - since || 1} ${HEIGHT}`, preserveAspectRatio: "none" };
   return [
     svg("svg", { class: tone, role: "img", "aria-label": label, ...frame, ...pointer }, gaps, curves, cursor),

@@ -4,6 +4,7 @@ import { get, path, unless } from "./api.js";
 import { LIST_POLL_MS } from "./catalog.js";
 import { h } from "./dom.js";
 import { clock } from "./format.js";
+import { moment } from "./moment.js";
 import { isSick, stateBadge } from "./traffic.js";
 import { health } from "./widgets.js";
 
@@ -13,15 +14,14 @@ import { health } from "./widgets.js";
 /** @typedef {Figures & Verdict & Onset & Seen & {Node: string, ID: string, Status: string}} Measured */
 /** @typedef {Figures & {Source: string, Route: string, Target: string, State: string}} Route */
 /** @typedef {Figures & {Method: string, State: string}} Method */
-/** @typedef {Coverage & Figures & {Instances: Measured[], Routes: Route[], Methods: Method[]}} Detail */
+/** @typedef {Coverage & Figures & {Instances: Measured[], Routes: Route[], Methods: Method[], Known: boolean, Similar: string}} Detail */
 
 /**
- * A service's figures by instance, route and method. Null if they are forbidden or missing.
+ * A service's figures by instance, route and method, at the chosen time. Null if they are forbidden or missing.
  * @param {string} name
- * @param {import("./api.js").Query} [query]
  * @returns {Promise<Detail | null>}
  */
-export const serviceDetail = (name, query) => unless([403, 404], get(path`mesh/service/${name}`, query));
+export const serviceDetail = (name) => unless([403, 404], get(path`mesh/service/${name}`, moment()));
 
 /** @param {Route} route A TCP connection takes no route. */
 export const routeName = (route) => route.Route || "direct";
@@ -52,6 +52,14 @@ export async function watchSick(page) {
 export function instanceBadge(status, calls) {
   return status !== "critical" && calls && isSick(calls) ? stateBadge(calls) : health(status || "gone");
 }
+
+/**
+ * An instance's state at the time of `coverage`. Its checks have no past.
+ * @param {Coverage} coverage
+ * @param {Measured} calls
+ */
+export const measuredBadge = (coverage, calls) =>
+  coverage.Live ? instanceBadge(calls.Status, calls) : stateBadge(calls);
 
 /**
  * What is wrong with an instance's calls, and since when. A busy instance is healthy, but gets a line too.

@@ -4,6 +4,8 @@ import { ApiError, queryString } from "./api.js";
 import { setTitle } from "./cluster.js";
 import { byId, h, nodes, redraw } from "./dom.js";
 import { clock, messageOf } from "./format.js";
+import { forgetHidden } from "./hidden.js";
+import { moment, retimeLinks, showMoment } from "./moment.js";
 import { Poll } from "./poll.js";
 import { sessionEnd } from "./session.js";
 
@@ -17,6 +19,8 @@ const POLL_MS = 2000;
 export class Page {
   name = location.pathname.slice(BASE.pathname.length);
   query = new URLSearchParams(location.search);
+  /** Whether the page shows the time in its URL. Most pages show the present. */
+  showsPast = false;
   #visit = new AbortController();
   /** Aborts when the user leaves. */
   signal = this.#visit.signal;
@@ -34,11 +38,19 @@ export class Page {
     return this.query.get(name) ?? "";
   }
 
+  /** The chosen time, for a request. The page then counts as one that shows it. */
+  useMoment() {
+    this.showsPast = true;
+    showMoment(this);
+    return moment();
+  }
+
   /** @param {...Child} children */
   show(...children) {
     if (this.signal.aborted) return;
     byId("page").replaceChildren(...nodes(children));
     setTitle(document.querySelector("h1")?.textContent ?? this.name);
+    showMoment(this);
   }
 
   /**
@@ -52,6 +64,9 @@ export class Page {
       else this.query.delete(name);
     }
     history.replaceState(null, "", location.pathname + (this.query.size ? `?${this.query}` : ""));
+    if (!("at" in state || "window" in state)) return;
+    retimeLinks(BASE.href);
+    showMoment(this);
   }
 
   /**
@@ -79,6 +94,8 @@ export class Page {
 
   close() {
     this.#visit.abort();
+    forgetHidden();
+    redraw(byId("moment"));
     redraw(byId("banner"));
     for (const dialog of document.querySelectorAll("dialog")) dialog.close();
   }
@@ -96,11 +113,12 @@ export class Page {
 }
 
 /**
+ * The address of a page, at the time that the user has chosen.
  * @param {string} page
  * @param {Query} [query]
  */
-function href(page, query = {}) {
-  return `./${page}${queryString(query)}`;
+export function href(page, query = {}) {
+  return `./${page}${queryString({ ...query, ...moment() })}`;
 }
 
 /**
@@ -113,7 +131,7 @@ export function link(page, query, ...children) {
 }
 
 /**
- * Links to a page's tabs. The links drop all query parameters except `name`.
+ * Links to a page's tabs. The links drop all query parameters except `name` and the time.
  * @param {Page} page
  * @param {Record<string, string>} titles
  */

@@ -37,12 +37,21 @@ export function endSession(error) {
   session.abort(error);
 }
 
+/** @type {ReturnType<typeof identity> | undefined} */
+let asked;
+const knownAccount = () => (asked ??= identity());
+
+/** Whether access control is on, and nobody is signed in. */
+export async function isAnonymous() {
+  return key === null && Boolean((await knownAccount())?.ACLs);
+}
+
 /** Shows who is signed in. "Sign out" needs no server, so a bad session cannot lock the user out. */
 export function accountPanel() {
   const name = h("div", { class: "muted" });
   const panel = h("div", { class: "stack" }, name, key !== null && button("Sign out", signOut));
   sessionEnd.onabort = () => redraw(name);
-  identity().then((account) => {
+  knownAccount().then((account) => {
     if (!account || sessionEnd.aborted) return;
     if (!account.ACLs) name.append("Access control is off");
     else if (key !== null) name.append(account.Description || `Token ${account.AccessorID.slice(0, 8)}`);

@@ -2,6 +2,7 @@
 
 import { h } from "./dom.js";
 import { bytes, clock, count, millis, percent, rate, withLocalTimes } from "./format.js";
+import { present } from "./moment.js";
 import { link } from "./router.js";
 import { badge, notice } from "./widgets.js";
 
@@ -31,14 +32,14 @@ import { badge, notice } from "./widgets.js";
  */
 /** @typedef {{Kind: string, Name: string, Source: string, Destination: string, Action: string}} Rule */
 /** @typedef {{State: string, Why: string}} Verdict */
-/** @typedef {Figures & Verdict & {Source: string, Destination: string, Rule: Rule | null}} Edge */
+/** @typedef {Figures & Verdict & {Source: string, Destination: string, Rule: Rule | null, Forbidden: number}} Edge */
 /** @typedef {{Origin?: boolean, FailingOperation?: string, FailingSince?: string | null}} Onset */
 /** @typedef {{Node: string, ID: string, State: string}} SickInstance Its checks pass. */
-/** @typedef {{Instances: number, Passing: number, SickInstances?: SickInstance[]}} Census */
+/** @typedef {{Instances: number, Healthy: number, InstancesHidden: boolean, SickInstances?: SickInstance[]}} Census */
 /** @typedef {Figures & Verdict & Onset & Census & {Name: string}} Service */
 /**
  * @typedef {Record<"Window" | "Since" | "Until", string> & Record<"HistorySince" | "HistoryUntil", string | null> &
- * {Notes: string[]}} Coverage
+ * {Notes: string[], Live: boolean, Measured: boolean}} Coverage
  */
 /** @typedef {Coverage & {Services: Service[], Edges: Edge[]}} Graph */
 
@@ -68,10 +69,20 @@ export const rank = (subject) => Object.keys(TONES).indexOf(subject.State) - (su
 export const isSick = (subject) => !["ok", "idle", "unknown"].includes(subject.State);
 
 /**
- * The instances that pass their checks and serve their calls.
+ * How many instances pass their checks and serve their calls.
  * @param {Census} census
  */
-export const healthy = (census) => census.Passing - (census.SickInstances?.length ?? 0);
+export function healthyInstances({ Healthy, Instances, InstancesHidden }) {
+  if (!InstancesHidden) return `${Healthy} of ${Instances}`;
+  const reason = h(
+    "small",
+    { class: "remark muted" },
+    `${Instances ? "more are hidden: " : ""}needs node:read`,
+  );
+  return [Instances ? `${Healthy} of ${Instances}` : "hidden", reason];
+}
+
+export const healthyTitle = () => present("Healthy instances");
 
 /**
  * The share of the calls that failed or were given up.
@@ -97,10 +108,18 @@ export const stateBadge = (subject) => badge(TONES[subject.State], subject.State
  * The server's notes about gaps in its figures.
  * @param {{Notes: string[]} | null} response
  */
-export const notes = (response) => response?.Notes.map((note) => notice("info", withLocalTimes(note)));
+export const notes = (response) =>
+  Boolean(response?.Notes.length) &&
+  notice(
+    "info",
+    response?.Notes.map((note) => h("div", {}, withLocalTimes(note))),
+  );
+
+/** @param {string} name Plaintext callers and hidden services have a name in brackets, and no page. */
+export const isService = (name) => !/^\((plaintext|hidden )/.test(name);
 
 /** @param {string} name */
-export const serviceLink = (name) => (name.startsWith("(plaintext") ? name : link("service", { name }, name));
+export const serviceLink = (name) => (isService(name) ? link("service", { name }, name) : name);
 
 /**
  * @param {string} title
@@ -193,4 +212,9 @@ export function ruleLink({ Rule: rule, Source, Destination }) {
 export const STATE_COLUMN = { title: "State", value: rank, cell: stateBadge };
 
 /** @type {Column<Edge>[]} */
-export const EDGE_COLUMNS = [STATE_COLUMN, ...FIGURES, { title: "Rule", cell: ruleLink }];
+export const EDGE_COLUMNS = [
+  STATE_COLUMN,
+  { title: "Forbidden calls", numeric: true, optional: true, value: (edge) => edge.Forbidden },
+  ...FIGURES,
+  { title: "Rule", cell: ruleLink },
+];

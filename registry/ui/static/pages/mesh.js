@@ -4,6 +4,7 @@ import { get } from "../lib/api.js";
 import { h, redraw } from "../lib/dom.js";
 import { searchBox } from "../lib/form.js";
 import { count, plural } from "../lib/format.js";
+import { isPartial } from "../lib/hidden.js";
 import { link } from "../lib/router.js";
 import { table } from "../lib/table.js";
 import { EDGE_COLUMNS, notes, TONES } from "../lib/traffic.js";
@@ -23,10 +24,14 @@ const READABLE = 0.9; // a small picture may shrink to this scale
 const WHY_EMPTY = {
   "no-services": "No service is registered yet. Start one with `weft run`.",
   "no-calls": "No sidecar reported a call in this time. Tick “Idle services” to see the services.",
-  "no-match": "No service has such a name.",
-  "no-rights": "Your token may not read any service that made or took calls.",
+  "no-reports": "Reports are missing for this time, so its calls are unknown.",
+  "no-match": "No service that your token may read has such a name.",
+  "no-rights": "Your token may not read any service of this mesh.",
   "no-history": "The leader has no figures for this time. It keeps the last hour.",
 };
+
+const NO_VISIBLE_CALLS =
+  "The services that your token may read had no call in this time. Tick “Idle services” to see them.";
 
 /** @param {Page} page */
 export default async function mesh(page) {
@@ -40,7 +45,7 @@ export default async function mesh(page) {
   const slider = timeline(page);
   /** @type {import("../lib/table.js").Column<Arrow>[]} */
   const columns = [{ title: "Edge", value: (edge) => edge.Name, cell: details.selector }, ...EDGE_COLUMNS];
-  const list = table({ label: "Edges", empty: "These services made no calls.", columns });
+  const list = table({ label: "Edges", empty: "No call of these services was reported.", columns });
 
   /** @param {string} id Of a box or an edge; empty for none. */
   async function select(id) {
@@ -51,9 +56,10 @@ export default async function mesh(page) {
 
   async function draw() {
     const asTable = page.param("table");
-    redraw(totals, summary(picture));
+    redraw(totals, !picture.Empty && summary(picture));
+    redraw(scope, about());
     redraw(remarks, notes(picture));
-    redraw(stage, picture.Empty ? empty(WHY_EMPTY[picture.Empty]) : (asTable ? list : drawing).element);
+    redraw(stage, picture.Empty ? empty(whyEmpty(picture)) : (asTable ? list : drawing).element);
     stage.style.setProperty(
       "--picture-height",
       `${picture.Small && !asTable ? picture.Height * READABLE : 0}px`,
@@ -65,12 +71,17 @@ export default async function mesh(page) {
   }
 
   const focus = page.param("focus");
-  const about = focus
-    ? [`The callers and upstreams of ${focus}. `, link("mesh", {}, "Show the whole mesh")]
-    : "Who calls whom, as the sidecars report it.";
+  const scope = h("span", {}, about());
+
+  function about() {
+    if (!focus) return "Who calls whom, as the sidecars report it.";
+    const whole = link("mesh", { select: page.param("select") }, "Show the whole mesh");
+    return [`The callers and upstreams of ${focus}. `, whole];
+  }
+
   const search = searchBox(page, "Search services", () => page.refresh().then(drawing.fit));
   page.show(
-    heading("Mesh", { about, actions: totals }),
+    heading("Mesh", { about: scope, actions: totals }),
     remarks,
     h(
       "div",
@@ -93,10 +104,11 @@ export default async function mesh(page) {
     ),
   );
   await page.poll(async () => {
-    const [search, at, window, idle] = ["q", "at", "window", "idle"].map((key) => page.param(key).trim());
+    const search = page.param("q").trim();
+    const idle = page.param("idle");
     // Rounding the width lets more tabs share the leader's cached response.
     const width = picture?.Small !== false && stage.clientWidth - (stage.clientWidth % WIDTH_STEP);
-    picture = connect(await get("mesh/picture", { focus, search, at, window, idle, width }));
+    picture = connect(await get("mesh/picture", { focus, search, idle, width, ...page.useMoment() }));
     await draw();
   });
 }
@@ -114,6 +126,10 @@ function toggle(page, name, label) {
   };
   return h("label", { class: "toggle" }, box, label);
 }
+
+/** @param {Picture} picture */
+const whyEmpty = (picture) =>
+  picture.Empty === "no-calls" && isPartial(picture) ? NO_VISIBLE_CALLS : WHY_EMPTY[picture.Empty];
 
 /** @param {Picture} picture */
 function summary({ Totals: totals }) {

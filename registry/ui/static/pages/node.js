@@ -89,7 +89,7 @@ function instanceTable() {
 function checkTable() {
   return table({
     label: "Checks",
-    empty: "This node has no check.",
+    empty: "This node has no check that your token may read.",
     columns: [
       {
         title: "Check",

@@ -2,6 +2,7 @@
 
 import { get } from "../lib/api.js";
 import { plural } from "../lib/format.js";
+import { absent } from "../lib/hidden.js";
 import { watchSick } from "../lib/instances.js";
 import { link } from "../lib/router.js";
 import { table } from "../lib/table.js";
@@ -15,6 +16,8 @@ const SEVERITY = ["passing", "warning", "critical"];
 
 /** @param {Page} page */
 export default async function nodes(page) {
+  /** @type {Summary[]} */
+  let rows = [];
   const list = table({
     label: "Nodes",
     empty: "Your token may read no node. It needs node:read.",
@@ -36,15 +39,14 @@ export default async function nodes(page) {
         title: "Instances",
         value: failing,
         order: (node) => -failing(node),
-        cell: (node) => instances(node.Instances),
+        cell: (node) => (node.Instances.Total ? instances(node.Instances) : absent(rows, "none")),
       },
     ],
   });
   page.show(heading("Nodes", { about: "The machines of this datacenter." }), list.element);
   const sickOn = await watchSick(page);
   await page.poll(async () => {
-    /** @type {Summary[]} */
-    const rows = await get("internal/ui/node-summaries");
+    rows = await get("internal/ui/node-summaries");
     for (const row of rows) row.Instances.Passing -= sickOn(row.Node).length;
     list.update(rows.sort((a, b) => severity(b) - severity(a) || failing(b) - failing(a)));
   });
@@ -58,7 +60,6 @@ const failing = (row) => row.Instances.Total - row.Instances.Passing;
 
 /** @param {Counts} counts */
 function instances({ Total, Passing, Critical }) {
-  if (!Total) return "none";
   const tone = Critical ? "bad" : Passing < Total ? "warn" : "good";
   return badge(tone, `${Passing} of ${plural(Total, "instance")} healthy`);
 }

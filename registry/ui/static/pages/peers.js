@@ -6,6 +6,7 @@ import { confirm, dialog } from "../lib/dialog.js";
 import { h, redraw } from "../lib/dom.js";
 import { field } from "../lib/form.js";
 import { duration, messageOf, millis } from "../lib/format.js";
+import { absent } from "../lib/hidden.js";
 import { may } from "../lib/rights.js";
 import { offerOverride } from "../lib/refusals.js";
 import { link } from "../lib/router.js";
@@ -24,10 +25,12 @@ const INHERIT = "Inherit these rules";
 /** @param {Page} page */
 export default async function peers(page) {
   const [mayRead, mayWrite] = await Promise.all([may("peering", "", "read"), may("peering", "", "write")]);
+  /** @type {object[]} */
+  let listed = [];
   const [actions, peerings, gateways] = [
     h("div", { class: "row" }),
     h("div", { class: "stack" }),
-    gatewayTable(),
+    gatewayTable(() => listed),
   ];
   page.show(
     heading("Peers and gateways", { about: "Where calls enter and leave this cluster.", actions }),
@@ -44,7 +47,7 @@ export default async function peers(page) {
       redraw(
         peerings,
         rows.length
-          ? rows.map((peering) => peer(page, peering, mayWrite))
+          ? rows.map((peering) => peer(page, peering, mayWrite, () => absent(rows, "nothing")))
           : card("Peers", empty("This cluster has no peer.")),
       );
       redraw(
@@ -61,14 +64,15 @@ export default async function peers(page) {
   }
 
   async function drawGateways() {
-    gateways.update(await get("internal/ui/services", { filter: 'Service.Kind matches "-gateway$"' }));
+    listed = await get("internal/ui/services", { filter: 'Service.Kind matches "-gateway$"' });
+    gateways.update(listed);
   }
 
   await Promise.all([page.poll(drawPeers), page.poll(drawGateways, POLL_MS)]);
 }
 
-/** @type {(page: Page, peering: any, mayWrite: boolean) => HTMLElement} */
-function peer(page, { Name, State, Remote, StreamStatus, Link, ModifyIndex }, mayWrite) {
+/** @type {(page: Page, peering: any, mayWrite: boolean, nothing: () => HTMLElement | string) => HTMLElement} */
+function peer(page, { Name, State, Remote, StreamStatus, Link, ModifyIndex }, mayWrite, nothing) {
   const shared = Link.SharedRoles;
   return card(
     `Peer ${Name}`,
@@ -83,8 +87,8 @@ function peer(page, { Name, State, Remote, StreamStatus, Link, ModifyIndex }, ma
       ["Age of its data", Link.AgeSeconds !== null && duration(Link.AgeSeconds)],
       ["Round trip", Link.RoundTripMs !== null && millis(Link.RoundTripMs)],
       ["Its healthy gateways", Link.Gateways],
-      ["Imported", tags(StreamStatus.ImportedServices) ?? "nothing"],
-      ["Exported", tags(StreamStatus.ExportedServices) ?? "nothing"],
+      ["Imported", tags(StreamStatus.ImportedServices) ?? nothing()],
+      ["Exported", tags(StreamStatus.ExportedServices) ?? nothing()],
       ["Shared roles", shared && `${shared.Imported} imported, ${shared.Exported} exported`],
       ["Exported, not allowed", tags(Link.ExportedNotAllowed)],
       ["Allowed, not exported", tags(Link.AllowedNotExported)],
@@ -160,10 +164,11 @@ function remove(page, name, cas) {
   );
 }
 
-function gatewayTable() {
+/** @param {() => object} answer The list that the table shows. */
+function gatewayTable(answer) {
   return table({
     label: "Gateways",
-    empty: "No gateway is registered that your token may read. Start one with weft gateway.",
+    empty: "No gateway is registered that your token may read.",
     columns: [
       {
         title: "Name",
@@ -182,7 +187,7 @@ function gatewayTable() {
         title: "Services",
         numeric: true,
         value: (service) => service.GatewayConfig.AssociatedServiceCount,
-        cell: (service) => servicesBehind(service),
+        cell: (service) => servicesBehind(service) || absent(answer(), "0"),
       },
     ],
   });

@@ -3,6 +3,7 @@
 import { get } from "../lib/api.js";
 import { h, redraw } from "../lib/dom.js";
 import { count } from "../lib/format.js";
+import { isPartial } from "../lib/hidden.js";
 import { link } from "../lib/router.js";
 import { table } from "../lib/table.js";
 import { badge, code, heading, notice, stats, time } from "../lib/widgets.js";
@@ -25,7 +26,7 @@ export default async function sidecars(page) {
   const summary = h("div", { class: "stack" });
   const list = table({
     label: "Sidecars",
-    empty: "No sidecar is registered that your token may read. Start one with weft run.",
+    empty: "No sidecar is registered that your token may read. It needs service:read and node:read.",
     search: page,
     columns: [
       { title: "Instance", value: (sidecar) => sidecar.Instance },
@@ -60,10 +61,16 @@ export default async function sidecars(page) {
   page.show(heading("Sidecars", { about }), summary, list.element);
   await page.poll(async () => {
     /** @type {{Proxies: Sidecar[], Silent: string[]}} */
-    const { Proxies, Silent } = await get("mesh/proxies");
+    const answer = await get("mesh/proxies");
+    const { Proxies, Silent } = answer;
+    const isWhole = !isPartial(answer) && !Silent.length;
+    const totals = STATES.map((name) => ({
+      name,
+      total: Proxies.filter((sidecar) => sidecar.State === name).length,
+    }));
     redraw(
       summary,
-      stats(STATES.map((name) => [name, count(Proxies.filter((sidecar) => sidecar.State === name).length)])),
+      stats(totals.filter(({ total }) => total || isWhole).map(({ name, total }) => [name, count(total)])),
       Silent.length > 0 &&
         notice("warn", `These servers do not answer, so their sidecars are missing: ${Silent.join(", ")}.`),
       versions(Proxies),

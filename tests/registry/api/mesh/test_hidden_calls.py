@@ -95,7 +95,12 @@ async def test_intention_of_a_hidden_caller_is_not_named(owner, status):
 
 @pytest.mark.parametrize(("check", "state"), [("passing", "idle"), ("critical", "down")])
 async def test_hidden_instances_are_called_hidden_and_count_for_the_state(owner, check, state):
-    definition = {"Name": "shop", "Port": 80, "Check": {"TTL": "1h", "Status": check}}
+    definition = {
+        "Name": "shop",
+        "Port": 80,
+        "Check": {"TTL": "1h", "Status": check},
+        "Connect": {"Native": True},
+    }
     await owner.arrange("/v1/agent/service/register", definition)
     (shop,) = (await owner.get("graph?service=shop"))["Services"]
     assert pick(shop, "State", "Instances", "InstancesHidden") == (state, 0, True)

@@ -158,6 +158,13 @@ async def test_past_keeps_its_states_and_causes_after_the_repair(mesh):
     assert await story() == before
 
 
+async def test_service_without_a_sidecar_is_unknown_and_not_idle(mesh):
+    await mesh.client.register({"Name": "plain", "Port": 80})
+    await mesh.runs(25)
+    found = await mesh.get("service/plain")
+    assert pick(found, "State", "Why") == ("unknown", "it has no sidecar, so nothing counts its calls")
+
+
 async def test_name_is_known_by_an_instance_an_entry_or_a_call(mesh):
     await mesh.sidecar("payments")
     await mesh.client.put("/v1/config", {"Kind": "service-defaults", "Name": "virtual", "Protocol": "http"})

@@ -88,7 +88,8 @@ export function matrix(page, edit) {
       columns.shown.map((destination) => may("intention", destination, "read")),
     );
     if (drawing !== drawings) return;
-    if (!sources.length || !destinations.length) return redraw(body, empty("No service has such a name."));
+    if (!sources.length || !destinations.length)
+      return redraw(body, empty("No service that your token may read has such a name."));
 
     const head = h(
       "tr",

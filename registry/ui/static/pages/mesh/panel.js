@@ -2,13 +2,13 @@
 
 import { canaryBadge, listCanaries, reasonOf } from "../../lib/canaries.js";
 import { h, redraw } from "../../lib/dom.js";
+import { isPartial } from "../../lib/hidden.js";
 import { count, millis, percent, plural, rate } from "../../lib/format.js";
-import { instanceBadge, routeName, serviceDetail, trouble } from "../../lib/instances.js";
+import { measuredBadge, routeName, serviceDetail, trouble } from "../../lib/instances.js";
 import { may } from "../../lib/rights.js";
 import { link } from "../../lib/router.js";
 import {
   figurePairs,
-  healthy,
   isSick,
   lostShare,
   onset,
@@ -68,16 +68,21 @@ export function panel(page, select) {
    * @param {Picture} picture
    * @param {HTMLElement[]} stuck
    */
-  function attention({ Boxes, Edges }, stuck) {
-    const boxes = Boxes.filter((box) => box.Origin || box.State === "down" || healthy(box) < box.Instances);
+  function attention(picture, stuck) {
+    const { Boxes, Edges, Live } = picture;
+    const boxes = Boxes.filter(
+      (box) =>
+        box.Origin ||
+        box.State === "down" ||
+        box.SickInstances?.length ||
+        (Live && box.State === "degraded" && box.InstancesHidden) ||
+        (Live && box.Healthy < box.Instances),
+    );
     const parts = [...boxes, ...Edges.filter(isSick)].sort((a, b) => urgency(a) - urgency(b));
-    const calm = Edges.length
-      ? notice("good", "No edge is failing or denied.")
-      : notice("idle", "No calls were measured.");
     return [
       h("h2", {}, "Needs attention"),
       stuck.length > 0 && h("ul", { class: "findings" }, stuck),
-      parts.length ? list(parts) : !stuck.length && calm,
+      parts.length ? list(parts) : !stuck.length && calm(picture),
     ];
   }
 
@@ -106,15 +111,20 @@ export function panel(page, select) {
    * @param {Picture} picture
    */
   async function boxDetails(box, picture) {
+    const edges = [
+      h("h3", {}, "Edges"),
+      list(picture.Edges.filter((edge) => edge.from === box || edge.to === box)),
+    ];
+    if (box.Kind === "hidden") return edges;
     if (box.Kind === "folded") {
       return [
         h("p", {}, "These are the worst. Search to find the others."),
-        tags(box.Members.map((focus) => link("mesh", { focus, at: page.param("at") }, focus))),
+        tags(box.Members.map((focus) => link("mesh", { focus, select: focus }, focus))),
       ];
     }
-    const detail = await serviceDetail(box.Name, { at: page.param("at"), window: page.param("window") });
+    const detail = await serviceDetail(box.Name);
     const instances = detail?.Instances.map((instance) =>
-      brief(instance.ID, instanceBadge(instance.Status, instance), instance, trouble(instance)),
+      brief(instance.ID, measuredBadge(picture, instance), instance, trouble(instance)),
     );
     const routes = detail?.Methods.length
       ? detail.Methods.map((method) => brief(method.Method, stateBadge(method), method))
@@ -124,14 +134,15 @@ export function panel(page, select) {
     return [
       onset(box) && h("strong", { class: "onset bad" }, onset(box)),
       section("Instances", instances),
+      box.InstancesHidden &&
+        h("small", { class: "muted" }, "Your token needs node:read to see all its instances."),
       facts([
         ["Service", serviceLink(box.Name)],
         ...(detail ? figurePairs(detail) : [["Requests", rate(box.RequestsPerSecond)]]),
       ]),
-      link("mesh", { focus: box.Name, at: page.param("at") }, "Show only its neighbours"),
+      link("mesh", { focus: box.Name, select: box.ID }, "Show only its neighbours"),
       section(detail?.Methods.length ? "Methods" : "Routes", routes),
-      h("h3", {}, "Edges"),
-      list(picture.Edges.filter((edge) => edge.from === box || edge.to === box)),
+      edges,
     ];
   }
 
@@ -150,14 +161,16 @@ export function panel(page, select) {
       ];
     }
     const { Source: source, Destination: name } = edge;
+    const about = facts([
+      ["Rule", ruleLink(edge)],
+      ...figures,
+      ["Caller", serviceLink(source)],
+      ["Upstream", serviceLink(name)],
+    ]);
+    if (edge.from.Kind === "hidden" || edge.to.Kind === "hidden") return about;
     const [mayEdit, rights] = await Promise.all([may("intention", name, "write"), serviceRights(name)]);
     return [
-      facts([
-        ["Rule", ruleLink(edge)],
-        ...figures,
-        ["Caller", serviceLink(source)],
-        ["Upstream", serviceLink(name)],
-      ]),
+      about,
       mayEdit && rights.local && button("Edit intention", () => editIntention(page, source, name), "primary"),
       rights.explain && link("service", { name, tab: "explain", source }, "Explain a request"),
       rights.tap && link("service", { name, tab: "tap", source }, "Tap these calls"),
@@ -207,6 +220,19 @@ async function stuckCanaries() {
       h("small", { class: "muted" }, reasonOf(canary)),
     );
   });
+}
+
+/**
+ * What to say if nothing needs attention.
+ * @param {Picture} picture
+ */
+function calm(picture) {
+  const edge = isPartial(picture) ? "edge that your token may read" : "edge";
+  if (picture.Edges.length) return notice("good", `No ${edge} is failing or denied.`);
+  return notice(
+    "idle",
+    picture.Measured ? `No ${edge} is known for this time.` : "Reports are missing for this time.",
+  );
 }
 
 /**

@@ -7,7 +7,7 @@ import { rank } from "../../lib/traffic.js";
 /** @typedef {{X: number, Y: number, Width: number, Height: number, Column: number}} Place */
 /** @typedef {Census & Onset & {RequestsPerSecond: number}} Load */
 /** @typedef {Verdict & {ID: string, Name: string, Count: number}} Part */
-/** @typedef {Part & Place & Load & {Kind: "service" | "folded", Match: boolean, Members: string[]}} Box */
+/** @typedef {Part & Place & Load & {Kind: "service" | "folded" | "hidden", Match: boolean, Members: string[]}} Box */
 /** @typedef {Part & Edge & {Path: string, LabelX: number, LabelY: number, from: Box, to: Box}} Arrow */
 
 /**

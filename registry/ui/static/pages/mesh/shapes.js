@@ -2,7 +2,8 @@
 
 import { svg } from "../../lib/dom.js";
 import { bytes, count, millis, percent, plural, rate } from "../../lib/format.js";
-import { healthy, isSick, lostShare, TONES } from "../../lib/traffic.js";
+import { moment } from "../../lib/moment.js";
+import { isSick, lostShare, TONES } from "../../lib/traffic.js";
 import { SHAPES } from "../../lib/widgets.js";
 
 /** @import { Arrow, Box } from "./picture.js" */
@@ -75,6 +76,7 @@ function caption(edge) {
   const { State: state, RequestsPerSecond: perSecond } = edge;
   const open = edge.Open > 0 && `${count(edge.Open)} open`;
   if (TONES[state] === "denied") return [state, (!perSecond && open) || rate(perSecond)];
+  if (state === "forbidden") return [state, `${count(edge.Forbidden)} passed`];
   if (isSick(edge)) {
     if (lostShare(edge)) return [state, percent(lostShare(edge))];
     return [state, edge.Waiting ? `${count(edge.Waiting)} waiting` : "no answer"];
@@ -106,15 +108,24 @@ export function boxShapes(box) {
   const { X: x, Y: y, Width: width, Height: height } = box;
   const middle = y + height / 2;
   const room = width - 44;
-  const instances =
-    box.Instances && box.Kind !== "folded" ? ` · ${healthy(box)}/${box.Instances} healthy` : "";
   return [
     svg("rect", { x, y, width, height, rx: 10 }),
     svg("circle", { cx: x + 20, cy: middle, r: 12 }),
     mark(box.State, x + 20, middle),
-    line(shorten(box.Name, room), "name", x + 38, middle - 3, room),
-    line(box.Origin ? "failures begin here" : box.State + instances, "plain", x + 38, middle + 13, room),
+    line(box.Kind === "hidden" ? bare(box.Name) : shorten(box.Name, room), "name", x + 38, middle - 3, room),
+    line(summary(box), "plain", x + 38, middle + 13, room),
   ];
+}
+
+/** @param {string} name Such as "(hidden callers)", which is too long for a box. */
+const bare = (name) => name.slice("(hidden ".length, -1);
+
+/** @param {Box} box */
+function summary(box) {
+  if (box.Kind === "hidden") return "hidden from you";
+  if (box.Origin) return "failures begin here";
+  const hasCensus = box.Instances && !box.InstancesHidden && box.Kind === "service" && !moment().at;
+  return hasCensus ? `${box.State} · ${box.Healthy}/${box.Instances} healthy` : box.State;
 }
 
 /**

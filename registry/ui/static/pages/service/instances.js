@@ -1,12 +1,12 @@
 /** The table of a service's instances, with their health checks and call outcomes. */
 
-import { h } from "../../lib/dom.js";
+import { h, redraw, stateful } from "../../lib/dom.js";
 import { plural } from "../../lib/format.js";
 import { instanceBadge, trouble } from "../../lib/instances.js";
 import { link } from "../../lib/router.js";
 import { compare, table } from "../../lib/table.js";
-import { FIGURES, isSick, rank } from "../../lib/traffic.js";
-import { badge, code, health, tags } from "../../lib/widgets.js";
+import { FIGURES, isSick, rank, stateBadge } from "../../lib/traffic.js";
+import { badge, code, empty, health, tags } from "../../lib/widgets.js";
 
 /** @import { Measured } from "../../lib/instances.js" */
 /** @import { Column } from "../../lib/table.js" */
@@ -30,6 +30,27 @@ import { badge, code, health, tags } from "../../lib/widgets.js";
 
 const STATUSES = ["critical", "warning", "passing"];
 
+/** @type {Column<Row>[]} */
+const LIVE_COLUMNS = [
+  {
+    title: "Health",
+    value: order,
+    cell: (row) => [instanceBadge(row.Status, row.calls), trouble(row.calls)],
+  },
+  ...FIGURES,
+  { title: "Checks", cell: (row) => row.entry && checks(row.entry) },
+];
+/** @type {Column<Row>[]} */
+const PAST_COLUMNS = [
+  {
+    title: "Calls",
+    value: pastOrder,
+    cell: ({ calls }) => (calls ? [stateBadge(calls), trouble(calls)] : "not reported"),
+  },
+  ...FIGURES,
+  { title: "Checks now", cell: (row) => (row.entry ? checks(row.entry) : "deregistered") },
+];
+
 /** @param {boolean} isLocal A peer's nodes have no page. */
 export function instanceTable(isLocal) {
   /** @param {Row} row */
@@ -48,39 +69,53 @@ export function instanceTable(isLocal) {
       ]),
     entry && exposure(entry),
   ];
-  /** @type {Column<Row>[]} */
-  const columns = [
-    { title: "Instance", value: (row) => `${row.ID} ${row.Node}`, cell: about },
-    {
-      title: "Health",
-      value: order,
-      cell: (row) => [instanceBadge(row.Status, row.calls), trouble(row.calls)],
-    },
-    ...FIGURES,
-    { title: "Checks", cell: (row) => row.entry && checks(row.entry) },
-  ];
-  const list = table({
+  /** @type {Column<Row>} */
+  const name = { title: "Instance", value: (row) => `${row.ID} ${row.Node}`, cell: about };
+  const live = table({
     label: "Instances",
-    columns,
-    empty: "No instance is registered on a node that your token may read.",
+    columns: [name, ...LIVE_COLUMNS],
+    empty: "No instance is registered.",
   });
+  const past = table({
+    label: "Instances",
+    columns: [name, ...PAST_COLUMNS],
+    empty: "No instance is registered now, and no call to one is known for this time.",
+  });
+  const element = stateful(h("div"));
 
   /**
    * @param {Instance[]} registered
    * @param {Instance[]} sidecars
    * @param {Measured[]} measured
+   * @param {boolean} isLive
+   * @param {boolean} areHidden Whether the service has instances that the token may not read.
    */
-  function update(registered, sidecars, measured) {
+  function update(registered, sidecars, measured, isLive, areHidden) {
     /** @type {Map<string, Row>} */
     const rows = new Map(measured.map((calls) => [`${calls.Node}/${calls.ID}`, { ...calls, calls: calls }]));
     for (const entry of withSidecarChecks(registered, sidecars)) {
       const [Node, ID] = [entry.Node.Node, entry.Service.ID];
       rows.set(`${Node}/${ID}`, { ...rows.get(`${Node}/${ID}`), Node, ID, Status: status(entry), entry });
     }
-    list.update([...rows.values()].sort((a, b) => order(a) - order(b) || compare(a.ID, b.ID)));
+    const list = isLive ? live : past;
+    const place = isLive ? order : pastOrder;
+    list.update([...rows.values()].sort((a, b) => place(a) - place(b) || compare(a.ID, b.ID)));
+    redraw(
+      element,
+      (rows.size > 0 || !areHidden) && list.element,
+      areHidden &&
+        empty(
+          `${rows.size ? "Further" : "Its"} instances are hidden. Your token needs node:read on their nodes.`,
+        ),
+    );
   }
 
-  return { element: list.element, update };
+  return { element, update };
+}
+
+/** @param {Row} row */
+function pastOrder({ calls }) {
+  return rank(calls ?? { State: "unknown" });
 }
 
 /**

@@ -1,16 +1,18 @@
-/** A service's figures now and over the hour, and by instance, caller, upstream, route and method. */
+/** A service's figures at the chosen time and over the hour, and by instance, caller, upstream, route and method. */
 
 import { get, path, unless } from "../../lib/api.js";
 import { h, redraw, stateful } from "../../lib/dom.js";
 import { historyChart } from "../../lib/history.js";
 import { routeName, serviceDetail } from "../../lib/instances.js";
+import { during } from "../../lib/moment.js";
 import { link } from "../../lib/router.js";
 import { table } from "../../lib/table.js";
 import {
   EDGE_COLUMNS,
   figurePairs,
   FIGURES,
-  healthy,
+  healthyInstances,
+  healthyTitle,
   isSick,
   notes,
   onset,
@@ -20,7 +22,7 @@ import {
   stateBadge,
   TONES,
 } from "../../lib/traffic.js";
-import { card, notice, stats } from "../../lib/widgets.js";
+import { card, empty, notice, stats } from "../../lib/widgets.js";
 import { instanceTable } from "./instances.js";
 
 /** @import { Detail, Method, Route } from "../../lib/instances.js" */
@@ -48,10 +50,8 @@ const worstFirst = (a, b) => rank(a) - rank(b);
 
 /** @param {import("../service.js").Tab} tab */
 export default async function overview({ page, name, body, rights }) {
-  const silence = (/** @type {string} */ side) =>
-    `No sidecar reported a call ${side} ${name} in the last 30 seconds.`;
-  const callers = edgeTable("Caller", "Source", silence("to"));
-  const upstreams = edgeTable("Upstream", "Destination", silence("from"));
+  const callers = edgeTable("Caller", "Source");
+  const upstreams = edgeTable("Upstream", "Destination");
   const routes = table({ label: "Routes", columns: ROUTE_COLUMNS, empty: "" });
   const methods = table({ label: "Methods", columns: METHOD_COLUMNS, empty: "" });
   const instances = instanceTable(rights.local);
@@ -66,7 +66,7 @@ export default async function overview({ page, name, body, rights }) {
   await page.poll(async () => {
     /** @type {[Graph, Detail | null, Instance[], Instance[], {MutualTLSMode?: string}[] | null]} */
     const [graph, detail, registered, sidecars, defaults] = await Promise.all([
-      get("mesh/graph", { service: name }),
+      get("mesh/graph", { service: name, ...page.useMoment() }),
       serviceDetail(name),
       get(path`health/service/${service}`, { peer }),
       get(path`health/connect/${service}`, { peer }),
@@ -78,27 +78,31 @@ export default async function overview({ page, name, body, rights }) {
     const edges = graph.Edges.sort(worstFirst);
     const own = graph.Services.find((candidate) => candidate.Name === name);
     const at = page.param("at");
-    callers.update(edges.filter((edge) => edge.Destination === name));
-    upstreams.update(edges.filter((edge) => edge.Source === name));
+    const inbound = edges.filter((edge) => edge.Destination === name);
+    const outbound = edges.filter((edge) => edge.Source === name);
+    callers.update(inbound);
+    upstreams.update(outbound);
     routes.update(detail?.Routes.sort(worstFirst) ?? []);
     methods.update(detail?.Methods.sort(worstFirst) ?? []);
-    instances.update(registered, sidecars, detail?.Instances ?? []);
-    redraw(jump, at && link("mesh", { focus: name, select: name, at }, "Show the mesh at this time"));
+    instances.update(
+      registered,
+      sidecars,
+      detail?.Instances ?? [],
+      graph.Live,
+      Boolean(own?.InstancesHidden),
+    );
+    redraw(jump, at && link("mesh", { focus: name, select: name }, "Show the mesh at this time"));
     redraw(
       body,
       notes({ Notes: [...new Set([...graph.Notes, ...(detail?.Notes ?? [])])] }),
       defaults?.[0]?.MutualTLSMode === "permissive" &&
         notice(
           "warn",
-          `${name} is open: plaintext calls to its port need no identity, and bypass intentions. `,
+          `${name} is open now: plaintext calls to its port need no identity, and bypass intentions. `,
           "Its MutualTLSMode is permissive.",
         ),
       own &&
-        stats([
-          ["State", stateBadge(own)],
-          ["Healthy instances", `${healthy(own)} of ${own.Instances}`],
-          ...figurePairs(own),
-        ]),
+        stats([["State", stateBadge(own)], [healthyTitle(), healthyInstances(own)], ...figurePairs(own)]),
       own &&
         isSick(own) &&
         notice(TONES[own.State], onset(own) && h("p", {}, h("strong", {}, onset(own))), own.Why),
@@ -108,8 +112,8 @@ export default async function overview({ page, name, body, rights }) {
         notice("info", `${name} has no sidecar that your token may read. Only sidecars measure calls.`),
       hour,
       [h("h2", {}, "Instances"), instances.element],
-      [h("h2", {}, "Callers"), callers.element],
-      [h("h2", {}, "Upstreams"), upstreams.element],
+      [h("h2", {}, "Callers"), inbound.length ? callers.element : silence(graph, `to ${name}`)],
+      [h("h2", {}, "Upstreams"), outbound.length ? upstreams.element : silence(graph, `from ${name}`)],
       Boolean(detail?.Routes.length) && [h("h2", {}, "Routes"), routes.element],
       Boolean(detail?.Methods.length) && [h("h2", {}, "gRPC methods"), methods.element],
     );
@@ -117,14 +121,22 @@ export default async function overview({ page, name, body, rights }) {
 }
 
 /**
+ * @param {Graph} graph
+ * @param {string} which
+ */
+function silence(graph, which) {
+  if (!graph.Measured) return empty(`Reports are missing for this time, so the calls ${which} are unknown.`);
+  return empty(`No sidecar reported a call ${which} ${during(graph)}.`);
+}
+
+/**
  * @param {string} title
  * @param {"Source" | "Destination"} side
- * @param {string} empty
  */
-function edgeTable(title, side, empty) {
+function edgeTable(title, side) {
   return table({
     label: `${title}s`,
-    empty,
+    empty: "",
     columns: [
       { title, value: (edge) => edge[side], cell: (edge) => serviceLink(edge[side]) },
       ...EDGE_COLUMNS,

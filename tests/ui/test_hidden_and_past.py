@@ -1,0 +1,193 @@
+"""Pages call nothing idle that is hidden or missing, and each page shows one time."""
+
+import re
+import signal
+import threading
+import time
+from datetime import datetime
+
+import grpc
+import pytest
+from playwright.sync_api import expect
+
+from tests.registry.api.mesh.reporting import by, told
+from tests.support.waiting import eventually
+from tests.ui.browser import assert_accessible, button, sign_in, visit
+from tests.ui.shop import CALLS
+from weft.pb.mesh.v1.mesh_pb2_grpc import MeshStub
+from weft.pb.mesh.v1.observe_pb2 import Observation
+
+OWNER = 'service "orders" { policy = "write" }'
+OWNER_WITH_NODES = OWNER + '\nnode_prefix "" { policy = "read" }'
+READER = 'service_prefix "" { policy = "read" }'
+STEP_S = 10
+# Every service of the shop has instances and calls, so none of these is true on any page.
+FALSE_ABSENCES = re.compile(
+    r"^(none|nothing|idle|0|0 of 0|0/s|no sidecar)$|\b0 (services|edges|instances)"
+    r"|No sidecar reported|No calls were measured|No instance is registered|No service is registered yet"
+    r"|no instance is known|has no check\.|has no peer|Start one with .?weft (run|gateway)",
+    re.MULTILINE,
+)
+
+
+def stat(tab, title):
+    return tab.locator(".stats > div", has=tab.get_by_text(title, exact=True)).locator("dd")
+
+
+def box(tab, name):
+    return tab.get_by_role("application").get_by_role("button", name=name)
+
+
+def points(shop, service):
+    return shop.api("GET", f"mesh/history?service={service}")["Points"]
+
+
+def fail_calls(shop, service):
+    fault = {"Percent": 100, "Abort": {"HTTPStatus": 503}}
+    shop.api("PUT", "mesh/chaos/experiment", {"Name": "outage-drill", "Service": service, "Fault": fault})
+
+
+def hrefs(tab, selector):
+    return tab.locator(selector).evaluate_all("(links) => links.map((link) => link.href)")
+
+
+@pytest.mark.parametrize(
+    "rules",
+    [OWNER, pytest.param(OWNER_WITH_NODES, marks=pytest.mark.long), READER, None],
+    ids=["owner", "owner-with-nodes", "reader", "no-token"],
+)
+def test_no_page_says_none_idle_or_0_of_what_is_hidden(tab, shop, rules):
+    eventually(
+        lambda: all(row["State"] == "ok" for row in shop.api("GET", "mesh/graph")["Services"]),
+        "every service has calls",
+    )
+    visit(tab, shop.ui + "service?name=orders")
+    if rules:
+        sign_in(tab, shop.token_with(rules))
+    more = "mesh?table=true", "mesh?select=orders", "node?name=vm-1", "intentions?tab=list"
+    hidden_names = ["web", "stock", "payments", "shipping"] if rules != READER else []
+    for address in *hrefs(tab, "#menu a, .tabs a"), *(shop.ui + page for page in more):
+        visit(tab, address)
+        text = tab.locator("main").inner_text().replace("\t", "\n")
+        assert not FALSE_ABSENCES.search(text), f"{address}: {text}"
+        if "/ui/intentions" not in address:  # the owner of a service may read its intentions
+            assert not [name for name in hidden_names if re.search(rf"\b{name}\b", text)], address
+
+
+def test_owner_sees_the_failing_calls_of_hidden_callers(tab, shop, enter):
+    fail_calls(shop, "orders")
+    eventually(lambda: shop.count("web", "orders", 10) == {503: 10}, "all calls fail")
+    enter("service?name=orders&window=2s", shop.token_with(OWNER))
+    expect(stat(tab, "Errors")).to_have_text("100%")
+    expect(stat(tab, "State")).to_have_text("failing")
+    expect(stat(tab, "Healthy instances")).to_contain_text("needs node:read")
+    callers = tab.get_by_role("table", name="Callers").get_by_role("row").nth(1)
+    expect(callers).to_contain_text(re.compile(r"\(hidden callers\).*100%.*experiment outage-drill"))
+    expect(tab.locator("#hidden")).to_contain_text("Your token may not read everything")
+    assert_accessible(tab)
+    tab.get_by_role("link", name="Show in the mesh").click()
+    box(tab, re.compile(r"^\(hidden callers\) → orders: failing")).press("Enter")
+    expect(tab.get_by_label("Details")).to_contain_text("experiment outage-drill")
+    box(tab, re.compile(r"^\(hidden upstreams\):")).click()
+    expect(tab.get_by_label("Details")).to_contain_text("all services that the token may not read")
+
+
+def test_misspelt_service_has_no_page_and_no_experiment(tab, enter):
+    enter("service?name=Payments&tab=experiments")
+    expect(tab.locator("h1")).to_have_text("Not found")
+    expect(button(tab, "Start experiment")).to_have_count(0)
+    tab.get_by_role("link", name="payments", exact=True).click()
+    expect(tab.locator("h1")).to_have_text("payments")
+
+
+def test_link_to_the_past_tells_the_same_story_after_the_repair(tab, shop, enter):
+    shop.intend("orders", "shipping", Action="deny")
+    eventually(lambda: shop.count("orders", "shipping", 10) == {403: 10}, "all calls are denied")
+
+    def denied_step():
+        return next((step for step in points(shop, "shipping") if step["Refused"] >= 10), None)
+
+    at = int(
+        datetime.fromisoformat(eventually(denied_step, "the history has the denials")["Time"]).timestamp()
+    )
+    shop.intend("orders", "shipping", Action="allow")
+    eventually(lambda: shop.count("orders", "shipping", 10) == {200: 10}, "the repair works")
+
+    enter(
+        f"mesh?at={at}&window=10s&select=shipping",
+        shop.token_with('service "shipping" { policy = "read" }\n' + OWNER),
+    )
+    details = tab.get_by_label("Details")
+    expect(details).to_contain_text("calls were denied; intention orders => shipping denies")
+    expect(tab.locator(".graph")).not_to_contain_text("healthy")
+    details.get_by_role("link", name="Show only its neighbours").click()
+    expect(tab).to_have_url(
+        re.compile(f"(?=.*focus=shipping)(?=.*select=shipping)(?=.*at={at})(?=.*window=10s)")
+    )
+    details.get_by_role("link", name="shipping", exact=True).click()
+    expect(stat(tab, "State")).to_have_text("denied")
+    expect(stat(tab, "Healthy instances now")).to_be_visible()
+    expect(tab.locator("#moment")).to_contain_text(re.compile(r"This page shows \d\d:\d\d:\d\d\."))
+    assert_accessible(tab)
+    tab.get_by_role("link", name="Routing").click()
+    expect(tab.locator("#moment")).to_contain_text("This page shows the present, not")
+    tab.locator("#menu").get_by_role("link", name="Services").click()
+    expect(tab.get_by_role("row", name="shipping")).to_contain_text("denied")
+    button(tab, "Leave the past").click()
+    expect(tab.get_by_role("row", name="shipping")).to_contain_text("ok")
+    assert not [address for address in hrefs(tab, "a") if "at=" in address]
+
+
+def test_chart_of_a_service_takes_its_figures_and_links_along(tab, shop, enter):
+    enter("service?name=orders")
+    slider = tab.get_by_role("slider")
+    expect(slider).to_be_enabled()
+    slider.press("Home")
+    first = points(shop, "orders")[0]
+    expect(stat(tab, "Requests")).to_have_text(f"{first['Requests'] / STEP_S:.3g}/s")
+    at = f"at={slider.input_value()}"
+    assert not [address for address in hrefs(tab, "#menu a, #page a") if at not in address]
+
+
+def test_calls_that_pass_a_deny_are_drawn(tab, shop, enter):
+    """A real sidecar obeys at once, so the test reports in the name of one that does not."""
+    enter("mesh?window=5s")
+    ended = threading.Event()
+
+    def reports():
+        while not ended.wait(0.5):
+            yield Observation(measurements=told(by("web", ok=4)))
+
+    with grpc.secure_channel(shop.mesh.grpc_address, shop.mesh.registry_trust) as channel:
+        stream = MeshStub(channel).Observe(
+            reports(), metadata=[shop.members["stock-1"].credential.metadata()]
+        )
+        try:
+            expect(box(tab, "web → stock: forbidden")).to_contain_text(re.compile(r"\d+ passed"))
+            expect(tab.get_by_label("Details")).to_contain_text("forbidden calls got through")
+        finally:
+            ended.set()
+            stream.cancel()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("stall_s", [3, 22])
+def test_stall_of_the_registry_is_drawn_as_steady_calls_or_a_gap(tab, shop, enter, stall_s):
+    eventually(lambda: len(points(shop, "shipping")) > 1, "the history has begun")
+    before = len(points(shop, "shipping"))
+    shop.mesh.dev.signal(signal.SIGSTOP)
+    try:
+        time.sleep(stall_s)
+    finally:
+        shop.mesh.dev.signal(signal.SIGCONT)
+    wanted = before + stall_s // STEP_S + 4
+    eventually(lambda: len(points(shop, "shipping")) >= wanted, "the history has gone on")
+    steps = points(shop, "shipping")[before:]
+    complete = [step["Requests"] for step in steps if not step["Incomplete"]]
+    assert complete == [pytest.approx(CALLS["orders"]["shipping"] * STEP_S, rel=0.25)] * len(complete), steps
+    assert len(complete) == len(steps) if stall_s < STEP_S else 0 < len(complete) < len(steps), steps
+    if stall_s > STEP_S:
+        enter(f"service?name=shipping&at={steps[1]['Time']}")
+        expect(tab.get_by_role("img", name="Requests").locator(".gap")).not_to_have_count(0)
+        expect(tab.locator("main")).to_contain_text("may be missing, because a server stood still")
+        expect(stat(tab, "State")).not_to_have_text("idle")
