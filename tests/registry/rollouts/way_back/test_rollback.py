@@ -46,6 +46,8 @@ async def test_canary_stays_at_its_step_if_old_version_is_stopped(shop):
     for action in "rollback", "abort":
         status, *_ = await shop.call("PUT", f"/v1/mesh/canary/{action}/orders")
         assert status == 409, "a pipeline's clean-up must not take the step either"
+    (canary,) = await shop.get("canaries")
+    assert (canary["Stuck"], canary["Commands"]) == (True, ["resume", "promote", "rollback"])
 
 
 @pytest.mark.parametrize(("down_s", "phase"), [(15, "rolled-back"), (RETURN_S, "paused")])
@@ -74,7 +76,7 @@ async def test_rollback_stays(shop, event):
 async def test_canary_returns_to_its_step_if_rollback_made_things_worse(shop, after, expected):
     await rolled_back(shop)
     assert (await run_canary(shop, 40, lambda: shop.both(after, target="v1.orders")))[:2] == expected
-    assert ("service-splitter" in [it["Kind"] for it in await shop.get("entries")]) == bool(expected[1])
+    assert ("service-splitter" in [entry["Kind"] for entry in await shop.get("entries")]) == bool(expected[1])
 
 
 @pytest.mark.parametrize(("answers", "phase"), [(True, "rolled-back"), (False, "paused")])
