@@ -27,7 +27,7 @@ from ..mesh.exports import exported_names
 from .http import can_read
 from .http.errors import BadRequest
 from .http.handling import Call
-from .http.permission import OPERATOR_READ, PEERING_READ
+from .http.permission import OPERATOR_READ
 from .http.respond import Reply
 from .http.route import Route, get_route
 
@@ -136,10 +136,6 @@ def _format_names(
     return ", ".join(shown) + (f" and {len(names) - len(shown)} more" if len(names) > len(shown) else "")
 
 
-async def _get_peering(call: Call) -> Reply:
-    return call.json(list(of_peering_deletion(call, call.require_name("Missing peer name"))))
-
-
 async def _get_leaf_ttl(call: Call) -> Reply:
     state = call.parts.log.view()
     try:
@@ -152,7 +148,4 @@ async def _get_leaf_ttl(call: Call) -> Reply:
     return call.json(list(of_ca_settings(state, settings)))
 
 
-ROUTES: tuple[Route, ...] = (
-    get_route("/v1/impact/leaf-ttl/:duration", _get_leaf_ttl, OPERATOR_READ),
-    get_route("/v1/impact/peering/:name", _get_peering, PEERING_READ),
-)
+ROUTES: tuple[Route, ...] = (get_route("/v1/impact/leaf-ttl/:duration", _get_leaf_ttl, OPERATOR_READ),)

@@ -3,6 +3,7 @@
 from typing import Annotated, NotRequired, TypedDict
 
 from . import CLI_ONLY, Json, Schema, Time
+from .marks import AS_SENT
 
 _Default = Annotated[str, "Always `default`."]
 
@@ -15,7 +16,7 @@ class Intention(TypedDict):
     SourceSamenessGroup: NotRequired[Annotated[str, "The caller is in any member of this group."]]
     Action: Annotated[str, "`allow` or `deny`. It is empty if there are `Permissions`."]
     Permissions: NotRequired[
-        Annotated[list[Json], Schema("Permission[]"), "The first that matches a request decides."]
+        Annotated[list[Json], Schema("Permission[]"), AS_SENT, "The first that matches a request decides."]
     ]
     Description: str
     Meta: dict[str, str] | None

@@ -1,6 +1,7 @@
 """`/v1/mesh/learned-intentions`: the intentions that the calls of the last month need."""
 
 from collections.abc import Iterator
+from typing import Annotated
 
 from weft.answers import intentions as answers
 from weft.kernel.timestamps import rfc3339_ms
@@ -17,24 +18,36 @@ from ...config_entries.schema import to_document
 from ...errors import Conflict
 from ...measurements.flows import Steps
 from ...observe.traffic import compute_in_slices
+from ..http import parameters
+from ..http.declare import Routes
 from ..http.handling import Call
+from ..http.operation import Rights, Status, Text
+from ..http.permission import IN_HANDLER
 from ..http.respond import Reply
 
+ROUTES = Routes("intentions")
+_SERVICE = parameters.text("service", "The service's name.")
+_METHODS = parameters.flag("methods", "Allow each caller only the gRPC methods that it has called.")
 
+
+@ROUTES.add(
+    "GET /v1/mesh/learned-intentions",
+    IN_HANDLER,
+    answers.LearnedIntentions,
+    Rights("`service:read` on all services, and `intention:read` on those that the answer names"),
+    _SERVICE,
+    _METHODS,
+    Status(409, Annotated[Text, "With `methods`, a server does not answer."]),
+)
 async def get_learned_intentions(call: Call) -> Reply:
-    """Returns `Entries` that admit the callers seen and deny all others, for one `service` or the mesh.
-
-    The token must read all services, because a hidden caller would be locked out. With `?methods`, the
-    entries allow only the gRPC methods seen, and `Methods` lists the callers that cannot be limited in this
-    way.
-    """
-    service = call.query.text("service") or WILDCARD
-    if not call.caller.may.allows_all("service", Access.READ):
+    """Propose intentions from the calls of the last month."""
+    service = _SERVICE.of(call.query) or WILDCARD
+    if not call.caller.may.allows_all("service", Access.READ):  # a hidden caller would be locked out
         raise call.caller.denied_error("service:read", "each service")
     call.caller.require_intention(service, Access.READ)
     service_or_wildcard(service, "service")
     connected, lost = await call.parts.server.proxies.list_all()
-    if lost and call.query.flag("methods"):
+    if lost and _METHODS.of(call.query):
         raise Conflict("a server does not answer, so some proxies are unknown; retry when it is back")
     silent = {
         connection.proxy.service
@@ -54,7 +67,7 @@ def _build_response(
 ) -> Steps[answers.LearnedIntentions]:
     state = call.parts.log.view()
     lesson = yield from learn(state, service, call.parts.default_allow)
-    if by_method := call.query.flag("methods"):
+    if by_method := _METHODS.of(call.query):
         yield from limit_to_methods(state, service, lesson, unreported)
     named = [
         *(entry.name for entry in lesson.entries),

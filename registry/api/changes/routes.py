@@ -12,7 +12,7 @@ ROUTES: tuple[Route, ...] = (
     get_route("/v1/mesh/changes", history.list_all, PER_ROW),
     get_route("/v1/mesh/entries", export.export_entries, PER_ROW),
     get_route("/v1/mesh/ignored", warnings.list_ignored, PER_ROW),
-    get_route("/v1/mesh/learned-intentions", learn.get_learned_intentions, IN_HANDLER),
+    *learn.ROUTES,
     at_leader(write("POST", "/v1/mesh/plan", apply.plan, IN_HANDLER)),
     write("PUT", "/v1/mesh/undo/:number", history.undo, IN_HANDLER),
 )

@@ -7,11 +7,22 @@ from ...catalog.tables.imported_services import IMPORTED_SERVICES, watch_imports
 from ...catalog.tables.peerings import PEERINGS, WATCH_PEERINGS
 from ...mesh.exports import ANY, consumers, export_watch_keys, exported_names
 from ..http import can_read
+from ..http.declare import Routes
 from ..http.handling import ReadRequest, ReadResult, read_result
+from ..http.operation import Sees
+from ..http.permission import MESH_READ
+
+ROUTES = Routes("peering")
 
 
+@ROUTES.add(
+    "GET /v1/exported-services",
+    MESH_READ,
+    list[answers.ExportedName],
+    Sees("the services behind `*` with `service:read`"),
+)
 def list_exported(reading: ReadRequest) -> ReadResult:
-    """Lists exported services with their peers. `*` stands for every service that the token may read."""
+    """List exported services."""
     by_service = consumers(reading.state)
     keys = set(export_watch_keys())
     peers = {
@@ -29,7 +40,9 @@ def list_exported(reading: ReadRequest) -> ReadResult:
     return read_result(reading.state.read(None, *keys), shown)
 
 
+@ROUTES.add("GET /v1/imported-services", MESH_READ, answers.ImportedServices)
 def list_imported(reading: ReadRequest) -> ReadResult:
+    """List imported services."""
     state = reading.state
     read = state.read(
         None, WATCH_PEERINGS, *(watch_imports(peering.name) for peering in state[PEERINGS].values())

@@ -5,10 +5,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import product
+from typing import Annotated
 
+from weft.answers import Schema
 from weft.answers import intentions as answers
-from weft.formats.regex import pattern_budget
-from weft.protocol.peers import format_source, split_qualified, split_source
+from weft.protocol.peers import split_qualified, split_source
 from weft.protocol.ports import is_port_name, with_port
 
 from ...acl.access import Access
@@ -25,75 +26,88 @@ from ...catalog.tables.intentions import (
 )
 from ...changes.access.finding import States
 from ...changes.flaws import refuse_new_flaws
-from ...config_entries.checks import group_name
-from ...config_entries.peer_name import PEER_NAME, PEER_NAME_HINT
 from ...config_entries.service_intentions import (
     AUDIT,
     ServiceIntentions,
-    encode_permissions,
-    parse_permissions,
 )
+from ...filter import rows as filter_rows
 from ...intentions import match as matching
 from ...intentions.port_denial import deny_ports
-from ...local_services.fields import Fields
 from ...mesh.access import access_watch_keys, guarded_ports, guards_between, peer_targets
 from ...mesh.permissive import describe_opening, is_permissive
 from ...observe.traffic import compute_in_slices
 from ...replica.attempts import rely_on
-from ..http import can_read
+from ..http import can_read, parameters
 from ..http.cas import apply_cas
+from ..http.declare import Routes, first
 from ..http.errors import BadRequest, MissingParameter
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
+from ..http.operation import NOT_FOUND, WARNS, Rights, Sees, Status, Text
+from ..http.parameters import NOTE, Parameter
+from ..http.permission import IN_HANDLER, PER_ROW
 from ..http.query import Query
 from ..http.respond import Reply
-from ..http.tenancy import OURS, require_default
 from . import warnings
+from .intention_requests import (
+    DESTINATION,
+    SOURCE,
+    IntentionBody,
+    parse_endpoints,
+    parse_service_name,
+    parse_source,
+    to_intention,
+)
 from .intention_view import render_intention
 
-NOT_FOUND = "Intention not found"
-# Body fields that the parser ignores. Clients send them back from a read, but their values come from the
-# query string or the registry.
-_READ_ONLY = (
-    "ID",
-    "SourceName",
-    "SourceType",
-    "DestinationName",
-    "Precedence",
-    "CreatedAt",
-    "UpdatedAt",
-    "Hash",
-    "CreateIndex",
-    "ModifyIndex",
-    "LegacyID",
-    "DefaultAddr",  # clients older than Consul 1.9 send these two
-    "DefaultPort",
+ROUTES = Routes("intentions")
+MISSING = "Intention not found"
+MAY_READ = Rights("`intention:read` on the destination")
+WRITES = (Rights("`intention:write` on the destination"), NOTE, warnings.GAPS, WARNS)
+CAS = parameters.unsigned(
+    "cas", "Write only if this is the intention's `ModifyIndex`. With 0, there must be none."
 )
-_TENANCY = ("SourceNS", "SourcePartition", "DestinationNS", "DestinationPartition")
+CHANGED = Status(409, Annotated[Text, "`cas` does not match."])
+_BY = Parameter(
+    "by",
+    "The end that `name` is.",
+    Annotated[str, Schema("enum(source,destination)")],
+    Query.text,
+    is_needed=True,
+)
+_NAMES = Parameter("name", "A service. Repeat it for several.", list[str], Query.all, is_needed=True)
+_SOURCE_TYPE = Parameter("source-type", "The only type.", Annotated[str, Schema("enum(consul)")], Query.text)
+_GUARDS = parameters.flag("guards", "Add `Notes`, if the token may read the destination's intentions.")
+_ExactBody = Annotated[
+    IntentionBody,
+    "The query names the two services. The body's names are ignored, but its `SourcePeer` or "
+    "`SourceSamenessGroup` applies to the source.",
+]
+_ExactConflict = Annotated[
+    Text, "`cas` does not match. Or with `Ports`, no single intention can leave the other ports as they are."
+]
 
 
-def list_all(reading: ReadRequest) -> ReadResult:
-    read = matching.list_all(reading.state)
-    rows = reading.read_filter.filter(read.rows, can_read.intention)
-    return read_result(read, [row for row in map(render_intention, rows) if reading.matches(row)])
-
-
-def get_exact(reading: ReadRequest) -> ReadResult:
-    source, destination = parse_endpoints(reading.query)
-    reading.caller.require_intention(destination, Access.READ)
-    read = read_intention(reading.state, source, destination)
-    if read.rows is None:
-        return ReadResult(None, read.index, read.keys, missing=NOT_FOUND)
-    return read_result(read, render_intention(read.rows))
-
-
-async def put_exact(call: Call) -> Reply:
-    """Creates or replaces one intention. The query string names the pair, the body the action."""
-    source, destination = parse_endpoints(call.query)
+def _require_write(call: Call) -> None:
+    _, destination = parse_endpoints(call.query)
     call.caller.require_intention(destination, Access.WRITE)
-    ports, row = call.parse_body(
-        lambda fields: (fields.texts("Ports"), read_body(fields, source, destination))
-    )
-    if ports:
+
+
+@ROUTES.add(
+    "PUT /v1/connect/intentions/exact",
+    IN_HANDLER,
+    bool,
+    SOURCE,
+    DESTINATION,
+    CAS,
+    *WRITES,
+    Status(409, _ExactConflict),
+    first(_require_write),
+)
+async def put_exact(call: Call, body: _ExactBody) -> Reply:
+    """Create or replace an intention."""
+    source, destination = parse_endpoints(call.query)
+    row = to_intention(body, source, destination)
+    if ports := body["Ports"]:
         _check_denied_ports(row, ports)
         for key in product((destination, WILDCARD), (row.source, WILDCARD)):
             rely_on(INTENTIONS, *key)
@@ -112,10 +126,39 @@ def _check_denied_ports(row: Intention, ports: Sequence[str]) -> None:
             raise BadRequest(f"Ports: {port[:64]!r} is not the name of a port; to deny all, name none")
 
 
+@ROUTES.add(
+    "GET /v1/connect/intentions/exact",
+    IN_HANDLER,
+    answers.Intention,
+    MAY_READ,
+    SOURCE,
+    DESTINATION,
+    NOT_FOUND,
+)
+def get_exact(reading: ReadRequest) -> ReadResult:
+    """Read an intention."""
+    source, destination = parse_endpoints(reading.query)
+    reading.caller.require_intention(destination, Access.READ)
+    read = read_intention(reading.state, source, destination)
+    if read.rows is None:
+        return ReadResult(None, read.index, read.keys, missing=MISSING)
+    return read_result(read, render_intention(read.rows))
+
+
+@ROUTES.add(
+    "DELETE /v1/connect/intentions/exact",
+    IN_HANDLER,
+    Annotated[bool, "True, also if there was none."],
+    SOURCE,
+    DESTINATION,
+    CAS,
+    *WRITES,
+    CHANGED,
+    first(_require_write),
+)
 async def delete_exact(call: Call) -> Reply:
-    """Deletes an intention by source and destination. A missing intention is not an error, as in Consul."""
+    """Delete an intention."""
     source, destination = parse_endpoints(call.query)
-    call.caller.require_intention(destination, Access.WRITE)
     return call.json(True, await remove(call, source, destination))
 
 
@@ -151,18 +194,43 @@ async def _write(
     return await warnings.write_warnings(call, States(before, after), {key: entry}, first)
 
 
+@ROUTES.add(
+    "GET /v1/connect/intentions",
+    PER_ROW,
+    list[answers.Intention],
+    Sees("those with `intention:read` on the destination, or on a local source"),
+    is_cached=True,
+    filters=filter_rows.INTENTION,
+)
+def list_all(reading: ReadRequest) -> ReadResult:
+    """List intentions."""
+    read = matching.list_all(reading.state)
+    rows = reading.read_filter.filter(read.rows, can_read.intention)
+    return read_result(read, [row for row in map(render_intention, rows) if reading.matches(row)])
+
+
+@ROUTES.add(
+    "GET /v1/connect/intentions/check",
+    IN_HANDLER,
+    answers.IntentionCheck,
+    Rights("`service:read` on the destination"),
+    SOURCE,
+    DESTINATION,
+    _SOURCE_TYPE,
+    _GUARDS,
+)
 def check(reading: ReadRequest) -> ReadResult:
-    """Checks whether intentions allow a call. `?guards` adds `Notes` on other settings that decide on it."""
+    """Check whether intentions allow a call."""
     source, destination = parse_endpoints(reading.query)
     reading.caller.require("service", destination, Access.READ)
     if split_source(source)[2]:
         raise BadRequest(f"Invalid source {source[:100]!r}: is a sameness group; check one of its members")
-    if reading.query.text("source-type") not in ("", "consul"):
+    if _SOURCE_TYPE.of(reading.query) not in ("", "consul"):
         raise BadRequest('Invalid source-type: use "consul"')
     allow = reading.parts.default_allow
     read = matching.check(reading.state, source, destination, default_allow=allow)
     shown: answers.IntentionCheck = {"Allowed": read.rows.allowed}
-    if not (reading.query.flag("guards") and reading.caller.may.allows_intention(destination, Access.READ)):
+    if not (_GUARDS.of(reading.query) and reading.caller.may.allows_intention(destination, Access.READ)):
         return read_result(read, shown)
     if notes := list(_guard_notes(reading.state, source, destination, read.rows, allow)):
         shown["Notes"] = notes
@@ -187,9 +255,19 @@ def _guard_notes(
             yield f"routes or fail-over lead to {target}, where the default does not deny {source}"
 
 
+@ROUTES.add(
+    "GET /v1/connect/intentions/match",
+    IN_HANDLER,
+    Annotated[dict[str, list[answers.Intention]], "By name, highest precedence first."],
+    Rights("`intention:read` on each name"),
+    Sees("a peer's source with `intention:read` on the destination"),
+    _BY,
+    _NAMES,
+)
 def match(reading: ReadRequest) -> ReadResult:
-    by = reading.query.text("by")
-    names = reading.query.all("name")
+    """List the intentions that match a service."""
+    by = _BY.of(reading.query)
+    names = _NAMES.of(reading.query)
     if not by:
         raise MissingParameter("by")
     if not names:
@@ -210,80 +288,3 @@ def match(reading: ReadRequest) -> ReadResult:
         shown[name] = list(map(render_intention, rows))
     index = max(read.index for read in reads.values())
     return ReadResult(shown, index, tuple({key for read in reads.values() for key in read.keys}))
-
-
-def parse_endpoints(query: Query) -> tuple[str, str]:
-    for name in ("source", "destination"):
-        if not query.text(name):
-            raise MissingParameter(name)
-    source = parse_source(query.text("source"))
-    destination = parse_service_name(query.text("destination"))
-    if peer := split_qualified(destination)[1]:
-        raise BadRequest(
-            f"Invalid destination {destination[:100]!r}: manage its intentions in peer {peer[:64]!r}"
-        )
-    return source, destination
-
-
-def parse_source(text: str) -> str:
-    """Like `parse_service_name`, but also for `web@east`, `web@group:shops` and Consul's `peer:east/web`."""
-    if text.startswith("peer:"):
-        peer, _, name = text.removeprefix("peer:").partition("/")
-        return _parse_remote_source(text, name, peer)
-    return _parse_remote_source(text, *split_source(text)) if "@" in text else parse_service_name(text)
-
-
-def _parse_remote_source(text: str, name: str, peer: str, group: str = "") -> str:
-    if group:
-        group_name(group, "SourceSamenessGroup")
-    elif peer == "group:":
-        raise BadRequest(f"{text[:100]!r} lacks a sameness group name: use SERVICE@group:GROUP")
-    elif not PEER_NAME.fullmatch(peer):
-        raise BadRequest(f"Invalid peer in {text[:100]!r}: {PEER_NAME_HINT}")
-    return format_source(parse_service_name(name), peer, group)
-
-
-def parse_service_name(text: str) -> str:
-    """Returns the name in `name`, `default/name`, `default/default/name` or `*/*`. Raises BadRequest."""
-    *tenancy, name = text.split("/")
-    ours = ("default", "", "*") if name == "*" else ("default", "")
-    if not name or len(tenancy) > 2 or any(part not in ours for part in tenancy):
-        raise BadRequest(f"Invalid service {text[:100]!r}: must be <name> or default/<name>")
-    return name
-
-
-def read_body(fields: Fields, source: str, destination: str) -> Intention:
-    for name in _READ_ONLY:
-        fields.raw(name)
-    for name in _TENANCY:
-        require_default(fields, name, (*OURS, WILDCARD))
-    # The peer or group becomes part of the source. Otherwise the intention would allow the local service of
-    # the same name.
-    peer = fields.text("SourcePeer")
-    group = fields.text("SourceSamenessGroup")
-    if peer and group:
-        raise BadRequest("SourceSamenessGroup must be omitted if SourcePeer is specified")
-    if peer or group:
-        name, *named = split_source(source)
-        if any(named) and named != [peer, group]:
-            field = "SourcePeer" if peer else "SourceSamenessGroup"
-            raise BadRequest(
-                f"{field} {(peer or group)[:64]!r} contradicts the source {source[:100]!r}: "
-                "specify one peer or group"
-            )
-        source = _parse_remote_source(format_source(name, peer, group), name, peer, group)
-    with pattern_budget():
-        permissions = parse_permissions(fields.raw("Permissions") or [])
-    action = fields.text("Action")
-    if permissions and action:
-        raise BadRequest("Action must be omitted if Permissions are specified")
-    if not permissions and action not in ("allow", "deny"):
-        raise BadRequest('Action must be set to "allow" or "deny"')
-    return Intention(
-        source,
-        destination,
-        action == "allow",
-        description=fields.text("Description"),
-        meta=fields.text_mapping("Meta"),
-        permissions_json=encode_permissions(permissions),
-    )

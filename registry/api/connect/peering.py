@@ -1,10 +1,12 @@
 """`/v1/peering/*` and `/v1/peerings`. Weft adds the field `Link`, which details the connection's health."""
 
-from typing import NamedTuple
+from typing import Annotated, TypedDict
 
 import structlog
 
+from weft.answers import Duration
 from weft.answers import peering as answers
+from weft.answers.marks import NEEDED, UNLISTED, Limit, ReadBy, Reading
 from weft.kernel.codes import Code
 from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.catalog.v1.peering_pb2 import DeletePeering
@@ -25,7 +27,7 @@ from ...catalog.tables.roots import active_root
 from ...catalog.tables.shared_roles import FORMER_EXPORTS, ROLE_EXPORTS, shares_roles
 from ...catalog.upgrade_gate import is_upgraded
 from ...errors import Conflict
-from ...local_services.fields import Fields
+from ...local_services.reader import read, seconds
 from ...mesh.exports import export_problems, exported_names
 from ...peering import joining, limits
 from ...peering.admission import clock_problem
@@ -39,40 +41,50 @@ from ...peering.token import parse_token
 from .. import impact
 from ..acl import sharing
 from ..acl.warnings import offline_peer_warnings
-from ..http import can_read
-from ..http.cas import apply_cas
+from ..http import can_read, parameters
+from ..http.cas import CAS, apply_cas
+from ..http.declare import Routes, first
 from ..http.errors import BadRequest
 from ..http.handling import Call, Dependencies, ReadRequest, ReadResult, read_result
-from ..http.permission import PEERING_READ, PEERING_WRITE
+from ..http.operation import CONFLICT, NOT_FOUND, WARNS, Sees, Status, Text
+from ..http.permission import (
+    PEERING_READ,
+    PEERING_WRITE,
+)
 from ..http.respond import Reply
-from ..http.route import Route, at_leader, read, write
+from ..http.route import at_leader
+from ..http.tenancy import OURS
 
 log = structlog.get_logger(__name__)
 
+ROUTES = Routes("peering")
+_NAME = parameters.text("name", "The peering's name.")
+_DRY_RUN = parameters.boolean("dry-run", "Only check this side, and warn.")
+_INHERIT = parameters.boolean(
+    "inherit", "Let a new peering inherit the intentions and config entries of a deleted one of that name."
+)
+_LEFTOVERS = Status(409, Annotated[Text, "The peering would inherit from a deleted one."])
+_SEES = Sees("the names of services with `service:read`")
+_Warnings = Annotated[list[str], "The warnings that the deletion would have."]
 _KEYS = (WATCH_PEER_LINKS, WATCH_PEER_HEALTH)
 _NO_NAME = "Must specify a name to fetch."
 
 
-class _Request(NamedTuple):
-    name: str
-    meta: dict[str, str]
-    addresses: tuple[str, ...]
-    token: str
-    ttl_s: float
-
-
-def _parse_request(fields: Fields) -> _Request:
-    if fields.text("Partition") not in ("", "default"):
+def _refuse_partition(value: object, path: str) -> None:
+    if read(str, value, path) not in OURS:
         raise BadRequest("Partition: Weft has no partitions; omit it")
-    fields.text("Datacenter")  # ignored; older Go clients send this field
-    token = fields.raw("PeeringToken")  # a token may exceed the length limit of `fields.text`
-    return _Request(
-        fields.text("PeerName"),
-        fields.text_mapping("Meta"),
-        fields.texts("ServerExternalAddresses"),
-        token if isinstance(token, str) else "",
-        fields.duration_s("ExpirationTTL", limits.TOKEN_TTL_S_DEFAULT),
-    )
+
+
+@Reading(ignores=("Datacenter",))  # older Go clients send it
+class PeeringRequest(TypedDict):
+    PeerName: Annotated[str, NEEDED, "This cluster's name for the other."]
+    PeeringToken: Annotated[str, Limit(None), "The token to redeem."]
+    ServerExternalAddresses: Annotated[
+        list[str], "Where the peer reaches this cluster. When redeeming, where to reach the peer."
+    ]
+    ExpirationTTL: Annotated[Duration, "The life of a new token."]
+    Meta: dict[str, str]
+    Partition: Annotated[str, ReadBy(_refuse_partition), UNLISTED]
 
 
 def _require_peering(parts: Dependencies) -> PeeringDeps:
@@ -81,32 +93,53 @@ def _require_peering(parts: Dependencies) -> PeeringDeps:
     return peering
 
 
-async def generate_token(call: Call) -> Reply:
-    """Creates a peering token, which works once. It voids an unused older token of that peer."""
+_IF_ENABLED = first(lambda call: _require_peering(call.parts))
+
+
+@ROUTES.add("POST /v1/peering/token", PEERING_WRITE, answers.PeeringToken, _INHERIT, _LEFTOVERS, _IF_ENABLED)
+async def generate_token(call: Call, body: PeeringRequest) -> Reply:
+    """Create a peering token.
+
+    It works once, and voids an unused older token. Renewing a peering that shares roles also needs
+    `acl:write`.
+    """
     parts = _require_peering(call.parts)
-    request = call.parse_body(_parse_request)
-    if not request.name:
+    name = body["PeerName"]
+    if not name:
         raise BadRequest("PeerName is required in the payload when generating a new peering token.")
-    _check_renewal(call, request.name)
-    _check_leftovers(call, request.name)
-    token = await joining.invite(parts, request.name, request.meta, request.addresses, request.ttl_s)
-    body: answers.PeeringToken = {"PeeringToken": token.encode(), **_new_peering_warnings(call, request.name)}
-    return call.json(body, {"Cache-Control": "no-store"})
+    _check_renewal(call, name)
+    _check_leftovers(call, name)
+    ttl_s = seconds(body["ExpirationTTL"], limits.TOKEN_TTL_S_DEFAULT)
+    token = await joining.invite(parts, name, body["Meta"], tuple(body["ServerExternalAddresses"]), ttl_s)
+    shown: answers.PeeringToken = {"PeeringToken": token.encode(), **_new_peering_warnings(call, name)}
+    return call.json(shown, {"Cache-Control": "no-store"})
 
 
-async def establish(call: Call) -> Reply:
-    """Redeems a peering token at the cluster that made it. `?dry-run` only checks this side, and warns."""
+@ROUTES.add(
+    "POST /v1/peering/establish",
+    PEERING_WRITE,
+    answers.PeeringWarnings,
+    _DRY_RUN,
+    _INHERIT,
+    _LEFTOVERS,
+    _IF_ENABLED,
+)
+async def establish(call: Call, body: PeeringRequest) -> Reply:
+    """Redeem a peering token.
+
+    Renewing a peering that shares roles also needs `acl:write`.
+    """
     parts = _require_peering(call.parts)
-    request = call.parse_body(_parse_request)
-    for field, value in (("PeerName", request.name), ("PeeringToken", request.token)):
+    name = body["PeerName"]
+    for field, value in (("PeerName", name), ("PeeringToken", body["PeeringToken"])):
         if not value:
             raise BadRequest(f"{field} is required in the payload when establishing a peering.")
-    _check_renewal(call, request.name)
-    _check_leftovers(call, request.name)
-    token = parse_token(request.token)
-    command = joining.prepare_accept(parts, request.name, request.meta, request.addresses, token)
-    warned = _new_peering_warnings(call, request.name)
-    if not call.query.boolean("dry-run"):
+    _check_renewal(call, name)
+    _check_leftovers(call, name)
+    token = parse_token(body["PeeringToken"])
+    command = joining.prepare_accept(parts, name, body["Meta"], tuple(body["ServerExternalAddresses"]), token)
+    warned = _new_peering_warnings(call, name)
+    if not _DRY_RUN.of(call.query):
         await joining.establish(parts, command, token)
     return call.json(warned)
 
@@ -122,7 +155,7 @@ def _check_renewal(call: Call, peer: str) -> None:
 
 def _check_leftovers(call: Call, peer: str) -> None:
     """Raises Conflict if a new peering would inherit from a deleted one, unless `?inherit` asks for that."""
-    if call.query.boolean("inherit") or not (leftovers := list(find_leftovers(call.parts.log.view(), peer))):
+    if _INHERIT.of(call.query) or not (leftovers := list(find_leftovers(call.parts.log.view(), peer))):
         return
     may = call.caller.may
     more = f" and {len(leftovers) - 1} more" if leftovers[1:] else ""
@@ -142,20 +175,19 @@ def _new_peering_warnings(call: Call, peer: str) -> answers.PeeringWarnings:
     return {"Warnings": shown} if shown else {}
 
 
-async def delete(call: Call) -> Reply:
-    """Deletes a peering with its imports and roots. The peer then shows TERMINATED."""
-    state = call.parts.log.view()
-    command = DeletePeering(name=call.require_name(_NO_NAME), remembers_name=is_upgraded(state))
-    apply_cas(call, "peering", PEER_LINKS, call.name)
-    has_tokens = state[ROLE_EXPORTS].has_prefix((call.name,)) or (call.name,) in state[FORMER_EXPORTS]
-    texts = offline_peer_warnings(state, [call.name] if has_tokens else [])
-    texts += impact.of_peering_deletion(call, call.name)
-    await _require_peering(call.parts).writer.propose(peering_command(delete_peering=command))
-    return Reply(headers=warning_header(texts, "see weft doctor"))
+@ROUTES.add("GET /v1/peerings", PEERING_READ, list[answers.Peering], _SEES, at_leader)
+def list_all(reading: ReadRequest) -> ReadResult:
+    """List peerings."""
+    _require_peering(reading.parts)
+    keys = list(_KEYS)
+    body = [_render_peering(reading, link, keys) for link in reading.state[PEER_LINKS].values()]
+    return read_result(reading.state.read(None, *keys), body)
 
 
+@ROUTES.add("GET /v1/peering/{name}", PEERING_READ, answers.Peering, _SEES, _NAME, NOT_FOUND, at_leader)
 def get(reading: ReadRequest) -> ReadResult:
-    """Returns one peering. The leader answers, because it holds the stream."""
+    """Read a peering."""
+    # The leader answers, because it holds the stream.
     _require_peering(reading.parts)
     link = reading.state[PEER_LINKS].get((reading.require_name(_NO_NAME),))
     keys = list(_KEYS)
@@ -166,11 +198,26 @@ def get(reading: ReadRequest) -> ReadResult:
     return read_result(reading.state.read(None, *keys), body)
 
 
-def list_all(reading: ReadRequest) -> ReadResult:
-    _require_peering(reading.parts)
-    keys = list(_KEYS)
-    body = [_render_peering(reading, link, keys) for link in reading.state[PEER_LINKS].values()]
-    return read_result(reading.state.read(None, *keys), body)
+@ROUTES.add("DELETE /v1/peering/{name}", PEERING_WRITE, None, _NAME, CAS, WARNS, CONFLICT)
+async def delete(call: Call) -> Reply:
+    """Delete a peering.
+
+    Its imports and roots go with it.
+    """
+    state = call.parts.log.view()
+    command = DeletePeering(name=call.require_name(_NO_NAME), remembers_name=is_upgraded(state))
+    apply_cas(call, "peering", PEER_LINKS, call.name)
+    has_tokens = state[ROLE_EXPORTS].has_prefix((call.name,)) or (call.name,) in state[FORMER_EXPORTS]
+    texts = offline_peer_warnings(state, [call.name] if has_tokens else [])
+    texts += impact.of_peering_deletion(call, call.name)
+    await _require_peering(call.parts).writer.propose(peering_command(delete_peering=command))
+    return Reply(headers=warning_header(texts, "see weft doctor"))
+
+
+@ROUTES.add("GET /v1/impact/peering/{name}", PEERING_READ, _Warnings, _NAME)
+async def preview_deletion(call: Call) -> Reply:
+    """Say what deleting a peering would cut off."""
+    return call.json(list(impact.of_peering_deletion(call, call.require_name("Missing peer name"))))
 
 
 def _render_peering(reading: ReadRequest, link: PeerLink, keys: list[WatchKey]) -> answers.Peering:
@@ -308,12 +355,3 @@ def _format_time(unix_ms: int) -> str | None:
 
 def _age_s(now_s: float, unix_ms: int) -> float | None:
     return round(max(0.0, now_s - unix_ms / 1000), 3) if unix_ms else None
-
-
-ROUTES: tuple[Route, ...] = (
-    write("POST", "/v1/peering/token", generate_token, PEERING_WRITE),
-    write("POST", "/v1/peering/establish", establish, PEERING_WRITE),
-    at_leader(read("/v1/peering/:name", get, PEERING_READ)),
-    write("DELETE", "/v1/peering/:name", delete, PEERING_WRITE),
-    at_leader(read("/v1/peerings", list_all, PEERING_READ)),
-)

@@ -33,11 +33,12 @@ from ...observe.traffic import compute_in_slices
 from ...xds.planes import Plane
 from ..changes.methods import denial_warnings, rule_warnings
 from ..changes.plaintext import closing_warnings, open_service_notes
-from ..http import can_read
+from ..http import can_read, parameters
 from ..http.handling import Call
 from ..http.respond import Reply
 from .config_permission import may_access
 
+GAPS = parameters.flag("gaps", "Also warn of settings that Envoy or proxyless gRPC cannot apply.")
 PROXIES_MAX = 200  # each takes a few milliseconds to compile
 _PLANES = {plane.value: plane for plane in Plane}
 _HIDDEN = Finding(Level.WARNING, "this also changes", "guards that the token may not read")
@@ -81,7 +82,7 @@ async def write_warnings(
             if condition["Reason"] == "FailedToBind"
         )
         texts += (f"{entry.kind}/{entry.name}: {condition['Message']}" for condition in unbound)
-    if call.query.flag("gaps"):
+    if GAPS.of(call.query):
         texts += await compute_in_slices(xds_gap_warnings(call, states, await xds_proxies(call)))
     return warning_header(texts)
 

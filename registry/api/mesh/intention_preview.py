@@ -1,5 +1,8 @@
 """`/v1/mesh/intention-preview`: what a change to an intention would have done in the last hour."""
 
+from typing import Annotated
+
+from weft.answers import Schema
 from weft.answers import intentions as answers
 
 from ...acl.access import Access
@@ -9,12 +12,25 @@ from ...changes.access.finding import Level, States, format_findings
 from ...measurements.history import HOUR_S, STEP_S
 from ...measurements.preview import ACTIONS, NO_CUTS, Change, Effect, apply_change, predict_effects, summary
 from ...observe.traffic import compute_in_slices
+from ..connect.intention_requests import DESTINATION, SOURCE
+from ..connect.intentions import MAY_READ
 from ..connect.warnings import visible_findings, xds_proxies
 from ..http import can_read
+from ..http.declare import Routes
 from ..http.errors import BadRequest
 from ..http.handling import Call
+from ..http.operation import Sees
+from ..http.parameters import Parameter
+from ..http.permission import IN_HANDLER
+from ..http.query import Query
 from ..http.respond import Reply
+from ..http.route import at_leader
 from .traffic_view import data_start_note, render_coverage
+
+ROUTES = Routes("intentions")
+_ACTION = Parameter(
+    "action", "The change.", Annotated[str, Schema(f"enum({','.join(ACTIONS)})")], Query.text, is_needed=True
+)
 
 EDGES_MAX = 100
 BLIND_NOTES = (
@@ -23,12 +39,23 @@ BLIND_NOTES = (
 )
 
 
+@ROUTES.add(
+    "GET /v1/mesh/intention-preview",
+    IN_HANDLER,
+    answers.IntentionPreview,
+    MAY_READ,
+    Sees("an edge with `service:read` on both services"),
+    SOURCE,
+    DESTINATION,
+    _ACTION,
+    at_leader,
+)
 async def preview(call: Call) -> Reply:
-    """Counts the requests of the last hour that a changed intention would have decided otherwise.
+    """Preview a change of an intention.
 
-    Also counts the open connections that it would cut.
+    It counts the calls of the last hour that the change would have decided otherwise.
     """
-    change = Change(*map(call.query.text, Change._fields))
+    change = Change(SOURCE.of(call.query), DESTINATION.of(call.query), _ACTION.of(call.query))
     call.caller.require_intention(change.destination, Access.READ)
     if not (change.source and change.destination and change.action in ACTIONS):
         raise BadRequest(f"source, destination and action are required; actions: {', '.join(ACTIONS)}")

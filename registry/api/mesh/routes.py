@@ -40,11 +40,11 @@ ROUTES: tuple[Route, ...] = (
     at_leader(Route("POST", "/v1/mesh/explain", explain.explain, Requires.STATE, IN_HANDLER)),
     at_leader(get_route("/v1/mesh/graph", graph.get_graph, IN_HANDLER)),
     at_leader(get_route("/v1/mesh/history", history.get_history, IN_HANDLER)),
-    at_leader(get_route("/v1/mesh/intention-preview", intention_preview.preview, IN_HANDLER)),
     at_leader(get_route("/v1/mesh/picture", picture.get_picture, IN_HANDLER)),
     diagnostic(get_route("/v1/mesh/proxies", proxies.list_all, IN_HANDLER)),
     read("/v1/mesh/proxy/:service", view.get_proxy_config, IN_HANDLER),
-    at_leader(get_route("/v1/mesh/remaining-access", remaining_access.get_remaining_access, IN_HANDLER)),
     at_leader(get_route("/v1/mesh/service/:service", service.get_service_traffic, IN_HANDLER)),
     returns_secrets(get_route("/v1/mesh/tap/:service", tap.tap, IN_HANDLER)),
+    *intention_preview.ROUTES,
+    *remaining_access.ROUTES,
 )

@@ -20,7 +20,7 @@ import registry.local_services
 from registry.api.acl import bodies
 from registry.api.catalog import bodies as catalog_bodies
 from registry.api.catalog import coordinate, prepared_query
-from registry.api.connect import intentions
+from registry.api.connect import intention_requests
 from registry.api.http.query import Query
 from registry.api.kv import session, txn
 from registry.api.openapi.typed import named_types
@@ -40,7 +40,6 @@ READERS: dict[str, Callable[[Fields], object]] = {
     "catalog node": lambda fields: catalog_bodies.parse_node(fields, "dc1"),
     "catalog service": lambda fields: catalog_bodies.parse_service(fields, HOME),
     "catalog check": lambda fields: catalog_bodies.parse_check(fields, "n1"),
-    "intention": lambda fields: intentions.read_body(fields, "a", "b"),
     "coordinate": coordinate._parse_update,
     "query service": prepared_query._parse_service,
     "query template": prepared_query._parse_template,
@@ -51,6 +50,7 @@ READERS: dict[str, Callable[[Fields], object]] = {
 DECLARED = {kind: None for route in ROUTES for each in route.operations for kind in named_types(each.body)}
 TO_ROW: dict[type, Callable[[Any], object]] = {
     bodies.TokenBody: lambda body: bodies.to_token(body, State(), 0),
+    intention_requests.IntentionBody: lambda body: intention_requests.to_intention(body, "a", "b"),
     bodies.PolicyBody: bodies.to_policy,
     bodies.RoleBody: lambda body: bodies.to_role(body, State()),
     bodies.AuthMethodBody: bodies.to_auth_method,
