@@ -13,6 +13,7 @@ from weft.kernel.errors import EnvironmentProblem
 from weft.protocol.supervised import DRAIN_REASON
 from weft.protocol.warning_header import WARNINGS, warning_header
 
+from ..api.agent.common_parameters import ENABLE, REASON
 from ..api.agent.membership import JOIN_PATH, require_member
 from ..api.agent.routes import LOCAL_ROUTES
 from ..api.http.handling import Call, CallHandler
@@ -63,7 +64,7 @@ def _with_warnings(route: Route, node: OwnNode, reserve: Reserve, is_cut_off: Ca
         texts = list[str]()
         of_code = dict[str, str]()
         if problem := await reserve.flush():
-            if is_maintenance and call.query.boolean("enable") and call.query.text("reason") != DRAIN_REASON:
+            if is_maintenance and ENABLE.of(call.query) and REASON.of(call.query) != DRAIN_REASON:
                 raise EnvironmentProblem(f"{UNSAVED}: {problem}").with_code(Code.NOT_SAVED)
             texts.append(f"{UNSAVED}: {problem}")
             of_code = Coded(Code.NOT_SAVED).headers()

@@ -10,7 +10,7 @@ from urllib.parse import quote, unquote_plus
 
 import orjson
 
-from weft.formats.json_fields import canonical_key
+from weft.formats.json_fields import by_canonical_key
 
 from ..api.http.handling import AGENT_NODE
 from ..catalog.tables.checks import NODE_ALIVE_ID
@@ -76,10 +76,11 @@ def add_node_to_query(node: str, path: str, target: str) -> str:
 def add_node_to_session(node: str, body: bytes, *, has_lease: bool) -> bytes:
     """Sets the default node in a `session/create` body. Leaves an invalid body for the server to refuse."""
     try:
-        session = decode_object(body) if body.strip() else {}
+        given = by_canonical_key(decode_object(body) if body.strip() else {}, Undecodable)
     except Undecodable:
         return body
-    spelling = {canonical_key(key): key for key in session}  # the last spelling of a key wins
+    session = dict(given.values())
+    spelling = {name: key for name, (key, _) in given.items()}
     node_key = spelling.get("node", "Node")
     if session.get(node_key) not in (None, "", node):
         return body

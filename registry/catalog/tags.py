@@ -4,12 +4,11 @@ from collections.abc import Sequence
 
 import orjson
 
+from weft.kernel.limits import TAGS_MAX
+
 from ..errors import InvalidCommand
 from . import limits
 from .rules import refuse_unless
-
-TAGS_MAX = 16_384
-"""The most tags per instance. DNS queries and filters scan all of an instance's tags."""
 
 TAGS_BYTES_MAX = 256 * 1024
 """The size limit of an instance's tags as JSON. With its node and checks, the instance must fit 512 KiB."""

@@ -1,10 +1,15 @@
 """Reads a health check's definition, as Consul's clients write it."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from typing import Annotated, Any
 from urllib.parse import urlsplit
 
 import orjson
 
+from weft.answers.catalog import Probe
+from weft.answers.marks import UNLISTED, Reading
+from weft.formats.json_fields import require_type
 from weft.kernel.addresses import split_host_port
 from weft.protocol.check_kinds import ALIAS, DIALLED, POLLED, PROBED, TTL
 
@@ -18,8 +23,8 @@ from ..catalog.tables.checks import (
     CheckDefinition,
 )
 from .errors import InvalidDefinition, Undecodable
-from .fields import Fields
 from .os_service import UNIT
+from .reader import either, seconds
 
 INTERVAL_MIN_S = 0.1  # a shorter interval would only add load
 DURATION_MAX_S = 30 * 24 * 3600.0
@@ -33,7 +38,22 @@ _UNSUPPORTED = {
     "Script": "Script is not supported, as checks run without a shell; use Args, a program and its arguments",
     "DockerContainerID": "Docker checks are not supported: use HTTP, TCP, GRPC or TTL",
 }
-_IGNORED = ("Token", "Namespace", "Partition", "SessionName", "Shell")  # only a Docker check has a shell
+_CheckID = Annotated[str, "Two names for the check's id."]
+_Program = Annotated[list[str], "A program to run, if scripts are enabled."]
+
+
+@Reading(ignores=("Token", "Namespace", "Partition", "SessionName", "Shell"))
+class CheckDefinitionBody(Probe):
+    ID: _CheckID
+    CheckID: _CheckID
+    Name: str
+    Notes: str
+    ServiceID: Annotated[str, "The instance. Without one, the check is of the node."]
+    Status: Annotated[str, "The first status, `critical` by default."]
+    Args: _Program
+    ScriptArgs: _Program
+    Script: Annotated[Any, UNLISTED]
+    DockerContainerID: Annotated[Any, UNLISTED]
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,99 +81,94 @@ class CheckSpec:
         )
 
 
-def read_check(fields: Fields) -> CheckSpec | None:
-    """Parses and validates a check. Returns None if it is empty. Raises Undecodable, InvalidDefinition."""
+def to_check_spec(body: CheckDefinitionBody, prefix: str = "") -> CheckSpec | None:
+    """Validates a check, whose fields' paths begin with `prefix`. Returns None if it is empty.
+
+    Raises Undecodable, InvalidDefinition.
+    """
     for name, message in _UNSUPPORTED.items():
-        if fields.raw(name):
+        if body.get(name):
             raise InvalidDefinition(f"Invalid check: {message}")
-    for name in _IGNORED:
-        fields.raw(name)
-    definition = _with_one_target(read_definition(fields))
-    # Consul knows both spellings: `CheckID` in service definitions, `ID` in check registrations.
+    args = tuple(either(body, "ScriptArgs", "Args", prefix))
+    definition = _with_one_target(to_definition(body, prefix, args))
     spec = CheckSpec(
-        id=fields.text("CheckID") or fields.text("ID"),
-        name=fields.text("Name"),
-        notes=fields.text("Notes"),
-        status=fields.text("Status"),
-        service_id=fields.text("ServiceID"),
+        id=either(body, "CheckID", "ID", prefix),
+        name=body["Name"],
+        notes=body["Notes"],
+        status=body["Status"],
+        service_id=body["ServiceID"],
         type=_infer_type(definition),
         definition=definition,
     )
     if definition == CheckDefinition() and not (spec.id or spec.name or spec.status):
         return None
-    fields.reject_unknown()  # runs first, so that a misspelt field is reported as unknown, not as missing
     _validate(spec)
     return spec
 
 
-def read_definition(fields: Fields) -> CheckDefinition:
-    """Reads what a health check probes, and its timing and thresholds, from the check's JSON fields.
-
-    Raises Undecodable, InvalidDefinition.
-    """
-    targets = {kind.name: fields.text(kind.key) for kind in PROBED}
-    with_tls = fields.boolean("H2PingUseTLS", True)  # Consul's default
-    settings = CheckDefinition(
-        interval_ms=_parse_ms(fields, "Interval"),
-        timeout_ms=_parse_ms(fields, "Timeout"),
-        ttl_ms=_parse_ms(fields, "TTL"),
-        deregister_critical_after_ms=_parse_ms(fields, "DeregisterCriticalServiceAfter"),
-        method=fields.text("Method"),
-        header_json=_parse_headers(fields),
-        body=fields.text("Body"),
-        tls_server_name=fields.text("TLSServerName"),
-        tls_skip_verify=fields.boolean("TLSSkipVerify"),
-        tcp_use_tls=fields.boolean("TCPUseTLS"),
-        grpc_use_tls=fields.boolean("GRPCUseTLS"),
-        alias_node=fields.text("AliasNode"),
-        alias_service=fields.text("AliasService"),
-        success_before_passing=_parse_threshold(fields, "SuccessBeforePassing"),
-        failures_before_warning=_parse_threshold(fields, "FailuresBeforeWarning"),
-        failures_before_critical=_parse_threshold(fields, "FailuresBeforeCritical"),
-        h2ping_plaintext=bool(targets["h2ping"]) and not with_tls,
-        args=fields.texts("ScriptArgs") or fields.texts("Args"),
-        output_bytes_max=_parse_output_size(fields),
-        disable_redirects=fields.boolean("DisableRedirects"),
+def to_definition(body: Probe, prefix: str, args: tuple[str, ...] = ()) -> CheckDefinition:
+    """Returns what a check probes, and its timing and thresholds. Raises Undecodable, InvalidDefinition."""
+    targets: dict[str, Any] = {kind.name: body.get(kind.key, "") for kind in PROBED}
+    return CheckDefinition(
+        **targets,
+        interval_ms=_milliseconds(body, "Interval", prefix),
+        timeout_ms=_milliseconds(body, "Timeout", prefix),
+        ttl_ms=_milliseconds(body, "TTL", prefix),
+        deregister_critical_after_ms=_milliseconds(body, "DeregisterCriticalServiceAfter", prefix),
+        method=body.get("Method", ""),
+        header_json=_header_json(body.get("Header"), f"{prefix}Header"),
+        body=body.get("Body", ""),
+        tls_server_name=body.get("TLSServerName", ""),
+        tls_skip_verify=body.get("TLSSkipVerify", False),
+        tcp_use_tls=body.get("TCPUseTLS", False),
+        grpc_use_tls=body.get("GRPCUseTLS", False),
+        alias_node=body.get("AliasNode", ""),
+        alias_service=body.get("AliasService", ""),
+        success_before_passing=_threshold(body, "SuccessBeforePassing", prefix),
+        failures_before_warning=_threshold(body, "FailuresBeforeWarning", prefix),
+        failures_before_critical=_threshold(body, "FailuresBeforeCritical", prefix),
+        h2ping_plaintext=bool(body.get("H2PING")) and not body.get("H2PingUseTLS", True),  # Consul's default
+        args=args,
+        output_bytes_max=_output_size(body.get("OutputMaxSize", 0)),
+        disable_redirects=body.get("DisableRedirects", False),
     )
-    return settings.with_targets({kind: targets[kind.name] for kind in PROBED})
 
 
 def _with_one_target(definition: CheckDefinition) -> CheckDefinition:
     return definition.with_targets({kind: "" for kind in DIALLED if kind is not definition.dialled})
 
 
-def _parse_output_size(fields: Fields) -> int:
-    """Reads OutputMaxSize. A size at or above the catalog's limit becomes 0, which means the default."""
-    size = fields.integer("OutputMaxSize")
+def _output_size(size: int) -> int:
+    """A size at or above the catalog's limit becomes 0, which means the default."""
     if size < 0:
         raise InvalidDefinition("Invalid check: OutputMaxSize must not be negative")
     return size if size < OUTPUT_CHARS_MAX else 0
 
 
-def _parse_ms(fields: Fields, name: str) -> int:
-    # Allow a tiny Interval: py-consul users send a bare 10, and Consul accepts it. Config files may not.
-    seconds = fields.duration_s(name, may_be_tiny=name == "Interval")
-    if not 0 <= seconds <= DURATION_MAX_S:
-        raise InvalidDefinition(f"Invalid check: {fields.path(name)} must be between 0s and 720h")
-    return max(1, round(seconds * 1000)) if seconds else 0
+def _milliseconds(body: Mapping[str, Any], name: str, prefix: str) -> int:
+    duration_s = seconds(body.get(name))
+    if not 0 <= duration_s <= DURATION_MAX_S:
+        raise InvalidDefinition(f"Invalid check: {prefix}{name} must be between 0s and 720h")
+    return max(1, round(duration_s * 1000)) if duration_s else 0
 
 
-def _parse_threshold(fields: Fields, name: str) -> int:
-    count = fields.integer(name)
+def _threshold(body: Mapping[str, Any], name: str, prefix: str) -> int:
+    count: int = body.get(name, 0)
     if not 0 <= count <= THRESHOLD_MAX:
-        raise InvalidDefinition(f"Invalid check: {fields.path(name)} must be between 0 and {THRESHOLD_MAX}")
+        raise InvalidDefinition(f"Invalid check: {prefix}{name} must be between 0 and {THRESHOLD_MAX}")
     return count
 
 
-def _parse_headers(fields: Fields) -> bytes:
-    pairs = {name: values for name, values in fields.mapping("Header").items() if values is not None}
+def _header_json(sent: object, path: str) -> bytes:
+    headers = require_type(sent, dict, Undecodable, path)
+    pairs = {name: values for name, values in headers.items() if values is not None}
     if len(pairs) > HEADERS_MAX:
-        raise InvalidDefinition(f"Invalid check: {fields.path('Header')} has more than {HEADERS_MAX} names")
+        raise InvalidDefinition(f"Invalid check: {path} has more than {HEADERS_MAX} names")
     for name, values in pairs.items():
         if not isinstance(values, list) or not all(isinstance(value, str) for value in values):
-            raise Undecodable(f"{fields.path('Header')}.{name[:100]} must be a list of strings")
+            raise Undecodable(f"{path}.{name[:100]} must be a list of strings")
         if any(character in text for text in (name, *values) for character in "\r\n\0"):
-            raise InvalidDefinition(f"Invalid check: {fields.path('Header')} must not contain CR, LF or NUL")
+            raise InvalidDefinition(f"Invalid check: {path} must not contain CR, LF or NUL")
     return orjson.dumps(pairs, option=orjson.OPT_SORT_KEYS) if pairs else b""
 
 

@@ -17,7 +17,7 @@ from weft.kernel.limits import SIDECAR_PORTS
 from ..catalog.tables.checks import Check, validate_check
 from ..catalog.tables.services import validate_service
 from ..errors import InvalidCommand
-from .check_definition import CheckSpec, read_check
+from .check_definition import CheckDefinitionBody, CheckSpec, to_check_spec
 from .consul_keys import classify_keys, flatten, replacement_for
 from .definition_shapes import (
     FILE_BYTES_MAX,
@@ -28,7 +28,7 @@ from .definition_shapes import (
     to_api_bodies,
 )
 from .errors import InvalidDefinition
-from .fields import read_strict
+from .reader import read
 from .service_definition import NodeRef, ServiceSpec, parse_service
 from .sidecar_service import LOOPBACK, expand_sidecar
 from .validation import check_service
@@ -121,7 +121,7 @@ def _parse_service(file: str, body: Body, home: NodeRef, permit: Permit) -> File
 
 def _parse_check(file: str, body: Body, home: NodeRef, permit: Permit) -> CheckSpec:
     with _error_context(file, "check", body):
-        spec = read_strict(body, "", read_check)
+        spec = to_check_spec(read(CheckDefinitionBody, body))
         if spec is None or not spec.name:
             raise InvalidDefinition("Missing check name")
         row = spec.to_check(home.node, spec.service_id, spec.name, spec.name)

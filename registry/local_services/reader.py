@@ -5,13 +5,23 @@ absent field is its type's zero. Only a `NotRequired` field stays absent. An unk
 misspelt security setting never falls back to its default.
 """
 
-from collections.abc import Callable
-from functools import cache, partial
+from collections.abc import Callable, Mapping
+from functools import cache, cached_property, partial
 from types import NoneType, UnionType
-from typing import Any, Literal, TypeVar, Union, cast, get_args, get_origin, is_typeddict
+from typing import Any, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints, is_typeddict
 
-from weft.answers import Schema
-from weft.answers.marks import MAY_BE_EMPTY, Between, Default, Limit, ReadBy, Reading, find, unwrap
+from weft.answers import Duration, Schema
+from weft.answers.marks import (
+    MAY_BE_EMPTY,
+    MAY_BE_TINY,
+    Between,
+    Default,
+    Limit,
+    ReadBy,
+    Reading,
+    find,
+    unwrap,
+)
 from weft.formats.json_fields import by_canonical_key, canonical_key, require_type
 from weft.kernel.durations import InvalidDuration, check_unitless, parse_duration_s
 
@@ -22,6 +32,7 @@ T = TypeVar("T")
 Reader = Callable[[Any, str], Any]
 """Takes a JSON value and its path. Returns the type's zero for null."""
 
+_MUTABLE = (list, dict)
 _ANY_INTEGER = Between(-INTEGER_MAX, INTEGER_MAX)
 
 
@@ -49,6 +60,13 @@ def seconds(duration: str | None, default_s: float = 0.0) -> float:
     return parse_duration_s(duration) if duration else default_s
 
 
+def either(body: Mapping[str, Any], name: str, other: str, prefix: str = "") -> Any:
+    """Returns a field that has two names. Raises Undecodable if both are set."""
+    if body[name] and body[other]:
+        raise Undecodable(f'unknown field "{prefix}{other}"')
+    return body[name] or body[other]
+
+
 @cache
 def _reader(hint: Any) -> Reader:
     """Builds a type's reader at its first use, so that declarations do not slow the start of a process."""
@@ -71,6 +89,8 @@ def _type_reader(bare: Any, marks: tuple[Any, ...]) -> Reader:
     limit = find(marks, Limit) or Limit(TEXT_CHARS_MAX if bare is str else LIST_ITEMS_MAX)
     if is_typeddict(bare):
         return _ObjectReader(bare)
+    if bare == Duration | int or (bare is str and find(marks, Schema) == Schema("duration")):
+        return partial(_read_duration, MAY_BE_TINY in marks)
     if origin in (Union, UnionType):
         (present,) = (argument for argument in arguments if argument is not NoneType)
         return partial(_either, _read_any, _reader(present))
@@ -81,7 +101,7 @@ def _type_reader(bare: Any, marks: tuple[Any, ...]) -> Reader:
     if origin is dict:
         return partial(_read_map, _reader(arguments[1]), arguments[1] is str, limit)
     if bare is str:
-        return _read_duration if find(marks, Schema) == Schema("duration") else partial(_read_text, limit)
+        return partial(_read_text, limit)
     if bare is int:
         return partial(_read_integer, find(marks, Between) or _ANY_INTEGER)
     plain: dict[Any, Reader] = {bool: _read_boolean, float: _read_number, Any: _read_any}
@@ -93,7 +113,7 @@ class _ObjectReader:
         self._options: Reading = getattr(kind, "reading", Reading())
         self._ignored = frozenset(map(canonical_key, self._options.ignores))
         self._refused = {canonical_key(name): name for name in self._options.refuses}
-        self._hints = kind.__annotations__
+        self._hints = get_type_hints(kind, include_extras=True)
         self._filled = [name for name in self._hints if name in kind.__required_keys__]
         self._names = {canonical_key(name): name for name in self._hints if name not in self._options.lacks}
         self._readers: dict[str, Reader] = {}
@@ -113,10 +133,14 @@ class _ObjectReader:
                 values[name] = self._field(name)(value, prefix + name)
             elif not self._options.is_lenient:
                 raise Undecodable(f'unknown field "{(prefix + spelling)[:200]}"')
-        for name in self._filled:
+        for name, zero in self._zeros:
             if name not in values:
-                values[name] = self._field(name)(None, prefix + name)
+                values[name] = self._field(name)(None, name) if isinstance(zero, _MUTABLE) else zero
         return values
+
+    @cached_property
+    def _zeros(self) -> list[tuple[str, object]]:
+        return [(name, self._field(name)(None, name)) for name in self._filled]
 
     @staticmethod
     def _given(raw: object, path: str, prefix: str) -> dict[str, tuple[str, object]]:
@@ -163,12 +187,13 @@ def _read_choice(choices: tuple[str, ...], raw: object, path: str) -> str:
     return text
 
 
-def _read_duration(raw: object, path: str) -> str:
+def _read_duration(may_be_tiny: bool, raw: object, path: str) -> str:
     """Takes a Go duration (`10s`) or an integer of nanoseconds. Returns the former, or ""."""
     try:
         if type(raw) is int and abs(raw) <= INTEGER_MAX:
-            check_unitless(raw)
-            return f"{raw}ns"
+            if not may_be_tiny:
+                check_unitless(raw)
+            raw = f"{raw}ns"
         if isinstance(raw, str | None):
             seconds(raw)
             return raw or ""

@@ -20,7 +20,7 @@ from weft.kernel.troubles import TROUBLES, Fault, Part, Trouble
 from weft.protocol.check_outputs import cannot_probe, ttl_expired
 
 from ..acl.caller import UNRESTRICTED, DeniedByDownPolicy
-from ..catalog.tables.checks import CHECKS, CRITICAL, PASSING, WARNING, Check, is_maintenance
+from ..catalog.tables.checks import CHECKS, CRITICAL, PASSING, Check, is_maintenance
 from ..catalog.tables.nodes import watch_node
 from ..catalog.tables.services import watch_service
 from ..errors import CommandRefused, NoServers
@@ -57,7 +57,6 @@ ALIAS_RECHECK_S = 300.0
 REMOTE_POLL_S = 5.0  # how often an alias check of another node polls the servers
 RemoteAliasProbe = Callable[[Check], Awaitable[CheckResult | None]]
 """Evaluates an alias check that follows another node. Returns None if no server answers."""
-STATUS_BY_VERB = {"pass": PASSING, "warn": WARNING, "fail": CRITICAL}
 
 
 @dataclass(slots=True)

@@ -1,10 +1,14 @@
 """Reads a service's definition, the body of `PUT /v1/agent/service/register`."""
 
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from typing import Annotated, Any, NotRequired, TypedDict
 
 import orjson
 
+from weft.answers import catalog as answers
+from weft.answers.marks import UNLISTED, ReadBy, Reading
 from weft.kernel.addresses import is_loopback_ip
 from weft.protocol.transparent import TRANSPARENT
 
@@ -13,11 +17,11 @@ from ..acl.caller import UNRESTRICTED, Caller
 from ..catalog.named_ports import NamedPort
 from ..catalog.tables.checks import Check
 from ..catalog.tables.services import CONNECT_PROXY, GATEWAY_KINDS, Proxy, Service, TaggedAddress, Upstream
-from ..catalog.tags import TAGS_MAX
 from ..config_entries.peer_name import PEER_NAME, PEER_NAME_HINT
-from .check_definition import CheckSpec, clamp_durations, read_check
+from .check_definition import CheckDefinitionBody, CheckSpec, clamp_durations, to_check_spec
 from .errors import InvalidDefinition
-from .fields import Fields, decode_object, read_strict
+from .fields import decode_object
+from .reader import either, read
 
 META_PAIRS_MAX = 64  # Consul's documented bounds of service metadata
 META_KEY = re.compile(r"[A-Za-z0-9_-]{1,128}")
@@ -26,6 +30,45 @@ WEIGHT_MAX = 65535
 PORT_MAX = 65535
 CHECKS_MAX = 64  # checks per service
 _SOCKET_MODE = re.compile(r"0?[0-7]{3}")
+_STORED_AS_SENT = (
+    "MeshGateway",
+    "Expose",
+    "TransparentProxy",
+    "MutualTLSMode",
+    "EnvoyExtensions",
+    "AccessLogs",
+)
+
+
+def _refuse_other_tenant(value: object, path: str) -> None:
+    if read(str, value, path) not in ("", "default"):
+        raise InvalidDefinition(f'Invalid {path.rpartition(".")[2]}: omit it or use "default"')
+
+
+class DefaultTenancy(TypedDict, total=False):
+    Namespace: Annotated[Any, ReadBy(_refuse_other_tenant), UNLISTED]
+    Partition: Annotated[Any, ReadBy(_refuse_other_tenant), UNLISTED]
+
+
+class _Connect(TypedDict, total=False):
+    Native: Annotated[bool, "The application speaks the mesh's TLS itself."]
+    SidecarService: Annotated["ServiceDefinition", "Also registers a sidecar. `{}` takes all defaults."]
+
+
+@Reading(is_lenient=True)
+class _Named(TypedDict):
+    Name: Annotated[str, "The service's name. Only a `SidecarService` may lack it."]
+    Service: Annotated[str, "The same as `Name`."]
+
+
+@Reading(ignores=("Token",))  # an ACL token is never stored with the service
+class ServiceDefinition(answers.Instance, _Named, DefaultTenancy):
+    Check: NotRequired[CheckDefinitionBody]
+    Checks: NotRequired[list[CheckDefinitionBody]]
+    Connect: _Connect
+
+
+INLINE = (_Connect,)
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,66 +90,68 @@ class NodeRef:
 def parse_service(body: bytes, home: NodeRef, caller: Caller = UNRESTRICTED) -> ServiceSpec:
     """Reads a registration. Raises Undecodable (not the right JSON), InvalidDefinition, PermissionDenied."""
     raw = decode_object(body)
-    if not (name := _parse_name(Fields(raw))):
+    if not (name := either(read(_Named, raw), "Name", "Service")):
         raise InvalidDefinition("Missing service name")
     if caller.runs is None:  # or else the right depends on the instance's id and kind
         caller.require("service", name, Access.WRITE)  # authorise before the costly parsing
-    return read_strict(raw, "", lambda fields: read_service(fields, home))
+    return _to_spec(read(ServiceDefinition, raw), home, "")
 
 
-def _parse_name(fields: Fields) -> str:
-    return fields.text("Name") or fields.text("Service")
+def _to_spec(body: ServiceDefinition, home: NodeRef, prefix: str) -> ServiceSpec:
+    connect = body["Connect"]
+    name = either(body, "Name", "Service", prefix)
+    service = to_service(body, name, home, prefix, is_native=connect.get("Native", False))
+    checks = _to_checks(body, service, prefix)
+    sidecar = _to_sidecar(connect["SidecarService"], service, home) if "SidecarService" in connect else None
+    return ServiceSpec(service, checks, "Check" in body or "Checks" in body, sidecar)
 
 
-def read_service(fields: Fields, home: NodeRef) -> ServiceSpec:
-    """Reads a service with its checks and sidecar. Raises Undecodable, InvalidDefinition."""
-    name = _parse_name(fields)
-    service_id = fields.text("ID") or name
-    _require_default_tenant(fields)
-    fields.raw("Token")  # accept the field, but never store an ACL token with the service
-    port, ports = _parse_ports(fields)
-    weight_passing, weight_warning = _parse_weights(fields)
+def _to_sidecar(body: ServiceDefinition, application: Service, home: NodeRef) -> ServiceSpec:
+    for name in ("ID", "Connect"):
+        if body.get(name):
+            raise InvalidDefinition(f"Invalid SidecarService: {name} cannot be set")
+    if application.connect_native:
+        raise InvalidDefinition("Invalid SidecarService: a Connect native service cannot have a sidecar")
+    if application.is_gateway:
+        raise InvalidDefinition("Invalid SidecarService: a gateway cannot have a sidecar; omit it")
+    return _to_spec(body, home, "Connect.SidecarService.")
+
+
+def to_service(body: answers.Instance, name: str, home: NodeRef, prefix: str, *, is_native: bool) -> Service:
+    """Validates an instance, whose fields' paths begin with `prefix`. Raises InvalidDefinition."""
+    port, ports = _ports(body, prefix)
+    weight_passing, weight_warning = _weights(body["Weights"])
     service = Service(
         node=home.node,
-        id=service_id,
+        id=body["ID"] or name,
         name=name,
         datacenter=home.datacenter,
-        kind=_parse_kind(fields),
-        tags=fields.long_texts("Tags", TAGS_MAX),
-        address=_parse_address(fields),
+        kind=_kind(body.get("Kind", "")),
+        tags=tuple(body["Tags"]),
+        address=_address(body["Address"]),
         port=port,
         ports=ports,
-        socket_path=fields.text("SocketPath"),
-        tagged_addresses=_parse_tagged_addresses(fields),
-        meta=_parse_meta(fields),
-        enable_tag_override=fields.boolean("EnableTagOverride"),
-        proxy=fields.child("Proxy", read_proxy),
-        locality_json=_canonical_json(fields.raw("Locality")),
+        socket_path=body.get("SocketPath", ""),
+        tagged_addresses={
+            tag: TaggedAddress(entry["Address"], _port(entry, "Port", f"{prefix}TaggedAddresses.{tag[:50]}."))
+            for tag, entry in sorted(body.get("TaggedAddresses", {}).items())
+        },
+        meta=_meta(body["Meta"]),
+        enable_tag_override=body["EnableTagOverride"],
+        proxy=_to_proxy(body["Proxy"], f"{prefix}Proxy.") if "Proxy" in body else None,
+        locality_json=_canonical_json(body.get("Locality")),
         weight_passing=weight_passing,
         weight_warning=weight_warning,
+        connect_native=is_native,
     )
-    has_checks = any(fields.has(key) for key in ("Check", "Checks"))
-    checks = _parse_checks(fields, service)
-    native, sidecar = _parse_connect(fields, home)
-    if native:
-        service = replace(service, connect_native=True)
-    if service.is_gateway and sidecar:
-        raise InvalidDefinition("Invalid SidecarService: a gateway cannot have a sidecar; omit it")
     if service.is_gateway and service.proxy == Proxy(""):
         # Drop a gateway's empty proxy, as the catalog does. Otherwise anti-entropy would see a difference.
         service = replace(service, proxy=None)
     _validate_proxy(service)
-    return ServiceSpec(service, checks, has_checks, sidecar)
+    return service
 
 
-def _require_default_tenant(fields: Fields) -> None:
-    for name in ("Namespace", "Partition"):
-        if fields.text(name) not in ("", "default"):
-            raise InvalidDefinition(f'Invalid {name}: omit it or use "default"')
-
-
-def _parse_kind(fields: Fields) -> str:
-    kind = fields.text("Kind")
+def _kind(kind: str) -> str:
     if kind not in ("", CONNECT_PROXY, *GATEWAY_KINDS):
         gateways = ", ".join(GATEWAY_KINDS)
         raise InvalidDefinition(
@@ -115,49 +160,36 @@ def _parse_kind(fields: Fields) -> str:
     return kind
 
 
-def _parse_address(fields: Fields) -> str:
-    address = fields.text("Address")
+def _address(address: str) -> str:
     if address in ("0.0.0.0", "::", "[::]"):
         raise InvalidDefinition("Invalid service address")
     return address
 
 
-def _parse_port(fields: Fields, name: str) -> int:
-    port = fields.integer(name)
+def _port(body: Mapping[str, Any], name: str, prefix: str) -> int:
+    port: int = body.get(name, 0)
     if not 0 <= port <= PORT_MAX:
-        raise InvalidDefinition(f"Invalid {fields.path(name)}: must be between 0 and {PORT_MAX}")
+        raise InvalidDefinition(f"Invalid {prefix}{name}: must be between 0 and {PORT_MAX}")
     return port
 
 
-def _parse_ports(fields: Fields) -> tuple[int, tuple[NamedPort, ...]]:
+def _ports(body: answers.Instance, prefix: str) -> tuple[int, tuple[NamedPort, ...]]:
     """Returns a service's default port number and its named ports.
 
     The default is the port marked `Default`, else the field `Port`, else the first named port.
     """
-    listed = fields.children(
-        "Ports",
-        lambda child: (NamedPort(child.text("Name"), _parse_port(child, "Port")), child.boolean("Default")),
+    listed = body.get("Ports", [])
+    ports = tuple(
+        NamedPort(named["Name"], _port(named, "Port", f"{prefix}Ports[{at}]."))
+        for at, named in enumerate(listed)
     )
-    ports = tuple(port for port, _ in listed)
-    defaults = {_parse_port(fields, "Port"), *(port.port for port, is_default in listed if is_default)} - {0}
+    defaults = {_port(body, "Port", prefix), *(named["Port"] for named in listed if named["Default"])} - {0}
     if len(defaults) > 1:
         raise InvalidDefinition("Invalid Ports: mark only one as Default, and omit Port")
     return min(defaults, default=ports[0].port if ports else 0), ports
 
 
-def _parse_tagged_addresses(fields: Fields) -> dict[str, TaggedAddress]:
-    addresses: dict[str, TaggedAddress] = {}
-    for tag, raw in sorted(fields.mapping("TaggedAddresses").items()):
-        addresses[tag] = read_strict(
-            raw,
-            fields.path(f"TaggedAddresses.{tag[:50]}"),
-            lambda entry: TaggedAddress(entry.text("Address"), _parse_port(entry, "Port")),
-        )
-    return addresses
-
-
-def _parse_meta(fields: Fields) -> dict[str, str]:
-    meta = fields.text_mapping("Meta")
+def _meta(meta: dict[str, str]) -> dict[str, str]:
     if len(meta) > META_PAIRS_MAX:
         raise InvalidDefinition(f"Invalid Service Meta: more than {META_PAIRS_MAX} pairs")
     for key, value in meta.items():
@@ -172,11 +204,9 @@ def _parse_meta(fields: Fields) -> dict[str, str]:
     return meta
 
 
-def _parse_weights(fields: Fields) -> tuple[int, int]:
-    weights = fields.child(
-        "Weights", lambda child: (child.integer("Passing", 1), child.integer("Warning", 1))
-    )
-    passing, warning = weights if weights and any(weights) else (1, 1)  # Go clients send 0 for unset
+def _weights(weights: answers.Weights) -> tuple[int, int]:
+    given = (weights["Passing"], weights["Warning"])
+    passing, warning = given if any(given) else (1, 1)  # Go clients send 0 for unset
     if not 1 <= passing <= WEIGHT_MAX or not 0 <= warning <= WEIGHT_MAX:
         raise InvalidDefinition(
             f"Invalid Weights: Passing must be between 1 and {WEIGHT_MAX}, Warning between 0 and {WEIGHT_MAX}"
@@ -184,13 +214,17 @@ def _parse_weights(fields: Fields) -> tuple[int, int]:
     return passing, warning
 
 
-def _parse_checks(fields: Fields, service: Service) -> tuple[Check, ...]:
-    single = fields.child("Check", read_check)
-    specs = [single] if single else []
-    specs += [spec for spec in fields.children("Checks", read_check) if spec]
+def _to_checks(body: ServiceDefinition, service: Service, prefix: str) -> tuple[Check, ...]:
+    specs = [spec for path, check in listed_checks(body, prefix) if (spec := to_check_spec(check, path))]
     if len(specs) > CHECKS_MAX:
         raise InvalidDefinition(f"Invalid check: more than {CHECKS_MAX} checks for one service")
     return build_checks(service, specs)
+
+
+def listed_checks(body: Mapping[str, Any], prefix: str) -> list[tuple[str, Any]]:
+    """Returns a body's `Check` and `Checks`, each after the prefix of its fields' paths."""
+    single = [(f"{prefix}Check.", body["Check"])] if "Check" in body else []
+    return single + [(f"{prefix}Checks[{at}].", check) for at, check in enumerate(body.get("Checks", ()))]
 
 
 def build_checks(service: Service, specs: list[CheckSpec]) -> tuple[Check, ...]:
@@ -205,49 +239,25 @@ def build_checks(service: Service, specs: list[CheckSpec]) -> tuple[Check, ...]:
     return tuple(rows)
 
 
-def _parse_connect(fields: Fields, home: NodeRef) -> tuple[bool, ServiceSpec | None]:
-    connect = fields.child(
-        "Connect",
-        lambda child: (
-            child.boolean("Native"),
-            child.child("SidecarService", lambda sidecar: _parse_sidecar(sidecar, home)),
-        ),
-    )
-    native, sidecar = connect or (False, None)
-    if native and sidecar:
-        raise InvalidDefinition("Invalid SidecarService: a Connect native service cannot have a sidecar")
-    return native, sidecar
-
-
-def _parse_sidecar(fields: Fields, home: NodeRef) -> ServiceSpec:
-    for name in ("ID", "Connect"):
-        if fields.raw(name):
-            raise InvalidDefinition(f"Invalid SidecarService: {name} cannot be set")
-    return read_service(fields, home)
-
-
-def read_proxy(fields: Fields) -> Proxy:
-    mode = fields.text("Mode")
+def _to_proxy(body: answers.Proxy, prefix: str) -> Proxy:
+    mode = body.get("Mode", "")
     if mode not in ("", "direct", TRANSPARENT):
         raise InvalidDefinition(f'Invalid Proxy.Mode "{mode[:50]}": use "", "direct" or "{TRANSPARENT}"')
     return Proxy(
-        destination_service=fields.text("DestinationServiceName"),
-        destination_service_id=fields.text("DestinationServiceID"),
-        local_address=fields.text("LocalServiceAddress"),
-        local_port=_parse_port(fields, "LocalServicePort"),
-        local_socket_path=fields.text("LocalServiceSocketPath"),
+        destination_service=body.get("DestinationServiceName", ""),
+        destination_service_id=body.get("DestinationServiceID", ""),
+        local_address=body.get("LocalServiceAddress", ""),
+        local_port=_port(body, "LocalServicePort", prefix),
+        local_socket_path=body.get("LocalServiceSocketPath", ""),
         mode=mode,
-        config_json=_canonical_json(fields.mapping("Config")),
-        upstreams=_parse_upstreams(fields, mode),
-        rest_json=_opaque_fields(
-            fields,
-            ("MeshGateway", "Expose", "TransparentProxy", "MutualTLSMode", "EnvoyExtensions", "AccessLogs"),
-        ),
+        config_json=_canonical_json(body.get("Config")),
+        upstreams=_to_upstreams(body.get("Upstreams", []), mode, prefix),
+        rest_json=_opaque_fields(body, _STORED_AS_SENT),
     )
 
 
-def _parse_upstreams(fields: Fields, mode: str) -> tuple[Upstream, ...]:
-    upstreams = fields.children("Upstreams", lambda child: _parse_upstream(child, mode))
+def _to_upstreams(bodies: list[answers.ProxyUpstream], mode: str, prefix: str) -> tuple[Upstream, ...]:
+    upstreams = tuple(_to_upstream(body, mode, f"{prefix}Upstreams[{at}].") for at, body in enumerate(bodies))
     listens = [
         (row.local_bind_address or "127.0.0.1", row.local_bind_port, row.local_bind_socket_path)
         for row in upstreams
@@ -258,56 +268,49 @@ def _parse_upstreams(fields: Fields, mode: str) -> tuple[Upstream, ...]:
     return upstreams
 
 
-def _parse_upstream(fields: Fields, mode: str) -> Upstream:
-    if fields.text("DestinationType") not in ("", "service"):
-        raise InvalidDefinition(f"Invalid {fields.path('DestinationType')}: only services can be upstreams")
+def _to_upstream(body: answers.ProxyUpstream, mode: str, prefix: str) -> Upstream:
+    if body.get("DestinationType", "") not in ("", "service"):
+        raise InvalidDefinition(f"Invalid {prefix}DestinationType: only services can be upstreams")
     for name in ("DestinationNamespace", "DestinationPartition"):
-        if fields.text(name) not in ("", "default"):
-            raise InvalidDefinition(f"Invalid {fields.path(name)}: not supported; omit it")
-    fields.raw("CentrallyConfigured")
+        if body.get(name, "") not in ("", "default"):
+            raise InvalidDefinition(f"Invalid {prefix}{name}: not supported; omit it")
     upstream = Upstream(
-        destination_name=fields.text("DestinationName"),
-        local_bind_port=_parse_port(fields, "LocalBindPort"),
-        local_bind_address=fields.text("LocalBindAddress"),
-        local_bind_socket_path=fields.text("LocalBindSocketPath"),
-        local_bind_socket_mode=fields.text("LocalBindSocketMode"),
-        datacenter=fields.text("Datacenter"),
-        config_json=_canonical_json(fields.mapping("Config")),
-        rest_json=_opaque_fields(fields, ("MeshGateway",)),
-        destination_peer=_parse_peer(fields),
-        destination_port=fields.text("DestinationPort"),
-        destination_instance=fields.text("DestinationInstance"),
+        destination_name=body.get("DestinationName", ""),
+        local_bind_port=_port(body, "LocalBindPort", prefix),
+        local_bind_address=body.get("LocalBindAddress", ""),
+        local_bind_socket_path=body.get("LocalBindSocketPath", ""),
+        local_bind_socket_mode=body.get("LocalBindSocketMode", ""),
+        datacenter=body.get("Datacenter", ""),
+        config_json=_canonical_json(body.get("Config")),
+        rest_json=_opaque_fields(body, ("MeshGateway",)),
+        destination_peer=_peer(body.get("DestinationPeer", ""), prefix),
+        destination_port=body.get("DestinationPort", ""),
+        destination_instance=body.get("DestinationInstance", ""),
     )
-    fields.reject_unknown()  # runs first, so that a misspelt field is reported as unknown, not as missing
-    _validate_upstream(upstream, fields, needs_listener=mode != TRANSPARENT)
+    _validate_upstream(upstream, prefix, needs_listener=mode != TRANSPARENT)
     return upstream
 
 
-def _parse_peer(fields: Fields) -> str:
-    peer = fields.text("DestinationPeer")
+def _peer(peer: str, prefix: str) -> str:
     if peer and not PEER_NAME.fullmatch(peer):
-        raise InvalidDefinition(f"Invalid {fields.path('DestinationPeer')}: {PEER_NAME_HINT}")
+        raise InvalidDefinition(f"Invalid {prefix}DestinationPeer: {PEER_NAME_HINT}")
     return "" if peer == "default" else peer
 
 
-def _validate_upstream(upstream: Upstream, fields: Fields, *, needs_listener: bool) -> None:
+def _validate_upstream(upstream: Upstream, prefix: str, *, needs_listener: bool) -> None:
     if not upstream.destination_name or upstream.destination_name == "*":
-        raise InvalidDefinition(
-            f"Invalid {fields.path('DestinationName')}: must specify the destination service"
-        )
+        raise InvalidDefinition(f"Invalid {prefix}DestinationName: must specify the destination service")
     has_both = upstream.local_bind_port and upstream.local_bind_socket_path
     if has_both or (needs_listener and not upstream.has_listener):
         raise InvalidDefinition(
-            f"Invalid {fields.path('LocalBindPort')}: set either LocalBindPort or LocalBindSocketPath"
+            f"Invalid {prefix}LocalBindPort: set either LocalBindPort or LocalBindSocketPath"
         )
     mode = upstream.local_bind_socket_mode
     if mode and not _SOCKET_MODE.fullmatch(mode):
-        raise InvalidDefinition(
-            f"Invalid {fields.path('LocalBindSocketMode')}: use octal digits such as 0600"
-        )
+        raise InvalidDefinition(f"Invalid {prefix}LocalBindSocketMode: use octal digits such as 0600")
     if upstream.local_bind_address and not is_loopback_ip(upstream.local_bind_address):
         # Loopback only, because any client that reaches the listener can call with this service's identity.
-        raise InvalidDefinition(f"Invalid {fields.path('LocalBindAddress')}: use a loopback address")
+        raise InvalidDefinition(f"Invalid {prefix}LocalBindAddress: use a loopback address")
 
 
 def _validate_proxy(service: Service) -> None:
@@ -321,9 +324,8 @@ def _validate_proxy(service: Service) -> None:
             raise InvalidDefinition("Validation failed: Port must be set for a Connect proxy")
 
 
-def _opaque_fields(fields: Fields, names: tuple[str, ...]) -> bytes:
-    rest = {name: value for name in names if (value := fields.raw(name))}
-    return _canonical_json(rest)
+def _opaque_fields(body: Mapping[str, object], names: tuple[str, ...]) -> bytes:
+    return _canonical_json({name: value for name in names if (value := body.get(name))})
 
 
 def _canonical_json(value: object) -> bytes:

@@ -1,8 +1,8 @@
 """Builds the target groups for Prometheus's HTTP service discovery, one for each process."""
 
 from collections.abc import Container, Iterable, Iterator
-from typing import Any
 
+from weft.answers.agent import ScrapeTarget
 from weft.kernel.addresses import join_host_port
 from weft.protocol.features import APP_METRICS, METRICS
 
@@ -13,8 +13,6 @@ from ..cluster.servers import HTTPS_META, registered_servers
 from .proxies import ConnectedProxy
 
 AGENT_HTTPS_META = "weft-https-port"
-
-Group = dict[str, Any]
 
 
 def agent_meta(address: str, client_address: str, https_port: int) -> dict[str, str]:
@@ -51,7 +49,7 @@ def target_groups(
     applications: Container[str],
     *,
     use_agents: bool,
-) -> Iterator[Group]:
+) -> Iterator[ScrapeTarget]:
     """Yields a scrape target per server, agent and sidecar, and for each of the `applications`. A server
     without HTTPS is at `plain_host`, which happens in `weft dev`."""
     servers: dict[str, str] = {}
@@ -99,13 +97,13 @@ def credential_keys(row: Service) -> tuple[str, str]:
     return instance_key(row.datacenter, row.node, beside or row.id), row.instance_key
 
 
-def _process_target(job: str, node: Node, origin: str) -> Group:
+def _process_target(job: str, node: Node, origin: str) -> ScrapeTarget:
     name = f"{node.datacenter}/{node.name}"
     labels = {"job": job, "instance": name, "datacenter": node.datacenter, "node": node.name}
     return _target_group(origin, "/v1/agent/metrics", labels | {"__param_format": "prometheus"})
 
 
-def _instance_target(job: str, row: Service, origin: str, path: str) -> Group:
+def _instance_target(job: str, row: Service, origin: str, path: str) -> ScrapeTarget:
     labels = {
         "job": job,
         "instance": credential_keys(row)[0],
@@ -117,6 +115,6 @@ def _instance_target(job: str, row: Service, origin: str, path: str) -> Group:
     return _target_group(origin, path, labels)
 
 
-def _target_group(origin: str, path: str, labels: dict[str, str]) -> Group:
+def _target_group(origin: str, path: str, labels: dict[str, str]) -> ScrapeTarget:
     scheme, _, address = origin.partition("://")
     return {"targets": [address], "labels": labels | {"__scheme__": scheme, "__metrics_path__": path}}

@@ -5,18 +5,19 @@ it.
 """
 
 from collections.abc import Sequence
-from typing import Any
 
+from weft.answers.agent import Membership
 from weft.kernel.timestamps import rfc3339_ms
 from weft.kernel.troubles import TROUBLES
 
 from ..agent_join.member import Member
 from ..agent_join.membership_state import MembershipStatus, State
 from ..agent_sync.server_client import ServerClient
+from ..api.agent.membership import REPORT
 from ..api.agent.troubles import render_troubles
 from ..catalog.tables.nodes import Node
 
-PATH = "/v1/agent/membership"
+PATH = REPORT.path
 
 
 def report(
@@ -26,7 +27,7 @@ def report(
     seeds: Sequence[str],
     servers: ServerClient,
     file: str,
-) -> dict[str, Any]:
+) -> Membership:
     """Builds the response to `GET /v1/agent/membership`: the agent's state, its reason and a remedy.
 
     `file` is where an agent without a join token stores the trust domain.

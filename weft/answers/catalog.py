@@ -6,11 +6,15 @@ validate subsets when they apply the log, so a new selector needs a feature leve
 
 from typing import Annotated, Any, NotRequired, TypedDict
 
+from ..kernel.limits import TAGS_MAX
 from . import NOT_SELECTABLE, Duration, Json, Selectors, Time
+from .marks import AS_SENT, MAY_BE_TINY, UNLISTED, Default, Limit, Reading
 
 _AsInConsul = Annotated[Any, "As in Consul, and stored as they are sent."]
 _OfNode = Annotated[str, "Of the node."]
 _HostPort = Annotated[str, "`HOST:PORT`."]
+_Alias = Annotated[str, "Mirror the health of this instance or node."]
+_Tag = Annotated[str, Limit(None)]
 
 
 class Node(TypedDict):
@@ -36,8 +40,8 @@ class TaggedAddress(TypedDict):
 class Weights(TypedDict):
     """The instance's share of calls and DNS answers, by its health."""
 
-    Passing: int
-    Warning: int
+    Passing: Annotated[int, Default(1)]
+    Warning: Annotated[int, Default(1)]
 
 
 class NamedPort(TypedDict):
@@ -46,10 +50,12 @@ class NamedPort(TypedDict):
     Default: bool
 
 
+@Reading(ignores=("CentrallyConfigured",))
 class ProxyUpstream(TypedDict, total=False):
     DestinationName: Annotated[str, "The service to call."]
     DestinationType: Annotated[str, "Only `service`."]
     DestinationNamespace: Annotated[str, "Answers omit it, because Weft has no namespaces."]
+    DestinationPartition: Annotated[str, NOT_SELECTABLE, UNLISTED]
     DestinationPeer: str
     Datacenter: str
     DestinationPort: Annotated[str, NOT_SELECTABLE, "The name of a port."]
@@ -59,7 +65,7 @@ class ProxyUpstream(TypedDict, total=False):
     LocalBindSocketPath: Annotated[str, "A Unix socket in place of the port, and its octal mode."]
     LocalBindSocketMode: Annotated[str, "A Unix socket in place of the port, and its octal mode."]
     Config: Annotated[Json, "Stored as it is sent."]
-    MeshGateway: Annotated[Json, Selectors(("Mode",)), "Stored as it is sent."]
+    MeshGateway: Annotated[Json, Selectors(("Mode",)), AS_SENT, "Stored as it is sent."]
 
 
 class Proxy(TypedDict, total=False):
@@ -81,12 +87,13 @@ class Proxy(TypedDict, total=False):
 
 class ServiceConnect(TypedDict, total=False):
     Native: Annotated[bool, "The application speaks the mesh's TLS itself."]
+    SidecarService: Annotated[Any, NOT_SELECTABLE, UNLISTED]  # only an agent takes one
 
 
 class Instance(TypedDict):
     ID: Annotated[str, "Unique on its node. The default is the service's name."]
     Kind: NotRequired[Annotated[str, "Empty, `connect-proxy`, or the kind of a gateway."]]
-    Tags: list[str]
+    Tags: Annotated[list[_Tag], Limit(TAGS_MAX)]
     Address: str
     SocketPath: NotRequired[str]
     Port: int
@@ -106,6 +113,16 @@ class Service(Instance):
     PeerName: NotRequired[str]  # this and the indexes only in the catalog's
     CreateIndex: NotRequired[int]
     ModifyIndex: NotRequired[int]
+
+
+class Credential(TypedDict):
+    """What a sidecar needs to prove that it is this instance."""
+
+    InstanceKey: Annotated[str, "`DATACENTER/NODE/ID`."]
+    Secret: str
+    RegistryCAPEM: str
+    TrustDomain: str
+    RegistryAddresses: list[str]
 
 
 class CatalogService(TypedDict):
@@ -138,13 +155,19 @@ class CatalogService(TypedDict):
 # Checks
 
 
+_OLD_NAMES = ("IntervalDuration", "TimeoutDuration", "DeregisterCriticalServiceAfterDuration")
+# A script in the catalog would bypass the agent's permission to run scripts.
+_SCRIPTS = dict.fromkeys(("ScriptArgs", "Args"), "script checks must be registered with their agent")
+
+
+@Reading(ignores=(*_OLD_NAMES, "SessionName"), refuses=_SCRIPTS)
 class Probe(TypedDict, total=False):
     """A check has one of `HTTP`, `TCP`, `UDP`, `GRPC`, `H2PING`, `OSService` and `TTL`."""
 
     HTTP: Annotated[str, "A URL."]
     Method: str
     Body: str
-    Header: dict[str, list[str]]
+    Header: Annotated[dict[str, list[str]], AS_SENT]
     TCP: _HostPort
     UDP: _HostPort
     H2PING: _HostPort
@@ -153,7 +176,7 @@ class Probe(TypedDict, total=False):
     TTL: Annotated[
         Duration | int, "The check turns critical without a report in this time. Answers give nanoseconds."
     ]
-    Interval: Duration
+    Interval: Annotated[Duration, MAY_BE_TINY]  # py-consul users send a bare 10, and Consul accepts it
     Timeout: Duration
     DeregisterCriticalServiceAfter: Annotated[Duration, "At least 1m."]
     TLSServerName: str
@@ -162,6 +185,12 @@ class Probe(TypedDict, total=False):
     GRPCUseTLS: bool
     H2PingUseTLS: bool
     DisableRedirects: bool
+    AliasService: _Alias
+    AliasNode: _Alias
+    SuccessBeforePassing: int
+    FailuresBeforeWarning: int
+    FailuresBeforeCritical: int
+    OutputMaxSize: int
 
 
 class HealthCheck(TypedDict):

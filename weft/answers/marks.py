@@ -15,6 +15,8 @@ UNLISTED = object()
 """OpenAPI omits the field. Only Consul's clients or Weft's own programs send it."""
 MAY_BE_EMPTY = object()
 """Marks a whole body. An empty one reads as `{}`."""
+MAY_BE_TINY = object()
+"""A duration may be a number below a million, although such a number counts nanoseconds."""
 
 
 # These are no tuples: `Annotated` caches by equality, and would take `Limit(1)` for `Default(1)`.
@@ -49,6 +51,13 @@ class ReadBy:
 
 AS_SENT = ReadBy(lambda value, _path: value)
 """The handler gives the field to another parser, which checks its type."""
+
+
+class ReadLater:
+    """Marks a body of `bytes` that the handler reads as this type, for its own order or texts of errors."""
+
+    def __init__(self, kind: object) -> None:
+        self.kind = kind
 
 
 class Media:

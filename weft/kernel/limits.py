@@ -15,6 +15,9 @@ BUNDLE_ROOTS_MAX = 32
 INSTANCE_KEY_BYTES_MAX = 512
 """Fits `<datacenter>/<node>/<service id>` with up to 128 bytes per part."""
 
+TAGS_MAX = 16_384
+"""The most tags per instance. DNS queries and filters scan all of an instance's tags."""
+
 PRIVATE_FILE_BYTES_MAX = 1024 * 1024
 """The largest key, credential or cached bundle file. A larger file must have been given by mistake."""
 

@@ -1,6 +1,9 @@
 """`POST /v1/agent/connect/authorize`: may the holder of this certificate call this service?"""
 
+from typing import Annotated, TypedDict
+
 from weft.answers.intentions import ConnectionDecision
+from weft.answers.marks import NEEDED, Reading
 from weft.identity.spiffe import InvalidSpiffeId, SpiffeId
 from weft.protocol.peers import qualified
 
@@ -8,35 +11,48 @@ from ...acl.access import Access
 from ...catalog.state import State
 from ...catalog.tables.peerings import established_peers
 from ...intentions import match as matching
-from ...local_services.fields import Fields
 from ...mesh.access import guarded_ports, guards_between
 from ...mesh.exports import is_exported
+from ..http.declare import Routes
 from ..http.errors import BadRequest
 from ..http.handling import Call
+from ..http.operation import Rights
+from ..http.permission import IN_HANDLER
 from ..http.respond import Reply
 
+ROUTES = Routes("intentions")
 
-async def authorize(call: Call) -> Reply:
-    """Authorises a connection at L4. An intention with L7 permissions counts as deny, as in Consul."""
-    target, uri = call.parse_body(_parse_request)
+
+@Reading(ignores=("Namespace", "Partition"))
+class ConnectionRequest(TypedDict):
+    Target: Annotated[str, NEEDED, "The called service."]
+    ClientCertURI: Annotated[str, NEEDED, "The caller's SPIFFE id."]
+    ClientCertSerial: Annotated[str, "Ignored."]  # Weft revokes by instance, not by serial number
+
+
+@ROUTES.add(
+    "POST /v1/agent/connect/authorize",
+    IN_HANDLER,
+    ConnectionDecision,
+    Rights("`service:write` on the target"),
+)
+async def authorize(call: Call, body: ConnectionRequest) -> Reply:
+    """Authorise a connection.
+
+    An intention with `Permissions` counts as a denial.
+    """
+    target = body["Target"]
     if not target:
         raise BadRequest("Target service must be specified")
     call.caller.require("service", target, Access.WRITE)
-    if not uri:
+    if not body["ClientCertURI"]:
         raise BadRequest("ClientCertURI must be specified")
     try:
-        caller = SpiffeId.parse(uri)
+        caller = SpiffeId.parse(body["ClientCertURI"])
     except InvalidSpiffeId:
         raise BadRequest("ClientCertURI not a valid Connect identifier") from None
     allowed, reason = decide(call.parts.log.view(), caller, target, default_allow=call.parts.default_allow)
     return call.json(ConnectionDecision(Authorized=allowed, Reason=reason))
-
-
-def _parse_request(fields: Fields) -> tuple[str, str]:
-    fields.text("ClientCertSerial")  # ignored: Weft revokes by instance, not by serial number
-    for tenancy in ("Namespace", "Partition"):
-        fields.text(tenancy)
-    return fields.text("Target"), fields.text("ClientCertURI")
 
 
 def decide(state: State, caller: SpiffeId, target: str, *, default_allow: bool) -> tuple[bool, str]:

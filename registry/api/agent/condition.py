@@ -11,17 +11,26 @@ from ...catalog.tables.acl_tokens import TOKENS
 from ...catalog.tables.cluster_secrets import SECRETS
 from ...cluster.servers import HTTPS_META, registered_servers
 from ...replica.replica import Replica
+from ..http.declare import Routes
 from ..http.handling import Call
+from ..http.permission import OPERATOR_READ
 from ..http.respond import Reply
+from ..http.route import diagnostic
 from .troubles import render_connected, render_own
+
+ROUTES = Routes("operator")
 
 
 def _inspect(data_dir: Path) -> tuple[Space | None, bool]:
     return disk_space(data_dir), (data_dir / "keys/servers.join").exists()
 
 
+@ROUTES.add("GET /v1/agent/condition", OPERATOR_READ, answers.Condition, diagnostic)
 async def get_server_status(call: Call) -> Reply:
-    """Returns this server's cluster, log and disk, and where the servers are. It needs no leader."""
+    """Read a server's condition.
+
+    It needs no leader. An agent forwards it.
+    """
     log = call.parts.log
     server = call.parts.server
     folder = server.data_dir

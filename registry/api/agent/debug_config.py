@@ -1,6 +1,6 @@
 """`DebugConfig` of `/v1/agent/self`: the settings that Consul's clients read, by Consul's names."""
 
-from weft.answers import Json
+from weft.answers.agent import DebugConfig
 from weft.kernel.addresses import port_of
 
 from ... import CONSUL_VERSION
@@ -9,7 +9,7 @@ from ..http.handling import Dependencies
 OFF = -1  # Consul reports this port for a disabled listener
 
 
-def debug_config(parts: Dependencies) -> Json:
+def debug_config(parts: Dependencies) -> DebugConfig:
     """Builds `DebugConfig`. `GRPCPort` is the xDS port, because Nomad points Envoy at `GRPCPort`."""
     node = parts.agent.node
     xds_port = parts.xds_port()

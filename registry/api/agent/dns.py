@@ -1,25 +1,48 @@
 """`/v1/internal/dns`: agents forward a DNS query in `?dns=`, encoded as in RFC 8484, 4.1.
 
-The request's token limits the records. `?transport=udp` limits the answer to a datagram's size.
 `?agent-node=` names the asking node. The agent queries recursors itself.
 """
 
 import base64
 import binascii
+from typing import Annotated, Literal
+
+from weft.answers.marks import Media
 
 from ...dns.limits import QUESTION_BYTES_MAX
 from ...dns.message import Transport
+from ..http import parameters
+from ..http.declare import Routes
 from ..http.errors import BadRequest
 from ..http.handling import Call
+from ..http.operation import INTERNAL, Sees
+from ..http.permission import PER_ROW
+from ..http.query import Query
 from ..http.respond import Reply
+from ..http.route import Outage
 
 MESSAGE_TYPE = "application/dns-message"  # RFC 8484, 6
+ROUTES = Routes("agent")
+_DNS = parameters.text("dns", "The query in base64url.", is_needed=True)
+_TRANSPORT = parameters.Parameter(
+    "transport", "With `udp`, the answer fits a datagram.", Literal["tcp", "udp"], Query.text
+)
 
 
+@ROUTES.add(
+    "GET /v1/internal/dns",
+    PER_ROW,
+    Annotated[bytes, Media(MESSAGE_TYPE)],
+    Sees("records with `service:read` and `node:read`"),
+    _DNS,
+    _TRANSPORT,
+    INTERNAL,
+    outage=Outage.UNGATED,
+)
 async def resolve_query(call: Call) -> Reply:
-    """Answers a DNS query in wire format. An invalid query gets 400."""
-    wire = _decode_query(call.query.text("dns"))
-    transport = Transport.UDP if call.query.text("transport") == "udp" else Transport.TCP
+    """Answer a DNS query for an agent."""
+    wire = _decode_query(_DNS.of(call.query))
+    transport = Transport.UDP if _TRANSPORT.of(call.query) == "udp" else Transport.TCP
     response = call.parts.server.dns.resolve(wire, transport, call.caller, call.node)
     if not isinstance(response, bytes):
         raise BadRequest("Invalid dns: the DNS message is not a query")

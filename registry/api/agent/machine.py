@@ -6,16 +6,26 @@ from ...acl.caller import Caller
 from ...catalog.tables.credentials import CREDENTIALS
 from ...catalog.tables.registrants import REGISTRANTS
 from ...identity.management import extract_token
+from ..http.declare import Routes
 from ..http.errors import Forbidden
 from ..http.handling import Call, Dependencies
+from ..http.operation import Rights
+from ..http.permission import OPEN
 from ..http.respond import Reply
+from ..http.route import diagnostic
+
+ROUTES = Routes("agent")
 
 
+@ROUTES.add(
+    "GET /v1/agent/machine",
+    OPEN,
+    LocalMachine,
+    Rights("none, but the call must come from this machine"),
+    diagnostic,
+)
 async def get_machine(call: Call) -> Reply:
-    """Says where the machine's key is. The file's mode decides who can make local secrets.
-
-    With any local secret, it also says whose secret each instance needs. That works in an outage too.
-    """
+    """Find this machine's key."""
     if not call.is_local:
         raise Forbidden("/v1/agent/machine is available only from this machine")
     await call.parts.machine.wait_for_key_file()

@@ -4,11 +4,12 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from operator import attrgetter
+from typing import Literal
 
 from cryptography import x509
 
 from weft import __version__
-from weft.answers import Json
+from weft.answers import agent as answers
 from weft.telemetry.exposition import Family, Format, single_metric, write
 from weft.telemetry.process_metrics import process_families
 
@@ -29,13 +30,24 @@ from ...catalog.tables.spare_certificates import gateway_entries
 from ...mesh.gateways.ingress_certificates import served_certificates
 from ...observe.proxies import REFUSED
 from ...replica.port import Status
+from ..http.declare import Routes
 from ..http.handling import Call
+from ..http.operation import Text
+from ..http.parameters import Parameter
+from ..http.permission import AGENT_READ
+from ..http.query import Query
 from ..http.respond import Reply
+from ..http.route import diagnostic
 from .troubles import own_troubles
 
+ROUTES = Routes("agent")
+_FORMAT = Parameter("format", "Answer in Prometheus's text format.", Literal["prometheus"], Query.text)
 
+
+@ROUTES.add("GET /v1/agent/metrics", AGENT_READ, answers.Metrics | Text, _FORMAT, diagnostic)
 async def get_metrics(call: Call) -> Reply:
-    if call.query.text("format") != "prometheus":
+    """Read this process's metrics."""
+    if _FORMAT.of(call.query) != "prometheus":
         return call.json(metrics_document(call))
     families = (*_collect_gauges(call), _limit_counters(call))
     own = (family._replace(name=family.name.replace(".", "_")) for family in families)
@@ -44,15 +56,15 @@ async def get_metrics(call: Call) -> Reply:
     return Reply(200, "".join(write((*own, build, *process))).encode(), Format.TEXT.value)
 
 
-def metrics_document(call: Call) -> Json:
+def metrics_document(call: Call) -> answers.Metrics:
     moment = time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", time.gmtime(call.parts.clock.wall()))
-    gauges = [
+    gauges: list[answers.Gauge] = [
         {"Name": gauge.name, "Value": value, "Labels": dict(zip(gauge.labels, labels, strict=True))}
         for gauge in _collect_gauges(call)
         for labels, value in gauge.rows
     ]
     exceeded = _limit_counters(call)
-    counters = [
+    counters: list[answers.Counter] = [
         {"Name": exceeded.name, "Count": count, "Sum": count, "Labels": {"limit_type": limit}}
         for (limit,), count in exceeded.rows
         if count

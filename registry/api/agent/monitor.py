@@ -5,19 +5,28 @@ A stream ends when the client disconnects, or after `?seconds=`, a parameter tha
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
+from typing import Annotated
 
 import orjson
 from structlog.typing import EventDict
 
+from weft.answers import Json, Schema
+from weft.answers.agent import Metrics
 from weft.kernel.escape import printable
 from weft.telemetry.log_feed import FEED
 
 from ...acl.access import Access
 from ...acl.caller import Caller
+from ..http import parameters
 from ..http.current_caller import is_still_allowed
+from ..http.declare import Routes
 from ..http.errors import BadRequest
 from ..http.handling import Call
+from ..http.operation import Text
+from ..http.permission import AGENT_READ
+from ..http.query import Query
 from ..http.respond import JSON_TYPE, Reply
+from ..http.route import diagnostic
 from .metrics import metrics_document
 
 LEVELS = {"trace": 0, "debug": 0, "info": 1, "warn": 2, "err": 3, "error": 3}
@@ -29,28 +38,8 @@ WAIT_S = 1.0  # a stream checks its token and its deadline this often
 METRICS_EVERY_S = 10.0  # Consul's interval
 
 
-async def monitor(call: Call) -> Reply:
-    """Streams log lines at `loglevel` and above, as text or, with `logjson`, as JSON.
-
-    Lines below the process's own `--log-level` do not appear.
-    """
-    level = call.query.text("loglevel").lower() or "info"
-    if level not in LEVELS:
-        raise BadRequest(f"Unknown log level: {level[:20]}")
-    if FEED.is_full:
-        raise BadRequest("too many clients are streaming this log; retry later")
-    as_json = call.query.flag("logjson")
-    kind = JSON_TYPE if as_json else "text/plain; charset=utf-8"
-    lines = _stream_log_lines(call, _parse_seconds(call), LEVELS[level], as_json)
-    return Reply(200, content_type=kind, stream=lines)
-
-
-async def metrics_stream(call: Call) -> Reply:
-    return Reply(200, content_type=JSON_TYPE, stream=_stream_metrics(call, _parse_seconds(call)))
-
-
-def _parse_seconds(call: Call) -> float:
-    text = call.query.text("seconds")
+def _read_seconds(query: Query, name: str) -> float:
+    text = query.text(name)
     try:
         seconds = float(text) if text else SECONDS_MAX
     except ValueError:
@@ -58,6 +47,56 @@ def _parse_seconds(call: Call) -> float:
     if not 0 < seconds <= SECONDS_MAX:
         raise BadRequest(f"seconds {text[:20]!r}: must be above 0 and at most 86400")
     return seconds
+
+
+ROUTES = Routes("agent")
+_SECONDS = parameters.Parameter(
+    "seconds", "End the stream after this time, a day at most.", float, _read_seconds
+)
+_LEVEL = parameters.Parameter(
+    "loglevel",
+    "The lowest level, `info` by default.",
+    Annotated[str, Schema(f"enum({','.join(LEVELS)})")],
+    Query.text,
+)
+_AS_JSON = parameters.flag("logjson", "Write each line as JSON.")
+
+
+@ROUTES.add(
+    "GET /v1/agent/monitor",
+    AGENT_READ,
+    Annotated[Text | Json, "One line for each event."],
+    _LEVEL,
+    _AS_JSON,
+    _SECONDS,
+    diagnostic,
+)
+async def monitor(call: Call) -> Reply:
+    """Stream this process's log.
+
+    Lines below the process's own `--log-level` do not appear.
+    """
+    level = _LEVEL.of(call.query).lower() or "info"
+    if level not in LEVELS:
+        raise BadRequest(f"Unknown log level: {level[:20]}")
+    if FEED.is_full:
+        raise BadRequest("too many clients are streaming this log; retry later")
+    as_json = _AS_JSON.of(call.query)
+    kind = JSON_TYPE if as_json else "text/plain; charset=utf-8"
+    lines = _stream_log_lines(call, _SECONDS.of(call.query), LEVELS[level], as_json)
+    return Reply(200, content_type=kind, stream=lines)
+
+
+@ROUTES.add(
+    "GET /v1/agent/metrics/stream",
+    AGENT_READ,
+    Annotated[Metrics, "One line every ten seconds."],
+    _SECONDS,
+    diagnostic,
+)
+async def metrics_stream(call: Call) -> Reply:
+    """Stream this process's metrics."""
+    return Reply(200, content_type=JSON_TYPE, stream=_stream_metrics(call, _SECONDS.of(call.query)))
 
 
 async def _stream_log_lines(call: Call, seconds: float, level: int, as_json: bool) -> AsyncIterator[bytes]:

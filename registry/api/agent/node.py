@@ -1,4 +1,4 @@
-"""`/v1/agent/{version,host,reload}`: this process and its machine."""
+"""`/v1/agent/{self,version,host,reload}`: this process and its machine."""
 
 import os
 import platform
@@ -8,54 +8,109 @@ import time
 from pathlib import Path
 
 from weft import __version__
+from weft.answers import agent as answers
 from weft.kernel.blocking import on_disk
 from weft.kernel.timestamps import rfc3339_ms
 
+from ... import CONSUL_VERSION
+from ...xds.contract import ENVOY_VERSIONS
+from ..catalog.coordinate import render_coord
+from ..http.declare import Routes
 from ..http.handling import Call
+from ..http.operation import WARNS
+from ..http.permission import AGENT_READ, AGENT_WRITE, OPERATOR_READ
 from ..http.respond import Reply
+from ..http.route import diagnostic, process_local
+from ..operator.servers import own_member
+from .debug_config import debug_config
+
+ROUTES = Routes("agent")
 
 
+@ROUTES.add("GET /v1/agent/self", AGENT_READ, answers.AgentSelf, diagnostic)
+async def get_self(call: Call) -> Reply:
+    """Read this process's configuration."""
+    agent = call.parts.agent
+    parts = call.parts
+    node = agent.node
+    config: answers.AgentConfig = {
+        "Datacenter": node.datacenter,
+        "PrimaryDatacenter": node.datacenter,
+        "NodeName": node.name,
+        "NodeID": node.id,
+        "Revision": "",
+        "Server": parts.is_server,
+        "Version": CONSUL_VERSION,
+        "WeftVersion": __version__,
+        "BuildDate": rfc3339_ms(0),
+    }
+    status = parts.log.status()
+    stats = {
+        "consul": {"leader": str(status.is_leader).lower(), "leader_addr": status.leader},
+        "raft": {"applied_index": str(status.applied_index), "last_log_index": str(status.last_index)},
+    }
+    shown: answers.AgentSelf = {
+        "Config": config,
+        "DebugConfig": debug_config(parts),
+        "Coord": render_coord(parts.log.view(), node.name),
+        "Member": own_member(call),
+        "Stats": stats,
+        "Meta": dict(node.meta),
+        "xDS": _render_xds(parts.xds_port()),
+    }
+    return call.json(shown)
+
+
+def _render_xds(port: int) -> answers.Xds:
+    supported = {"envoy": list(ENVOY_VERSIONS)} if port > 0 else {}
+    return {"Port": port, "Ports": {"Plaintext": port, "TLS": -1}, "SupportedProxies": supported}
+
+
+@ROUTES.add("GET /v1/agent/version", AGENT_READ, answers.AgentVersion, diagnostic)
 async def get_version(call: Call) -> Reply:
-    return call.json({"SHA": "", "BuildDate": rfc3339_ms(0), "HumanVersion": __version__, "FIPS": ""})
+    """Read this process's version."""
+    return call.json(answers.AgentVersion(SHA="", BuildDate=rfc3339_ms(0), HumanVersion=__version__, FIPS=""))
 
 
+@ROUTES.add("GET /v1/agent/host", OPERATOR_READ, answers.Host, diagnostic)
 async def get_host_info(call: Call) -> Reply:
-    """Returns this machine's resources, in bytes and seconds."""
+    """Read this machine's resources."""
     page = os.sysconf("SC_PAGE_SIZE")
     now = call.parts.clock.wall()
     total = os.sysconf("SC_PHYS_PAGES") * page
     available = os.sysconf("SC_AVPHYS_PAGES") * page
     disk = await on_disk(Path("/"), shutil.disk_usage, "/")
     uptime = int(time.clock_gettime(time.CLOCK_BOOTTIME))
-    return call.json(
-        {
-            "Memory": {
-                "total": total,
-                "available": available,
-                "used": total - available,
-                "usedPercent": 100 * (total - available) / total,
-                "free": available,
-            },
-            "CPU": [
-                {"cpu": number, "modelName": platform.machine()} for number in range(os.cpu_count() or 1)
-            ],
-            "Host": {
-                "hostname": socket.gethostname(),
-                "uptime": uptime,
-                "bootTime": int(now) - uptime,
-                "os": platform.system().lower(),
-                "kernelVersion": platform.release(),
-                "kernelArch": platform.machine(),
-            },
-            "Disk": {"path": "/", "total": disk.total, "free": disk.free, "used": disk.used},
-            "CollectionTime": int(now * 1e9),
-            "Errors": None,
-        }
-    )
+    shown: answers.Host = {
+        "Memory": {
+            "total": total,
+            "available": available,
+            "used": total - available,
+            "usedPercent": 100 * (total - available) / total,
+            "free": available,
+        },
+        "CPU": [{"cpu": number, "modelName": platform.machine()} for number in range(os.cpu_count() or 1)],
+        "Host": {
+            "hostname": socket.gethostname(),
+            "uptime": uptime,
+            "bootTime": int(now) - uptime,
+            "os": platform.system().lower(),
+            "kernelVersion": platform.release(),
+            "kernelArch": platform.machine(),
+        },
+        "Disk": {"path": "/", "total": disk.total, "free": disk.free, "used": disk.used},
+        "CollectionTime": int(now * 1e9),
+        "Errors": None,
+    }
+    return call.json(shown)
 
 
+@ROUTES.add("PUT /v1/agent/reload", AGENT_WRITE, None, WARNS, process_local)
 async def reload(call: Call) -> Reply:
-    """Reloads definition files. Valid files take effect, and the response names an invalid one."""
+    """Reload the definition files.
+
+    Valid files take effect even if another is invalid.
+    """
     await call.parts.definitions.reload()
     call.parts.runner.sync()
     return Reply()

@@ -6,7 +6,10 @@ Every service identity has that. No intention guards an application's metrics, s
 
 import asyncio
 import zlib
+from typing import Annotated, Literal
 
+from weft.answers.agent import ScrapeTarget
+from weft.answers.marks import Media
 from weft.kernel.pacing import collect_in_slices
 from weft.protocol.scraping import PAGE_BYTES_MAX, SCRAPE_TIMEOUT_S, MetricsPage, ScrapeFailed, Source
 from weft.telemetry.exposition import Format, negotiate
@@ -15,22 +18,46 @@ from ...acl.access import Access
 from ...catalog.tables.services import Service, get_instance
 from ...observe.scrape_targets import credential_keys, target_groups
 from ...observe.scrapes import scrape_locally
+from ..http import parameters
+from ..http.declare import Routes
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call
+from ..http.operation import NOT_FOUND, Rights, Status, Text
+from ..http.permission import IN_HANDLER
+from ..http.query import Query
 from ..http.respond import Reply
+from ..http.route import diagnostic
 
 # An application writes the page, and the UI shares its origin.
 _NO_SNIFFING = {"X-Content-Type-Options": "nosniff"}
+ROUTES = Routes("agent")
+SERVER_ROUTES = Routes("agent")
+_INSTANCE = parameters.text("instance", "`DATACENTER/NODE/ID`.", is_needed=True)
+_VIA = parameters.Parameter(
+    "via",
+    "Which processes pass the sidecars' metrics on, the agents by default.",
+    Literal["agent", "server"],
+    Query.text,
+)
+_READS_ALL = Rights("`service:read` on all services, and `node:read` on all nodes")
+_Page = Text | Annotated[bytes, Media("application/openmetrics-text")]
 
 
+@SERVER_ROUTES.add(
+    "GET /v1/mesh/scrape-targets",
+    IN_HANDLER,
+    Annotated[list[ScrapeTarget], "In the format of `http_sd_configs`."],
+    _READS_ALL,
+    _VIA,
+    diagnostic,
+)
 async def list_targets(call: Call) -> Reply:
-    """Lists servers, agents, sidecars, gateways and applications for Prometheus's `http_sd_configs`.
+    """List targets for Prometheus.
 
-    With `via=server`, every target has the address of a server. A token that may not read the metrics of
-    applications gets none of them, because their scrapes would fail.
+    Applications are listed only for a token that may read their metrics.
     """
     _authorize(call)
-    via = call.query.text("via") or "agent"
+    via = _VIA.of(call.query) or "agent"
     if via not in ("agent", "server"):
         raise BadRequest("Invalid via: must be agent or server")
     connected, _ = await call.parts.server.proxies.list_all()
@@ -43,14 +70,37 @@ async def list_targets(call: Call) -> Reply:
     return call.json(await collect_in_slices(groups))
 
 
+@ROUTES.add(
+    "GET /v1/agent/metrics/sidecar",
+    IN_HANDLER,
+    Annotated[_Page, "In the format that `Accept` asks for."],
+    Status(503, Annotated[Text, "The sidecar gives no metrics."]),
+    NOT_FOUND,
+    _READS_ALL,
+    _INSTANCE,
+    diagnostic,
+)
 async def sidecar_metrics(call: Call) -> Reply:
-    """Returns the metrics of the sidecar of `instance`, which runs on this machine or uses this server."""
+    """Read a sidecar's metrics."""
     _authorize(call)
     return await _relay(call, Source.SIDECAR)
 
 
+@ROUTES.add(
+    "GET /v1/agent/metrics/application",
+    IN_HANDLER,
+    Annotated[_Page, "In the format that the application has chosen."],
+    Status(503, Annotated[Text, "The sidecar or the application gives no metrics."]),
+    NOT_FOUND,
+    Rights("`service:read` on all services, and `node:read` and `agent:read` on all nodes"),
+    _INSTANCE,
+    diagnostic,
+)
 async def application_metrics(call: Call) -> Reply:
-    """Returns the metrics that the sidecar of `instance` fetches from its application."""
+    """Read an application's metrics.
+
+    Its sidecar fetches them from `--metrics-path`.
+    """
     _authorize(call)
     call.caller.require_all("agent", "", Access.READ)
     return await _relay(call, Source.APPLICATION)
@@ -62,7 +112,7 @@ def _authorize(call: Call) -> None:
 
 
 async def _relay(call: Call, source: Source) -> Reply:
-    key = call.query.text("instance")
+    key = _INSTANCE.of(call.query)
     form = negotiate(call.headers.get("Accept", ""))
     if (row := get_instance(call.parts.log.view(), key)) is None:
         raise NotFound("Unknown instance: pass ?instance=DATACENTER/NODE/ID, as listed by weft proxies")

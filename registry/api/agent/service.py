@@ -16,20 +16,39 @@ from ...catalog.render import render_agent_service
 from ...catalog.tables.nodes import watch_node
 from ...local_services.errors import UnknownService
 from ...local_services.permission import require_identity
+from ..http import parameters
 from ..http.blocking import JITTER_DIVISOR, wait_for_change
+from ..http.declare import Routes
 from ..http.errors import NotFound
 from ..http.handling import Call
+from ..http.operation import NOT_FOUND, Header
+from ..http.permission import IN_HANDLER
 from ..http.respond import Reply
+from ..http.route import diagnostic
+from .common_parameters import ID, READS_SERVICE
+
+ROUTES = Routes("agent")
+_HASH = parameters.text("hash", "Block while this is the `ContentHash`.")
+_XDS = parameters.flag("xds", "Add the xDS port. It needs `service:write` on the service behind the proxy.")
 
 
+@ROUTES.add(
+    "GET /v1/agent/service/{id}",
+    IN_HANDLER,
+    LocalService,
+    READS_SERVICE,
+    ID,
+    _HASH,
+    parameters.WAIT,
+    _XDS,
+    Header("X-Consul-ContentHash"),
+    NOT_FOUND,
+    diagnostic,
+)
 async def get_service(call: Call) -> Reply:
-    """Returns a local service. With `?hash=`, blocks until the service's hash differs.
-
-    The query watches only this node. It resolves the token again after each wait, in case it was revoked.
-    `?xds` adds the xDS port, and needs service:write on the service behind the proxy.
-    """
+    """Read an instance."""
     name = call.require_name("Missing service ID")
-    client_hash = call.query.text("hash")
+    client_hash = _HASH.of(call.query)
     parts = call.parts
     wait_s = call.query.wait_s() * (1 + parts.random() / JITTER_DIVISOR)
     deadline = parts.clock.monotonic() + wait_s
@@ -40,6 +59,7 @@ async def get_service(call: Call) -> Reply:
         left_s = deadline - parts.clock.monotonic()
         if shown["ContentHash"] != client_hash or left_s <= 0:
             return call.json(shown, {"X-Consul-ContentHash": shown["ContentHash"]})
+        # The token is resolved again, in case it was revoked.
         caller = await wait_for_change(call, (watch_node(parts.agent.node.name),), index, left_s)
 
 
@@ -51,7 +71,7 @@ def _render_service(call: Call, caller: Caller, name: str) -> LocalService:
     caller.require_hiding_name("service", row.name, Access.READ)
     shown = cast(LocalService, render_agent_service(row))  # its hash comes last
     # Adds the xDS port, because a service's token may not read it from `/v1/agent/self`.
-    if call.query.flag("xds"):
+    if _XDS.of(call.query):
         require_identity(caller, row)
         shown["xDS"] = {"Node": row.node, "Port": call.parts.xds_port()}
     shown["ContentHash"] = content_hash(shown)

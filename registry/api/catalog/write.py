@@ -2,7 +2,10 @@
 
 from contextlib import suppress
 from dataclasses import replace
+from typing import Annotated, NotRequired, TypedDict
 
+from weft.answers.catalog import Credential
+from weft.answers.marks import NEEDED, Limit, Reading
 from weft.kernel import codes
 from weft.pb.catalog.v1.command_pb2 import Command, Registrant
 from weft.protocol.check_outputs import code_to_store
@@ -31,36 +34,91 @@ from ...catalog.tables.suspended_credentials import get_suspended
 from ...errors import NotFound as RowNotFound
 from ...identity.machine_tokens import with_agent_rights
 from ...local_services.authorization import authorize_register
-from ...local_services.fields import Fields, decode_object
 from ...local_services.registrar import Registrar
-from ...local_services.service_definition import NodeRef
+from ...local_services.service_definition import NodeRef, listed_checks
 from ...local_services.validation import check_node, check_rows
 from ...replica.attempts import rely_on
+from ..http import parameters
 from ..http.audit import SYNC
+from ..http.declare import Routes
 from ..http.errors import BadRequest, Forbidden, NoSuchDatacenter
 from ..http.handling import Call
+from ..http.operation import Header, Rights, Status, Text
+from ..http.permission import IN_HANDLER
 from ..http.respond import JSON_TYPE, Reply
 from . import bodies, permission
 
-Registration = tuple[Node, list[Service], list[Check], bool]
+ROUTES = Routes("catalog")
+CREDENTIAL = parameters.flag("credential", "Also create the instance's credential. It cannot be read again.")
+_CODES = parameters.text("codes", "For agents. The `Code` of each check, in order and separated by commas.")
+_REGISTRANT = parameters.text(
+    "registrant", "For agents. It proves that the instance was registered at its agent, and says from where."
+)
+_RESUME = parameters.text(
+    "resume", "For agents. The digest of the instance's suspended credential, which then works again."
+)
+_REVOKE = parameters.flag(
+    "revoke", "End the credentials for good. Otherwise, the node's agent may resume them."
+)
+_OfNode = Annotated[str, "Of the node."]
 
 
-async def register(call: Call) -> Reply:
-    """Registers a node, a service and checks atomically.
+@Reading(ignores=(*bodies.READ_ONLY, "ModifyIndex", "WriteRequest"))
+class CatalogRegistration(TypedDict):
+    Node: Annotated[str, NEEDED]
+    ID: _OfNode
+    Address: _OfNode
+    Datacenter: _OfNode
+    TaggedAddresses: dict[str, str]
+    NodeMeta: dict[str, str]
+    SkipNodeUpdate: Annotated[bool, "Leave an existing node as it is."]
+    Service: NotRequired[bodies.ServiceBody]
+    Check: NotRequired[bodies.HealthCheckBody]
+    Checks: Annotated[list[bodies.HealthCheckBody], Limit(CHECKS_PER_COMMAND_MAX)]
 
-    The response is `true`. With `?credential` it holds the instance's credential, which cannot be read again.
-    Agents request the credential for their clients.
+
+@Reading(ignores=("Namespace", "Partition", "WriteRequest", "Address"))
+class CatalogDeregistration(TypedDict):
+    """Without `ServiceID` and `CheckID`, the whole node goes."""
+
+    Node: Annotated[str, NEEDED]
+    ServiceID: str
+    CheckID: str
+    Datacenter: str
+
+
+@ROUTES.add(
+    "PUT /v1/catalog/register",
+    IN_HANDLER,
+    bool | Credential,
+    Rights(
+        "`node:write` if the node or one of its own checks changes, and `service:write` on each service that "
+        "it writes, replaces or is a proxy for"
+    ),
+    _CODES,
+    CREDENTIAL,
+    _REGISTRANT,
+    _RESUME,
+    Header(REGISTRANT_HEADER),
+    Status(404, Annotated[Text, "A check names an unknown instance."]),
+)
+async def register(call: Call, body: CatalogRegistration) -> Reply:
+    """Register a node, an instance and checks.
+
+    It writes the catalog directly, and nothing runs these checks.
     """
-    datacenter = call.parts.datacenter
-    row, services, checks, skip = call.parse_body(lambda fields: _parse_registration(fields, datacenter))
+    row = bodies.to_node(body, body["NodeMeta"], call.parts.datacenter)
+    home = NodeRef(row.name, row.datacenter)
+    services = [bodies.to_service(body["Service"], home, "Service.")] if "Service" in body else []
+    checks = [bodies.to_check(check, row.name, path) for path, check in listed_checks(body, "")]
     if not row.name:
         raise BadRequest("Must provide node")
-    wants_credential = call.query.flag("credential")
+    wants_credential = CREDENTIAL.of(call.query)
     if wants_credential and not services:
         raise BadRequest("Missing service: ?credential requires a service instance")
     state = call.parts.log.view()
     _refuse_removed_agent(call, state, row.name)
-    row = _node_to_register(row, state, skip=skip)
+    row = _node_to_register(row, state, skip=body["SkipNodeUpdate"])
     checks = _with_codes(call, checks)
     caller = with_agent_rights(state, call.caller, row.name, (service.id for service in services))
     if caller is not call.caller:
@@ -92,10 +150,10 @@ def _registrant(call: Call, caller: Caller, state: State, node: str) -> Registra
     Other rows of the catalog are data, which stay whatever becomes of their writer's token.
     """
     access = call.parts.server.access
-    proof, _, code = call.query.text("registrant").partition(".")
+    proof, _, code = _REGISTRANT.of(call.query).partition(".")
     if code and access.is_vouched(node, proof, code):
         return access.registrant(caller, proof)
-    if call.query.flag("credential"):  # an agent removes by itself what it has not registered
+    if CREDENTIAL.of(call.query):  # an agent removes by itself what it has not registered
         return access.registrant(caller, "", may_end=(node,) not in state[MEMBERS])
     return None
 
@@ -118,7 +176,7 @@ def _refuse_removed_agent(call: Call, state: State, node: str) -> None:
 
 def _with_codes(call: Call, checks: list[Check]) -> list[Check]:
     """Gives the checks their codes from `?codes`, if an agent has sent them."""
-    if not (listed := call.query.text("codes")):
+    if not (listed := _CODES.of(call.query)):
         return checks
     names = listed.split(",")
     if len(names) != len(checks):
@@ -135,7 +193,7 @@ def _resumed_digest(call: Call, state: State, service: Service) -> bytes:
     The instance must own its access, or the token that obtained the credential must still exist.
     """
     try:
-        row = get_suspended(state, service.instance_key, bytes.fromhex(call.query.text("resume")))
+        row = get_suspended(state, service.instance_key, bytes.fromhex(_RESUME.of(call.query)))
     except ValueError:
         raise BadRequest("Invalid resume: the parameter must be the hex digest of a credential") from None
     if row is None:
@@ -143,19 +201,6 @@ def _resumed_digest(call: Call, state: State, service: Service) -> bytes:
     acl = call.parts.server.authenticator
     has_token = acl is None or acl.by_accessor(state, row.accessor_id)
     return row.digest if has_token or owns_access(state, service.node, service.id) else b""
-
-
-def _parse_registration(fields: Fields, datacenter: str) -> Registration:
-    fields.raw("WriteRequest")
-    row = bodies.parse_node(fields, datacenter, meta="NodeMeta")
-    home = NodeRef(row.name, datacenter)
-    service = fields.child("Service", lambda child: bodies.parse_service(child, home))
-    single = fields.child("Check", lambda child: bodies.parse_check(child, row.name))
-    checks = fields.children(
-        "Checks", lambda child: bodies.parse_check(child, row.name), CHECKS_PER_COMMAND_MAX
-    )
-    all_checks = [*([single] if single else []), *checks]
-    return row, [service] if service else [], all_checks, fields.boolean("SkipNodeUpdate")
 
 
 def _node_to_register(row: Node, state: State, *, skip: bool) -> Node:
@@ -167,16 +212,22 @@ def _node_to_register(row: Node, state: State, *, skip: bool) -> Node:
     return replace(row, id=old.id) if old and not row.id else row
 
 
-async def deregister(call: Call) -> Reply:
-    """Deregisters a check, a service with its checks, or a whole node. Returns `true` even if unknown."""
-    datacenter = call.parts.datacenter
-    fields = Fields(decode_object(call.body))
-    node, service_id, check_id = (fields.text(name) for name in ("Node", "ServiceID", "CheckID"))
-    target_dc = fields.text("Datacenter")
-    for name in ("Namespace", "Partition", "WriteRequest", "Address"):
-        fields.raw(name)
-    fields.reject_unknown()
-    if target_dc not in ("", datacenter):
+@ROUTES.add(
+    "PUT /v1/catalog/deregister",
+    IN_HANDLER,
+    Annotated[bool, "True, also if there was none."],
+    Rights("`node:write` on the node, or `service:write` for an instance or its check"),
+    _REVOKE,
+)
+async def deregister(call: Call, body: CatalogDeregistration) -> Reply:
+    """Deregister a node, an instance or a check.
+
+    A server's own registration also needs `operator:write`.
+    """
+    node = body["Node"]
+    service_id = body["ServiceID"]
+    check_id = body["CheckID"]
+    if body["Datacenter"] not in ("", call.parts.datacenter):
         raise NoSuchDatacenter
     if not node:
         raise BadRequest("Must provide node")
@@ -204,6 +255,6 @@ def _bypasses_agent(call: Call, node: str) -> bool:
     """
     state = call.parts.log.view()
     member = state[MEMBERS].get((node,))
-    if call.query.flag("revoke") or member is None:
+    if _REVOKE.of(call.query) or member is None:
         return False
     return not member.accessor_id or call.caller.accessor_id != member.accessor_id

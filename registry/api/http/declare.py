@@ -15,6 +15,8 @@ from typing import Any, TypeVar
 
 from msgspec import structs
 
+from weft.answers.marks import ReadLater, find, unwrap
+
 from ...local_services.reader import read_body
 from .operation import Fact, Operation, Status
 from .permission import Guard
@@ -45,6 +47,8 @@ class Routes:
         def declare(handler: Handler) -> Handler:
             body = handler.__annotations__.get("body")
             serve = _with_body(handler, body, self._before)
+            if later := find(unwrap(body)[1], ReadLater):
+                body = later.kind
             if not iscoroutinefunction(handler):
                 route = Route(method, pattern, serve, Requires.STATE, guard)
             elif method == "GET":

@@ -1,12 +1,14 @@
 """`/v1/txn`: atomic transactions on keys and on the catalog."""
 
 from collections.abc import Mapping
-from typing import Any, NoReturn
+from typing import Annotated, Any, NotRequired, TypedDict
 
 import orjson
 from msgspec.structs import replace
+from weft.answers.kv import TxnError, TxnOutcome, TxnResult
 
-from weft.answers import Json
+from weft.answers import Base64
+from weft.answers.marks import NEEDED, Limit, ReadBy, Reading, ReadLater
 from weft.kernel.errors import ConfigError
 from weft.kernel.text import decode_base64
 from weft.pb.catalog.v1 import kv_pb2
@@ -28,19 +30,26 @@ from ...catalog.tables.services import SERVICES, service_from_pb, service_to_pb
 from ...errors import NotReady, TransactionRefused
 from ...local_services.authorization import authorize_register
 from ...local_services.errors import InvalidDefinition, Undecodable
-from ...local_services.fields import Fields, decode_json, read_strict
+from ...local_services.fields import decode_json
+from ...local_services.reader import read
 from ...local_services.registrar import Registrar
 from ...local_services.service_definition import NodeRef
 from ...local_services.validation import check_node, check_rows
 from ..catalog import bodies, permission
 from ..http import can_read
 from ..http.blocking import await_consistency
+from ..http.declare import Routes
 from ..http.errors import BadRequest, LimitExceeded
 from ..http.handling import Call
+from ..http.operation import Rights, Status
+from ..http.parameters import CONSISTENT, Unsigned
+from ..http.permission import IN_HANDLER
 from ..http.respond import JSON_TYPE, Reply
-from ..http.tenancy import require_default_tenancy
+from ..http.route import Outage
+from ..http.tenancy import Tenancy
 from . import keys
 
+ROUTES = Routes("kv")
 _Verb = kv_pb2.KvOp
 _KV_VERBS = {name.lower().replace("_", "-"): number for name, number in _Verb.Verb.items() if number}
 _ROW_VERBS = {
@@ -50,9 +59,76 @@ _ROW_VERBS = {
 }
 
 
-async def put(call: Call) -> Reply:
-    """Runs a transaction. A read-only transaction uses the requested consistency and writes nothing."""
-    transaction = _parse_txn(call.body, call.parts.datacenter)
+def _unsigned(value: object, path: str) -> int:
+    if type(value) is not int or not 0 <= value < 2**64:
+        raise Undecodable(f"{path} must be an unsigned 64-bit integer")
+    return value
+
+
+_RowVerb = Annotated[str, NEEDED, "`set`, `cas`, `get`, `delete` or `delete-cas`."]
+
+
+@Reading(ignores=("LockIndex", "CreateIndex", "ModifyIndex"))
+class _KvOp(Tenancy):
+    Verb: Annotated[
+        str,
+        NEEDED,
+        "`set`, `cas`, `lock`, `unlock`, `get`, `get-or-empty`, `get-tree`, `check-index`, `check-session`, "
+        "`check-not-exists`, `delete`, `delete-tree` or `delete-cas`.",
+    ]
+    Key: NotRequired[str]
+    Session: str
+    Value: Annotated[Base64, Limit(None)]
+    Flags: Annotated[Unsigned, ReadBy(_unsigned)]
+    Index: Annotated[Unsigned, ReadBy(_unsigned)]
+
+
+class _NodeOp(TypedDict):
+    Verb: _RowVerb
+    Node: NotRequired[Annotated[bodies.NodeBody, NEEDED]]
+
+
+class _ServiceOp(TypedDict):
+    Verb: _RowVerb
+    Node: str
+    Service: NotRequired[Annotated[bodies.ServiceBody, NEEDED]]
+
+
+class _CheckOp(TypedDict):
+    Verb: _RowVerb
+    Check: NotRequired[Annotated[bodies.HealthCheckBody, NEEDED]]
+
+
+class TxnOperation(TypedDict, total=False):
+    """Give one of the four."""
+
+    KV: _KvOp
+    Node: _NodeOp
+    Service: _ServiceOp
+    Check: _CheckOp
+
+
+INLINE = (_KvOp, _NodeOp, _ServiceOp, _CheckOp)
+
+
+@ROUTES.add(
+    "PUT /v1/txn",
+    IN_HANDLER,
+    TxnOutcome,
+    Rights(
+        "those of each operation, which are `key:read`, `key:list`, `key:write`, `node:read`, `node:write`, "
+        "`service:read` or `service:write`"
+    ),
+    CONSISTENT,
+    Status(409, Annotated[TxnOutcome, "An operation has failed."]),
+    outage=Outage.STALE,
+)
+async def put(call: Call, body: Annotated[bytes, ReadLater(list[TxnOperation])]) -> Reply:
+    """Run a transaction.
+
+    All operations take effect, or none. The consistency parameters apply if it only reads.
+    """
+    transaction = _parse_txn(body, call.parts.datacenter)
     if all(map(txn.is_read, transaction.ops)):
         return await _run_read_only(call, transaction)
     if not call.is_current:
@@ -107,16 +183,16 @@ def _dry_run(draft: Draft, transaction: pb.Txn) -> tuple[list[pb.TxnResult], txn
 
 
 def _conflict_reply(failures: txn.Failures) -> Reply:
-    errors = [{"OpIndex": number, "What": what} for number, what in failures]
-    return Reply(409, orjson.dumps({"Results": None, "Errors": errors}), JSON_TYPE)
+    errors = [TxnError(OpIndex=number, What=what) for number, what in failures]
+    return Reply(409, orjson.dumps(TxnOutcome(Results=None, Errors=errors)), JSON_TYPE)
 
 
-def _render_results(call: Call, results: list[pb.TxnResult]) -> Json:
+def _render_results(call: Call, results: list[pb.TxnResult]) -> TxnOutcome:
     shown = (_render_result(call, result) for result in results)
     return {"Results": [rendered for rendered in shown if rendered is not None], "Errors": None}
 
 
-def _render_result(call: Call, result: pb.TxnResult) -> Json | None:
+def _render_result(call: Call, result: pb.TxnResult) -> TxnResult | None:
     keep = call.read_filter.filter
     match result.WhichOneof("row"):
         case "kv":
@@ -207,104 +283,54 @@ def _parse_txn(body: bytes, datacenter: str) -> pb.Txn:
             raise Undecodable("the body must be a list of operations")
         if len(items) > TXN_OPS_MAX:
             raise LimitExceeded(f"Transaction contains too many operations ({len(items)} > {TXN_OPS_MAX})")
-        ops = [
-            read_strict(item, f"[{number}]", lambda fields: _parse_op(fields, datacenter))
-            for number, item in enumerate(items)
-        ]
+        operations = read(list[TxnOperation], items)
+        ops = [_to_op(operation, datacenter, f"[{at}].") for at, operation in enumerate(operations)]
     except (ConfigError, Undecodable, InvalidDefinition) as error:
         raise BadRequest(f"Failed to parse body: {error}") from None
     return pb.Txn(ops=ops)
 
 
-def _parse_op(fields: Fields, datacenter: str) -> pb.TxnOp:
-    kinds = [name for name in ("KV", "Node", "Service", "Check") if fields.has(name)]
-    if len(kinds) != 1:
-        raise Undecodable(f"{fields.path('KV')}: must have exactly one of KV, Node, Service and Check")
-    readers = {
-        "KV": _parse_kv_op,
-        "Node": lambda child: _parse_node_op(child, datacenter),
-        "Service": lambda child: _parse_service_op(child, datacenter),
-        "Check": _parse_check_op,
-    }
-    op = fields.child(kinds[0], readers[kinds[0]])
-    assert op is not None  # `has` found the field
-    return op
+def _to_op(body: TxnOperation, datacenter: str, prefix: str) -> pb.TxnOp:
+    if len(body) != 1:
+        raise Undecodable(f"{prefix}KV: must have exactly one of KV, Node, Service and Check")
+    if "KV" in body:
+        return _to_kv_op(body["KV"], f"{prefix}KV.")
+    (kind,) = body
+    return _to_row_op(body.get(kind), kind, datacenter, f"{prefix}{kind}.")
 
 
-def _parse_kv_op(fields: Fields) -> pb.TxnOp:
-    require_default_tenancy(fields)
-    for echoed in ("LockIndex", "CreateIndex", "ModifyIndex"):
-        fields.raw(echoed)
-    has_key = fields.has("Key")
-    key = fields.text("Key")
-    value = _parse_value(fields)
+def _to_kv_op(body: _KvOp, prefix: str) -> pb.TxnOp:
+    key = body.get("Key", "")
+    value = decode_base64(body["Value"], f"{prefix}Value")
     if len(value) > KV_VALUE_BYTES_MAX:
         raise LimitExceeded(
             f'Value for key "{key[:256]}" is too large ({len(value)} > {KV_VALUE_BYTES_MAX} bytes)'
         )
-    op = _Verb(
-        verb=_parse_verb(fields, _KV_VERBS, "KV"),
-        key=key,
-        value=value,
-        flags=_parse_uint(fields, "Flags"),
-        index=_parse_uint(fields, "Index"),
-        session=fields.text("Session"),
-    )
-    if op.verb == _Verb.DELETE_TREE and not has_key:
+    verb = _verb(body["Verb"], _KV_VERBS, "KV", prefix)
+    if verb == _Verb.DELETE_TREE and "Key" not in body:
         raise BadRequest('delete-tree needs a Key; to delete all keys, set it to ""')
+    op = _Verb(
+        verb=verb, key=key, value=value, flags=body["Flags"], index=body["Index"], session=body["Session"]
+    )
     return pb.TxnOp(kv=op)
 
 
-def _parse_value(fields: Fields) -> bytes:
-    raw = fields.raw("Value")
-    if not isinstance(raw, str | None):
-        raise Undecodable(f"{fields.path('Value')} must be base64")
-    return decode_base64(raw or "", fields.path("Value"))
+def _to_row_op(body: Any, kind: str, datacenter: str, prefix: str) -> pb.TxnOp:
+    """`kind` is Node, Service or Check. The operation has its row under that name."""
+    verb = _verb(body["Verb"], _ROW_VERBS, kind, prefix)
+    if (row := body.get(kind)) is None:
+        raise Undecodable(f"{prefix}{kind} is missing")
+    prefix += f"{kind}."
+    index = _unsigned(row.get("ModifyIndex", 0), f"{prefix}ModifyIndex")
+    if kind == "Node":
+        return pb.TxnOp(node=node_to_pb(bodies.to_node(row, row["Meta"], datacenter)), verb=verb, index=index)
+    if kind == "Check":
+        return pb.TxnOp(check=check_to_pb(bodies.to_check(row, "", prefix)), verb=verb, index=index)
+    service = bodies.to_service(row, NodeRef(body["Node"], datacenter), prefix)
+    return pb.TxnOp(service=service_to_pb(service), verb=verb, index=index)
 
 
-def _parse_uint(fields: Fields, name: str) -> int:
-    value = fields.raw(name)
-    if value is None:
-        return 0
-    if not isinstance(value, int) or isinstance(value, bool) or not 0 <= value < 2**64:
-        raise Undecodable(f"{fields.path(name)} must be an unsigned 64-bit integer")
-    return value
-
-
-def _parse_verb(fields: Fields, verbs: Mapping[str, Any], kind: str) -> Any:
-    text = fields.text("Verb")
+def _verb(text: str, verbs: Mapping[str, Any], kind: str, prefix: str) -> Any:
     if text not in verbs:
-        raise Undecodable(f"{fields.path('Verb')}: unknown {kind} verb {text[:40]!r}; use {', '.join(verbs)}")
+        raise Undecodable(f"{prefix}Verb: unknown {kind} verb {text[:40]!r}; use {', '.join(verbs)}")
     return verbs[text]
-
-
-def _parse_node_op(fields: Fields, datacenter: str) -> pb.TxnOp:
-    verb = _parse_verb(fields, _ROW_VERBS, "Node")
-    parsed = fields.child(
-        "Node", lambda child: (_parse_uint(child, "ModifyIndex"), bodies.parse_node(child, datacenter))
-    )
-    index, row = parsed or _raise_missing(fields, "Node")
-    return pb.TxnOp(node=node_to_pb(row), verb=verb, index=index)
-
-
-def _parse_service_op(fields: Fields, datacenter: str) -> pb.TxnOp:
-    verb = _parse_verb(fields, _ROW_VERBS, "Service")
-    home = NodeRef(fields.text("Node"), datacenter)
-    parsed = fields.child(
-        "Service", lambda child: (_parse_uint(child, "ModifyIndex"), bodies.parse_service(child, home))
-    )
-    index, row = parsed or _raise_missing(fields, "Service")
-    return pb.TxnOp(service=service_to_pb(row), verb=verb, index=index)
-
-
-def _parse_check_op(fields: Fields) -> pb.TxnOp:
-    verb = _parse_verb(fields, _ROW_VERBS, "Check")
-    parsed = fields.child(
-        "Check", lambda child: (_parse_uint(child, "ModifyIndex"), bodies.parse_check(child, ""))
-    )
-    index, row = parsed or _raise_missing(fields, "Check")
-    return pb.TxnOp(check=check_to_pb(row), verb=verb, index=index)
-
-
-def _raise_missing(fields: Fields, name: str) -> NoReturn:
-    raise Undecodable(f"{fields.path(name)} is missing")

@@ -18,6 +18,7 @@ from weft.answers import Json
 from weft.answers.marks import MAY_BE_EMPTY, unwrap
 from weft.kernel.codes import FACTS_HEADER, HEADER
 
+from ..agent import membership
 from ..http import parameters
 from ..http.operation import Header, Internal, Operation, Rights, Sees, Status, Text
 from ..http.parameters import Parameter
@@ -38,7 +39,10 @@ def document(routes: tuple[Route, ...]) -> Json:
     common = _load_yaml("common")
     table = RouteTable(routes)
     chapters = {name: _load_yaml(name) for name in CHAPTERS}
-    declared = [(operation, route) for route in routes for operation in route.operations]
+    declared: list[tuple[Operation, Route | None]] = [
+        (operation, route) for route in routes for operation in route.operations
+    ]
+    declared.append((membership.REPORT, None))
     paths = dict[str, Json]()
     for tag, chapter in chapters.items():
         own: list[tuple[Operation, Route | None]] = [pair for pair in declared if pair[0].chapter == tag]

@@ -31,15 +31,15 @@ def answer_types(chapter: str) -> Iterator[Any]:
             yield kind
 
 
-def named_types(hint: Any) -> Iterator[Any]:
+def named_types(hint: Any, within: tuple[Any, ...] = ()) -> Iterator[Any]:
     """Yields the named types that an annotation refers to, at any depth."""
     bare, marks = unwrap(hint)
-    if find(marks, Schema):
+    if find(marks, Schema) or bare in within:
         return
     if is_typeddict(bare) and not _is_inline(bare):
         yield bare
     for inner in _fields(bare).values() if is_typeddict(bare) else get_args(bare):
-        yield from named_types(inner)
+        yield from named_types(inner, (*within, bare))
 
 
 def _is_inline(kind: Any) -> bool:

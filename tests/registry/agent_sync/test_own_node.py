@@ -53,7 +53,8 @@ def test_forwarded_url_carries_agent_node(asked, sent):
     [
         (b" ", b'{"Node":"vm1"}'),
         (b'{"node":"","TTL":"15s"}', b'{"node":"vm1","TTL":"15s"}'),
-        (b'{"Node":"x","NODE":null}', b'{"Node":"x","NODE":"vm1"}'),
+        (b'{"Node":"","node":"","NODE":null}', b'{"Node":"vm1"}'),
+        *((body, body) for body in (b'{"Node":"x","NODE":null}', b'{"Node":"x","NODE":""}')),
         ('{"Name":"a"}'.encode("utf-16"), b'{"Name":"a","Node":"vm1"}'),
         *((it, it) for it in (b'{"node": "vm2"}', b'{"Node": 7}', b"[]", b"{")),
     ],

@@ -11,8 +11,8 @@ from registry.catalog.tables.cluster_version import COMMAND_VERSION, PREVIOUS_VE
 from registry.catalog.tables.services import MESH_GATEWAY, SERVICES, Service, TaggedAddress
 from registry.catalog.upgrade_gate import fit_to_servers
 from registry.errors import InvalidCommand, ServerTooOld
-from registry.local_services.check_definition import read_check
-from registry.local_services.fields import Fields
+from registry.local_services.check_definition import CheckDefinitionBody, to_check_spec
+from registry.local_services.reader import read
 from registry.mesh.endpoints import build_endpoints
 from tests.support.control_plane.catalog import MemoryCatalog, node, stamp
 
@@ -65,7 +65,9 @@ def test_egress_gateway_gets_only_what_it_can_dial():
 
 
 def test_check_with_several_targets_probes_the_one_that_consul_does():
-    check = read_check(Fields({"GRPC": "a:1", "TCP": "a:2", "Shell": "sh", "Interval": "1s"}))
+    check = to_check_spec(
+        read(CheckDefinitionBody, {"GRPC": "a:1", "TCP": "a:2", "Shell": "sh", "Interval": "1s"})
+    )
     assert (check.type, check.definition.tcp, check.definition.grpc) == ("tcp", "a:2", "")
 
 

@@ -5,9 +5,9 @@ from typing import Annotated, Any, Literal, NotRequired, TypedDict
 import pytest
 
 from registry.local_services.errors import InvalidDefinition, Undecodable
-from registry.local_services.reader import read, read_body, seconds
+from registry.local_services.reader import either, read, read_body, seconds
 from weft.answers import Duration
-from weft.answers.marks import MAY_BE_EMPTY, Between, Default, Limit, ReadBy, Reading
+from weft.answers.marks import MAY_BE_EMPTY, MAY_BE_TINY, Between, Default, Limit, ReadBy, Reading
 
 
 class Link(TypedDict):
@@ -93,3 +93,30 @@ def test_only_a_marked_body_may_be_empty() -> None:
     for hint, body in ((Link, b""), (Link, b"null"), (list[Link], b"null")):
         with pytest.raises(Undecodable):
             read_body(hint, body)
+
+
+class Step(TypedDict, total=False):
+    Next: "Step"
+    Every: Annotated[Duration, MAY_BE_TINY]
+    Lasts: Duration | int
+
+
+def test_type_may_contain_itself() -> None:
+    assert read(Step, {"next": {"NEXT": {}}}) == {"Next": {"Next": {}}}
+
+
+def test_only_a_marked_duration_may_be_a_tiny_number() -> None:
+    assert read(Step, {"Every": 10, "Lasts": 10**9}) == {"Every": "10ns", "Lasts": "1000000000ns"}
+    with pytest.raises(Undecodable, match="a bare number counts nanoseconds"):
+        read(Step, {"Lasts": 10})
+
+
+def test_bodies_share_no_empty_list() -> None:
+    read(Body, {})["Links"].append({"ID": "a"})
+    assert read(Body, {})["Links"] == []
+
+
+def test_field_with_two_names_takes_only_one() -> None:
+    assert either({"CheckID": "", "ID": "a"}, "CheckID", "ID") == "a"
+    with pytest.raises(Undecodable, match=r'unknown field "Check\.ID"'):
+        either({"CheckID": "b", "ID": "a"}, "CheckID", "ID", "Check.")
