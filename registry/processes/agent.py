@@ -12,12 +12,13 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Self
+from typing import Self
 
 import structlog
 from aiohttp import web
 
 from weft import __version__
+from weft.answers import agent as answers
 from weft.host.own_address import is_local_address, own_address
 from weft.identity.tls import https_server_context
 from weft.kernel.addresses import join_host_port
@@ -515,7 +516,7 @@ class AgentProcess:
         never: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         return await never
 
-    def membership_report(self) -> dict[str, Any]:
+    def membership_report(self) -> answers.Membership:
         """The answer to `GET /v1/agent/membership`."""
         file = str(self.settings.data_dir / TRUST_DOMAIN_FILE)
         seeds = self.settings.servers

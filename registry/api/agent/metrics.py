@@ -10,7 +10,7 @@ from cryptography import x509
 
 from weft import __version__
 from weft.answers import agent as answers
-from weft.telemetry.exposition import Family, Format, single_metric, write
+from weft.telemetry.exposition import Family, Format, Histogram, single_metric, write
 from weft.telemetry.process_metrics import process_families
 
 from ...acl.access import Access
@@ -62,12 +62,13 @@ def metrics_document(call: Call) -> answers.Metrics:
         {"Name": gauge.name, "Value": value, "Labels": dict(zip(gauge.labels, labels, strict=True))}
         for gauge in _collect_gauges(call)
         for labels, value in gauge.rows
+        if not isinstance(value, Histogram)
     ]
     exceeded = _limit_counters(call)
     counters: list[answers.Counter] = [
         {"Name": exceeded.name, "Count": count, "Sum": count, "Labels": {"limit_type": limit}}
         for (limit,), count in exceeded.rows
-        if count
+        if count and not isinstance(count, Histogram)
     ]
     return {"Timestamp": moment, "Gauges": gauges, "Points": [], "Counters": counters, "Samples": []}
 
