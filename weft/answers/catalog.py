@@ -14,6 +14,7 @@ _AsInConsul = Annotated[Any, "As in Consul, and stored as they are sent."]
 _OfNode = Annotated[str, "Of the node."]
 _HostPort = Annotated[str, "`HOST:PORT`."]
 _Alias = Annotated[str, "Mirror the health of this instance or node."]
+_Compared = Annotated[int, AS_SENT]  # only a transaction reads it
 _Tag = Annotated[str, Limit(None)]
 
 
@@ -26,7 +27,7 @@ class Node(TypedDict):
     TaggedAddresses: dict[str, str]
     Meta: dict[str, str]
     CreateIndex: int
-    ModifyIndex: int
+    ModifyIndex: _Compared
 
 
 # Services
@@ -112,7 +113,7 @@ class Service(Instance):
     Datacenter: NotRequired[str]  # only in the agent's view
     PeerName: NotRequired[str]  # this and the indexes only in the catalog's
     CreateIndex: NotRequired[int]
-    ModifyIndex: NotRequired[int]
+    ModifyIndex: NotRequired[_Compared]
 
 
 class Credential(TypedDict):
@@ -215,7 +216,7 @@ class HealthCheck(TypedDict):
         Annotated[Time, NOT_SELECTABLE, "When a failing check last passed. Only `/v1/agent/checks` has it."]
     ]
     CreateIndex: int
-    ModifyIndex: int
+    ModifyIndex: _Compared
 
 
 # Nodes with their services and checks
