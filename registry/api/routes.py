@@ -13,7 +13,7 @@ from . import impact, openapi
 from .acl import routes as acl
 from .agent import routes as agent_routes
 from .catalog import coordinate, health, listings, prepared_query
-from .catalog.write import deregister, register
+from .catalog import write as catalog_write
 from .changes import routes as change_routes
 from .connect import (
     ca_configuration,
@@ -40,7 +40,6 @@ from .http.permission import (
     SERVICE_WRITE,
 )
 from .http.route import (
-    Outage,
     PeerScope,
     Requires,
     Route,
@@ -66,6 +65,7 @@ UNKNOWN = "Invalid URL path: not a recognized HTTP API endpoint\n"
 ROUTES: tuple[Route, ...] = (
     get_route("/", status.index_page, OPEN),
     *acl.ROUTES,
+    *catalog_write.ROUTES,
     *intentions.ROUTES,
     *intentions_by_id.ROUTES,
     *agent_routes.ROUTES,
@@ -79,6 +79,7 @@ ROUTES: tuple[Route, ...] = (
     *snapshot.ROUTES,
     *ui.ROUTES,
     *keys.ROUTES,
+    *txn.ROUTES,
     *session.ROUTES,
     *event.ROUTES,
     returns_secrets(
@@ -91,7 +92,6 @@ ROUTES: tuple[Route, ...] = (
         rows.CATALOG_SERVICE,
     ),
     get_route("/v1/catalog/datacenters", listings.list_datacenters, OPEN),
-    write("PUT", "/v1/catalog/deregister", deregister, IN_HANDLER),
     read("/v1/catalog/gateway-services/:gateway", gateways.list_services, PER_ROW),
     filterable(
         rows.SERVICE,
@@ -99,7 +99,6 @@ ROUTES: tuple[Route, ...] = (
     ),
     cached(read("/v1/catalog/node/:node", listings.node_services, PER_ROW, PeerScope.NODE), rows.SERVICE),
     cached(read("/v1/catalog/nodes", listings.list_nodes, PER_ROW, PeerScope.NODES), rows.NODE),
-    write("PUT", "/v1/catalog/register", register, IN_HANDLER),
     cached(
         read("/v1/catalog/service/:service", listings.list_instances, PER_ROW, PeerScope.SERVICE),
         rows.CATALOG_SERVICE,
@@ -157,7 +156,6 @@ ROUTES: tuple[Route, ...] = (
     write("PUT", "/v1/query/:id", prepared_query.update, IN_HANDLER),
     get_route("/v1/status/leader", status.leader, OPEN),
     get_route("/v1/status/peers", status.peers, OPEN),
-    Route("PUT", "/v1/txn", txn.put, Requires.BODY, IN_HANDLER, Outage.STALE),
 )
 
 

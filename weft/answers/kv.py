@@ -3,6 +3,7 @@
 from typing import Annotated, NotRequired, TypedDict
 
 from . import Base64, Schema
+from .catalog import HealthCheck, Node, Service
 
 
 class KeyValue(TypedDict):
@@ -13,6 +14,23 @@ class KeyValue(TypedDict):
     LockIndex: Annotated[int, "How often it was locked."]
     CreateIndex: int
     ModifyIndex: int
+
+
+class TxnResult(TypedDict, total=False):
+    KV: KeyValue
+    Node: Node
+    Service: Service
+    Check: HealthCheck
+
+
+class TxnError(TypedDict):
+    OpIndex: Annotated[int, "The position in the request."]
+    What: str
+
+
+class TxnOutcome(TypedDict):
+    Results: list[TxnResult] | None
+    Errors: list[TxnError] | None
 
 
 class CheckReference(TypedDict):

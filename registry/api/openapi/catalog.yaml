@@ -2,14 +2,9 @@ title: Catalog and health
 about: The nodes, service instances and checks of the whole cluster, and prepared queries on them.
 
 parameters:
-  codes: string For agents. The `Code` of each check, in order and separated by commas.
   connect: bool Return the service's proxies and native instances.
-  credential: flag Also create the instance's credential. It cannot be read again.
   gateway: string The gateway's service name.
   id: string The query's `ID`.
-  registrant: string For agents. It proves that the instance was registered at its agent, and says from where.
-  resume: string For agents. The digest of the instance's suspended credential, which then works again.
-  revoke: flag End the credentials for good. Otherwise, the node's agent may resume them.
   id.or-name: string The query's `ID` or `Name`.
   kind: string The service's kind. It is empty for an ordinary service.
   limit: int The most instances to return.
@@ -20,23 +15,6 @@ parameters:
   tag: string[] Only instances with this tag. All must match.
 
 operations:
-  PUT /v1/catalog/register:
-    summary: Register a node, an instance and checks
-    about: It writes the catalog directly, and nothing runs these checks.
-    rights: '`node:write` if the node or one of its own checks changes, and `service:write` on each service that it
-      writes, replaces or is a proxy for'
-    takes: codes credential registrant resume
-    headers: X-Weft-Registrant
-    body: CatalogRegistration
-    200: bool|Credential
-    404: text A check names an unknown instance.
-  PUT /v1/catalog/deregister:
-    summary: Deregister a node, an instance or a check
-    about: A server's own registration also needs `operator:write`.
-    rights: '`node:write` on the node, or `service:write` for an instance or its check'
-    takes: revoke
-    body: CatalogDeregistration
-    200: bool True, also if there was none.
   GET /v1/catalog/datacenters:
     summary: List datacenters
     200: string[] Only this cluster's.
@@ -146,22 +124,6 @@ operations:
   GET /v1/internal/ui/node-summaries: {summary: List nodes in short, sees: *instances, internal: true}
 
 bodies:
-  Node TaggedAddress Weights NamedPort ProxyUpstream Proxy ServiceConnect Instance Probe: {}
-  Service:
-    Name: string In a request, the same as `Service`.
-  HealthCheck:
-    ID: string In a request, the same as `CheckID`.
-  CatalogRegistration:
-    Node!: string
-    ID Address Datacenter: string Of the node.
-    TaggedAddresses NodeMeta: map<string>
-    SkipNodeUpdate: bool Leave an existing node as it is.
-    Service: Service
-    Check: HealthCheck
-    Checks: HealthCheck[]
-  CatalogDeregistration:
-    about: Without `ServiceID` and `CheckID`, the whole node goes.
-    Node! ServiceID CheckID Datacenter: string
   PreparedQuery PreparedQueryService: {Service!: ~}
   PreparedQueryTemplate PreparedQueryServiceFailover PreparedQueryDNS QueryTarget: {}
   Coordinate:
@@ -170,11 +132,6 @@ bodies:
   NodeCoordinate: {Node! Segment: string, Coord: Coordinate}
 
 answers:
-  Credential:
-    about: What a sidecar needs to prove that it is this instance.
-    InstanceKey: string `DATACENTER/NODE/ID`.
-    Secret RegistryCAPEM TrustDomain: string
-    RegistryAddresses: string[]
   GatewayService:
     Gateway Service: {Name: string}
     GatewayKind Peer? Protocol? SNI? CAFile? CertFile? KeyFile?: string

@@ -25,7 +25,6 @@ operations:
     summary: List the servers' Raft addresses
     headers: X-Weft-Registry-Addresses X-Weft-Dev
     200: string[]
-  GET /v1/agent/condition: {summary: Read a server's condition, about: It needs no leader. An agent forwards it., 200: Condition}
   GET /v1/operator/raft/configuration: {summary: List the Raft members, 200: RaftConfiguration}
   DELETE /v1/operator/raft/peer: {summary: Remove a server, about: "It is refused if no live majority would remain. With etcd, the server must have stopped.", takes: id address, 200: empty}
   POST /v1/operator/raft/transfer-leader: &transfer

@@ -26,24 +26,18 @@ from registry.api.kv import session, txn
 from registry.api.openapi.typed import named_types
 from registry.api.routes import ROUTES
 from registry.catalog.state import State
-from registry.local_services.check_definition import read_check
+from registry.local_services.check_definition import CheckDefinitionBody, to_check_spec
 from registry.local_services.fields import Fields, decode_object, read_strict
 from registry.local_services.reader import read
-from registry.local_services.service_definition import NodeRef, parse_service, read_service
+from registry.local_services.service_definition import NodeRef, ServiceDefinition, parse_service
 from weft.formats.hcl import loads
 from weft.kernel.errors import UsageError
 
 HOME = NodeRef("n1", "dc1")
 READERS: dict[str, Callable[[Fields], object]] = {
-    "service": lambda fields: read_service(fields, HOME),
-    "check": read_check,
-    "catalog node": lambda fields: catalog_bodies.parse_node(fields, "dc1"),
-    "catalog service": lambda fields: catalog_bodies.parse_service(fields, HOME),
-    "catalog check": lambda fields: catalog_bodies.parse_check(fields, "n1"),
     "coordinate": coordinate._parse_update,
     "query service": prepared_query._parse_service,
     "query template": prepared_query._parse_template,
-    "transaction": lambda fields: txn._parse_op(fields, "dc1"),
 }
 
 
@@ -51,6 +45,11 @@ DECLARED = {kind: None for route in ROUTES for each in route.operations for kind
 TO_ROW: dict[type, Callable[[Any], object]] = {
     bodies.TokenBody: lambda body: bodies.to_token(body, State(), 0),
     intention_requests.IntentionBody: lambda body: intention_requests.to_intention(body, "a", "b"),
+    ServiceDefinition: lambda body: parse_service(orjson.dumps(body | {"Name": "web"}), HOME),
+    CheckDefinitionBody: to_check_spec,
+    catalog_bodies.NodeBody: lambda body: catalog_bodies.to_node(body, body["Meta"], "dc1"),
+    catalog_bodies.ServiceBody: lambda body: catalog_bodies.to_service(body, HOME, ""),
+    catalog_bodies.HealthCheckBody: lambda body: catalog_bodies.to_check(body, "n1", ""),
     bodies.PolicyBody: bodies.to_policy,
     bodies.RoleBody: lambda body: bodies.to_role(body, State()),
     bodies.AuthMethodBody: bodies.to_auth_method,
