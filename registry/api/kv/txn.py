@@ -5,9 +5,9 @@ from typing import Annotated, Any, NotRequired, TypedDict
 
 import orjson
 from msgspec.structs import replace
-from weft.answers.kv import TxnError, TxnOutcome, TxnResult
 
 from weft.answers import Base64
+from weft.answers.kv import TxnError, TxnOutcome, TxnResult
 from weft.answers.marks import NEEDED, Limit, ReadBy, Reading, ReadLater
 from weft.kernel.errors import ConfigError
 from weft.kernel.text import decode_base64
