@@ -1,15 +1,14 @@
-"""`/v1/impact/*`: previews which calls and tokens a write would break, and which credentials would remain.
+"""Says which calls and tokens a write would break, and which credentials would remain.
 
-The write itself returns the same warnings.
+`/v1/impact/*` previews these warnings, and the write itself returns them.
 """
 
 import math
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
-from ca.authority import LEAF_TTL_MIN
 from ca.rotation import FALL_BACK
-from weft.kernel.durations import InvalidDuration, format_duration, parse_duration_s
+from weft.kernel.durations import format_duration
 from weft.protocol.peers import qualified, split_qualified
 
 from ..acl.access import Access
@@ -27,9 +26,6 @@ from ..mesh.exports import exported_names
 from .http import can_read
 from .http.errors import BadRequest
 from .http.handling import Call
-from .http.permission import OPERATOR_READ
-from .http.respond import Reply
-from .http.route import Route, get_route
 
 NAMES_SHOWN_MAX = 5  # per warning, because all warnings of a write share one header
 SHORT_LEAF_TTL_MS = 60 * 60 * 1000  # Consul's minimum; half of it is little time to repair the servers
@@ -134,18 +130,3 @@ def _format_names(
     if not shown:
         return str(len(names))
     return ", ".join(shown) + (f" and {len(names) - len(shown)} more" if len(names) > len(shown) else "")
-
-
-async def _get_leaf_ttl(call: Call) -> Reply:
-    state = call.parts.log.view()
-    try:
-        ttl_ms = round(parse_duration_s(call.name) * 1000)
-    except InvalidDuration as error:
-        raise BadRequest(f"LeafCertTTL: {error}") from None
-    if ttl_ms < LEAF_TTL_MIN.total_seconds() * 1000:
-        return call.json([])  # the write is refused
-    settings = read_authority(state).rows.settings.with_leaf_ttl(ttl_ms)
-    return call.json(list(of_ca_settings(state, settings)))
-
-
-ROUTES: tuple[Route, ...] = (get_route("/v1/impact/leaf-ttl/:duration", _get_leaf_ttl, OPERATOR_READ),)

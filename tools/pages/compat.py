@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from registry.api.http.errors import MethodNotAllowed, NotFound
 from registry.api.http.route import Route
-from registry.api.operator import enrolment, rejoining
+from registry.api.operator.routes import ENROLMENT_ROUTES
 from registry.api.routes import ROUTES, RouteTable
 from tools.pages.consul_differences import REASONS as DIFFERENCES
 
@@ -369,7 +369,7 @@ def unlisted() -> list[str]:
     ours |= {"/v1/agent/metrics/sidecar", "/v1/agent/condition", "/v1/agent/machine", "/v1/operator/backup"}
     ours |= {route.path for route in ROUTES if route.path.startswith(("/v1/internal/ui/", "/v1/ui-session"))}
     ours |= {"/v1/agent/metrics/application", "/v1/connect/ca/chain", "/v1/connect/ca/csr"}
-    ours |= {own_route.path for own_route in (*enrolment.ROUTES, *rejoining.ROUTES)}
+    ours |= {own_route.path for own_route in ENROLMENT_ROUTES}
     ours |= {
         f"/v1/acl/{suffix}"
         for suffix in ("block/:accessor", "export/:peer", "holdings", "import/:peer", "peers")

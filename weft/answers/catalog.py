@@ -243,6 +243,20 @@ class NodeInfo(Node):
     Checks: list[HealthCheck]
 
 
+class Summary(TypedDict):
+    Name: str
+    Datacenter: str
+    Tags: list[str]
+    Nodes: list[str]
+    ExternalSources: list[str]
+    InstanceCount: int
+    ChecksPassing: int
+    ChecksWarning: int
+    ChecksCritical: int
+    ConnectNative: bool
+    ConnectedWithProxy: bool
+
+
 # Prepared queries
 
 

@@ -2,6 +2,7 @@
 
 from typing import Annotated, NotRequired, TypedDict
 
+from .catalog import Summary
 from .marks import NEEDED, Reading
 
 
@@ -42,20 +43,6 @@ class DatacenterCoordinates(TypedDict):
     Datacenter: str
     AreaID: str
     Coordinates: list[NodeCoordinate]
-
-
-class Summary(TypedDict):
-    Name: str
-    Datacenter: str
-    Tags: list[str]
-    Nodes: list[str]
-    ExternalSources: list[str]
-    InstanceCount: int
-    ChecksPassing: int
-    ChecksWarning: int
-    ChecksCritical: int
-    ConnectNative: bool
-    ConnectedWithProxy: bool
 
 
 class GatewayConfig(TypedDict):

@@ -1,6 +1,6 @@
-"""The routes of `/v1/mesh/*` and of the service topology."""
+"""The routes of `/v1/mesh/*`."""
 
-from ..http.permission import IN_HANDLER, MESH_READ, MESH_WRITE, PER_ROW, SERVICE_READ, SERVICE_WRITE
+from ..http.permission import IN_HANDLER, MESH_READ, MESH_WRITE, PER_ROW, SERVICE_WRITE
 from ..http.route import Requires, Route, at_leader, diagnostic, get_route, read, returns_secrets, write
 from . import (
     canary,
@@ -17,12 +17,10 @@ from . import (
     service,
     site_certificates,
     tap,
-    topology,
     view,
 )
 
 ROUTES: tuple[Route, ...] = (
-    read("/v1/internal/ui/service-topology/:service", topology.get, SERVICE_READ),
     at_leader(get_route("/v1/mesh/canaries", canary.list_all, PER_ROW)),
     write("PUT", "/v1/mesh/canary/abort/:service", canary.abort, SERVICE_WRITE),
     write("PUT", "/v1/mesh/canary/pause/:service", canary.pause, SERVICE_WRITE),

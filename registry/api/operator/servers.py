@@ -1,11 +1,10 @@
 """`/v1/operator/*` and `/v1/agent/members`: the servers of the cluster."""
 
 from dataclasses import replace
-from typing import Annotated, Any
 
 from weft import __version__
-from weft.answers import Json, Schema
 from weft.answers import operator as answers
+from weft.answers.agent import AgentMember
 from weft.kernel.addresses import host_of, port_of
 
 from ...catalog.cross_table.registrations import deregister_node
@@ -37,7 +36,6 @@ _ID = parameters.text("id", "The server's id.")
 _ADDRESS = parameters.text("address", "The server's Raft address, in place of `id`.")
 _WAN = parameters.flag("wan", "List only servers.")
 _SEES = Sees("those with `node:read`")
-_Members = Annotated[Any, Schema("AgentMember[]")]
 
 
 def raft_members(call: Call) -> Members:
@@ -153,7 +151,9 @@ async def transfer_leader_by_put(call: Call) -> Reply:
     return await transfer_leader(call)
 
 
-@AGENT_ROUTES.add("GET /v1/agent/members", PER_ROW, _Members, _SEES, _WAN, diagnostic, filters=MEMBER)
+@AGENT_ROUTES.add(
+    "GET /v1/agent/members", PER_ROW, list[AgentMember], _SEES, _WAN, diagnostic, filters=MEMBER
+)
 async def list_members(call: Call) -> Reply:
     """List servers and agents."""
     rows = call.read_filter.filter(all_servers(call), lambda may, row: can_read.node_name(may, row.name))
@@ -174,7 +174,7 @@ async def list_members(call: Call) -> Reply:
     return call.json([row for row in shown if call.matches(row)])
 
 
-def own_member(call: Call) -> Json:
+def own_member(call: Call) -> AgentMember:
     parts = call.parts
     node = call.parts.agent.node
     if parts.is_server:
@@ -185,20 +185,20 @@ def own_member(call: Call) -> Json:
     return _render_member(node.name, node.address, 0, tags | {"build": __version__}, ALIVE)
 
 
-def _render_agent(call: Call, state: State, row: Member) -> Json:
+def _render_agent(call: Call, state: State, row: Member) -> AgentMember:
     node = state[NODES].get((row.node,))
     status = FAILED if row.silent_ms or node is None else ALIVE
     return _render_client(row.node, node, call.parts.datacenter, status)
 
 
-def _render_client(name: str, node: Node | None, datacenter: str, status: int) -> Json:
+def _render_client(name: str, node: Node | None, datacenter: str, status: int) -> AgentMember:
     tags = {"role": "node", "dc": datacenter, "id": node.id if node else "", "vsn": "2"}
     if node and NODE_VERSION_META in node.meta:
         tags["build"] = node.meta[NODE_VERSION_META]
     return _render_member(name, node.address if node else "", 0, tags, status)
 
 
-def _render_server(call: Call, server: Server) -> Json:
+def _render_server(call: Call, server: Server) -> AgentMember:
     host, port = host_of(server.member.address), port_of(server.member.address)
     tags = {
         "role": "consul",
@@ -213,15 +213,17 @@ def _render_server(call: Call, server: Server) -> Json:
     return _render_member(server.name, host, port, tags, status)
 
 
-def _render_member(name: str, address: str, port: int, tags: dict[str, str], status: int) -> Json:
-    protocol = dict.fromkeys(("ProtocolMin", "ProtocolMax", "ProtocolCur"), 2)
-    delegate = dict.fromkeys(("DelegateMin", "DelegateMax", "DelegateCur"), 2)
+def _render_member(name: str, address: str, port: int, tags: dict[str, str], status: int) -> AgentMember:
     return {
         "Name": name,
         "Addr": address,
         "Port": port,
         "Tags": tags | {"segment": ""},  # Nomad warns if a member lacks this tag
         "Status": status,
-        **protocol,
-        **delegate,
+        "ProtocolMin": 2,
+        "ProtocolMax": 2,
+        "ProtocolCur": 2,
+        "DelegateMin": 2,
+        "DelegateMax": 2,
+        "DelegateCur": 2,
     }

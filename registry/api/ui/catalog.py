@@ -8,8 +8,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from weft.answers import Json, omit_empty
-from weft.answers.catalog import NodeInfo
-from weft.answers.summaries import CatalogOverview, HealthCounts, ServiceSummary, Summary
+from weft.answers.catalog import NodeInfo, Summary
+from weft.answers.summaries import CatalogOverview, HealthCounts, ServiceSummary
 
 from ...catalog import case_insensitive
 from ...catalog.health import ServiceEntry

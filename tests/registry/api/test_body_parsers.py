@@ -19,11 +19,13 @@ import registry.api
 import registry.local_services
 from registry.api.acl import bodies
 from registry.api.catalog import bodies as catalog_bodies
-from registry.api.catalog import coordinate, prepared_query
-from registry.api.connect import intention_requests
+from registry.api.catalog import query_bodies
+from registry.api.catalog.common_parameters import NODE_META
+from registry.api.connect import ca_configuration, intention_requests
 from registry.api.http.query import Query
 from registry.api.kv import session, txn
 from registry.api.openapi.typed import named_types
+from registry.api.operator import autopilot
 from registry.api.routes import ROUTES
 from registry.catalog.state import State
 from registry.local_services.check_definition import CheckDefinitionBody, to_check_spec
@@ -34,11 +36,7 @@ from weft.formats.hcl import loads
 from weft.kernel.errors import UsageError
 
 HOME = NodeRef("n1", "dc1")
-READERS: dict[str, Callable[[Fields], object]] = {
-    "coordinate": coordinate._parse_update,
-    "query service": prepared_query._parse_service,
-    "query template": prepared_query._parse_template,
-}
+READERS: dict[str, Callable[[Fields], object]] = {}
 
 
 DECLARED = {kind: None for route in ROUTES for each in route.operations for kind in named_types(each.body)}
@@ -54,6 +52,9 @@ TO_ROW: dict[type, Callable[[Any], object]] = {
     bodies.RoleBody: lambda body: bodies.to_role(body, State()),
     bodies.AuthMethodBody: bodies.to_auth_method,
     bodies.BindingRuleBody: bodies.to_binding_rule,
+    query_bodies.PreparedQueryBody: query_bodies.to_definition,
+    autopilot.AutopilotBody: autopilot.to_config,
+    ca_configuration.CaConfigurationBody: lambda body: ca_configuration.to_settings(body, State()),
     session.SessionRequest: lambda body: session.to_session(body, "id", "n1"),
 }
 
@@ -181,7 +182,7 @@ def test_arbitrary_query_string_never_crashes_parser(
     refuses_or_answers(query.index)
     refuses_or_answers(query.wait_s)
     refuses_or_answers(query.max_stale_s)
-    refuses_or_answers(query.node_meta)
+    refuses_or_answers(lambda: NODE_META.of(query))
     refuses_or_answers(query.to_redacted_string)
     refuses_or_answers(lambda: query.unsigned("cas"))
     refuses_or_answers(lambda: query.boolean("passing"))
