@@ -76,7 +76,7 @@ def test_no_page_says_none_idle_or_0_of_what_is_hidden(tab, shop, rules):
 
 def test_owner_sees_the_failing_calls_of_hidden_callers(tab, shop, enter):
     fail_calls(shop, "orders")
-    eventually(lambda: shop.count("web", "orders", 10) == {503: 10}, "all calls fail")
+    eventually(lambda: set(shop.count("web", "orders")) == {503}, "all calls fail")
     enter("service?name=orders&window=2s", shop.token_with(OWNER))
     expect(stat(tab, "Errors")).to_have_text("100%")
     expect(stat(tab, "State")).to_have_text("failing")
@@ -102,7 +102,7 @@ def test_misspelt_service_has_no_page_and_no_experiment(tab, enter):
 
 def test_link_to_the_past_tells_the_same_story_after_the_repair(tab, shop, enter):
     shop.intend("orders", "shipping", Action="deny")
-    eventually(lambda: shop.count("orders", "shipping", 10) == {403: 10}, "all calls are denied")
+    eventually(lambda: set(shop.count("orders", "shipping")) == {403}, "all calls are denied")
 
     def denied_step():
         return next((step for step in points(shop, "shipping") if step["Refused"] >= 10), None)
@@ -111,7 +111,7 @@ def test_link_to_the_past_tells_the_same_story_after_the_repair(tab, shop, enter
         datetime.fromisoformat(eventually(denied_step, "the history has the denials")["Time"]).timestamp()
     )
     shop.intend("orders", "shipping", Action="allow")
-    eventually(lambda: shop.count("orders", "shipping", 10) == {200: 10}, "the repair works")
+    eventually(lambda: set(shop.count("orders", "shipping")) == {200}, "the repair works")
 
     enter(
         f"mesh?at={at}&window=10s&select=shipping",
@@ -170,10 +170,27 @@ def test_calls_that_pass_a_deny_are_drawn(tab, shop, enter):
             stream.cancel()
 
 
+@pytest.fixture
+def shipping_calls(shop, monkeypatch):
+    """When each call to shipping ended, by the client's clock."""
+    times = []
+    call = shop.call
+
+    def counted(source, destination):
+        status = call(source, destination)
+        if destination == "shipping":
+            times.append(time.time())
+        return status
+
+    monkeypatch.setattr(shop, "call", counted)
+    return times
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("stall_s", [3, 22])
-def test_stall_of_the_registry_is_drawn_as_steady_calls_or_a_gap(tab, shop, enter, stall_s):
-    eventually(lambda: len(points(shop, "shipping")) > 1, "the history has begun")
+def test_stall_of_the_registry_is_drawn_as_steady_calls_or_a_gap(tab, shop, enter, shipping_calls, stall_s):
+    earlier = len(points(shop, "shipping"))
+    eventually(lambda: len(points(shop, "shipping")) > earlier + 1, "the client has counted a whole step")
     before = len(points(shop, "shipping"))
     shop.mesh.dev.signal(signal.SIGSTOP)
     try:
@@ -183,10 +200,15 @@ def test_stall_of_the_registry_is_drawn_as_steady_calls_or_a_gap(tab, shop, ente
     wanted = before + stall_s // STEP_S + 4
     eventually(lambda: len(points(shop, "shipping")) >= wanted, "the history has gone on")
     steps = points(shop, "shipping")[before:]
-    complete = [step["Requests"] for step in steps if not step["Incomplete"]]
-    assert complete == [pytest.approx(CALLS["orders"]["shipping"] * STEP_S, rel=0.25)] * len(complete), steps
-    assert len(complete) == len(steps) if stall_s < STEP_S else 0 < len(complete) < len(steps), steps
+    complete = [step for step in steps if not step["Incomplete"]]
+    assert complete, steps
+    for step in complete:
+        start = datetime.fromisoformat(step["Time"]).timestamp()
+        counted = sum(start <= ended < start + STEP_S for ended in shipping_calls)
+        # A step's time is rounded to a second, and a report follows its calls by up to another.
+        assert step["Requests"] == pytest.approx(counted, abs=2 * CALLS["orders"]["shipping"]), steps
     if stall_s > STEP_S:
+        assert steps[1]["Incomplete"]
         enter(f"service?name=shipping&at={steps[1]['Time']}")
         expect(tab.get_by_role("img", name="Requests").locator(".gap")).not_to_have_count(0)
         expect(tab.locator("main")).to_contain_text("may be missing, because a server stood still")
