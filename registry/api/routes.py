@@ -13,7 +13,7 @@ from . import impact, openapi
 from .acl import routes as acl
 from .agent import routes as agent_routes
 from .catalog import coordinate, health, listings, prepared_query
-from .catalog.write import deregister, register
+from .catalog import write as catalog_write
 from .changes import routes as change_routes
 from .connect import (
     ca_configuration,
@@ -32,7 +32,6 @@ from .http.permission import (
     IN_HANDLER,
     KEYRING_READ,
     KEYRING_WRITE,
-    MESH_READ,
     OPEN,
     OPERATOR_READ,
     OPERATOR_WRITE,
@@ -41,7 +40,6 @@ from .http.permission import (
     SERVICE_WRITE,
 )
 from .http.route import (
-    Outage,
     PeerScope,
     Requires,
     Route,
@@ -67,6 +65,9 @@ UNKNOWN = "Invalid URL path: not a recognized HTTP API endpoint\n"
 ROUTES: tuple[Route, ...] = (
     get_route("/", status.index_page, OPEN),
     *acl.ROUTES,
+    *catalog_write.ROUTES,
+    *intentions.ROUTES,
+    *intentions_by_id.ROUTES,
     *agent_routes.ROUTES,
     *change_routes.ROUTES,
     *impact.ROUTES,
@@ -74,9 +75,11 @@ ROUTES: tuple[Route, ...] = (
     *enrolment.ROUTES,
     *rejoining.ROUTES,
     *peering.ROUTES,
+    *exports.ROUTES,
     *snapshot.ROUTES,
     *ui.ROUTES,
     *keys.ROUTES,
+    *txn.ROUTES,
     *session.ROUTES,
     *event.ROUTES,
     returns_secrets(
@@ -89,7 +92,6 @@ ROUTES: tuple[Route, ...] = (
         rows.CATALOG_SERVICE,
     ),
     get_route("/v1/catalog/datacenters", listings.list_datacenters, OPEN),
-    write("PUT", "/v1/catalog/deregister", deregister, IN_HANDLER),
     read("/v1/catalog/gateway-services/:gateway", gateways.list_services, PER_ROW),
     filterable(
         rows.SERVICE,
@@ -97,7 +99,6 @@ ROUTES: tuple[Route, ...] = (
     ),
     cached(read("/v1/catalog/node/:node", listings.node_services, PER_ROW, PeerScope.NODE), rows.SERVICE),
     cached(read("/v1/catalog/nodes", listings.list_nodes, PER_ROW, PeerScope.NODES), rows.NODE),
-    write("PUT", "/v1/catalog/register", register, IN_HANDLER),
     cached(
         read("/v1/catalog/service/:service", listings.list_instances, PER_ROW, PeerScope.SERVICE),
         rows.CATALOG_SERVICE,
@@ -114,23 +115,12 @@ ROUTES: tuple[Route, ...] = (
     write("PUT", "/v1/connect/ca/configuration", ca_configuration.update_config, OPERATOR_WRITE),
     at_leader(write("POST", "/v1/connect/ca/csr", external_ca.create_request, OPERATOR_WRITE)),
     read("/v1/connect/ca/roots", certificates.get_roots, OPEN),
-    cached(read("/v1/connect/intentions", intentions.list_all, PER_ROW), rows.INTENTION),
-    write("POST", "/v1/connect/intentions", intentions_by_id.create, IN_HANDLER),
-    read("/v1/connect/intentions/:id", intentions_by_id.get, IN_HANDLER),
-    write("PUT", "/v1/connect/intentions/:id", intentions_by_id.update, IN_HANDLER),
-    write("DELETE", "/v1/connect/intentions/:id", intentions_by_id.delete, IN_HANDLER),
-    read("/v1/connect/intentions/check", intentions.check, IN_HANDLER),
-    read("/v1/connect/intentions/exact", intentions.get_exact, IN_HANDLER),
-    write("PUT", "/v1/connect/intentions/exact", intentions.put_exact, IN_HANDLER),
-    write("DELETE", "/v1/connect/intentions/exact", intentions.delete_exact, IN_HANDLER),
-    read("/v1/connect/intentions/match", intentions.match, IN_HANDLER),
     read("/v1/coordinate/datacenters", coordinate.list_datacenters, PER_ROW),
     read("/v1/coordinate/node/:node", coordinate.get_node, IN_HANDLER),
     read("/v1/coordinate/nodes", coordinate.list_nodes, PER_ROW),
     write("PUT", "/v1/coordinate/update", coordinate.update, IN_HANDLER),
     read("/v1/discovery-chain/:service", discovery_chain.get, SERVICE_READ),
     Route("POST", "/v1/discovery-chain/:service", discovery_chain.get, Requires.STATE, SERVICE_READ),
-    read("/v1/exported-services", exports.list_exported, MESH_READ),
     cached(read("/v1/health/checks/:service", health.service_checks, PER_ROW, PeerScope.SERVICE), rows.CHECK),
     cached(
         read("/v1/health/connect/:service", health.connect_health, PER_ROW, PeerScope.SERVICE),
@@ -145,7 +135,6 @@ ROUTES: tuple[Route, ...] = (
         rows.HEALTH_ENTRY,
     ),
     cached(read("/v1/health/state/:state", health.state_checks, PER_ROW, PeerScope.ALL), rows.CHECK),
-    read("/v1/imported-services", exports.list_imported, MESH_READ),
     get_route(openapi.PATH, openapi.serve(lambda: ROUTES), OPEN),
     with_meta(get_route("/v1/operator/autopilot/configuration", autopilot.get_config, OPERATOR_READ)),
     write("PUT", "/v1/operator/autopilot/configuration", autopilot.update_config, OPERATOR_WRITE),
@@ -167,7 +156,6 @@ ROUTES: tuple[Route, ...] = (
     write("PUT", "/v1/query/:id", prepared_query.update, IN_HANDLER),
     get_route("/v1/status/leader", status.leader, OPEN),
     get_route("/v1/status/peers", status.peers, OPEN),
-    Route("PUT", "/v1/txn", txn.put, Requires.BODY, IN_HANDLER, Outage.STALE),
 )
 
 
