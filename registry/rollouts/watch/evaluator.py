@@ -236,8 +236,8 @@ class ChangeEvaluator:
             for at, rate in enumerate(own):
                 by_proxy[destination if source == OUTSIDE else source, at].append(rate)
         watched_s = now_s - max(self.began_s, self._complete_since_s)
-        for group in by_proxy.values():
-            for pair, loss in find_losses(group, watched_s):
+        for (_, window), group in by_proxy.items():
+            for pair, loss in find_losses(group, watched_s, is_recent=window > 0):
                 if not self._denials.get(pair):
                     # The missing successes may be in the missing reports.
                     yield pair, loss._replace(doubt=Doubt.FEW_CALLS) if self.has_losses else loss

@@ -67,7 +67,10 @@ def successes(calls: Calls, profile: Profile) -> int:
     return calls.successes if profile.counts_redirects else max(0, calls.successes - calls.redirected)
 
 
-def find_losses(rates: Sequence[Rate], watched_s: float) -> Iterator[tuple[Pair, Finding]]:
+def find_losses(
+    rates: Sequence[Rate], watched_s: float, *, is_recent: bool
+) -> Iterator[tuple[Pair, Finding]]:
+    """Slow callers often pause for as long as the recent window, so their silence there says nothing."""
     refused = sum(rate.extra_bad for rate in rates if rate.old.source == OUTSIDE)
     all_extra = sum(rate.extra_bad for rate in rates)
     # What the edges have gained that may take another's calls: those of a shifted edge may go to any.
@@ -85,7 +88,7 @@ def find_losses(rates: Sequence[Rate], watched_s: float) -> Iterator[tuple[Pair,
             extra_bad = all_extra if rate.profile.exposure == Exposure.DIRECT else rate.extra_bad + refused
             hidden = 3 * math.sqrt(max(0, variance[is_shifted] - rate.variance * is_shifted))
             yield pair, _weigh(rate, verdict.findings[0], extra_bad, hidden, is_early=watched_s <= RECENT_S)
-        elif not good and rate.expected > LIKELY:  # chance would hardly give no call at all
+        elif not (good or is_recent) and rate.expected > LIKELY:  # chance would hardly give no call at all
             yield pair, Finding(Kind.MISSING, old_calls=rate.old.per_minute, doubt=Doubt.FEW_CALLS)
 
 

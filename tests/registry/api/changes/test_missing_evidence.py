@@ -122,6 +122,19 @@ async def test_silence_of_a_slow_caller_does_not_pass_beside_a_busy_one(shop):
     assert await outcome(shop, number) == "in-doubt"
 
 
+async def test_pause_of_a_slow_caller_that_has_succeeded_since_the_change_is_no_doubt(shop):
+    async def call_slowly(seconds):
+        for _ in range(seconds // 5):
+            shop.both({200: 2}, by="jobs-1")
+            await shop.run(5, lambda: shop.both(GOOD))
+
+    await call_slowly(60)
+    number = await shop.apply(ANY, Watch="50s")
+    await call_slowly(30)
+    await shop.run(22, lambda: shop.both(GOOD))
+    assert await outcome(shop, number) == "good"
+
+
 async def test_calls_from_a_peer_are_enough_to_pass_a_change(shop):
     await shop.apply(PEER_ALLOWED)
     await shop.run(20, lambda: shop.received(GOOD, by="web@west"))
