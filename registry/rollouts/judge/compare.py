@@ -159,7 +159,8 @@ def _examine_share(
     has_worked = measure.limit is None and alike.calls > 0 and alike.value <= FAILED_SHARE_MAX
     confirmed = Share(new.bad, new.by_callers.calls)
     warm = Share(new.bad, max(confirmed.calls, standard.warm_up))
-    is_dead = has_worked and warm.bad >= DEAD_CALLS_MIN and not warm.good
+    tried = warm if measure.kind is Kind.SLOW else confirmed  # a cold start may slow every call
+    is_dead = has_worked and tried.bad >= DEAD_CALLS_MIN and not tried.good
     is_proven = _is_proof(warm, Share(old.bad, old.by_callers.calls), measure, standard)
     if is_dead or is_proven or _is_over_limit(confirmed, measure, standard):
         return _finding(measure, confirmed, old.by_callers, Doubt.NONE)

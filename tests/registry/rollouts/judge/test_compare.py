@@ -37,6 +37,20 @@ CASES = {
     "too few new calls": (Calls(19), FLAWLESS, Standard(), NOT_KNOWN, None),
     "too few old calls": (FLAWLESS, Calls(19), Standard(), NOT_KNOWN, None),
     "a cold start": (Calls(6, 6), Calls(1000, 5), Standard(warm_up=100), NOT_KNOWN, Doubt.CHANCE),
+    "a slow start": (
+        Calls(10).with_quantiles({1: 0.5}),
+        taking(0.02),
+        LATENCY._replace(warm_up=100),
+        NOT_KNOWN,
+        None,
+    ),
+    "dead from the start": (
+        Calls(10, rejected=10),
+        Calls(200, rejected=2),
+        Standard(warm_up=100),
+        WORSE,
+        Doubt.NONE,
+    ),
     "over a limit so far": (Calls(1000, 11), FLAWLESS, LIMITED, SAME, None),
     "over a limit at the end": (
         Calls(1000, 11),
