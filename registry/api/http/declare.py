@@ -15,6 +15,8 @@ from typing import Any, TypeVar
 
 from msgspec import structs
 
+from weft.answers.marks import ReadLater, find, unwrap
+
 from ...local_services.reader import read_body
 from .operation import Fact, Operation, Status
 from .permission import Guard
@@ -45,6 +47,8 @@ class Routes:
         def declare(handler: Handler) -> Handler:
             body = handler.__annotations__.get("body")
             serve = _with_body(handler, body, self._before)
+            if later := find(unwrap(body)[1], ReadLater):
+                body = later.kind
             if not iscoroutinefunction(handler):
                 route = Route(method, pattern, serve, Requires.STATE, guard)
             elif method == "GET":
@@ -70,6 +74,11 @@ def with_facts(route: Route, *facts: Fact) -> Route:
     """For an option that adds parameters or headers to its route."""
     (operation,) = route.operations
     return replace(route, operations=(structs.replace(operation, facts=(*operation.facts, *facts)),))
+
+
+def first(check: Callable[[Any], object]) -> Option:
+    """An option that runs `check` before the body is read, so that its refusal precedes a 400."""
+    return lambda route: replace(route, handler=_with_body(route.handler, None, check))
 
 
 def _with_body(handler: Any, body: Any, before: Callable[[Any], object] | None) -> Any:
