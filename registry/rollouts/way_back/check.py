@@ -13,7 +13,7 @@ from ...measurements.calls import FAILED, Calls
 from ...measurements.sample import Sample
 from ...measurements.tally import Edge, Tally
 from ..judge.chance import FAINT, LIKELY
-from ..judge.compare import GROWTH, WIDE_MARGIN, Result, Standard, Verdict, judge, usual_calls
+from ..judge.compare import DEAD_CALLS_MIN, GROWTH, WIDE_MARGIN, Result, Standard, Verdict, judge, usual_calls
 
 CHECK_S = 30  # how long a step is checked, and the longest span before it that it is compared with
 SETTLE_S = 2  # by then the step has reached the sidecars, and they have reported the calls from before it
@@ -51,7 +51,8 @@ def measure_before(reports: Reports, span_s: float) -> Before:
     half_s = span_s
     while (half_s := half_s // 2) >= 1:
         latest = last(half_s)
-        if usual_calls(calls.without(latest), latest) is latest:
+        earlier = calls.without(latest)
+        if usual_calls(earlier, latest) is latest or _is_worse(latest, earlier):
             calls = latest
             span_s = half_s
     return Before(calls, round(calls.successes * 60 / span_s))
@@ -82,7 +83,8 @@ class Check:
             self.is_over = now_s >= self._began_s + CHECK_S
             return None
         is_last = span_s >= CHECK_S
-        is_worse = _is_worse(after, before) or (is_last and _judge(after, before).findings)
+        cannot_wait = is_last or (after.failed >= DEAD_CALLS_MIN and not after.successes)
+        is_worse = _is_worse(after, before) or (cannot_wait and _judge(after, before).findings)
         has_lost_successes = after.successes * 60 / span_s * GROWTH < self._before.successes_per_minute
         if span_s >= LASTING_S and is_worse and has_lost_successes:
             return Finding(Kind.PUT_BACK, after.failed, after.ended, before.failed, before.ended)
@@ -104,8 +106,13 @@ class Check:
 
 
 def _judge(new: Calls, old: Calls, margin: float = WIDE_MARGIN) -> Verdict:
+    """Where most calls are bad, it compares the good ones, because a share near 100 % has no room to grow."""
+    samples = [new, old]
+    if new.share(FAILED).value + old.share(FAILED).value > 1:
+        samples = [Calls(calls.ended, calls.successes) for calls in (old, new)]
     standard = Standard((FAILED._replace(margin=margin),), proof=LIKELY, suspicion=FAINT)
-    return judge(Sample.of(new), Sample.of(old), standard)
+    first, second = map(Sample.of, samples)
+    return judge(first, second, standard)
 
 
 def _is_worse(new: Calls, old: Calls) -> bool:

@@ -40,6 +40,11 @@ SCENES = {
     "frozen, with impatient clients": Scene(always(0.4), always(1), 13, bad="unanswered"),
     "dies later": Scene(always(0.4), lambda second: second > 25, 38),
     "dead, with few calls": Scene(always(0.3), always(1), 35, rate=3),
+    "dead, after most calls failed": Scene(always(0.75), always(1), 13),
+    "dead since just before the step": Scene(lambda second: 0.65 if second > -3 else 0.15, always(1), 13, 16),
+    "dead, at a step of 20 %": Scene(always(0.86), always(1), 13, rate=20),
+    "nearly dead, after most calls failed": Scene(always(0.75), always(0.97), 13, rate=30),
+    "a long outage that outlasts its cause": Scene(lambda second: second > -12, lambda second: second < 20),
     "a retry is gone": Scene(always(0.28), always(0.43), 45, rate=50),
 }
 

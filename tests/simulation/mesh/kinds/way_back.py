@@ -118,7 +118,8 @@ class HarmfulRelease(Release):
         spared = sum(call.caller.host is not self.victim for call in calls)
         without_step = spared * self.weight / 100 * (1 - self.flaw.share)
         successes = sum(call.status == 200 for call in calls)
-        return spared >= CALLS_MIN and successes < without_step - spared * CHANCE
+        # At a low weight, chance alone would excuse a total outage.
+        return spared >= CALLS_MIN and successes < max(without_step - spared * CHANCE, without_step / 4)
 
     def judge_scene(self, command: Process) -> None:
         said_at = math.inf
@@ -172,7 +173,7 @@ def release_beside_lost_machine(world: World, draw: random.Random) -> None:
             command = host.begin(f"weft apply {release.version} {flags}")
             release.follow(command, r"Applied as change (\d+)")
         else:
-            release.weight = draw.choice((90, 100))
+            release.weight = draw.choice((30, 50, 90, 100))
             flags = (
                 f"--steps {release.weight} --interval 10m --max-error-rate 5% --max-4xx-rate 5% --no-compare"
             )
