@@ -50,6 +50,8 @@ class Measure(NamedTuple):
 FAILED = Measure("failed", Kind.FAILED, 0.005)
 REJECTED = Measure("rejected", Kind.REJECTED, 0.02)
 CANCELLED = Measure("cancelled", Kind.UNANSWERED, 0.01)
+ABANDONED = Measure("abandoned", Kind.ABANDONED, 0.01)
+REDIRECTED = Measure("redirected", Kind.REDIRECTED, 0.5)  # wide, because a 304 counts too
 SLOW = Measure("fine", Kind.SLOW, 0.01)
 HUNG = Measure("hung", Kind.WAITING, 0.1)
 WAITING = Measure("waiting", Kind.WAITING, 0.1)
@@ -66,6 +68,7 @@ class Calls(NamedTuple):
     rejected: int = 0  # a 4xx, or a gRPC status that blames the request
     cancelled: int = 0  # before any response, but too early to count as given up
     redirected: int = 0
+    abandoned: int = 0  # cancelled after the response had begun: a stream, or one that has stalled
     response_bytes: int = 0
     fine: int = 0  # the latency histogram, as in `Tally`
     open: int = 0  # these have not ended, and include `waiting`
@@ -76,7 +79,7 @@ class Calls(NamedTuple):
     def from_tally(cls, tally: Tally) -> "Calls":
         """Leaves out the calls that have not ended, because each report counts those again."""
         counts = tally.ended - tally.refused, tally.bad, tally.client_errors, tally.cancelled
-        return cls(*counts, tally.redirected, tally.response_bytes, tally.fine)
+        return cls(*counts, tally.redirected, tally.abandoned, tally.response_bytes, tally.fine)
 
     @classmethod
     def total(cls, parts: Iterable["Calls"]) -> "Calls":

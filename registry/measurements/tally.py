@@ -19,7 +19,7 @@ FINE = Packing("I", FINE_BUCKETS)
 
 Row = tuple[Any, ...]
 """The counters of a Tally as an immutable tuple. A row of successful calls lacks the zeroes at its end."""
-_ZEROES = (0,) * 16
+_ZEROES = (0,) * 17
 
 PERMISSION_DENIED = 7
 RESOURCE_EXHAUSTED = 8
@@ -105,7 +105,8 @@ class Tally:
     """Mutable call counters. `fine` and `reasons` each pack many counters into one int.
 
     `fine` is the latency histogram. An ended call counts in at most one of `failed`, `unanswered`, `refused`
-    and `client_errors`. `unanswered` includes `given_up`.
+    and `client_errors`. `unanswered` includes `given_up`. An `abandoned` call is in none of them: its
+    caller cancelled it after the response had begun, as with a stream.
 
     `open` and `waiting` calls had not ended when the sidecar reported, so each report counts them again.
     `gauges.py` tracks their current number, and how many of the waiting calls are `stalled`. `queued` calls
@@ -115,7 +116,7 @@ class Tally:
     """
 
     __slots__ = (
-        "client_errors", "ejections", "ended", "failed", "failed_mirrors", "fine", "given_up",
+        "abandoned", "client_errors", "ejections", "ended", "failed", "failed_mirrors", "fine", "given_up",
         "handed_back", "injected", "open", "queued", "reasons", "redirected", "refused",
         "refused_connections", "request_bytes", "response_bytes", "retries", "stalled", "statuses", "sum_s",
         "unanswered", "waiting",
@@ -153,6 +154,7 @@ class Tally:
         self.waiting = 0
         self.stalled = 0
         self.redirected = 0
+        self.abandoned = 0
         self.refused_connections = 0
         self.queued = 0
         self.handed_back = 0
@@ -175,6 +177,7 @@ class Tally:
         self.failed_mirrors += other.failed_mirrors
         self.ejections += other.ejections
         self.redirected += other.redirected
+        self.abandoned += other.abandoned
         self.refused_connections += other.refused_connections
         self.handed_back += other.handed_back
         self.queued += other.queued
@@ -196,7 +199,7 @@ class Tally:
         rare = (self.failed, self.refused, self.injected, self.unanswered, self.given_up, self.client_errors,
                 self.waiting, self.request_bytes, self.response_bytes, self.retries, self.failed_mirrors,
                 self.ejections, self.redirected, self.refused_connections, self.handed_back,
-                self.reasons)  # fmt: skip
+                self.reasons, self.abandoned)  # fmt: skip
         return usual if rare == _ZEROES else usual + rare
 
     @classmethod
@@ -208,7 +211,7 @@ class Tally:
         (tally.failed, tally.refused, tally.injected, tally.unanswered, tally.given_up, tally.client_errors,
          tally.waiting, tally.request_bytes, tally.response_bytes, tally.retries, tally.failed_mirrors,
          tally.ejections, tally.redirected, tally.refused_connections, tally.handed_back,
-         tally.reasons) = total[3:] or _ZEROES  # fmt: skip
+         tally.reasons, tally.abandoned) = total[3:] or _ZEROES  # fmt: skip
         tally.open = 0
         tally.stalled = 0
         tally.queued = 0

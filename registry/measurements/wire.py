@@ -252,6 +252,8 @@ def _parse_tally(call: Measurement) -> Tally:
             refusable += requests * is_refusable
         elif status_class == REDIRECTS:
             tally.redirected += requests
+        elif result is Outcome.CANCELLED:
+            tally.abandoned += requests
     tally.queued = call.queued
     if tally.failed:
         tally.injected = min(tally.failed, call.injected)
@@ -312,6 +314,7 @@ def _server_tally(call: CallTally) -> Tally:
     tally.statuses = call.statuses
     tally.ejections = min(call.ejections, COUNT_MAX)
     tally.redirected = min(call.redirected, call.ended)
+    tally.abandoned = min(call.abandoned, call.ended)
     _require(tally.injected <= tally.failed, "more injected failures than total failures")
     return _parse_common_fields(tally, call)
 
@@ -379,6 +382,7 @@ def _encode_tally(edge: Edge, tally: Tally) -> CallTally:
         failed_mirrors=tally.failed_mirrors,
         ejections=tally.ejections,
         redirected=tally.redirected,
+        abandoned=tally.abandoned,
         refused_connections=tally.refused_connections,
         handed_back=tally.handed_back,
         statuses=tally.statuses,

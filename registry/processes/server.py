@@ -425,13 +425,15 @@ class Registry:
         self.tasks.spawn_loop(partial(shed_loop, self.log, pusher), "shedding of proxies")
         self.tasks.spawn_loop(self.lag.run, "lag of the event loop")
         monotonic = self._clock.monotonic
-        self.canaries = Canaries(self.log, self._writer, self.aggregator, self.audit, monotonic)
-        self.watches = Watches(self._writer, self.aggregator, self.audit, self.settings.default_allow)
         self.seen_calls = SeenCalls(self._writer, self.aggregator)
         self._closers.append(self.seen_calls.flush)
         tap_hub = TapHub(to_leader, proof, self._other_servers)
         self.proxies = Proxies(
             self.log, to_leader, proof, node.name, self._writer.now_ms, pusher.check_proxies
+        )
+        self.canaries = Canaries(self.log, self._writer, self.aggregator, self.proxies, self.audit, monotonic)
+        self.watches = Watches(
+            self._writer, self.aggregator, self.proxies, self.audit, self.settings.default_allow
         )
         watch_lost = partial(watch_lost_instances, self.log, pusher, self.proxies)
         self.tasks.spawn_loop(watch_lost, "instances of lost nodes")

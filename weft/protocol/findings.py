@@ -13,6 +13,9 @@ class Kind(StrEnum):
     FAILED = "failed"  # with time-outs, and calls that their caller gave up
     REJECTED = "rejected"  # a 4xx, or a gRPC status that blames the request
     UNANSWERED = "unanswered"  # cancelled before any response
+    ABANDONED = "abandoned"  # cancelled after their response had begun
+    REDIRECTED = "redirected"
+    INJECTED = "injected"  # `bad` of the failed calls in the findings before it
     SLOW = "slow"
     WAITING = "waiting"  # `bad` calls have no answer now, and `old_bad` had none before
     OPEN = "open"  # the same for calls that have not ended, whether or not their response has begun

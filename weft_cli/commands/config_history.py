@@ -50,16 +50,17 @@ def diff(api: ApiClient, form: str, number: int) -> None:
 
 @click.command()
 @_number
+@click.option("--force", is_flag=True, help="Undo even if the old destination has no healthy instance.")
 @note_option
 @enforced_option
 @api_options
 @takes_format
-def undo(api: ApiClient, form: str, number: int, note: str) -> None:
+def undo(api: ApiClient, form: str, number: int, force: bool, note: str) -> None:
     """Restore the entries as they were before a CHANGE of the history.
 
     The command refuses if that would overwrite a later change.
     """
-    done: Undone = api.write("PUT", f"/v1/mesh/undo/{number}", note_query(note))
+    done: Undone = api.write("PUT", f"/v1/mesh/undo/{number}", note_query(note), {"Force": force})
     if done["Number"]:
         show_result(form, done, f"Change {number} is undone by change {done['Number']}.")
         confirm_enforced(api, _loss_by_change(api, done["Number"]))

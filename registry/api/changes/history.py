@@ -18,6 +18,7 @@ from ...changes.plan import Plan
 from ...errors import CommandRefused, Conflict
 from ...measurements.flows import Steps
 from ...observe.traffic import compute_in_slices
+from ...rollouts.judge.sentences import NO_DESTINATION
 from ...rollouts.watch.undo import is_irreversible, undo_plan
 from ..connect import warnings
 from ..connect.config import parse_kind_name
@@ -27,6 +28,7 @@ from ..http.handling import Call
 from ..http.respond import Reply
 from . import views
 from .proposal import redact_refusal
+from .way_back import require_destination
 
 LIMIT_DEFAULT = 100
 
@@ -104,7 +106,9 @@ async def undo(call: Call) -> Reply:
     """Reverts a change of config entries atomically. Returns the new change's `Number`, or 0 if none differs.
 
     `Kept` names the certificates that are not reverted, because their old keys are gone.
+    The old destinations of calls need a healthy instance, unless the body has `"Force": true`.
     """
+    is_forced = bool(call.body) and call.parse_body(lambda fields: fields.boolean("Force"))
     state = call.parts.log.view()
     change, revisions = await _load_change(call, state)
     if not await compute_in_slices(_may_undo(call.caller.may, state, change)):
@@ -114,6 +118,8 @@ async def undo(call: Call) -> Reply:
     plan = await _plan_undo(call, state, change)
     number = 0
     if plan.revisions:
+        if not is_forced:
+            await require_destination(call, plan, NO_DESTINATION, "use --force")
         body = plan.command()
         body.undoes = change.number
         done = await call.parts.writer.propose(partial(apply_entries, body=body))

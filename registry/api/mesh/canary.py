@@ -11,7 +11,6 @@ from functools import partial
 
 from weft.answers import Json
 from weft.answers import traffic as answers
-from weft.kernel.codes import Code
 
 from ...acl.access import Access
 from ...catalog.apply import dry_run
@@ -34,9 +33,11 @@ from ...measurements.monitored import canary_versions
 from ...measurements.sample import Sample
 from ...replica.audit_context import clear_audited_command
 from ...rollouts.canary import transition as moves
-from ...rollouts.canary.rollback import recent_findings
-from ...rollouts.canary.runner import Canaries, has_instances, transition_command
+from ...rollouts.canary.rollback import plan_transition, recent_findings
+from ...rollouts.canary.runner import Canaries, transition_command
 from ...rollouts.canary.transition import Transition
+from ...rollouts.way_back.destinations import Destination
+from ..changes.way_back import require_destination
 from ..connect.config_permission import may_access
 from ..http.cas import require_index
 from ..http.errors import NotFound
@@ -99,7 +100,7 @@ def _applicable_commands(state: State, canary: ServiceCanary) -> list[str]:
         "resume": _plan_resume,
         "promote": _plan_promotion,
         "abort": _plan_abort,
-        "rollback": partial(_plan_rollback, is_forced=True),
+        "rollback": _plan_rollback,
     }
     names = []
     for name, decide in plans.items():
@@ -191,27 +192,14 @@ def _render_stats(calls: Sample) -> answers.CanaryFigures:
 def _command_handler(decide: Decide, done: str) -> CallHandler:
     async def handler(call: Call) -> Reply:
         service = call.require_name("Missing service name")
-        (reason, _) = _parse_request(call)
-        return await _commit_command(call, service, decide, reason or done)
+        reason, is_forced = _parse_request(call)
+        return await _commit_command(call, service, decide, reason or done, is_forced=is_forced)
 
     return handler
 
 
-async def rollback(call: Call) -> Reply:
-    """Returns all calls to the old version, also after a promotion. Returns the canary's entry.
-
-    After a promotion, or if the canary is stuck, the old version needs a healthy instance, unless the body
-    has `"Force": true`.
-    """
-    service = call.require_name("Missing service name")
-    (reason, is_forced) = _parse_request(call)
-    decide = partial(_plan_rollback, is_forced=is_forced)
-    return await _commit_command(call, service, decide, reason or "rolled back by an operator")
-
-
-def _plan_rollback(
-    state: State, canary: ServiceCanary, reason: str, now_ms: int, *, is_forced: bool
-) -> Transition | None:
+def _plan_rollback(state: State, canary: ServiceCanary, reason: str, now_ms: int) -> Transition | None:
+    """Returns all calls to the old version, also after a promotion."""
     service = canary.name
     if canary.state.phase in (ROLLED_BACK, ABORTED):
         if (shown := _end_if_rerouted(state, canary).state).phase == ENDED:
@@ -227,14 +215,10 @@ def _plan_rollback(
             raise Conflict(
                 f"the original splitter routes to the DefaultSubset, which is {canary.subset!r} now"
             )
-        if not (is_forced or has_instances(state, old)):
-            problem = f"the old version of {service!r} has no healthy instance"
-            refusal = Conflict(f"{problem}: start one, or use --force")
-            raise refusal.with_code(Code.NEEDS_OVERRIDE, option="Force", problem=problem)
     return moves.roll_back_canary(canary, reason, now_ms, *splitter_and_resolver(state, service))
 
 
-async def _commit_command(call: Call, service: str, decide: Decide, reason: str) -> Reply:
+async def _commit_command(call: Call, service: str, decide: Decide, reason: str, *, is_forced: bool) -> Reply:
     """Commits the canary transition that `decide` picks for an operator's command, and returns the canary.
 
     If the leader updates the canary in between, it calls `decide` again, a limited number of times.
@@ -254,6 +238,8 @@ async def _commit_command(call: Call, service: str, decide: Decide, reason: str)
             dry_run(state, command)
         except Conflict:
             raise _splitter_conflict(service) from None
+        if move.canary.state.phase in (ROLLED_BACK, ABORTED) and not is_forced:
+            await _require_old_version(call, state, canary, move)
         try:
             await writer.propose_stamped(command)
         except Conflict:
@@ -262,6 +248,16 @@ async def _commit_command(call: Call, service: str, decide: Decide, reason: str)
         else:
             return call.json(to_document(move.canary))
     raise Conflict(f"the canary of {service!r} changed {ATTEMPTS} times during this request: try again")
+
+
+async def _require_old_version(call: Call, state: State, canary: ServiceCanary, move: Transition) -> None:
+    """A canary that is under way may also be ended while neither version can serve."""
+    problem = f"the old version of {canary.name!r} has no healthy instance"
+    remedy = "use --force" if move.canary.state.phase == ROLLED_BACK else "roll back with --force"
+    _, old = canary_versions(state, canary)
+    is_settled = canary.state.phase == PROMOTED or canary.is_stuck
+    needed = [Destination(old.service, old.subset, "")] if is_settled and old.subset is not None else []
+    await require_destination(call, await plan_transition(state, move), problem, remedy, *needed)
 
 
 def _splitter_conflict(service: str) -> Conflict:
@@ -286,11 +282,7 @@ def _parse_fields(fields: Fields) -> tuple[str, bool]:
     return fields.text("Reason")[:REASON_CHARS_MAX], fields.boolean("Force")
 
 
-def _plan_abort(state: State, canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
-    if canary.is_stuck and not has_instances(state, canary_versions(state, canary)[1]):
-        raise Conflict(
-            f"the old version of {canary.name!r} has no healthy instance: start one, or force a rollback"
-        )
+def _plan_abort(_: State, canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
     return moves.abort_canary(canary, reason, now_ms)
 
 
@@ -306,6 +298,7 @@ def _plan_promotion(state: State, canary: ServiceCanary, reason: str, now_ms: in
     return moves.promote_canary(canary, reason, now_ms, *splitter_and_resolver(state, canary.name))
 
 
+rollback = _command_handler(_plan_rollback, "rolled back by an operator")
 abort = _command_handler(_plan_abort, "aborted by an operator")
 pause = _command_handler(_plan_pause, "paused by an operator")
 resume = _command_handler(_plan_resume, "resumed by an operator")

@@ -253,7 +253,8 @@ def render_coverage(call: Call, traffic: Traffic, *own_notes: str) -> Coverage:
         notes.append(f"{some} calls are left out, because reports were lost or the window was full.")
     if not_allowed and reads_all:
         notes.append(
-            f"Up to {not_allowed:,} calls are left out: sidecars report them, but the intentions forbid them."
+            f"Up to {not_allowed:,} calls in the whole mesh are left out: "
+            "sidecars report them, but the intentions forbid them."
         )
     return {
         "Since": to_rfc3339(call, max(traffic.since_s, aggregator.collecting_since_s)),

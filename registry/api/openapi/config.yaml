@@ -122,10 +122,11 @@ operations:
     about: It restores all entries or none.
     rights: the rights to write all its entries, such as `service:write`
     takes: note gaps
+    body?: UndoOptions
     headers: X-Weft-Warnings
     200: Undone
     404: text
-    409: text An entry has changed since, or the old entries are no longer valid.
+    409: text An entry has changed since, the old entries are no longer valid, or their destination cannot serve.
 
   GET /v1/internal/ui/config-names: {summary: List the names of config entries, sees: *readable, internal: true}
   GET /v1/internal/ui/config-text/{kind}: {summary: Read an entry for the editor, rights: those of a read, takes: kind.path, internal: true}
@@ -137,6 +138,8 @@ bodies:
     OverrideProtocol: string
     OverrideConnectTimeout: duration At most 1m.
     OverrideMeshGateway: object Ignored.
+  UndoOptions:
+    Force: bool Undo even if the old destination has no healthy instance.
   Proposal:
     about: The keys must be spelt exactly. A plan ignores `Watch`, `AcceptDenials` and `Accept`.
     Entries!: any[] Each is a config entry, or a string with up to 32 KiB of HCL.

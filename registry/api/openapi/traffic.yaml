@@ -152,7 +152,7 @@ bodies:
     Port: int For a gateway.
   CanaryCommand:
     Reason: string For the canary's history.
-    Force: bool Roll a promotion back even if the old version has no healthy instance.
+    Force: bool Roll back or abort even if the old version has no healthy instance.
 
 answers:
   Canary: {extends: ServiceCanary}

@@ -15,7 +15,7 @@ from weft.protocol.findings import Doubt, Finding, Kind
 from ...config_entries.canary import PAUSED, ServiceCanary
 from ...measurements.calls import FAILED, WAITING
 from ..judge.chance import FAINT, LIKELY
-from ..judge.compare import BAD_CALLS_MIN, by_gravity
+from ..judge.compare import BAD_CALLS_MIN, FAILED_SHARE_MAX, by_gravity
 from ..judge.sentences import bad_call_words, describe
 from .past import QUANTILES
 from .trial import StepStats
@@ -157,6 +157,8 @@ def _describe(step: StepStats, finding: Finding) -> str:
     if limit is not None and not finding.operation:
         calls = f"{finding.bad} of {finding.calls} calls {bad_call_words(finding)}"
         text = f"{calls} ({finding.bad / max(1, finding.calls):.2%}), but the limit is {limit * 100:g} %"
+        if finding.kind == Kind.FAILED and step.canary.max_error_percent is None:
+            text += " without a comparison to the old version"
     if finding.doubt == Doubt.ONE_SIDE:
         return f"in doubt, as only callers or only instances report it: {text}"
     return f"perhaps worse: {text}" if finding.doubt else text
@@ -174,7 +176,9 @@ def _describe_progress(canary: ServiceCanary, observed: Observation) -> str:
 def _describe_successes(canary: ServiceCanary, step: StepStats) -> str:
     good = step.new.count(FAILED).good
     if good >= canary.min_requests:
-        return "no worse so far"
+        old = step.recent_old.by_callers
+        fails = f", but {old.failed} of the last {old.ended} calls to the old version failed"
+        return "no worse so far" + (fails if old.share(FAILED).value > FAILED_SHARE_MAX else "")
     lacking = f"{canary.subset} has {good} of {canary.min_requests} calls that are needed"
     if canary.interval_ms / 1000 < (needed_s := _time_to_min_requests(canary, step)) < math.inf:
         return f"{lacking} (they take about {_format_seconds(needed_s)} at this rate)"

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from ...config_entries.canary import CanaryBaseline
 from ...config_entries.fields import ITEMS_MAX, TEXT_CHARS_MAX
-from ...measurements.calls import CANCELLED, FAILED, NO_CALLS, REJECTED, Calls
+from ...measurements.calls import CANCELLED, FAILED, NO_CALLS, REDIRECTED, REJECTED, Calls
 from ...measurements.operations import PATH, ROUTE, Operation
 from ...measurements.sample import Sample, Witness
 from ...measurements.tally import METHOD
@@ -30,7 +30,7 @@ class PreviousSteps:
         rows = [_row("waiting", 0, self.waiting), _row("open", 0, self.open)]
         if not self.baseline:
             return tuple(rows)
-        for name, measure in _SHARES.items():
+        for name, measure in (_SHARES | {"3xx": REDIRECTED}).items():
             count = self.baseline.count(measure)
             rows.append(_row(name, count.good, count.bad))
         calls = self.baseline.confirmed
@@ -51,6 +51,8 @@ class PreviousSteps:
         if not counts.keys() >= _SHARES.keys():
             return cls(None, waiting, open_calls)
         whole = Calls(sum(counts["cancelled"][:2]), *(counts[name][1] for name in _SHARES))
+        # 0.5.0 has not stored them, so all calls may have been redirected.
+        whole = whole._replace(redirected=counts.get("3xx", (0, whole.ended))[1])
         quantiles_s = {QUANTILES[row.measure]: row.seconds for row in stored if row.measure in QUANTILES}
         operations = {
             Operation.parse(name): Calls(

@@ -11,7 +11,7 @@ from ...catalog.cross_table.entry_rules import modify_index
 from ...catalog.cross_table.entry_sets import Write
 from ...catalog.state import State
 from ...catalog.tables.config_entries import get_config
-from ...changes.plan import build_plan
+from ...changes.plan import Plan, build_plan
 from ...config_entries.canary import ROLLED_BACK, ServiceCanary
 from ...config_entries.inbound import parse_time_ms
 from ...config_entries.kinds import decode_entry
@@ -37,6 +37,12 @@ def recent_findings(canary: ServiceCanary, now_ms: int) -> tuple[Finding, ...]:
         return ()
     age_ms = now_ms - parse_time_ms(canary.state.since, "Since")
     return findings if age_ms < RECENT_S * 1000 else ()
+
+
+async def plan_transition(state: State, move: Transition) -> Plan:
+    entry = decode_entry(move.splitter) if move.splitter else None
+    writes = [Write((SPLITTER, move.canary.name), entry, move.splitter)] if entry or move.drops else []
+    return await compute_in_slices(build_plan(state, writes, is_undo=True))
 
 
 def _last_event(canary: ServiceCanary) -> tuple[str, str]:
@@ -74,17 +80,13 @@ class Rollback:
         state = self._writer.view()
         is_taken = self._canary.state.phase == ROLLED_BACK
         other = self._halted("") if is_taken else self._rolled_back()
-        if not (other.splitter or other.drops):
-            return Move()
-        entry = decode_entry(other.splitter) if other.splitter else None
-        write = Write((SPLITTER, self.service), entry, other.splitter)
-        plan = await compute_in_slices(build_plan(state, [write], is_undo=True))
+        plan = await plan_transition(state, other)
         states = (plan.after, state) if is_taken else (state, plan.after)
         return await compute_in_slices(find_move(*states, plan.writes, self.service))
 
     async def hold(self, why: Finding, move: Move, callers: Collection[str]) -> bool:
         reason = f"not rolled back, as {NO_DESTINATION}; {UNLESS_IT_RETURNS}, {A_PERSON_MUST_DECIDE}"
-        await self._get_stuck(self._halted(f"{reason}; {self._decision.reason}"), why)
+        await self._stay(reason, why)
         return True
 
     async def take(self, before: Finding) -> bool:
@@ -93,7 +95,7 @@ class Rollback:
 
     async def reverse(self, why: Finding, move: Move, callers: Collection[str]) -> bool:
         reason = f"{A_PERSON_MUST_DECIDE}: the rollback was put back, as {worse_at(why)}"
-        await self._get_stuck(self._halted(f"{reason}; {self._decision.reason}"), why)
+        await self._stay(reason, why)
         return True
 
     async def give_up(self, why: Finding) -> None:
@@ -109,6 +111,11 @@ class Rollback:
     def _halted(self, reason: str) -> Transition:
         entries = splitter_and_resolver(self._writer.view(), self.service)
         return halt_canary(self._canary, reason, self._writer.now_ms(), *entries)
+
+    async def _stay(self, reason: str, why: Finding) -> None:
+        if rest := 100 - self._canary.weight:
+            reason += f"; {rest:g} % of the calls still go to the old version, and may fail"
+        await self._get_stuck(self._halted(f"{reason}; {self._decision.reason}"), why)
 
     async def _get_stuck(self, move: Transition, why: Finding) -> None:
         await self._write("halt", move, why)

@@ -7,6 +7,7 @@ A rollback takes the way back of `way_back/runner.py`.
 """
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
@@ -32,13 +33,14 @@ from ...config_entries.canary_splitter import check_start
 from ...config_entries.errors import InvalidEntry
 from ...config_entries.inbound import parse_time_ms
 from ...config_entries.kinds import encode_entry
-from ...measurements.calls import FAILED
+from ...measurements.calls import FAILED, Calls
 from ...measurements.failed_checks import fails_for_a_caller
-from ...measurements.meter import Meter
+from ...measurements.meter import RECENT_S, Meter
 from ...measurements.monitored import Version, canary_versions
-from ...measurements.sample import Trust
+from ...measurements.sample import Sample, Trust, Witness
 from ...mesh.endpoints import endpoints, has_sidecars
 from ...observe.aggregator import Aggregator
+from ...observe.proxies import Proxies
 from ...replica.port import Log
 from ...replica.writer import Writer
 from ..experiments.runner import evaluate_stop_condition
@@ -61,6 +63,7 @@ class Canaries:
         replica: Log,
         writer: Writer,
         aggregator: Aggregator,
+        proxies: Proxies,
         audit: Audit,
         monotonic: Callable[[], float],
     ) -> None:
@@ -69,9 +72,9 @@ class Canaries:
         self._aggregator = aggregator
         self._audit = audit
         self._monotonic = monotonic
-        self._trials: dict[tuple[str, str], Trial] = {}  # by the canary's name and its `state.since`
+        self._trials: dict[tuple[str, str, int], Trial] = {}  # by `_key`
         self._pasts: dict[str, PreviousSteps] = {}  # by the canary's name
-        self.way_back = WayBack(replica.view, aggregator, self._recent_rollbacks)
+        self.way_back = WayBack(replica.view, aggregator, proxies, self._recent_rollbacks)
 
     async def run(self) -> None:
         while True:
@@ -95,7 +98,7 @@ class Canaries:
         self._trials = {
             _key(canary): self.trial(canary) or self._new_trial(state, canary) for _, canary in rows
         }
-        for (name, _), trial in self._trials.items():
+        for (name, _, _), trial in self._trials.items():
             if trial.new.has_losses:
                 log.warning("canary metrics were lost; restarting the evaluation interval", service=name)
                 trial.since_s = now
@@ -128,7 +131,7 @@ class Canaries:
         past = seen.step.past
         moved = canary
         if decision.act is Action.ADVANCE:
-            past = seen.step.accumulate()
+            past = seen.step.accumulate(None if canary.state.step else self._calls_before(state, canary))
             if past.baseline or past.waiting or past.open:
                 moved = replace(canary, status=replace(canary.state, baseline=past.stored_baseline))
         now_ms = self._writer.now_ms()
@@ -136,6 +139,16 @@ class Canaries:
         if move:
             await self._commit(state, decision.act.name.lower(), move, decision.findings)
             self._pasts[canary.name] = past
+
+    def _calls_before(self, state: State, canary: ServiceCanary) -> Sample:
+        """Returns the old version's recent calls, in case it gets too few from the first step on."""
+        _, old = canary_versions(state, canary)
+        reports = defaultdict[Witness, Calls](Calls)
+        for edge, tally in self._aggregator.calls_to({old.service}, RECENT_S).items():
+            if edge.inbound or edge.target == old.target:
+                witness = Witness(edge.inbound, edge.source, "all instances")
+                reports[witness] = reports[witness].plus(Calls.from_tally(tally))
+        return Sample(reports, _trust_level(state, old, is_up=True))
 
     def _recent_rollbacks(self) -> Iterator[tuple[Rollback, Finding]]:
         for row in self._log.view()[CONFIG_ENTRIES].prefix((ServiceCanary.KIND,)):
@@ -268,8 +281,8 @@ def _endpoints_of(state: State, version: Version) -> Sequence[Endpoint]:
     return () if version.subset is None else endpoints(state, version.service, version.subset).endpoints
 
 
-def _key(canary: ServiceCanary) -> tuple[str, str]:
-    return canary.name, canary.state.since
+def _key(canary: ServiceCanary) -> tuple[str, str, int]:
+    return canary.name, canary.state.since, canary.state.step
 
 
 def _trust_level(state: State, version: Version, *, is_up: bool) -> Trust:

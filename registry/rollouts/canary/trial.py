@@ -15,6 +15,7 @@ from ...measurements.calls import (
     HUNG,
     NO_CALLS,
     OPEN,
+    REDIRECTED,
     REJECTED,
     SENT,
     SLOW,
@@ -88,8 +89,10 @@ class StepStats:
         lasting = slow and slow * self.new.by_callers.quantile_s(1) / max(1, self.new.span_s)
         waiting = self._at_full_traffic(self.old_peak.waiting, self.past.waiting) * self.traffic_share
         measures += (measure._replace(usual=max(waiting, lasting)) for measure in (HUNG, WAITING))
+        if not compares:
+            return tuple(measures)
         open_calls = self._at_full_traffic(self.old_peak.open, self.past.open) * self.traffic_share
-        return (*measures, OPEN._replace(usual=max(open_calls, lasting))) if compares else tuple(measures)
+        return (*measures, REDIRECTED, OPEN._replace(usual=max(open_calls, lasting)))
 
     def standard(self, suspicion: float, *, is_final: bool) -> Standard:
         canary = self.canary
@@ -153,10 +156,12 @@ class StepStats:
             return None
         return Finding(SENT.kind, missing, sent, doubt=Doubt.ONE_SIDE)
 
-    def accumulate(self) -> PreviousSteps:
-        is_enough = self.old.confirmed >= self.canary.min_requests / BASELINE_PART
+    def accumulate(self, earlier: Sample | None = None) -> PreviousSteps:
+        """`earlier` are the old version's calls from before the canary."""
+        enough = self.canary.min_requests / BASELINE_PART
+        fallback = earlier if earlier and earlier.confirmed >= enough else self.past.baseline
         return PreviousSteps(
-            self.baseline if is_enough else self.past.baseline,
+            self.baseline if self.old.confirmed >= enough else fallback,
             self._at_full_traffic(self.old_peak.waiting, self.past.waiting),
             self._at_full_traffic(self.old_peak.open, self.past.open),
             {name: self._usual(name) for name in {*self.past.old_operations, *self.old_operations}},

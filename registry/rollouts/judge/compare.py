@@ -192,7 +192,8 @@ def _looks_worse(new: Share, old: Share, measure: Measure, standard: Standard, *
         return False
     if has_worked and new.bad and not (new.good or old.bad):
         return True
-    return surprise_of_share(new, old.value * GROWTH + WIDE_MARGIN) > LIKELY + math.log(standard.tests)
+    limit = old.value * GROWTH + max(WIDE_MARGIN, measure.margin)
+    return surprise_of_share(new, limit) > LIKELY + math.log(standard.tests)
 
 
 def _surprise(new: Share, old: Share, measure: Measure) -> float:

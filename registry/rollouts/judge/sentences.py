@@ -45,8 +45,10 @@ def _describe(finding: Finding, before: str) -> str:
     kind, bad, calls, old_bad, old_calls, *_ = finding
     edges = f"{finding.edges:,} edge{'' if finding.edges == 1 else 's'}"
     match kind:
-        case Kind.FAILED | Kind.REJECTED | Kind.UNANSWERED | Kind.SLOW:
+        case Kind.FAILED | Kind.REJECTED | Kind.UNANSWERED | Kind.ABANDONED | Kind.REDIRECTED | Kind.SLOW:
             return _describe_shares(finding, before)
+        case Kind.INJECTED:
+            return f"{bad:,} failures were injected, as by an experiment (see: weft chaos list --all)"
         case Kind.WAITING:
             return f"calls wait unanswered: {bad} now, {old_bad} {before}"
         case Kind.OPEN:
@@ -107,6 +109,10 @@ def bad_call_words(finding: Finding) -> str:
         return f"took longer than {format_latency(finding.slow_above_us / 1e6)}"
     if finding.kind == Kind.UNANSWERED:
         return "got no answer" if finding.operation else "were cancelled unanswered"
+    if finding.kind == Kind.ABANDONED:
+        return "were cancelled after their response had begun"
+    if finding.kind == Kind.REDIRECTED:
+        return "were redirected"
     if finding.kind == Kind.FAILED:
         names = [STATUSES[code] for code in codes if code in FAILED]
         return f"failed with {' or '.join(names)}" if names and finding.operation else "failed"

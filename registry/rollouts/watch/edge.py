@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from weft.protocol.findings import Doubt, Finding, Kind
 
 from ...catalog.tables.change_watches import Baseline, Exposure, Profile
-from ...measurements.calls import CANCELLED, FAILED, HUNG, REJECTED, Calls
+from ...measurements.calls import ABANDONED, CANCELLED, FAILED, HUNG, REJECTED, Calls
 from ...measurements.meter import Mark, Meter
 from ...measurements.operations import PATH, ROUTE
 from ...measurements.reasons import APP_UNREACHABLE, CONNECT_FAILED, FAULT, NO_INSTANCE, unpack_reasons
@@ -111,7 +111,14 @@ class WatchedEdge:
             )
             yield named._replace(doubt=doubt, old_is_edge=not own)
 
+    def judge_abandoned(self, whole: Sample, earlier: Calls, standard: Standard) -> Iterator[Finding]:
+        """Callers give up a stalled response just as they end a stream, so this proves no harm."""
+        for finding in judge(whole, Sample.of(earlier), standard._replace(measures=(ABANDONED,))).findings:
+            if earlier.ended >= standard.enough and finding.doubt != Doubt.FEW_CALLS:
+                doubt = Doubt.FEW_CALLS if finding.doubt == Doubt.CHANCE else Doubt.CHANCE
+                yield finding._replace(doubt=Doubt.TRAFFIC if self._may_be_outside(finding) else doubt)
+
     def _may_be_outside(self, finding: Finding) -> bool:
         """Whether a client outside the mesh can have caused these calls."""
-        least = Exposure.INDIRECT if finding.kind == Kind.REJECTED else Exposure.DIRECT
+        least = Exposure.INDIRECT if finding.kind in (Kind.REJECTED, Kind.ABANDONED) else Exposure.DIRECT
         return self.profile.exposure >= least and self._by_mesh * 2 <= finding.bad

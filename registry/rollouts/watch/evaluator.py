@@ -223,6 +223,7 @@ class ChangeEvaluator:
             findings = [
                 *edge.judge_operations(now_s, whole, earlier, timed),
                 *edge.judge_calls(whole, timed, lacks_successes=pair in short),
+                *(edge.judge_abandoned(whole, earlier.whole, standard) if earlier else ()),
             ]
             for rate in own[1:]:
                 findings += edge.judge_calls(rate.new, standard, lacks_successes=pair in short)

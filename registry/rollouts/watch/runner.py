@@ -37,6 +37,7 @@ from ...changes.plan import Plan
 from ...measurements.tally import Edge, Part, Tally
 from ...measurements.window import SPAN_S, Batch
 from ...observe.aggregator import Aggregator
+from ...observe.proxies import Proxies
 from ...observe.traffic import compute_in_slices
 from ...replica.writer import Writer
 from ..judge.sentences import describe_all
@@ -52,13 +53,15 @@ CURRENT_REPORT_S = 0.1  # counting one report takes less than this
 
 
 class Watches:
-    def __init__(self, writer: Writer, aggregator: Aggregator, audit: Audit, default_allow: bool) -> None:
+    def __init__(
+        self, writer: Writer, aggregator: Aggregator, proxies: Proxies, audit: Audit, default_allow: bool
+    ) -> None:
         self._writer = writer
         self._aggregator = aggregator
         self._audit = audit
         self._default_allow = default_allow
         self._evaluators: dict[int, ChangeEvaluator] = {}
-        self.way_back = WayBack(writer.view, aggregator, self._recent_undos)
+        self.way_back = WayBack(writer.view, aggregator, proxies, self._recent_undos)
         self._rows: object = None  # the table that `_evaluators` follows
         self._complete_since_s = aggregator.complete_since_s
         aggregator.on_any = self._on_report
@@ -155,6 +158,7 @@ class Watches:
 
     async def _end(self, evaluator: ChangeEvaluator, verdict: Judgement) -> None:
         watch = evaluator.watch
+        verdict = self._with_injected(verdict, evaluator.began_s)
         if verdict.outcome != Outcome.UNDONE:
             await self._record(watch.number, verdict)
             return
@@ -168,6 +172,16 @@ class Watches:
 
         undo = Undo(watch.number, verdict, self._writer.view, record, self._default_allow)
         await self.way_back.go(undo, evaluator.began_s)
+
+    def _with_injected(self, verdict: Judgement, since_s: float) -> Judgement:
+        """Injected failures count, as the change may be their cause. But the operator must hear of them."""
+        if verdict.findings[0].kind not in (Kind.FAILED, Kind.MISSING):
+            return verdict
+        source, destination = verdict.pair
+        reports = self._aggregator.calls_to({destination}, min(SPAN_S, self._aggregator.now() - since_s))
+        injected = sum(tally.injected for edge, tally in reports.items() if edge.source == source)
+        note = [Finding(Kind.INJECTED, injected)] if injected else []
+        return verdict._replace(findings=(*verdict.findings, *note))
 
     def _recent_undos(self) -> Iterator[tuple[Undo, Finding]]:
         state = self._writer.view()

@@ -1,9 +1,10 @@
 """Sans-IO. Finds where an automatic rollback or undo would move calls, and whether that place can serve."""
 
-from collections.abc import Collection, Container, Iterable, Iterator
+from collections.abc import Collection, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from weft.pb.mesh.v1.mesh_pb2 import Endpoint
 from weft.protocol.peers import qualified
 
 from ...catalog.health import read_connect_nodes, read_service_nodes
@@ -12,7 +13,6 @@ from ...catalog.tables.config_entries import get_config, routing_entries
 from ...catalog.tables.imported_services import IMPORTED_SERVICES
 from ...catalog.tables.intentions import WILDCARD
 from ...catalog.tables.peer_health import health_of
-from ...catalog.tables.services import get_instance
 from ...changes.scope import chain_of
 from ...config_entries.entry import Entry
 from ...config_entries.ingress_gateways import IngressGateway
@@ -23,7 +23,7 @@ from ...discovery_chain.chain import Chain, EntryKey, RouterNode, SplitterNode, 
 from ...discovery_chain.validate import ROUTING, affected_services
 from ...intentions.match import action_for
 from ...measurements.flows import Steps
-from ...mesh.endpoints import application_of, build_endpoints, subset_of
+from ...mesh.endpoints import build_endpoints, subset_of
 from ...mesh.gateways.egress_links import find_egress_link
 
 ROUTING_KINDS = frozenset((*ROUTING, HttpRoute.KIND, TcpRoute.KIND, IngressGateway.KIND))
@@ -38,23 +38,17 @@ class Destination(NamedTuple):
     subset: Subset
     peer: str
 
-    def can_serve(self, state: State, answering: Container[str] = ()) -> bool:
-        """Whether an instance is known to serve. One whose agent is lost must be among the `answering`."""
+    def can_serve(self, state: State, running: Container[str] = ()) -> bool:
+        """Whether an instance is known to serve. If its agent is lost, its sidecar must be `running`."""
+        return any(row.healthy or row.instance_key in running for row in self.endpoints(state))
+
+    def endpoints(self, state: State) -> Sequence[Endpoint]:
         if self.peer:
             row = state[IMPORTED_SERVICES].get((self.peer, self.service))
             targets = row.decode().targets if row and health_of(state, self.peer).is_live else ()
-            return any(endpoint.healthy for target in targets for endpoint in target.endpoints.endpoints)
+            return [endpoint for target in targets for endpoint in target.endpoints.endpoints]
         read = read_service_nodes if find_egress_link(state, self.service) else read_connect_nodes
-        return any(
-            endpoint.healthy or (endpoint.is_unknown and _app_key(state, endpoint.instance_key) in answering)
-            for endpoint in build_endpoints(state, read(state, self.service).rows, self.subset).endpoints
-        )
-
-
-def _app_key(state: State, proxy_key: str) -> str:
-    proxy = get_instance(state, proxy_key)
-    application = proxy and application_of(state, proxy)
-    return application.instance_key if application else proxy_key
+        return build_endpoints(state, read(state, self.service).rows, self.subset).endpoints
 
 
 Shares = dict[Destination, float]
@@ -83,7 +77,7 @@ class Move:
         )
 
 
-def find_move(before: State, after: State, keys: Collection[EntryKey], harmed: str) -> Steps[Move]:
+def find_move(before: State, after: State, keys: Collection[EntryKey], harmed: str | None) -> Steps[Move]:
     """Compares each route's destinations in two states. `keys` are the config entries that differ.
 
     A route that leads nowhere either way is left out, unless it concerns the `harmed` service.

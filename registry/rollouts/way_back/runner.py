@@ -15,9 +15,10 @@ from weft.kernel.errors import WeftError
 from weft.protocol.findings import Finding, Kind
 
 from ...catalog.state import State
-from ...measurements.tally import INSTANCE
 from ...observe.aggregator import Aggregator
-from .check import CHECK_S, MOMENT_S, Before, Check, Reports, measure_before
+from ...observe.enforcement import LOOKUP_S
+from ...observe.proxies import Proxies
+from .check import CHECK_S, Before, Check, Reports, measure_before
 from .destinations import Destination, Move
 
 log = structlog.get_logger(__name__)
@@ -53,6 +54,16 @@ class Step(Protocol):
     async def give_up(self, why: Finding) -> None: ...
 
 
+async def can_serve(state: State, places: Iterable[Destination], proxies: Proxies) -> bool:
+    """A lost agent says nothing of its instances, so the servers are asked whether their sidecars answer."""
+    doubtful = [place for place in places if not place.can_serve(state)]
+    rows = (row for place in doubtful if not place.peer for row in place.endpoints(state))
+    unknown = {row.instance_key: state.index for row in rows if row.is_unknown}
+    statuses, _ = await proxies.find_confirmations(unknown, LOOKUP_S)
+    running = {key for key, status in statuses.items() if not (status.has_left or status.is_stale)}
+    return all(place.can_serve(state, running) for place in doubtful)
+
+
 class _Held(NamedTuple):
     step: Step
     move: Move
@@ -73,10 +84,12 @@ class WayBack:
         self,
         view: Callable[[], State],
         aggregator: Aggregator,
+        proxies: Proxies,
         recent: Callable[[], Iterable[tuple[Step, Finding]]],
     ) -> None:
         self._view = view
         self._aggregator = aggregator
+        self._proxies = proxies
         self._recent = recent
         self._held: dict[Hashable, _Held] = {}
         self._taken: dict[Hashable, _Taken] = {}
@@ -85,7 +98,7 @@ class WayBack:
     async def go(self, step: Step, since_s: float) -> None:
         """Takes or holds the step. `since_s` is when the routing that it ends came into force."""
         move = await step.find_move()
-        if not self._can_serve(move.destinations):
+        if not await self._can_serve(move.destinations):
             why = Finding(Kind.NO_DESTINATION)
             if await step.hold(why, move, self._callers(step, move)):
                 self._held[step.key] = _Held(step, move, self._aggregator.now() + RETURN_S)
@@ -134,7 +147,7 @@ class WayBack:
     async def _resume(self, held: _Held) -> None:
         if not held.step.is_current(self._view()):
             self._held.pop(held.step.key, None)
-        elif self._can_serve(held.move.destinations):
+        elif await self._can_serve(held.move.destinations):
             await self.go(held.step, held.until_s - RETURN_S)
 
     async def _check(self, taken: _Taken) -> None:
@@ -147,7 +160,7 @@ class WayBack:
         worse = check.find_harm(self._reports(step, move), self._aggregator.now())
         if worse:
             callers = self._callers(step, move)
-            is_reversed = self._can_serve(move.origins) and await step.reverse(worse, move, callers)
+            is_reversed = await self._can_serve(move.origins) and await step.reverse(worse, move, callers)
             if not is_reversed:
                 await step.give_up(worse._replace(kind=Kind.NO_WAY_BACK))
             check.is_over = True
@@ -158,11 +171,5 @@ class WayBack:
     def _callers(self, step: Step, move: Move) -> set[str]:
         return {edge.source for edge in self._reports(step, move)(CHECK_S)}
 
-    def _can_serve(self, places: Iterable[Destination]) -> bool:
-        parts = self._aggregator.store.parts.edges(
-            self._aggregator.now(), MOMENT_S, lambda part: part.kind == INSTANCE
-        )
-        answering = {
-            part.name for part, tally in parts.items() if tally.ended > tally.failed + tally.unanswered
-        }
-        return all(place.can_serve(self._view(), answering) for place in places)
+    async def _can_serve(self, places: Iterable[Destination]) -> bool:
+        return await can_serve(self._view(), places, self._proxies)

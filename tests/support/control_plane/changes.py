@@ -13,7 +13,7 @@ from sidecar.control_plane.measurements import LoadMeter
 from sidecar.telemetry.stats import OUTCOME, Direction, Telemetry
 from tests.support.control_plane.acl_registry import MANAGEMENT, guarded_registry
 from tests.support.control_plane.registry import service
-from weft.kernel.outcomes import OUTSIDE
+from weft.kernel.outcomes import CANCELLED, OUTSIDE
 from weft.pb.mesh.v1.observe_pb2 import Measurements
 from weft.telemetry.histogram import FINE_BOUNDS_S
 
@@ -79,6 +79,8 @@ class Shop:
         queued=0,
         handed_back=0,
         streamed=0,
+        abandoned=0,
+        injected=0,
         **reasons,
     ):
         telemetry = Telemetry()
@@ -86,6 +88,8 @@ class Shop:
         for status, count in statuses.items():
             series.ended[OUTCOME[status] - 1] += count
             series.fine[bisect_left(FINE_BOUNDS_S, took_s)] += count
+        series.ended[OUTCOME[200] + CANCELLED] += abandoned
+        series.injected = injected
         series.reasons = reasons
         message = meter.collect() or Measurements()
         call = message.calls[0] if message.calls else message.calls.add(peer=peer)

@@ -5,6 +5,7 @@ import { announce } from "./confirmations.js";
 import { dialog, inform } from "./dialog.js";
 import { h } from "./dom.js";
 import { count, withLocalTimes } from "./format.js";
+import { offerOverride } from "./refusals.js";
 import { grid } from "./table.js";
 import { facts, notice, time, toast } from "./widgets.js";
 
@@ -93,16 +94,18 @@ export async function openChange(number) {
   ];
   const title = `Change ${number}`;
   return change.MayUndo && !change.UndoRefusal
-    ? dialog(title, "Undo", () => undo(number, change.Entries), body)
+    ? dialog(title, "Undo", (_, isForced) => undo(number, change.Entries, isForced), body)
     : inform(title, body);
 }
 
 /**
  * @param {number} number
  * @param {Diff[]} entries
+ * @param {boolean} Force
  */
-async function undo(number, entries) {
-  const done = await send("PUT", `mesh/undo/${number}`);
+async function undo(number, entries, Force) {
+  const sent = send("PUT", `mesh/undo/${number}`, { json: { Force } });
+  const done = await sent.catch(offerOverride("Undo anyway"));
   if (done.Kept.length) toast("Certificates were not restored: their old keys are gone.", "warn");
   const entry = entries.map(({ Kind, Name }) => `${Kind}/${Name}`);
   const loss = entry.length > ENTRIES_SHOWN ? { service: ["*"] } : { entry };

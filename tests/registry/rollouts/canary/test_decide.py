@@ -63,6 +63,9 @@ LIMITED = canary(max_error_percent=1.0, max_p99_ms=300)
 POLLED = PreviousSteps.from_stored(
     observed(HALF, FINE, calls(1000, waiting=20)).step.accumulate().stored_baseline
 )
+REDIRECTING = PreviousSteps.from_stored(
+    observed(HALF, FINE, calls(1000, redirected=1000)).step.accumulate().stored_baseline
+)
 SUSPECTED = observed(HALF, calls(297, 10), calls(893, 6)).step.accumulate()
 TABLE: dict[str, tuple[Any, Action, str]] = {
     "alike": (case(HALF, calls(1000, 30), calls(1000, 28)), ON, "good: 1000 calls, 3.00% failed"),
@@ -91,6 +94,15 @@ TABLE: dict[str, tuple[Any, Action, str]] = {
     "both hedged": (case(HALF, calls(400, unanswered=200), calls(400, unanswered=190)), ON, "200 more"),
     "404": (case(HALF, calls(50, client_errors=50), FINE, 5), BACK, "got a 4xx answer"),
     "404 at 100 %": (case(FULL, calls(50, client_errors=50), past=POLLED), BACK, "got a 4xx answer"),
+    "redirects": (case(HALF, calls(50, redirected=50), FINE, 5), BACK, "50 of 50 calls were redirected"),
+    "redirects at 100 %": (case(FULL, calls(50, redirected=50), past=POLLED), BACK, "were redirected"),
+    "more 304": (case(HALF, calls(1000, redirected=400), FINE), ON, "good"),
+    "both redirect": (case(FULL, calls(1000, redirected=1000), past=REDIRECTING), LAST, "good"),
+    "the old version fails": (
+        case(HALF, FINE, calls(100, 90), 10),
+        HOLD,
+        "90 of the last 100 calls to the old",
+    ),
     "404 allowed": (case(canary(max_4xx_percent=60), calls(200, client_errors=100), FINE), ON, "good"),
     "slower": (case(HALF, calls(100, seconds=0.06), FINE, 5), BACK, "100 of 100 calls took longer than"),
     "a slow tail": (case(HALF, calls(1000, slow=80), FINE), BACK, "80 of 1,000 calls took longer than"),

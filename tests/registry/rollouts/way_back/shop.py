@@ -1,7 +1,11 @@
 """A shop whose service `orders` has two versions."""
 
+from contextlib import contextmanager
+
+from registry.catalog.tables.checks import update_check
+from registry.catalog.tables.services import SERVICES
 from tests.support.control_plane.changes import entry
-from weft.protocol.check_outputs import with_absence
+from weft.kernel.codes import Code
 
 GOOD = {200: 20}
 SOME_BAD = {200: 14, 500: 6}
@@ -20,10 +24,19 @@ async def stop(shop, version, enable="true"):
 
 async def lose_agent(shop, version):
     """Gives the instance a check that is critical only because its agent is away."""
-    output = with_absence("TTL expired", is_agent_away=True)
-    check = {"Name": "ttl", "Type": "ttl", "Status": "critical", "Output": output}
-    body = {"Node": "n1", "SkipNodeUpdate": True, "Check": check | {"ServiceID": INSTANCES[version]}}
-    await shop.told("PUT", "/v1/catalog/register", body)
+    check = {"Name": "ttl", "Status": "passing", "ServiceID": INSTANCES[version]}
+    await shop.told("PUT", "/v1/catalog/register", {"Node": "n1", "SkipNodeUpdate": True, "Check": check})
+    await shop.registry._writer.propose(
+        lambda stamp: update_check(stamp, "n1", "ttl", "critical", "TTL expired", Code.AGENT_AWAY)
+    )
+
+
+@contextmanager
+def subscribed(shop, version):
+    """Connects the instance's sidecar to the server, and yields its status."""
+    (row,) = (row for row in shop.state[SERVICES].values() if row.id == f"{INSTANCES[version]}-sidecar-proxy")
+    with shop.registry.proxies.track_subscription(row.instance_key, "orders", "") as status:
+        yield status
 
 
 def alleged(shop):

@@ -3,7 +3,6 @@
 import pytest
 
 from registry.rollouts.way_back.runner import RETURN_S
-from sidecar.telemetry.stats import Direction
 from tests.registry.rollouts.way_back.shop import (
     BAD,
     GOOD,
@@ -11,6 +10,7 @@ from tests.registry.rollouts.way_back.shop import (
     alleged,
     lose_agent,
     stop,
+    subscribed,
 )
 from tests.support.control_plane.changes import entry
 
@@ -43,11 +43,12 @@ async def test_canary_stays_at_its_step_if_old_version_is_stopped(shop):
     assert (
         reason.startswith("not rolled back, as the old destination has no") and "person must decide" in reason
     )
+    assert "50 % of the calls still go to the old version" in reason
     for action in "rollback", "abort":
         status, *_ = await shop.call("PUT", f"/v1/mesh/canary/{action}/orders")
         assert status == 409, "a pipeline's clean-up must not take the step either"
     (canary,) = await shop.get("canaries")
-    assert (canary["Stuck"], canary["Commands"]) == (True, ["resume", "promote", "rollback"])
+    assert (canary["Stuck"], canary["Commands"]) == (True, ["resume", "promote", "abort", "rollback"])
 
 
 @pytest.mark.parametrize(("down_s", "phase"), [(15, "rolled-back"), (RETURN_S, "paused")])
@@ -79,17 +80,13 @@ async def test_canary_returns_to_its_step_if_rollback_made_things_worse(shop, af
     assert ("service-splitter" in [entry["Kind"] for entry in await shop.get("entries")]) == bool(expected[1])
 
 
-@pytest.mark.parametrize(("answers", "phase"), [(True, "rolled-back"), (False, "paused")])
-async def test_old_version_without_agent_is_known_to_serve_only_while_it_answers(shop, answers, phase):
-    def calls():
-        shop.both(SOME_BAD, target="v2.orders")
-        if answers:
-            shop.sent(GOOD, target="v1.orders")
-            shop.report("orders-2", Direction.INBOUND, "web", GOOD)
-
+@pytest.mark.parametrize(("is_silent", "phase"), [(False, "rolled-back"), (True, "paused")])
+async def test_old_version_without_agent_is_known_to_serve_while_its_sidecar_answers(shop, is_silent, phase):
     await start_canary(shop)
     await lose_agent(shop, "v1")
-    assert (await run_canary(shop, 8, calls))[0] == phase
+    with subscribed(shop, "v1") as status:
+        status.is_silent = is_silent
+        assert (await run_canary(shop, 8, lambda: shop.both(SOME_BAD, target="v2.orders")))[0] == phase
 
 
 async def test_new_leader_goes_on_checking_a_rollback(shop):

@@ -14,6 +14,7 @@ from tests.registry.rollouts.way_back.shop import (
     lose_agent,
     resolver,
     stop,
+    subscribed,
 )
 from tests.sidecar.gateways.jwt_rules import PROVIDER
 from tests.support.control_plane.changes import default, entry, intentions, router
@@ -100,6 +101,16 @@ async def test_undo_does_not_move_calls_to_version_of_unknown_health(shop, stopp
         await stop(shop, version)
     assert (await watch(shop, await harmful(shop, resolver("v2"))))["Outcome"] == "stuck"
     assert await shop.get("entries") == [resolver("v2")]
+
+
+@pytest.mark.parametrize(("is_silent", "outcome"), [(False, "undone"), (True, "stuck")])
+async def test_idle_version_without_agent_is_known_to_serve_while_its_sidecar_answers(
+    shop, is_silent, outcome
+):
+    await lose_agent(shop, "v1")
+    with subscribed(shop, "v1") as status:
+        status.is_silent = is_silent
+        assert (await watch(shop, await harmful(shop, resolver("v2"))))["Outcome"] == outcome
 
 
 async def test_unused_service_that_leads_nowhere_either_way_does_not_hold_up_undo(shop):

@@ -252,7 +252,7 @@ def apply_with_watch(world: World, draw: random.Random) -> None:
         )
         release.judge(watch)
         if watch != "undone" and draw.random() < 0.5:
-            release.step_in(f"weft config undo {number}")
+            release.step_in(f"weft config undo {number} --force")
 
     release.prepare()
     release.conduct(procedure)

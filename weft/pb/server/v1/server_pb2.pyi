@@ -422,6 +422,7 @@ class CallTally(_message.Message):
     REFUSED_CONNECTIONS_FIELD_NUMBER: _builtins.int
     HANDED_BACK_FIELD_NUMBER: _builtins.int
     STATUSES_FIELD_NUMBER: _builtins.int
+    ABANDONED_FIELD_NUMBER: _builtins.int
     inbound: _builtins.bool
     """as the called side saw it"""
     source: _builtins.str
@@ -460,6 +461,8 @@ class CallTally(_message.Message):
     handed_back: _builtins.int
     statuses: _builtins.int
     """`Tally.statuses` in registry/measurements/tally.py"""
+    abandoned: _builtins.int
+    """the caller cancelled them after an answer had begun"""
     @_builtins.property
     def reasons(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """These three as in weft.mesh.v1.Measurement."""
@@ -495,10 +498,11 @@ class CallTally(_message.Message):
         refused_connections: _builtins.int = ...,
         handed_back: _builtins.int = ...,
         statuses: _builtins.int = ...,
+        abandoned: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "given_up", b"given_up"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "client_errors", b"client_errors", "destination", b"destination", "ejections", b"ejections", "ended", b"ended", "failed", b"failed", "failed_mirrors", b"failed_mirrors", "fine_first", b"fine_first", "fine_latency", b"fine_latency", "given_up", b"given_up", "handed_back", b"handed_back", "inbound", b"inbound", "injected", b"injected", "latency_sum_s", b"latency_sum_s", "open", b"open", "reasons", b"reasons", "redirected", b"redirected", "refused", b"refused", "refused_connections", b"refused_connections", "reporter", b"reporter", "request_bytes", b"request_bytes", "response_bytes", b"response_bytes", "retries", b"retries", "route", b"route", "source", b"source", "statuses", b"statuses", "target", b"target", "unanswered", b"unanswered", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "abandoned", b"abandoned", "client_errors", b"client_errors", "destination", b"destination", "ejections", b"ejections", "ended", b"ended", "failed", b"failed", "failed_mirrors", b"failed_mirrors", "fine_first", b"fine_first", "fine_latency", b"fine_latency", "given_up", b"given_up", "handed_back", b"handed_back", "inbound", b"inbound", "injected", b"injected", "latency_sum_s", b"latency_sum_s", "open", b"open", "reasons", b"reasons", "redirected", b"redirected", "refused", b"refused", "refused_connections", b"refused_connections", "reporter", b"reporter", "request_bytes", b"request_bytes", "response_bytes", b"response_bytes", "retries", b"retries", "route", b"route", "source", b"source", "statuses", b"statuses", "target", b"target", "unanswered", b"unanswered", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__given_up: _TypeAlias = _typing.Literal["given_up"]  # noqa: Y015
     _WhichOneofArgType__given_up: _TypeAlias = _typing.Literal["_given_up", b"_given_up"]  # noqa: Y015

@@ -1,0 +1,28 @@
+"""Refuses an operator's rollback or undo that would move calls to a place that cannot serve them."""
+
+from weft.kernel.codes import Code
+
+from ...changes.access.compare import access_changes
+from ...changes.access.finding import Level
+from ...changes.plan import Plan
+from ...errors import Conflict
+from ...observe.traffic import compute_in_slices
+from ...rollouts.way_back.destinations import Destination, find_move
+from ...rollouts.way_back.runner import can_serve
+from ..http.handling import Call
+
+
+async def require_destination(
+    call: Call, plan: Plan, problem: str, remedy: str, *needed: Destination
+) -> None:
+    """Raises Conflict, unless the plan takes access away or restores a guard, which must never wait.
+
+    A route that leads nowhere either way holds up nothing, but the `needed` places must serve in any case.
+    """
+    move = await compute_in_slices(find_move(plan.before, plan.after, plan.writes, None))
+    if await can_serve(plan.after, {*move.destinations, *needed}, call.parts.server.proxies):
+        return
+    reopened = access_changes(plan.after, plan.before, plan.writes, call.parts.default_allow)
+    if all(finding.level is Level.STRICTER for finding in await compute_in_slices(reopened)):
+        refusal = Conflict(f"{problem}: start one, or {remedy}")
+        raise refusal.with_code(Code.NEEDS_OVERRIDE, option="Force", problem=problem)
