@@ -8,7 +8,7 @@ from registry.catalog import snapshot, upgrade_gate
 from registry.catalog.cross_table.acl import set_acl
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.cross_table.entry_sets import apply_entries
-from registry.catalog.cross_table.registrations import register
+from registry.catalog.cross_table.registrations import deregister_node, register
 from registry.catalog.restore import digest_of, restore_part
 from registry.catalog.state import State
 from registry.catalog.tables.acl_auth_methods import AuthMethod
@@ -144,7 +144,8 @@ def test_first_command_of_this_release_raises_the_version_for_good():
     world.do(previous(set_kv(stamp(), "a")))
     assert not is_upgraded(world.state)
     assert "cluster_version" not in snapshot.count_rows(snapshot.encode(world.state))
-    world.attempt(set_kv(stamp(), ""))  # a server of the previous release halts at a refused command too
+    # A server of the previous release halts at a refused command too.
+    assert world.attempt(deregister_node(stamp(), "missing")).answer.code
     world.do(previous(set_kv(stamp(), "b")))
     assert is_upgraded(snapshot.decode(snapshot.encode(world.state)))
 
