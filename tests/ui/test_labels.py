@@ -21,7 +21,14 @@ SHAPES = {
     "tangle": [(0, 2), (0, 3), (1, 2), (1, 3), (2, 4), (4, 2), (0, 5), (3, 5), (5, 5)],
 }
 STATES = ["degraded", "ok", "denied", "ok", "failing"]
-FIGURES = {"Requests": 9, "RequestsPerSecond": 12345, "ErrorRate": 0.0123, "P99Ms": 18.1, "Reasons": {}}
+FIGURES = {
+    "GivenUpRate": 0,
+    "Requests": 9,
+    "RequestsPerSecond": 12345,
+    "ErrorRate": 0.0123,
+    "P99Ms": 18.1,
+    "Reasons": {},
+}
 FONT_PX_MIN = 10.8
 MEASURE = """(parts) => parts.map((part) => {
   const area = (it) => ["left", "top", "right", "bottom"].map((side) => it.getBoundingClientRect()[side]);
