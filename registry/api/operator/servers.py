@@ -3,8 +3,8 @@
 from dataclasses import replace
 
 from weft import __version__
-from weft.answers import Json
 from weft.answers import operator as answers
+from weft.answers.agent import AgentMember
 from weft.kernel.addresses import host_of, port_of
 
 from ...catalog.cross_table.registrations import deregister_node
@@ -13,17 +13,29 @@ from ...catalog.tables.members import MEMBERS, Member, has_left
 from ...catalog.tables.nodes import NODES, Node
 from ...cluster.errors import EngineHasNoMembers
 from ...cluster.servers import NODE_VERSION_META, Members, Server, member_servers, servers_in_catalog
+from ...filter.rows import MEMBER
 from ...raft.errors import ChangeRefused
-from ..http import can_read
+from ..http import can_read, parameters
+from ..http.declare import Routes
 from ..http.errors import BadRequest, NoSuchPeer
 from ..http.handling import Call
+from ..http.operation import Sees
+from ..http.permission import OPERATOR_READ, OPERATOR_WRITE, PER_ROW
 from ..http.respond import Reply
+from ..http.route import at_leader, diagnostic, with_meta
 
 # Member statuses in Serf, Consul's gossip library.
 ALIVE = 1
 FAILED = 4
 
 RAFT_PROTOCOL = "3"  # the version that Consul's clients expect
+
+ROUTES = Routes("operator")
+AGENT_ROUTES = Routes("agent")
+_ID = parameters.text("id", "The server's id.")
+_ADDRESS = parameters.text("address", "The server's Raft address, in place of `id`.")
+_WAN = parameters.flag("wan", "List only servers.")
+_SEES = Sees("those with `node:read`")
 
 
 def raft_members(call: Call) -> Members:
@@ -49,7 +61,11 @@ def all_servers(call: Call) -> tuple[Server, ...]:
     return raft_servers(call)
 
 
+@ROUTES.add(
+    "GET /v1/operator/raft/configuration", OPERATOR_READ, answers.RaftConfiguration, with_meta, at_leader
+)
 async def raft_config(call: Call) -> Reply:
+    """List the Raft members."""
     rows: list[answers.RaftServer] = [
         {
             "ID": server.member.id,
@@ -65,9 +81,14 @@ async def raft_config(call: Call) -> Reply:
     return call.json(answers.RaftConfiguration(Servers=rows, Index=0))  # 0 as in Consul
 
 
+@ROUTES.add("DELETE /v1/operator/raft/peer", OPERATOR_WRITE, None, _ID, _ADDRESS)
 async def remove_peer(call: Call) -> Reply:
-    server_id = call.query.text("id")
-    address = call.query.text("address")
+    """Remove a server.
+
+    It is refused if no live majority would remain. With etcd, the server must have stopped.
+    """
+    server_id = _ID.of(call.query)
+    address = _ADDRESS.of(call.query)
     if not server_id and not address:
         raise BadRequest(
             "Must specify either ?id with the server's ID or ?address with IP:port of peer to remove"
@@ -102,9 +123,14 @@ async def _retire_from_etcd(call: Call, server_id: str, address: str) -> Reply:
     return Reply()
 
 
+@ROUTES.add("POST /v1/operator/raft/transfer-leader", OPERATOR_WRITE, answers.Transferred, _ID)
 async def transfer_leader(call: Call) -> Reply:
+    """Transfer the leadership.
+
+    Without `id`, the leader picks its successor.
+    """
     members = raft_members(call)
-    wanted = call.query.text("id")
+    wanted = _ID.of(call.query)
     if wanted and wanted not in {member.id for member in members.members()}:
         raise NoSuchPeer("id", wanted)
     try:
@@ -116,11 +142,23 @@ async def transfer_leader(call: Call) -> Reply:
     return call.json(answers.Transferred(Success=True))
 
 
+@ROUTES.add("PUT /v1/operator/raft/transfer-leader", OPERATOR_WRITE, answers.Transferred, _ID)
+async def transfer_leader_by_put(call: Call) -> Reply:
+    """Transfer the leadership by PUT.
+
+    Without `id`, the leader picks its successor.
+    """
+    return await transfer_leader(call)
+
+
+@AGENT_ROUTES.add(
+    "GET /v1/agent/members", PER_ROW, list[AgentMember], _SEES, _WAN, diagnostic, filters=MEMBER
+)
 async def list_members(call: Call) -> Reply:
-    """Lists the cluster's servers and agents. With `?wan`, lists only servers."""
+    """List servers and agents."""
     rows = call.read_filter.filter(all_servers(call), lambda may, row: can_read.node_name(may, row.name))
     shown = [_render_server(call, server) for server in rows]
-    if call.query.flag("wan"):
+    if _WAN.of(call.query):
         shown = [row | {"Name": f"{row['Name']}.{call.parts.datacenter}"} for row in shown]
     else:
         state = call.parts.log.view()
@@ -136,7 +174,7 @@ async def list_members(call: Call) -> Reply:
     return call.json([row for row in shown if call.matches(row)])
 
 
-def own_member(call: Call) -> Json:
+def own_member(call: Call) -> AgentMember:
     parts = call.parts
     node = call.parts.agent.node
     if parts.is_server:
@@ -147,20 +185,20 @@ def own_member(call: Call) -> Json:
     return _render_member(node.name, node.address, 0, tags | {"build": __version__}, ALIVE)
 
 
-def _render_agent(call: Call, state: State, row: Member) -> Json:
+def _render_agent(call: Call, state: State, row: Member) -> AgentMember:
     node = state[NODES].get((row.node,))
     status = FAILED if row.silent_ms or node is None else ALIVE
     return _render_client(row.node, node, call.parts.datacenter, status)
 
 
-def _render_client(name: str, node: Node | None, datacenter: str, status: int) -> Json:
+def _render_client(name: str, node: Node | None, datacenter: str, status: int) -> AgentMember:
     tags = {"role": "node", "dc": datacenter, "id": node.id if node else "", "vsn": "2"}
     if node and NODE_VERSION_META in node.meta:
         tags["build"] = node.meta[NODE_VERSION_META]
     return _render_member(name, node.address if node else "", 0, tags, status)
 
 
-def _render_server(call: Call, server: Server) -> Json:
+def _render_server(call: Call, server: Server) -> AgentMember:
     host, port = host_of(server.member.address), port_of(server.member.address)
     tags = {
         "role": "consul",
@@ -175,15 +213,17 @@ def _render_server(call: Call, server: Server) -> Json:
     return _render_member(server.name, host, port, tags, status)
 
 
-def _render_member(name: str, address: str, port: int, tags: dict[str, str], status: int) -> Json:
-    protocol = dict.fromkeys(("ProtocolMin", "ProtocolMax", "ProtocolCur"), 2)
-    delegate = dict.fromkeys(("DelegateMin", "DelegateMax", "DelegateCur"), 2)
+def _render_member(name: str, address: str, port: int, tags: dict[str, str], status: int) -> AgentMember:
     return {
         "Name": name,
         "Addr": address,
         "Port": port,
         "Tags": tags | {"segment": ""},  # Nomad warns if a member lacks this tag
         "Status": status,
-        **protocol,
-        **delegate,
+        "ProtocolMin": 2,
+        "ProtocolMax": 2,
+        "ProtocolCur": 2,
+        "DelegateMin": 2,
+        "DelegateMax": 2,
+        "DelegateCur": 2,
     }
