@@ -8,7 +8,6 @@ from collections.abc import Mapping
 
 from weft.kernel.codes import Code
 
-from ..filter import rows
 from . import openapi
 from .acl import routes as acl
 from .agent import routes as agent_routes
@@ -25,17 +24,8 @@ from .connect import (
     peering,
 )
 from .http.errors import MethodNotAllowed, NotFound
-from .http.permission import (
-    IN_HANDLER,
-    PER_ROW,
-    SERVICE_READ,
-)
 from .http.route import (
-    Requires,
     Route,
-    filterable,
-    read,
-    write,
 )
 from .kv import event, keys, session, txn
 from .mesh import routes as mesh_routes
@@ -52,6 +42,8 @@ ROUTES: tuple[Route, ...] = (
     *catalog_write.ROUTES,
     *intentions.ROUTES,
     *intentions_by_id.ROUTES,
+    *config.ROUTES,
+    *discovery_chain.ROUTES,
     *agent_routes.ROUTES,
     *change_routes.ROUTES,
     *mesh_routes.ROUTES,
@@ -70,11 +62,6 @@ ROUTES: tuple[Route, ...] = (
     *txn.ROUTES,
     *session.ROUTES,
     *event.ROUTES,
-    write("PUT", "/v1/config", config.put, IN_HANDLER),
-    filterable(rows.CONFIG_ENTRY, read("/v1/config/:kind", config.get, PER_ROW)),
-    write("DELETE", "/v1/config/:kind", config.delete, IN_HANDLER),
-    read("/v1/discovery-chain/:service", discovery_chain.get, SERVICE_READ),
-    Route("POST", "/v1/discovery-chain/:service", discovery_chain.get, Requires.STATE, SERVICE_READ),
 )
 
 

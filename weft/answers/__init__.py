@@ -6,6 +6,7 @@ schemas of OpenAPI follow from them. Nothing checks them at run time.
 - A class's name, its docstring and the text in `Annotated[str, "A UUID."]` go into the OpenAPI document.
 - A field is `NotRequired` if an answer of this release or the previous one may lack it. Read it with `get`.
 - A module's `INLINE` lists the types that have no name in OpenAPI. It describes them where they are used.
+- A module's `EXTENDS` names the config entry whose fields a type has too.
 
 The modules import no library. Supervisors and sidecars load none of them.
 """

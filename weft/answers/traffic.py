@@ -442,6 +442,7 @@ class Stopped(TypedDict):
     Denied: Annotated[list[str], "Those that the token may read, but not stop."]
 
 
+EXTENDS = {Canary: "ServiceCanary"}
 INLINE = (
     SickInstance, GraphService, EdgeTarget, GraphEdge, RefusedHost, Unreachable, Unserved, Totals, Box,
     Arrow, InstanceTraffic, RouteTraffic, MethodTraffic, Point, Mark, ProxyStatus, LiveCanary, Observation,

@@ -1,9 +1,14 @@
-"""`/v1/mesh/plan` and `/v1/mesh/apply`: many config entries as one change."""
+"""`/v1/mesh/plan` and `/v1/mesh/apply`: many config entries as one change.
+
+The leader serves both, because only it has the measurements.
+"""
 
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from typing import Annotated
 
+from weft.answers import Schema
 from weft.answers import config as answers
 from weft.kernel.durations import InvalidDuration, format_duration, parse_duration_s
 from weft.protocol.change_limits import PROBLEMS_MAX, WATCH_S_MAX, WATCH_S_MIN
@@ -20,22 +25,45 @@ from ...measurements.preview import Effect
 from ...observe.traffic import compute_in_slices
 from ...rollouts.watch.baseline import EDGES_MAX, baseline_wait_s, build_watch
 from ..connect import warnings
+from ..connect.config import WRITES
+from ..connect.config_permission import MAY_WRITE
+from ..http.declare import Routes
 from ..http.errors import BadRequest
 from ..http.handling import Call
+from ..http.operation import Rights, Status, Text
+from ..http.permission import IN_HANDLER
 from ..http.respond import Reply
+from ..http.route import at_leader
 from .forecast import forecast, measure_impact, plan_findings
+from .methods import UNMATCHED
 from .proposal import Proposal, plan_proposal, read_proposal, unpruned_warnings
 from .risks import edit_risks, overwrite_risks, unmeasured_services
 from .views import render_diffs, visible_source
 
+ROUTES = Routes("config")
+_ProposalBody = Annotated[bytes, Schema("Proposal")]  # `read_proposal` reads it
+_ApplyConflict = Annotated[
+    Text,
+    "An entry has changed after `Since`, a folder has the `Risk` `drift`, `takeover` or `empty`, or "
+    "`Strict` meets another one, a watch that has not passed, or a plan's `BaselineInS`.",
+]
 
-async def plan(call: Call) -> Reply:
-    """Returns which config entries the body would change, and which calls that affects. Stores nothing.
 
-    The body is `{"Entries", "Owner", "Prune"}`. The token needs only the right to read the entries. An
-    invalid plan has only `Errors`.
+@ROUTES.add(
+    "POST /v1/mesh/plan",
+    IN_HANDLER,
+    answers.Plan,
+    Rights("`intention:read`, `service:read` or `mesh:read` for each entry, by its kind as for a write"),
+    UNMATCHED,
+    Status(409, Annotated[Text, "An entry has changed after `Since`."]),
+    at_leader,
+)
+async def plan(call: Call, body: _ProposalBody) -> Reply:
+    """Plan a change.
+
+    It stores nothing. Send a body over 512 KiB as a gzip file, without `Content-Encoding`.
     """
-    proposal = read_proposal(call, Access.READ)
+    proposal = read_proposal(call, body, Access.READ)
     result = await _build_plan(call, proposal, Access.READ)
     if not isinstance(result, Plan):
         errors = [problem.document for problem in result[:PROBLEMS_MAX]]
@@ -54,14 +82,22 @@ async def plan(call: Call) -> Reply:
     return call.json(shown)
 
 
-async def apply(call: Call) -> Reply:
-    """Writes all entries or none. Returns the `Number` of the change, or 0 if nothing differs.
+@ROUTES.add(
+    "PUT /v1/mesh/apply",
+    IN_HANDLER,
+    answers.Applied,
+    MAY_WRITE,
+    *WRITES,
+    UNMATCHED,
+    Status(409, _ApplyConflict),
+    at_leader,
+)
+async def apply(call: Call, body: _ProposalBody) -> Reply:
+    """Apply a change.
 
-    The body is that of a plan, and may add the plan's `Since`, a duration `Watch`, `AcceptDenials`, `Strict`
-    and `Accept`. If nothing differs, a strict or watched apply names as `Unsettled` the change that wrote the
-    entries, if its watch has failed or still runs.
+    It writes all entries or none. The body may be a gzip file, as for a plan.
     """
-    proposal = read_proposal(call, Access.WRITE)
+    proposal = read_proposal(call, body, Access.WRITE)
     watch_s = _parse_watch_s(proposal.watch) if proposal.watch else 0.0
     result = await _build_plan(call, proposal, Access.WRITE)
     if not isinstance(result, Plan):
@@ -78,17 +114,17 @@ async def apply(call: Call) -> Reply:
             )
         if number:
             return call.json(answers.Applied(Number=0, Unsettled=number))
-    body = result.command()
+    command = result.command()
     if proposal.is_folder:
-        body.folder_of = proposal.owner
+        command.folder_of = proposal.owner
     if not (
         result.revisions
-        or (body.HasField("folder_of") and await compute_in_slices(adopts_entries(result, proposal.owner)))
+        or (command.HasField("folder_of") and await compute_in_slices(adopts_entries(result, proposal.owner)))
     ):
         return call.json(answers.Applied(Number=0), warning_header(unpruned_warnings(result)))
     if watch:
-        body.watch.CopyFrom(watch_to_pb(watch))
-    done = await call.parts.writer.propose(partial(apply_entries, body=body))
+        command.watch.CopyFrom(watch_to_pb(watch))
+    done = await call.parts.writer.propose(partial(apply_entries, body=command))
     shown = answers.Applied(Number=int(done.value or 0))
     return call.json(shown, await warnings.plan_warnings(call, result, unpruned_warnings(result)))
 

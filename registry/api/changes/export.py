@@ -19,18 +19,29 @@ from ...config_entries.schema import fields_of
 from ...discovery_chain.chain import EntryKey
 from ...measurements.flows import Steps
 from ...observe.traffic import compute_in_slices
-from ..connect.config import KIND_OR_BOTH, parse_kind_name
-from ..connect.config_permission import may_access, may_access_any, require_access
+from ..connect.config import KIND_AND_NAME, KIND_OR_BOTH, EntryJson, parse_kind_name
+from ..connect.config_permission import SEES_READABLE, may_access, may_access_any, require_access
+from ..http import parameters
+from ..http.declare import Routes
 from ..http.errors import NotFound
 from ..http.handling import Call
+from ..http.operation import INTERNAL, Rights
+from ..http.permission import IN_HANDLER, PER_ROW
 from ..http.respond import Reply
 from .proposal import HCL_BYTES_MAX
 
+ROUTES = Routes("config")
+_OWNER = parameters.text("owner", "Only the entries of this owner.")
 
+
+@ROUTES.add("GET /v1/mesh/entries", PER_ROW, list[EntryJson], SEES_READABLE, _OWNER)
 async def export_entries(call: Call) -> Reply:
-    """Lists all config entries of one moment, or those of an `owner`. It leaves out canaries."""
+    """Export all config entries of one moment.
+
+    They are in the form of files, without indexes, status, private keys and canaries.
+    """
     state = call.parts.log.view()
-    owner = call.query.text("owner")
+    owner = _OWNER.of(call.query)
 
     def includes(key: EntryKey) -> bool:
         is_readable = call.read_filter.filter(
@@ -58,8 +69,19 @@ def _to_file_form(body: bytes) -> Json:
     return {key: value for key, value in entry.items() if value or key not in padding}
 
 
+@ROUTES.add(
+    "GET /v1/internal/ui/config-text/{kind}",
+    IN_HANDLER,
+    Json,
+    Rights("those of a read"),
+    KIND_AND_NAME,
+    INTERNAL,
+)
 async def get_editor_text(call: Call) -> Reply:
-    """Returns the editor's text for `kind/name`, or an example for `kind`. A large entry comes as JSON."""
+    """Read an entry for the editor.
+
+    For a kind alone, it gives an example. A large entry comes as JSON.
+    """
     state = call.parts.log.view()
     (kind, name) = parse_kind_name(call.name)
     if not kind:

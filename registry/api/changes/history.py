@@ -5,8 +5,10 @@ A reader sees only the entries that it may read, and only the changes that have 
 
 from collections.abc import Callable
 from functools import partial
+from typing import Annotated, TypedDict
 
 from weft.answers import config as answers
+from weft.answers.marks import MAY_BE_EMPTY
 
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
@@ -21,23 +23,47 @@ from ...observe.traffic import compute_in_slices
 from ...rollouts.judge.sentences import NO_DESTINATION
 from ...rollouts.watch.undo import is_irreversible, undo_plan
 from ..connect import warnings
-from ..connect.config import parse_kind_name
-from ..connect.config_permission import may_access, require_access, require_write
+from ..connect.config import KIND, NAME, WRITES, parse_kind_name
+from ..connect.config_permission import SEES_READABLE, may_access, require_access, require_write
+from ..http import parameters
+from ..http.declare import Routes
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call
+from ..http.operation import NOT_FOUND, Rights, Status, Text
+from ..http.parameters import Parameter
+from ..http.permission import IN_HANDLER, PER_ROW
+from ..http.query import Query
 from ..http.respond import Reply
+from ..http.route import at_leader
 from . import views
 from .proposal import redact_refusal
 from .way_back import require_destination
 
+ROUTES = Routes("config")
 LIMIT_DEFAULT = 100
+_LIMIT = Parameter("limit", f"The most changes to list, {LIMIT_DEFAULT} by default.", int, Query.text)
+_NUMBER = Parameter("number", "The change's `Number`.", int, Query.text)
+_BRIEF = parameters.flag("brief", "Leave out the diff.")
+_UndoConflict = Annotated[
+    Text,
+    "An entry has changed since, the old entries are no longer valid, or their destination cannot serve.",
+]
 
 
+@ROUTES.add(
+    "GET /v1/mesh/changes",
+    PER_ROW,
+    Annotated[list[answers.Change], "The newest first."],
+    SEES_READABLE,
+    KIND,
+    NAME,
+    _LIMIT,
+)
 async def list_all(call: Call) -> Reply:
-    """Lists the changes of config entries, the newest first. `kind` and `name` select entries."""
-    (kind, _) = parse_kind_name(call.query.text("kind"))
-    name = call.query.text("name")
-    limit = call.query.text("limit") or str(LIMIT_DEFAULT)
+    """List changes."""
+    (kind, _) = parse_kind_name(KIND.of(call.query))
+    name = NAME.of(call.query)
+    limit = _LIMIT.of(call.query) or str(LIMIT_DEFAULT)
     if not _is_number(limit):
         raise BadRequest("limit: must be a number")
     found = recent_changes(
@@ -69,13 +95,25 @@ def _readable_revisions(call: Call, state: State, number: int) -> Steps[list[Rev
     return revisions
 
 
+@ROUTES.add(
+    "GET /v1/mesh/change/{number}",
+    IN_HANDLER,
+    answers.Change,
+    Rights("the right to read one of its entries, such as `service:read`"),
+    SEES_READABLE,
+    _NUMBER,
+    _BRIEF,
+    NOT_FOUND,
+    at_leader,
+)
 async def get_change(call: Call) -> Reply:
+    """Read a change with its diff."""
     state = call.parts.log.view()
     change, revisions = await _load_change(call, state)
     shown = views.render_summary(state, call.caller.may, change, revisions)
     if shown["Watch"] and change.number in call.parts.server.watches.way_back.unsettled():
         shown["Watch"]["Checking"] = True
-    if not call.query.flag("brief"):
+    if not _BRIEF.of(call.query):
         shown["Entries"] = await compute_in_slices(views.render_diffs(revisions))
         shown["MayUndo"] = await compute_in_slices(_may_undo(call.caller.may, state, change))
         if shown["MayUndo"] and (why := await _undo_refusal(call, state, change)):
@@ -102,13 +140,25 @@ async def _plan_undo(call: Call, state: State, change: Change) -> Plan:
     return plan
 
 
-async def undo(call: Call) -> Reply:
-    """Reverts a change of config entries atomically. Returns the new change's `Number`, or 0 if none differs.
+class UndoOptions(TypedDict):
+    Force: Annotated[bool, "Undo even if the old destination has no healthy instance."]
 
-    `Kept` names the certificates that are not reverted, because their old keys are gone.
-    The old destinations of calls need a healthy instance, unless the body has `"Force": true`.
+
+@ROUTES.add(
+    "PUT /v1/mesh/undo/{number}",
+    IN_HANDLER,
+    answers.Undone,
+    Rights("the rights to write all its entries, such as `service:write`"),
+    _NUMBER,
+    *WRITES,
+    NOT_FOUND,
+    Status(409, _UndoConflict),
+)
+async def undo(call: Call, body: Annotated[UndoOptions, MAY_BE_EMPTY]) -> Reply:
+    """Undo a change.
+
+    It restores all entries or none.
     """
-    is_forced = bool(call.body) and call.parse_body(lambda fields: fields.boolean("Force"))
     state = call.parts.log.view()
     change, revisions = await _load_change(call, state)
     if not await compute_in_slices(_may_undo(call.caller.may, state, change)):
@@ -118,11 +168,11 @@ async def undo(call: Call) -> Reply:
     plan = await _plan_undo(call, state, change)
     number = 0
     if plan.revisions:
-        if not is_forced:
+        if not body["Force"]:
             await require_destination(call, plan, NO_DESTINATION, "use --force")
-        body = plan.command()
-        body.undoes = change.number
-        done = await call.parts.writer.propose(partial(apply_entries, body=body))
+        command = plan.command()
+        command.undoes = change.number
+        done = await call.parts.writer.propose(partial(apply_entries, body=command))
         number = int(done.value or 0)
     kept = [views.render_entry(revision) for revision in revisions if is_irreversible(state, revision)]
     return call.json(answers.Undone(Number=number, Kept=kept), await warnings.plan_warnings(call, plan))

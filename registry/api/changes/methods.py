@@ -20,9 +20,14 @@ from ...config_entries.entry import Entry
 from ...discovery_chain.chain import EntryKey
 from ...measurements.flows import Steps
 from ...measurements.preview import Effect
-from ..http import can_read
+from ..http import can_read, parameters
 from ..http.handling import Call
 from .views import caller_name, visible_source
+
+UNMATCHED = parameters.flag(
+    "unmatched",
+    "Count it as the risk `unmatched` if a new deny permission matches no gRPC method that was seen.",
+)
 
 RULES_SHOWN = 100
 CALLS_SHOWN = 100  # for each rule
@@ -43,7 +48,7 @@ def rule_warnings(
     """
     evidence = visible_evidence(call, *states)
     rows = list[answers.Finding]()
-    has_risk = call.query.flag("unmatched")
+    has_risk = UNMATCHED.of(call.query)
     for entry in entries:
         key = entry.kind, entry.name
         for warning in (yield from method_warnings(evidence, stored_entry(evidence.before, key), entry)):

@@ -3,10 +3,12 @@
 import zlib
 from dataclasses import replace
 from functools import partial
+from typing import Annotated
 
 import msgspec
 import orjson
 
+from weft.answers import Duration, Schema
 from weft.formats import hcl
 from weft.formats.hcl_lines import find_line
 from weft.kernel.text import body_as_utf8, normalize_newlines
@@ -37,14 +39,23 @@ _GZIP = b"\x1f\x8b"
 
 
 class Proposal(msgspec.Struct, rename="pascal", forbid_unknown_fields=True):
-    entries: list[msgspec.Raw]  # each is an object, or a string of HCL or JSON
-    owner: str = ""
-    prune: bool = False
-    since: int | None = None
-    watch: str = ""
-    accept_denials: bool = False
-    strict: bool = False
-    accept: frozenset[Risk] = frozenset()
+    """The keys must be spelt exactly. A plan ignores `Watch`, `AcceptDenials` and `Accept`."""
+
+    # msgspec reads this body, because it leaves the entries unparsed. Megabytes at once would stall the loop.
+    entries: Annotated[
+        list[msgspec.Raw], Schema("any[]"), "Each is a config entry, or a string with up to 32 KiB of HCL."
+    ]
+    owner: Annotated[str, "The name of the folder's owner."] = ""
+    prune: Annotated[
+        bool,
+        "Delete the owner's other entries that the token may write. "
+        "A warning names the rest that it may read.",
+    ] = False
+    since: Annotated[int | None, Schema("int"), "The plan's `Since`."] = None
+    watch: Annotated[Duration, "Watch the touched calls this long, and undo the change if they fail."] = ""
+    accept_denials: Annotated[bool, "The watch accepts the denials that the plan shows."] = False
+    strict: Annotated[bool, "Refuse every risk, not only `drift`, `takeover` and `empty`."] = False
+    accept: Annotated[frozenset[Risk], Schema("Risk[]"), "The risks that are not refused."] = frozenset()
 
     @property
     def is_from_editor(self) -> bool:
@@ -68,7 +79,7 @@ class Proposal(msgspec.Struct, rename="pascal", forbid_unknown_fields=True):
         return find_line(text, problem.field) if 0 < len(text) <= HCL_BYTES_MAX else 0
 
 
-def read_proposal(call: Call, access: Access) -> Proposal:
+def read_proposal(call: Call, body: bytes, access: Access) -> Proposal:
     """Parses the body of a plan or an apply. Raises PermissionDenied, BadRequest, LimitExceeded.
 
     The body may be a gzip file, so that a large folder passes agents and followers like any request.
@@ -76,7 +87,6 @@ def read_proposal(call: Call, access: Access) -> Proposal:
     if not any(may_access_any(call.caller.may, kind, access) for kind in KINDS):
         raise call.caller.denied_error(f"service:{access.name.lower()}")
     try:
-        body = call.body
         if body.startswith(_GZIP):
             body = zlib.decompressobj(16 + zlib.MAX_WBITS).decompress(body, BYTES_MAX + 1)
         proposal = msgspec.json.decode(body_as_utf8(body), type=Proposal) if len(body) <= BYTES_MAX else None

@@ -1,8 +1,9 @@
 """`/v1/config*`: config entries."""
 
 from functools import partial
+from typing import Annotated
 
-from weft.answers import Json
+from weft.answers import Json, Schema
 from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.catalog.v1.command_pb2 import Command
 
@@ -28,58 +29,102 @@ from ...config_entries.kinds import KINDS, class_for_kind, encode_entry
 from ...config_entries.mesh_wide import Mesh
 from ...config_entries.schema import to_document
 from ...errors import Conflict
+from ...filter import rows as filter_rows
 from ...intentions.entry import IntentionsEntry, list_entries, read_entry
 from ...intentions.precedence import precedence
 from ...mesh import validation
 from ...mesh.permissive import check_opening
 from ...observe.traffic import compute_in_slices
 from ...replica.attempts import rely_on
-from ..http import can_read
+from ..http import can_read, parameters
+from ..http.declare import Routes
 from ..http.errors import BadRequest, EntryUnreadable, NotFound
 from ..http.handling import Call, ReadRequest, ReadResult, read_result
+from ..http.operation import INTERNAL, NOT_FOUND, WARNS, Rights, Status, Text
+from ..http.parameters import NOTE, Parameter
+from ..http.permission import IN_HANDLER, PER_ROW
+from ..http.query import Query
 from ..http.respond import Reply
 from . import gateways, warnings
-from .config_permission import may_access, may_access_any, require_access, require_write
+from .config_permission import (
+    MAY_WRITE,
+    SEES_READABLE,
+    may_access,
+    may_access_any,
+    require_access,
+    require_write,
+)
+
+ROUTES = Routes("config")
+EntryJson = Annotated[Json, Schema("ConfigEntry")]
+KIND = Parameter("kind", "The kind of config entry.", Annotated[str, Schema("ConfigKind")], Query.text)
+NAME = parameters.text("name", "The entry's name.")
+KIND_AND_NAME = parameters.text("kind", "`KIND/NAME`.")
+WRITES = (NOTE, warnings.GAPS, WARNS)
+_CAS = parameters.unsigned("cas", "Write only if this is the `ModifyIndex`. With 0, the entry must be new.")
+_MAY_DELETE = Rights("`intention:write`, `service:write` or `mesh:write`, by the kind as for a write")
+_EntryBody = Annotated[bytes, Schema("ConfigEntry")]  # `parse_client_entry` reads it
 
 KIND_OR_BOTH = "Must provide either a kind or both kind and name"
 
 
-async def put(call: Call) -> Reply:
-    """Writes a config entry. Returns `true`, or `false` if the `?cas=` index does not match."""
-    entry, build = await _prepare_write(call)
+@ROUTES.add(
+    "PUT /v1/config", IN_HANDLER, Annotated[bool, "False if `cas` does not match."], MAY_WRITE, _CAS, *WRITES
+)
+async def put(call: Call, body: _EntryBody) -> Reply:
+    """Write a config entry."""
+    entry, build = await _prepare_write(call, body)
     return call.json(*await _propose(call, build, (entry.kind, entry.name), entry))
 
 
-async def validate(call: Call) -> Reply:
-    """Checks a config entry as a write would, also against the other entries. It stores nothing."""
-    entry, build = await _prepare_write(call)
+@ROUTES.add("POST /v1/internal/ui/config-validate", IN_HANDLER, Json, MAY_WRITE, INTERNAL)
+async def validate(call: Call, body: _EntryBody) -> Reply:
+    """Validate a config entry.
+
+    It checks the entry as a write would, also against the other entries, and stores nothing.
+    """
+    entry, build = await _prepare_write(call, body)
     _, states = await _dry_run(call, build, entry)
     header = await warnings.write_warnings(call, states, {(entry.kind, entry.name): entry})
     return call.json({"Kind": entry.kind, "Name": entry.name}, header)
 
 
-async def _prepare_write(call: Call) -> tuple[Entry, Builder]:
+async def _prepare_write(call: Call, body: bytes) -> tuple[Entry, Builder]:
     try:
         entry = parse_client_entry(
-            call.body, lambda kind, name: require_access(call.caller, kind, name, Access.WRITE)
+            body, lambda kind, name: require_access(call.caller, kind, name, Access.WRITE)
         )
     except UnreadableEntry as error:
         raise EntryUnreadable(str(error)).with_code(error.coded.code) from None
     require_write(call.caller, entry)
     validation.check_entry(entry, call.parts.datacenter)
     validation.check_trusted_headers(call.parts.log.view(), entry)
-    body = encode_entry(gateways.prepare_for_storage(call, entry))
-    expected = call.query.unsigned("cas")
-    return entry, lambda stamp: set_config_entry(stamp, body, expected)
+    stored = encode_entry(gateways.prepare_for_storage(call, entry))
+    expected = _CAS.of(call.query)
+    return entry, lambda stamp: set_config_entry(stamp, stored, expected)
 
 
+@ROUTES.add(
+    "DELETE /v1/config/{kind}/{name}",
+    IN_HANDLER,
+    Annotated[Json | bool, "`{}`, or with `cas` whether it matched."],
+    _MAY_DELETE,
+    KIND,
+    NAME,
+    _CAS,
+    *WRITES,
+)
+@ROUTES.add(
+    "DELETE /v1/config/{kind}", IN_HANDLER, Json | bool, _MAY_DELETE, KIND_AND_NAME, _CAS, NOTE, INTERNAL
+)
 async def delete(call: Call) -> Reply:
-    """Deletes a config entry. Returns `{}`, or with `?cas=` whether the index matched."""
+    """Delete a config entry."""
+    # The path with one parameter keeps its operationId for older generated clients.
     kind, name = parse_kind_name(call.name)
     if not name:
         raise NotFound(KIND_OR_BOTH)
     require_access(call.caller, kind, name, Access.WRITE)
-    expected = call.query.unsigned("cas")
+    expected = _CAS.of(call.query)
     done, header = await _propose(
         call, lambda stamp: delete_config_entry(stamp, kind, name, expected), (kind, name)
     )
@@ -113,14 +158,42 @@ async def _propose(
     return True, await warnings.write_warnings(call, states, {key: entry})
 
 
+@ROUTES.add(
+    "GET /v1/config/{kind}",
+    PER_ROW,
+    list[EntryJson],
+    SEES_READABLE,
+    KIND,
+    Status(404, Annotated[Text, "The kind is missing."]),
+    filters=filter_rows.CONFIG_ENTRY,
+)
+def list_kind(reading: ReadRequest) -> ReadResult:
+    """List the config entries of a kind."""
+    kind, _ = parse_kind_name(reading.name)
+    return _list_entries(reading, kind) if kind else ReadResult(None, 1, (), missing=KIND_OR_BOTH)
+
+
+@ROUTES.add(
+    "GET /v1/config/{kind}/{name}",
+    PER_ROW,
+    EntryJson,
+    Rights("`intention:read`, `service:read` or `mesh:read`, by the kind as for a write"),
+    KIND,
+    NAME,
+    NOT_FOUND,
+)
 def get(reading: ReadRequest) -> ReadResult:
+    """Read a config entry.
+
+    Any `service:write` also reads `proxy-defaults`. A `filter` has no effect here.
+    """
     kind, name = parse_kind_name(reading.name)
-    if not kind:
-        return ReadResult(None, 1, (), missing=KIND_OR_BOTH)
-    return _get_entry(reading, kind, name) if name else _list_entries(reading, kind)
+    return _get_entry(reading, kind, name) if kind and name else list_kind(reading)
 
 
+@ROUTES.add("GET /v1/internal/ui/config-names", PER_ROW, list[Json], SEES_READABLE, INTERNAL, is_cached=True)
 def list_names(reading: ReadRequest) -> ReadResult:
+    """List the names of config entries."""
     by_kind = {kind: _list_entries(reading, kind) for kind in sorted(KINDS)}
     rights = reading.caller.may
     shown = [

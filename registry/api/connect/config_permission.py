@@ -11,6 +11,14 @@ from ...config_entries.routing import ServiceResolver, ServiceRouter, ServiceSpl
 from ...config_entries.service_defaults import ProxyDefaults, ServiceDefaults
 from ...config_entries.service_intentions import INTENTION_KINDS
 from ...mesh.guards import all_authorizers
+from ..http.operation import Rights, Sees
+
+MAY_WRITE = Rights(
+    "`intention:write` on the name for `service-intentions` and `default-intention`, `service:write` on it "
+    "for the other `service-*` kinds, and `mesh:write` for the rest. A `service-*` entry also needs "
+    "`service:read` on each service that it routes to"
+)
+SEES_READABLE = Sees("the entries that it could read one by one")
 
 
 def may_access(may: Authorizer, kind: str, name: str, access: Access) -> bool:

@@ -34,11 +34,19 @@ from ...xds.planes import Plane
 from ..changes.methods import denial_warnings, rule_warnings
 from ..changes.plaintext import closing_warnings, open_service_notes
 from ..http import can_read, parameters
+from ..http.declare import Routes
 from ..http.handling import Call
+from ..http.permission import PER_ROW
 from ..http.respond import Reply
-from .config_permission import may_access
+from .config_permission import SEES_READABLE, may_access
 
+ROUTES = Routes("config")
 GAPS = parameters.flag("gaps", "Also warn of settings that Envoy or proxyless gRPC cannot apply.")
+_LOGINS = parameters.flag(
+    "logins",
+    "With `acl:read`, adds the warnings about auth methods and binding rules. "
+    "The server tries each provider for up to 3 s.",
+)
 PROXIES_MAX = 200  # each takes a few milliseconds to compile
 _PLANES = {plane.value: plane for plane in Plane}
 _HIDDEN = Finding(Level.WARNING, "this also changes", "guards that the token may not read")
@@ -103,8 +111,12 @@ async def plan_warnings(call: Call, plan: Plan, first: Sequence[str] = ()) -> di
     return await write_warnings(call, States(plan.before, plan.after), entries, first)
 
 
+@ROUTES.add("GET /v1/mesh/ignored", PER_ROW, list[answers.Finding], SEES_READABLE, _LOGINS)
 async def list_ignored(call: Call) -> Reply:
-    """Lists the settings of stored config entries that have no effect, such as a guard on a misspelt port."""
+    """List settings that have no effect.
+
+    It also names each permissive service, and its plaintext callers of the last 32 days.
+    """
     state = call.parts.log.view()
     entries = [
         *(row.entry for row in state[CONFIG_ENTRIES].values()),
@@ -115,7 +127,7 @@ async def list_ignored(call: Call) -> Reply:
     readable = call.read_filter.filter(
         rows, lambda may, row: may_access(may, row["Kind"], row["Name"], Access.READ)
     )
-    wants_logins = call.query.flag("logins") and call.caller.may.allows("acl", "", Access.READ)
+    wants_logins = _LOGINS.of(call.query) and call.caller.may.allows("acl", "", Access.READ)
     if not wants_logins:
         return call.json(list(readable))
     failures = await call.parts.server.provider_checks.warnings(state[AUTH_METHODS].values())

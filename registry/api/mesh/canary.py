@@ -8,9 +8,11 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from typing import Annotated, TypedDict
 
-from weft.answers import Json
+from weft.answers import Json, Schema
 from weft.answers import traffic as answers
+from weft.answers.marks import MAY_BE_EMPTY
 
 from ...acl.access import Access
 from ...catalog.apply import dry_run
@@ -27,7 +29,6 @@ from ...config_entries.shadows import is_catch_all
 from ...discovery_chain.chain import Chain, RouterNode, SplitterNode
 from ...discovery_chain.validate import ROUTING
 from ...errors import CommandRefused, Conflict
-from ...local_services.fields import Fields
 from ...measurements.calls import FAILED
 from ...measurements.monitored import canary_versions
 from ...measurements.sample import Sample
@@ -39,20 +40,47 @@ from ...rollouts.canary.transition import Transition
 from ...rollouts.way_back.destinations import Destination
 from ..changes.way_back import require_destination
 from ..connect.config_permission import may_access
-from ..http.cas import require_index
+from ..http.cas import CAS, require_index
+from ..http.declare import Routes
 from ..http.errors import NotFound
-from ..http.handling import Call, CallHandler
+from ..http.handling import Call
+from ..http.operation import NOT_FOUND, Sees, Status, Text
+from ..http.parameters import NOTE
+from ..http.permission import PER_ROW, SERVICE_WRITE
 from ..http.respond import Reply
+from ..http.route import at_leader
+from .common_parameters import ONLY, SERVICE
 
 REASON_CHARS_MAX = 256
 ATTEMPTS = 3  # of one command, while others update the same canary
 Decide = Callable[[State, ServiceCanary, str, int], Transition | None]  # None: there is nothing to do
 
+ROUTES = Routes("traffic")
+_Entry = Annotated[Json, Schema("ServiceCanary")]
+_Conflict = Annotated[
+    Text, "The canary is in another phase, somebody else has changed its splitter, or `cas` does not match."
+]
+_COMMAND = (SERVICE, CAS, NOTE, NOT_FOUND, Status(409, _Conflict))
 
+
+class CanaryCommand(TypedDict):
+    Reason: Annotated[str, "For the canary's history."]
+    Force: Annotated[bool, "Roll back or abort even if the old version has no healthy instance."]
+
+
+_Body = Annotated[CanaryCommand, MAY_BE_EMPTY]
+
+
+@ROUTES.add(
+    "GET /v1/mesh/canaries", PER_ROW, list[answers.Canary], Sees("those with `service:read`"), ONLY, at_leader
+)
 async def list_all(call: Call) -> Reply:
-    """Lists canary entries. `Live` holds the measurements of a canary in progress."""
+    """List canaries.
+
+    Writing a `service-canary` entry starts one.
+    """
     state = call.parts.log.view()
-    only = call.query.text("service")
+    only = ONLY.of(call.query)
     rows = call.read_filter.filter(
         read_config_entries(state, ServiceCanary.KIND).rows,
         lambda may, row: may_access(may, ServiceCanary.KIND, row.name, Access.READ),
@@ -189,13 +217,34 @@ def _render_stats(calls: Sample) -> answers.CanaryFigures:
     }
 
 
-def _command_handler(decide: Decide, done: str) -> CallHandler:
-    async def handler(call: Call) -> Reply:
-        service = call.require_name("Missing service name")
-        reason, is_forced = _parse_request(call)
-        return await _commit_command(call, service, decide, reason or done, is_forced=is_forced)
+@ROUTES.add("PUT /v1/mesh/canary/pause/{service}", SERVICE_WRITE, _Entry, *_COMMAND)
+async def pause(call: Call, body: _Body) -> Reply:
+    """Pause a canary."""
+    return await _commit_command(call, body, _plan_pause, "paused by an operator")
 
-    return handler
+
+@ROUTES.add("PUT /v1/mesh/canary/resume/{service}", SERVICE_WRITE, _Entry, *_COMMAND)
+async def resume(call: Call, body: _Body) -> Reply:
+    """Resume a canary."""
+    return await _commit_command(call, body, _plan_resume, "resumed by an operator")
+
+
+@ROUTES.add("PUT /v1/mesh/canary/promote/{service}", SERVICE_WRITE, _Entry, *_COMMAND)
+async def promote(call: Call, body: _Body) -> Reply:
+    """Send all calls to the new version."""
+    return await _commit_command(call, body, _plan_promotion, "promoted by an operator")
+
+
+@ROUTES.add("PUT /v1/mesh/canary/rollback/{service}", SERVICE_WRITE, _Entry, *_COMMAND, at_leader)
+async def rollback(call: Call, body: _Body) -> Reply:
+    """Return all calls to the old version."""
+    return await _commit_command(call, body, _plan_rollback, "rolled back by an operator")
+
+
+@ROUTES.add("PUT /v1/mesh/canary/abort/{service}", SERVICE_WRITE, _Entry, *_COMMAND)
+async def abort(call: Call, body: _Body) -> Reply:
+    """Abort a canary."""
+    return await _commit_command(call, body, _plan_abort, "aborted by an operator")
 
 
 def _plan_rollback(state: State, canary: ServiceCanary, reason: str, now_ms: int) -> Transition | None:
@@ -218,11 +267,13 @@ def _plan_rollback(state: State, canary: ServiceCanary, reason: str, now_ms: int
     return moves.roll_back_canary(canary, reason, now_ms, *splitter_and_resolver(state, service))
 
 
-async def _commit_command(call: Call, service: str, decide: Decide, reason: str, *, is_forced: bool) -> Reply:
+async def _commit_command(call: Call, body: CanaryCommand, decide: Decide, done: str) -> Reply:
     """Commits the canary transition that `decide` picks for an operator's command, and returns the canary.
 
     If the leader updates the canary in between, it calls `decide` again, a limited number of times.
     """
+    service = call.require_name("Missing service name")
+    reason = body["Reason"][:REASON_CHARS_MAX] or done
     log = call.parts.log
     writer = call.parts.writer
     for _ in range(ATTEMPTS):
@@ -238,7 +289,7 @@ async def _commit_command(call: Call, service: str, decide: Decide, reason: str,
             dry_run(state, command)
         except Conflict:
             raise _splitter_conflict(service) from None
-        if move.canary.state.phase in (ROLLED_BACK, ABORTED) and not is_forced:
+        if move.canary.state.phase in (ROLLED_BACK, ABORTED) and not body["Force"]:
             await _require_old_version(call, state, canary, move)
         try:
             await writer.propose_stamped(command)
@@ -274,14 +325,6 @@ def _require_canary(state: State, service: str) -> tuple[ConfigEntry, ServiceCan
     return row, row.entry
 
 
-def _parse_request(call: Call) -> tuple[str, bool]:
-    return call.parse_body(_parse_fields) if call.body else ("", False)
-
-
-def _parse_fields(fields: Fields) -> tuple[str, bool]:
-    return fields.text("Reason")[:REASON_CHARS_MAX], fields.boolean("Force")
-
-
 def _plan_abort(_: State, canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
     return moves.abort_canary(canary, reason, now_ms)
 
@@ -296,10 +339,3 @@ def _plan_resume(_: State, canary: ServiceCanary, reason: str, now_ms: int) -> T
 
 def _plan_promotion(state: State, canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
     return moves.promote_canary(canary, reason, now_ms, *splitter_and_resolver(state, canary.name))
-
-
-rollback = _command_handler(_plan_rollback, "rolled back by an operator")
-abort = _command_handler(_plan_abort, "aborted by an operator")
-pause = _command_handler(_plan_pause, "paused by an operator")
-resume = _command_handler(_plan_resume, "resumed by an operator")
-promote = _command_handler(_plan_promotion, "promoted by an operator")

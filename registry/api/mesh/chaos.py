@@ -6,9 +6,11 @@ An experiment needs service:write on its service. The audit log records each sta
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from functools import partial
+from typing import Annotated
 
+from weft.answers import Json, Schema
 from weft.answers import traffic as answers
-from weft.formats.json_fields import canonical_key
+from weft.formats.json_fields import by_canonical_key, canonical_key
 from weft.formats.regex import pattern_budget
 from weft.kernel.timestamps import rfc3339
 from weft.protocol.warning_header import warning_header
@@ -19,20 +21,28 @@ from ...acl.caller import ReadFilter
 from ...catalog.tables import experiments
 from ...catalog.tables.experiments import EXPERIMENT_MS_MAX, EXPERIMENTS, Experiment
 from ...config_entries import checks
+from ...config_entries.errors import UnreadableEntry
 from ...config_entries.fields import duration, nested, texts
 from ...config_entries.fields import text as text_field
 from ...config_entries.inbound import FaultRule
 from ...config_entries.schema import read, to_document
 from ...config_entries.stop_conditions import Condition, parse
-from ...local_services.fields import Fields, decode_object
 from ...mesh.validation import check_nested_objects
 from ...rollouts.experiments.runner import evaluate_stop_conditions
 from ...rollouts.judge.stop_conditions import Finding
-from ..http import can_read
+from ..http import can_read, parameters
+from ..http.declare import Routes
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call
+from ..http.operation import CONFLICT, NOT_FOUND, WARNS, Rights, Sees
+from ..http.permission import IN_HANDLER
 from ..http.respond import Reply
+from ..http.route import at_leader
 from .chaos_effect import render_effects, start_warnings
+from .common_parameters import MAY_READ_SOME
+
+ROUTES = Routes("traffic")
+_NAME = parameters.text("name", "The experiment's name.")
 
 DURATION_MS = 5 * 60 * 1000  # an experiment's default duration
 
@@ -48,8 +58,20 @@ class ExperimentRequest:
     fault: FaultRule | None = nested("Fault", FaultRule, "The fault to inject.")
 
 
-async def start(call: Call) -> Reply:
-    request = _parse_request(call)
+@ROUTES.add(
+    "PUT /v1/mesh/chaos/experiment",
+    IN_HANDLER,
+    answers.Experiment,
+    Rights("`service:write` on the service, and `service:read` on those in `StopIf`"),
+    WARNS,
+    CONFLICT,
+)
+async def start(call: Call, body: Annotated[Json, Schema("ExperimentRequest")]) -> Reply:
+    """Start an experiment.
+
+    Its `Fault` has neither `Name` nor `EndsAt`.
+    """
+    request = _read_request(call, body)
     for condition in _parse_conditions(request.stop_if):
         call.caller.require("service", condition.watched_service(request.service), Access.READ)
     row = _build_experiment(request, call.parts.writer.now_ms(), call.caller.accessor_id)
@@ -57,12 +79,15 @@ async def start(call: Call) -> Reply:
     return call.json(_render_experiment(row, []), warning_header(await start_warnings(call, row)))
 
 
-def _parse_request(call: Call) -> ExperimentRequest:
-    """Parses the body, and checks service:write before it compiles any regular expression. Raises BadRequest,
-    InvalidEntry, PermissionDenied."""
-    raw = decode_object(call.body)
-    call.caller.require("service", Fields(raw).text("Service"), Access.WRITE)
-    fault = raw.get("Fault")
+def _read_request(call: Call, body: Json) -> ExperimentRequest:
+    """Checks service:write before it reads the fault, which compiles regular expressions.
+
+    Raises BadRequest, InvalidEntry, PermissionDenied.
+    """
+    fields = by_canonical_key(body, lambda key: UnreadableEntry(key[:100], "is written twice"))
+    _, fault = fields.pop("fault", ("", None))
+    request = read(ExperimentRequest, dict(fields.values()), "")
+    call.caller.require("service", request.service, Access.WRITE)
     if not isinstance(fault, dict):
         raise BadRequest("Fault: is required; use the same format as a Faults item in service-faults")
     if any(canonical_key(key) in ("name", "endsat") for key in fault):
@@ -70,9 +95,7 @@ def _parse_request(call: Call) -> ExperimentRequest:
     # The end time is not known yet, so the validation uses placeholders.
     placeholders = {"Name": "experiment", "EndsAt": "2026-01-01T00:00:00Z"}
     with pattern_budget():
-        request = read(ExperimentRequest, {**raw, "Fault": {**fault, **placeholders}}, "")
-    # Check again: if the body has two `Service` keys, the first check may have seen the other one.
-    call.caller.require("service", request.service, Access.WRITE)
+        request = replace(request, fault=read(FaultRule, fault | placeholders, "Fault"))
     check_nested_objects(request)
     return request
 
@@ -91,12 +114,16 @@ def _parse_conditions(texts: Iterable[str]) -> list[Condition]:
     return [parse(text, f"StopIf[{at}]") for at, text in enumerate(texts)]
 
 
+@ROUTES.add(
+    "GET /v1/mesh/chaos/experiments",
+    IN_HANDLER,
+    list[answers.Experiment],
+    MAY_READ_SOME,
+    Sees("experiments and conditions with `service:read`"),
+    at_leader,
+)
 async def list_all(call: Call) -> Reply:
-    """Lists experiments that are running or ended within the last hour.
-
-    Each has the current values of its stop conditions. The response omits conditions on services that the
-    token may not read.
-    """
+    """List the experiments of the last hour."""
     may = call.caller.may
     if not may.allows_any("service", Access.READ):
         raise call.caller.denied_error("service:read")
@@ -132,8 +159,17 @@ def _is_running(row: Experiment, now_ms: int) -> bool:
     return row.runs and now_ms < row.ends_ms
 
 
+@ROUTES.add(
+    "DELETE /v1/mesh/chaos/experiment/{name}",
+    IN_HANDLER,
+    answers.Stopped,
+    Rights("`service:write` on its service"),
+    _NAME,
+    NOT_FOUND,
+)
 async def stop(call: Call) -> Reply:
-    """Stops one experiment. An experiment that the token may not read counts as missing."""
+    """Stop an experiment."""
+    # An experiment that the token may not read counts as missing.
     name = call.require_name("Missing experiment name")
     row = call.parts.log.view()[EXPERIMENTS].get((name,))
     if row is None or not row.runs or not _may_read(call.caller.may, row):
@@ -143,8 +179,14 @@ async def stop(call: Call) -> Reply:
     return call.json(answers.Stopped(Stopped=await _stop_experiments(call, [row]), Denied=[]))
 
 
+@ROUTES.add(
+    "DELETE /v1/mesh/chaos/experiments",
+    IN_HANDLER,
+    answers.Stopped,
+    Rights("`service:write` on some service"),
+)
 async def stop_all(call: Call) -> Reply:
-    """Stops every experiment that the token may stop. `Denied` names the others that it may read."""
+    """Stop all experiments that the token may stop."""
     _require_any_write(call)
     may = call.caller.may
     running = [row for row in call.parts.log.view()[EXPERIMENTS].values() if row.runs]

@@ -9,21 +9,39 @@ from ...acl.authorizer import Authorizer
 from ...measurements.flows import Steps
 from ...mesh.dead_ends import DeadEnd, RouteCheck
 from ...observe.traffic import compute_in_slices
+from ..connect.config import KIND, NAME
 from ..http import can_read
+from ..http.declare import Routes
 from ..http.errors import BadRequest
 from ..http.handling import Call
+from ..http.operation import Sees
+from ..http.permission import IN_HANDLER
 from ..http.respond import Reply
+from ..http.route import at_leader
+from .common_parameters import MAY_READ_SOME
+
+ROUTES = Routes("config")
 
 
+@ROUTES.add(
+    "GET /v1/mesh/dead-ends",
+    IN_HANDLER,
+    list[answers.DeadEnd],
+    MAY_READ_SOME,
+    Sees("a target with `service:read` on both services, and a missing intention with `intention:read`"),
+    KIND,
+    NAME,
+    at_leader,
+)
 async def list_all(call: Call) -> Reply:
-    """Lists the targets of routes that have no instance, or that no intention lets their callers call.
+    """List route targets that no call can reach.
 
-    `kind` and `name` ask about the routes of one config entry.
+    With both `kind` and `name`, it checks only the routes of that entry.
     """
     if not call.caller.may.allows_any("service", Access.READ):
         raise call.caller.denied_error("service:read")
-    kind = call.query.text("kind")
-    name = call.query.text("name")
+    kind = KIND.of(call.query)
+    name = NAME.of(call.query)
     if bool(kind) != bool(name):
         raise BadRequest("kind and name must be specified together")
     return call.json(await compute_in_slices(_find_dead_ends(call, kind, name)))

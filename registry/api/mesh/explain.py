@@ -1,7 +1,10 @@
 """`POST /v1/mesh/explain`: `weft explain` for browsers, which cannot run the sidecar's code."""
 
 from functools import cache, partial
+from typing import Annotated, TypedDict
 
+from weft.answers.explanation import Explanation
+from weft.answers.marks import NEEDED
 from weft.kernel.errors import UsageError
 from weft.protocol.peers import split_qualified
 from weft.protocol.ports import without_port
@@ -11,12 +14,17 @@ from ...catalog.imported import read_qualified
 from ...catalog.state import WatchKey
 from ...catalog.tables.services import split_instance_key
 from ...errors import NotFound
-from ...local_services.fields import Fields, decode_object, read_strict
 from ...measurements.flows import Callers, Pair, sum_states
+from ..http.declare import Routes, first
 from ..http.errors import BadRequest
 from ..http.handling import ReadRequest, ReadResult, read_result
+from ..http.operation import Status, Text
+from ..http.permission import IN_HANDLER
+from ..http.route import at_leader
 from .service_states import count_by_state
-from .view import readable_view, render_metadata
+from .view import MAY_SEE_PROXY, readable_view, render_metadata
+
+ROUTES = Routes("traffic")
 
 # Size limits, because explaining blocks the server's event loop. The `weft explain` command runs on the
 # user's machine and has no such limits.
@@ -26,21 +34,47 @@ CONFIG_BYTES_MAX = 256 * 1024  # the total for all proxies
 _TOO_LARGE = "this is too large for the server to explain; run `weft explain`"
 
 
-def explain(reading: ReadRequest) -> ReadResult:
-    """Explains a request: `{"Source", "Destination", "Method", "Path", "Headers", "Host", "Port"}`.
+class ExplainRequest(TypedDict):
+    Source: Annotated[str, NEEDED]
+    Destination: Annotated[str, NEEDED]
+    Method: Annotated[str, "`GET` by default."]
+    Path: Annotated[str, "`/` by default."]
+    Headers: dict[str, str]  # they may hold secrets, so the route's method is POST
+    Host: Annotated[str, "For a gateway."]
+    Port: Annotated[int, "For a gateway."]
 
-    It changes nothing.
-    The response is that of `weft explain --format json`. `Steps` adds its tree as `[text, steps]` pairs.
-    The token needs the rights of `/v1/mesh/proxy/:service`. Headers may hold secrets, so the method is POST.
+
+def _check_size(reading: ReadRequest) -> None:
+    if len(reading.body) > BODY_BYTES_MAX:
+        raise BadRequest(_TOO_LARGE)
+
+
+@ROUTES.add(
+    "POST /v1/mesh/explain",
+    IN_HANDLER,
+    Explanation,
+    MAY_SEE_PROXY,
+    Status(404, Annotated[Text, "The source has no sidecar."]),
+    at_leader,
+    first(_check_size),
+)
+def explain(reading: ReadRequest, body: Annotated[ExplainRequest, "Up to 16 KiB."]) -> ReadResult:
+    """Explain what the sidecars would do with a request.
+
+    The leader answers. With `stale`, a follower does, and leaves out whether instances are preferred or
+    avoided.
     """
     from sidecar.policy.explain_document import add_caller_states
     from sidecar.policy.explain_request import Explainer, ProxyView, Request, Unexplained
     from sidecar.policy.explain_tree import build_nodes
 
-    if len(reading.body) > BODY_BYTES_MAX:
-        raise BadRequest(_TOO_LARGE)
-    source, destination, request = read_strict(decode_object(reading.body), "", _parse_request)
-    first = without_port(destination) if split_qualified(source)[1] else source
+    source = body["Source"]
+    destination = body["Destination"]
+    if not source or not destination:
+        raise BadRequest("Source and Destination are required")
+    headers = list(body["Headers"].items())
+    request = (body["Method"] or "GET", body["Path"] or "/", headers, body["Host"], body["Port"])
+    entrance = without_port(destination) if split_qualified(source)[1] else source
     sizes: list[int] = []
     keys: set[WatchKey] = set()
 
@@ -49,7 +83,7 @@ def explain(reading: ReadRequest) -> ReadResult:
         try:
             compiled = readable_view(reading, service, instance)
         except (NotFound, PermissionDenied) as error:
-            if service == first:
+            if service == entrance:
                 raise
             raise Unexplained(str(error)) from None
         sizes.append(sum(resource.ByteSize() for resource in compiled.resources.values()))
@@ -58,7 +92,7 @@ def explain(reading: ReadRequest) -> ReadResult:
         keys.update(compiled.keys)
         return ProxyView(render_metadata(reading, service, compiled), compiled.resources.values())
 
-    load_proxy(first, "")  # load the first proxy here, so that an error stays a 403 or 404, not a 400
+    load_proxy(entrance, "")  # load this proxy here, so that an error stays a 403 or 404, not a 400
     explainer = Explainer(load_proxy, now_unix_s=reading.parts.writer.now_ms() / 1000)
     try:
         document = explainer.explain(source, destination, Request(*request))
@@ -87,14 +121,3 @@ def _caller_states(
     return {
         instance: count_by_state(reported.get(instance), source) for instance in registered | reported.keys()
     }
-
-
-def _parse_request(fields: Fields) -> tuple[str, str, tuple[str, str, list[tuple[str, str]], str, int]]:
-    source = fields.text("Source")
-    destination = fields.text("Destination")
-    if not source or not destination:
-        raise BadRequest("Source and Destination are required")
-    headers = list(fields.text_mapping("Headers").items())
-    method = fields.text("Method") or "GET"
-    path = fields.text("Path") or "/"
-    return source, destination, (method, path, headers, fields.text("Host"), fields.integer("Port"))

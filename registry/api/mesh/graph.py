@@ -8,25 +8,53 @@ from ...acl.authorizer import Authorizer
 from ...catalog.tables.services import SERVICES
 from ...measurements.flows import Pair, Steps, to_figures
 from ...measurements.graph import service_and_subset
-from ..http import can_read
+from ..http import can_read, parameters
+from ..http.declare import Routes
 from ..http.handling import Call
+from ..http.parameters import Parameter
+from ..http.permission import IN_HANDLER
 from ..http.respond import Reply
+from ..http.route import at_leader
+from .common_parameters import AT, MAY_READ_SOME, ONLY, SEES_EDGES, WINDOW
 from .service_states import ServiceState, evaluate_health, render_census, render_failures
 from .shown_edges import ShownEdge, render_edge, shown_edges
 from .traffic_view import TrafficView, cached_reply
 from .unreachable import list_unreachable
 from .unserved import list_unserved
 
+ROUTES = Routes("traffic")
+_ALL = parameters.flag("all", "Also list services outside the mesh.")
+_EDGES = Parameter(
+    "edges",
+    "With `false`, leave out the edges.",
+    bool,
+    lambda query, name: not query.text(name) or query.boolean(name),
+)
 
+
+@ROUTES.add(
+    "GET /v1/mesh/graph",
+    IN_HANDLER,
+    answers.Graph,
+    MAY_READ_SOME,
+    SEES_EDGES,
+    WINDOW,
+    AT,
+    ONLY,
+    _EDGES,
+    _ALL,
+    at_leader,
+)
 async def get_graph(call: Call) -> Reply:
+    """Read the service graph."""
     return await cached_reply(call, _build_response)
 
 
 def _build_response(view: TrafficView) -> Steps[answers.Graph]:
     query = view.call.query
     readable = view.flows()
-    only = query.text("service")
-    has_edges = not query.text("edges") or query.boolean("edges")
+    only = ONLY.of(query)
+    has_edges = _EDGES.of(query)
     flows = [flow for flow in readable if not only or only in view.shown_pair(flow)]
     busy = {name for flow in flows for name in (flow.source, flow.destination)}
     names = view.filter_readable(busy | ({only} if only else _service_names(view)))
@@ -58,7 +86,7 @@ def _refused_hosts(view: TrafficView, only: str) -> list[answers.RefusedHost]:
 
 
 def _service_names(view: TrafficView) -> set[str]:
-    rows = view.state[SERVICES].values() if view.call.query.flag("all") else ()
+    rows = view.state[SERVICES].values() if _ALL.of(view.call.query) else ()
     return view.mesh_services() | {row.name for row in rows if not row.connects_to}
 
 

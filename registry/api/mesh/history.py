@@ -10,8 +10,13 @@ from ...measurements.history import HOUR_S, MINUTE_STEPS, STEP_S, Block, chunks_
 from ...observe.traffic import compute_in_slices
 from ..changes.timeline import timeline_marks
 from ..http import can_read
+from ..http.declare import Routes
 from ..http.handling import Call
+from ..http.operation import Rights, Sees
+from ..http.permission import IN_HANDLER
 from ..http.respond import Reply
+from ..http.route import at_leader
+from .common_parameters import ONLY
 from .traffic_view import (
     QUANTILES_NOTE,
     data_start_note,
@@ -21,13 +26,25 @@ from .traffic_view import (
     to_rfc3339,
 )
 
+ROUTES = Routes("traffic")
+
 # With more stored flows than this, the response has one point per minute. Unpacking this many takes 0.5 s.
 FLOWS_MAX = 400_000
 GAP_MIN_S = 0.01  # a gap that ends with a step must not spill into the next one by rounding
 
 
+@ROUTES.add(
+    "GET /v1/mesh/history",
+    IN_HANDLER,
+    answers.TrafficHistory,
+    Rights("`service:read` on the service, or without one on some service"),
+    Sees("the calls to the services that it may read"),
+    ONLY,
+    at_leader,
+)
 async def get_history(call: Call) -> Reply:
-    service = call.query.text("service")
+    """Read the calls of the last hour."""
+    service = ONLY.of(call.query)
     may = call.caller.may
     if service:
         require_readable(call, service)

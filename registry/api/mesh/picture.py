@@ -14,20 +14,50 @@ from ...measurements.verdict import Health
 from ...ui.picture.fold import FOLDED, Box, fold
 from ...ui.picture.layers import BOX_HEIGHT, BOX_WIDTH, Curve, Point
 from ...ui.picture.layout import is_small, lay_out
+from ..http import parameters
+from ..http.declare import Routes
 from ..http.errors import BadRequest
 from ..http.handling import Call
+from ..http.parameters import Parameter
+from ..http.permission import IN_HANDLER
+from ..http.query import Query
 from ..http.respond import Reply
+from ..http.route import at_leader
+from .common_parameters import AT, MAY_READ_SOME, SEES_EDGES, WINDOW
 from .service_states import ServiceState, evaluate_health, render_census, render_failures
 from .shown_edges import ShownEdge, render_edge, shown_edges
 from .traffic_view import TrafficView, cached_reply
+
+ROUTES = Routes("traffic")
+_FOCUS = parameters.text("focus", "Only this service and its neighbours.")
+_SEARCH = parameters.text("search", "Only services with this text in their name, and their neighbours.")
+_IDLE = parameters.flag("idle", "Also draw services without calls.")
+_WIDTH = Parameter("width", "The pixels that the picture should fit.", int, Query.text)
 
 MEMBERS_MAX = 20  # a box that stands for several services lists at most this many names
 WIDTH_DIGITS_MAX = 5
 HIDDEN_REASON = "it stands for all services that the token may not read"
 
 
+@ROUTES.add(
+    "GET /v1/mesh/picture",
+    IN_HANDLER,
+    answers.Picture,
+    MAY_READ_SOME,
+    SEES_EDGES,
+    WINDOW,
+    AT,
+    _FOCUS,
+    _SEARCH,
+    _IDLE,
+    _WIDTH,
+    at_leader,
+)
 async def get_picture(call: Call) -> Reply:
-    """Returns the service graph laid out as at most 80 boxes, unhealthy and denied services first."""
+    """Read the service graph with a layout.
+
+    It has at most 80 boxes, for unhealthy and denied services first.
+    """
     return await cached_reply(call, _build_response)
 
 
@@ -37,7 +67,7 @@ def _build_response(view: TrafficView) -> Steps[answers.Picture]:
     readable = busy | set(view.filter_readable(view.mesh_services()))
     wanted = _selected_services(view, readable)
     if wanted is None:
-        names = readable if view.call.query.flag("idle") else busy
+        names = readable if _IDLE.of(view.call.query) else busy
     else:
         flows = [flow for flow in flows if not wanted.isdisjoint(flow[:2])]
         names = wanted.union(*map(view.shown_pair, flows)) - HIDDEN
@@ -53,7 +83,7 @@ def _build_response(view: TrafficView) -> Steps[answers.Picture]:
     boxes, edges = fold({name: service.health for name, service in drawn.items()}, calls, wanted or ())
     yield
     columns = frozenset((key, box.column) for key, box in boxes.items())
-    layout = lay_out(columns, frozenset(edges), _parse_width(view.call.query.text("width")))
+    layout = lay_out(columns, frozenset(edges), _parse_width(_WIDTH.of(view.call.query)))
     yield
     return {
         **view.coverage(),
@@ -88,8 +118,8 @@ def _parse_width(text: str) -> int | None:
 
 
 def _selected_services(view: TrafficView, readable: set[str]) -> set[str] | None:
-    focus = view.call.query.text("focus")
-    search = view.call.query.text("search").strip().casefold()
+    focus = _FOCUS.of(view.call.query)
+    search = _SEARCH.of(view.call.query).strip().casefold()
     if not (focus or search):
         return None
     return {name for name in readable if name == focus or (search and search in name.casefold())}

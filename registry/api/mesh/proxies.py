@@ -20,22 +20,41 @@ from ...mesh.compile import ProxyCompiler, Settings
 from ...mesh.endpoints import application_of
 from ...mesh.unread_ports import unread_ports
 from ...observe.proxies import ConnectedProxy, ProxyStatus
-from ..http import can_read
+from ..http import can_read, parameters
+from ..http.declare import Routes
 from ..http.handling import Call
+from ..http.operation import Sees
+from ..http.permission import IN_HANDLER
 from ..http.respond import Reply
+from ..http.route import diagnostic
+from .common_parameters import MAY_READ_SOME, ONLY
+
+ROUTES = Routes("traffic")
+_STATE = parameters.text("state", "Only sidecars in this state.")
+_UNREAD = parameters.flag("unread", "Also give each sidecar's `UnreadPorts`.")
 
 ABSENT = "absent"
 
 
+@ROUTES.add(
+    "GET /v1/mesh/proxies",
+    IN_HANDLER,
+    answers.Proxies,
+    MAY_READ_SOME,
+    Sees(
+        "those with `service:read` and `node:read`, and their `Gaps` and `UnreadPorts` with `intention:read`"
+    ),
+    ONLY,
+    _STATE,
+    _UNREAD,
+    diagnostic,
+)
 async def list_all(call: Call) -> Reply:
-    """Lists the sidecars whose service and node the token may read, by instance.
-
-    `Silent` names the servers that did not answer. A gateway also has `Kind`.
-    """
+    """List sidecars and gateways."""
     if not call.caller.may.allows_any("service", Access.READ):
         raise call.caller.denied_error("service:read")
-    service = call.query.text("service")
-    state = call.query.text("state")
+    service = ONLY.of(call.query)
+    state = _STATE.of(call.query)
     connected, silent = await call.parts.server.proxies.list_all(checks_state=True)
     rows = await collect_in_slices(
         _render_proxy(connection) for connection in connected if service in ("", connection.proxy.service)
@@ -63,7 +82,7 @@ async def list_all(call: Call) -> Reply:
         # `Gaps` describes the settings that the proxy cannot apply, which may reveal intentions.
         if not may.allows_intention(row["Service"], Access.READ):
             row["Gaps"] = []
-    if call.query.flag("unread"):
+    if _UNREAD.of(call.query):
         compiler = ProxyCompiler(Settings(call.parts.default_allow))
         view = call.parts.log.view()
         judged = [proxy for proxy in proxies if may.allows_intention(proxy["Service"], Access.READ)]

@@ -21,9 +21,15 @@ from ...measurements.flows import (
 from ...measurements.graph import routed_service
 from ...measurements.tally import Edge, Tally
 from ...measurements.verdict import Health, explain_health, failure_level, health_of
+from ..http import parameters
+from ..http.declare import Routes
 from ..http.errors import BadRequest
 from ..http.handling import Call
+from ..http.operation import Rights
+from ..http.permission import IN_HANDLER
 from ..http.respond import Reply
+from ..http.route import at_leader
+from .common_parameters import AT, SEES_EDGES, SERVICE, WINDOW
 from .known_services import is_known_service, similar_service
 from .service_states import (
     MISSING_REPORTS,
@@ -36,6 +42,9 @@ from .service_states import (
 )
 from .traffic_view import TrafficView, cached_reply, require_readable
 
+ROUTES = Routes("traffic")
+_SOURCE = parameters.text("source", "Count only this service's sidecars in `CallerStates`.")
+
 ROWS_MAX = {"Instances": 1000, "Routes": 100, "Methods": 100}
 NO_ROUTES_NOTE = "The history holds no routes and no methods. A window of up to 60s that ends now has them."
 
@@ -44,11 +53,24 @@ _Row = TypeVar("_Row", answers.InstanceTraffic, answers.RouteTraffic, answers.Me
 _Rank = tuple[Health, float, int]
 
 
+@ROUTES.add(
+    "GET /v1/mesh/service/{service}",
+    IN_HANDLER,
+    answers.ServiceTraffic,
+    Rights("`service:read` on the service, and on `source`"),
+    SEES_EDGES,
+    SERVICE,
+    WINDOW,
+    AT,
+    _SOURCE,
+    at_leader,
+)
 async def get_service_traffic(call: Call) -> Reply:
+    """Read the calls to a service."""
     if not call.name:
         raise BadRequest("Missing service name")
     require_readable(call, call.name)
-    if source := call.query.text("source"):
+    if source := _SOURCE.of(call.query):
         require_readable(call, source)
     return await cached_reply(call, _build_response)
 
@@ -123,7 +145,7 @@ def _instance_rows(
             if callers or failure_level(flow.figures)
             else None,
             "EjectedBy": callers,
-            "CallerStates": count_by_state(states, view.call.query.text("source")),
+            "CallerStates": count_by_state(states, _SOURCE.of(view.call.query)),
             "State": health.label,
             **view.rates(flow.figures),
         }

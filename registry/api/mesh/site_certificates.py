@@ -1,6 +1,7 @@
 """`/v1/mesh/certificates` and `/v1/mesh/certificate/renew/:name`: the certificates of ingress gateways."""
 
 from functools import partial
+from typing import Annotated
 
 from weft.answers import config as answers
 from weft.identity.site_certificates import covers_host, parse_leaf
@@ -15,12 +16,24 @@ from ...config_entries.acme_certificate import AcmeCertificate
 from ...config_entries.ingress_parts import acme_label
 from ...mesh.gateways.ingress_bindings import certificate_users
 from ...mesh.gateways.ingress_certificates import ServedCertificate, served_certificates
+from ..connect.config import NAME
+from ..http.declare import Routes
 from ..http.errors import BadRequest, NotFound
 from ..http.handling import Call
+from ..http.operation import NOT_FOUND
+from ..http.permission import MESH_READ, MESH_WRITE
 from ..http.respond import Reply
 
+ROUTES = Routes("config")
 
+
+@ROUTES.add(
+    "GET /v1/mesh/certificates",
+    MESH_READ,
+    Annotated[list[answers.SiteCertificate], "One for each host at each TLS port."],
+)
 async def list_all(call: Call) -> Reply:
+    """List the certificates of ingress gateways."""
     state = call.parts.log.view()
     now = call.parts.clock.wall()
     gateways = gateway_entries(state)
@@ -46,11 +59,12 @@ def _render_certificate(gateway: Gateway, served: ServedCertificate, now: float)
     }
 
 
+@ROUTES.add("PUT /v1/mesh/certificate/renew/{name}", MESH_WRITE, answers.Renewal, NAME, NOT_FOUND)
 async def renew(call: Call) -> Reply:
-    """Forces the renewal of an acme-certificate, with a new key. Returns before the order begins.
+    """Renew an ACME certificate with a new key.
 
-    It also renews the other acme-certificates whose present certificate covers one of its hosts. `Renewing`
-    lists each one that is in use, with the gateways whose old key the renewal replaces.
+    It returns before the order begins. It also renews the other ACME certificates that cover one of its
+    hosts.
     """
     state = call.parts.log.view()
     entry = get_config(state, AcmeCertificate.KIND, call.name)

@@ -1,21 +1,31 @@
 """`/v1/mesh/tap/:service`: live requests, as the sidecars of a service see them. Weft's own, not Consul's."""
 
 from collections.abc import AsyncIterator
+from typing import Annotated
 from urllib.parse import urlencode
 
 import orjson
 
+from weft.answers import Schema
+from weft.answers.marks import Media
 from weft.kernel.aio import Tasks
-from weft.protocol.tap_query import FIELDS, TapQuery, parse_tap
+from weft.protocol.tap_query import TapQuery, parse_tap
 
 from ...acl.access import Access
 from ...acl.caller import Caller
 from ...observe.taps import Batch, TapHub
-from ..http import can_read
+from ..http import can_read, parameters
 from ..http.current_caller import is_still_allowed
+from ..http.declare import Routes
 from ..http.errors import BadRequest
 from ..http.handling import Call
+from ..http.operation import Rights, Sees
+from ..http.parameters import Parameter
+from ..http.permission import IN_HANDLER
+from ..http.query import Query
 from ..http.respond import Reply
+from ..http.route import returns_secrets
+from .common_parameters import SERVICE
 from .tap_mismatches import find_mismatches
 from .tap_redaction import redact_request
 
@@ -25,22 +35,56 @@ COUNT_TIMEOUT_S = 5.0  # how long a tap waits for all servers to answer before i
 IDLE_S = 10.0  # an idle stream sends an empty line this often, as a keep-alive
 CONTENT_TYPE = "application/x-ndjson"
 
+ROUTES = Routes("traffic")
+_FOR_SIDECARS = (  # `parse_tap` reads their texts, here and in each sidecar
+    parameters.text("status", "Only these statuses, such as `UNAVAILABLE,404,5xx`."),
+    parameters.text("method", "Only this HTTP or gRPC method."),
+    parameters.text("path", "Only paths with this prefix."),
+    parameters.text("source", "Only calls from this service."),
+    parameters.text("destination", "Only calls to this service."),
+    Parameter(
+        "direction",
+        "The side of the sidecar, `inbound` by default.",
+        Annotated[str, Schema("enum(inbound,outbound)")],
+        Query.text,
+    ),
+    Parameter("failed", "Only calls that failed or were given up.", bool, Query.text),
+    Parameter(
+        "grpc_message", "Adds the message of each gRPC error, which may hold private data.", bool, Query.text
+    ),
+    Parameter("rate", "The most requests a second, 100 by default and 1,000 at most.", float, Query.text),
+    Parameter("seconds", "End after this time, 60 by default and 3,600 at most.", float, Query.text),
+)
+_LIMIT = Parameter("limit", f"End after this many requests, {LIMIT_MAX:,} at most.", int, Query.text)
+_Lines = Annotated[
+    bytes,
+    Media(CONTENT_TYPE),
+    "JSON lines, and empty lines as keep-alives. Lines with the key `tap` describe the tap itself.",
+]
 
+
+@ROUTES.add(
+    "GET /v1/mesh/tap/{service}",
+    IN_HANDLER,
+    _Lines,
+    Rights("`service:write` on the service, or `operator:write`"),
+    Sees("the names of other services and nodes with `service:read` and `node:read`"),
+    SERVICE,
+    *_FOR_SIDECARS,
+    _LIMIT,
+    returns_secrets,
+)
 async def tap(call: Call) -> Reply:
-    """Streams the live requests of a service, one JSON object per line.
+    """Stream a service's live requests.
 
-    The filters are `status`, `method`, `path`, `source`, `destination`, `direction` (`inbound` by default)
-    and `failed`. The bounds are `rate`, `limit` and `seconds`.
-
-    Requests are private to the service's owner, so the token needs service:write on the service, or
-    operator:write. The stream names other services and nodes only if the token may read them.
+    A sidecar also serves up to 16 taps at `/tap` on its admin port, with the same filters.
     """
     service = call.require_name("Missing service name")
-    _authorize(call.caller, service)
-    parameters = {name: call.query.text(name) for name in FIELDS if call.query.flag(name)}
-    query = urlencode({"direction": "inbound"} | parameters)
+    _authorize(call.caller, service)  # requests are private to the service's owner
+    given = {each.name: each.of(call.query) for each in _FOR_SIDECARS if each.is_in(call.query)}
+    query = urlencode({"direction": "inbound"} | given)
     tap_query = parse_tap(query)
-    limit = _parse_limit(call.query.text("limit"))
+    limit = _parse_limit(_LIMIT.of(call.query))
     for name in filter(None, (tap_query.filter.source, tap_query.filter.destination)):
         if not can_read.mesh_service(call.caller.may, name):  # the filter could reveal a hidden name
             raise call.caller.denied_error("service:read", name)

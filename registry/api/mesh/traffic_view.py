@@ -37,6 +37,7 @@ from ..http.errors import BadRequest
 from ..http.handling import Call
 from ..http.read_cache import cache_key
 from ..http.respond import JSON_TYPE, Reply, json_bytes
+from .common_parameters import AT, WINDOW
 
 WINDOW_S = 30.0  # the default of `?window=`
 
@@ -332,8 +333,8 @@ def _is_valid(cached: _CachedAnswer, reading: CachedTraffic, state: State) -> bo
 
 async def _load_traffic(call: Call) -> tuple[CachedTraffic, float, bool]:
     aggregator = call.parts.server.aggregator
-    at = call.query.text("at")
-    wanted_s = _parse_window_s(call.query.text("window"), STEP_S if at else WINDOW_S)
+    at = AT.of(call.query)
+    wanted_s = _parse_window_s(WINDOW.of(call.query), STEP_S if at else WINDOW_S)
     if at:
         now = aggregator.now()
         wanted_s = math.ceil(wanted_s / STEP_S) * STEP_S

@@ -17,21 +17,38 @@ from ...mesh.compile import ProxyCompiler, Settings
 from ...mesh.endpoints import EndpointHealth
 from ...mesh.peer_reachability import ExportStatus, PeerTargetStatus
 from ...mesh.view import View, build_view
-from ..http import can_read
+from ..http import can_read, parameters
+from ..http.declare import Routes
 from ..http.handling import ReadRequest, ReadResult, read_result
+from ..http.operation import NOT_FOUND, Rights, Sees
+from ..http.permission import IN_HANDLER
+from .common_parameters import SERVICE
 from .view_filter import filter_view
 
+ROUTES = Routes("traffic")
+MAY_SEE_PROXY = Rights("`service:write` on the service, or `operator:read` with `service:read`")
+_INSTANCE = parameters.text("instance", "The instance. The default is one of the service's.")
 
+
+@ROUTES.add(
+    "GET /v1/mesh/proxy/{service}",
+    IN_HANDLER,
+    answers.ProxyConfiguration,
+    MAY_SEE_PROXY,
+    Sees("upstreams with `service:read`, and their instances also need `node:read`"),
+    SERVICE,
+    _INSTANCE,
+    NOT_FOUND,
+)
 def get_proxy_config(reading: ReadRequest) -> ReadResult:
-    """Returns a proxy's compiled configuration with the origin of each part.
+    """Read the configuration of a service's sidecar.
 
-    The response omits parts that the token may not read. The token needs service:write, as for registering an
-    instance, or operator:read with service:read.
+    The token must also be able to read the service's intentions.
     """
     service = reading.require_name("Missing service name")
     state = reading.state
     try:
-        instance = reading.query.text("instance")
+        instance = _INSTANCE.of(reading.query)
         compiled = readable_view(reading, service, instance)
     except NotFound as error:
         nothing = state.read(None, watch_connect(service))

@@ -1,9 +1,11 @@
 """The schemas that follow from the code's own types: config entries, enumerations and filters."""
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from types import NoneType, UnionType
 from typing import Any, get_args, get_origin, get_type_hints
+
+import msgspec
 
 from weft.answers import Json
 from weft.protocol.change_risks import Risk
@@ -16,8 +18,10 @@ from ...config_entries.kinds import KINDS
 from ...config_entries.schema import fields_of
 from ...filter.fields import Field, ListOf, MapOf, Struct
 from ...measurements.verdict import Health
+from ..changes.proposal import Proposal
 from ..mesh.chaos import ExperimentRequest
 from .notation import SCHEMAS, object_schema, parse_type
+from .typed import schema_of
 
 _ENUMS: dict[str, Iterable[str]] = {
     "BindType": BIND_TYPES,
@@ -26,15 +30,21 @@ _ENUMS: dict[str, Iterable[str]] = {
     "Risk": Risk,
     "WatchOutcome": Outcome,
 }
+_READ_ONLY = {  # the fields that the server adds to a config entry
+    "CreateIndex": "int",
+    "ModifyIndex": "int",
+    "Status": "EntryStatus",
+    "Precedence": "int",
+    "LegacyID": "string",
+    "LegacyCreateTime": "time",
+    "LegacyUpdateTime": "time",
+}
 _WORDS = {str: "string", bool: "bool", int: "int", float: "number", object: "any", Any: "any"}
 _CHOICES = re.compile(r"(list of )?`[^`]+`( \\\| `[^`]+`)*")
 
 
-def schemas(read_only: Mapping[str, str]) -> dict[str, Json]:
-    """Returns, by name, the OpenAPI schemas derived from Python types, such as config entries and enums.
-
-    `read_only` has the types of the fields that the server adds to a config entry.
-    """
+def schemas() -> dict[str, Json]:
+    """Returns, by name, the OpenAPI schemas derived from Python types, such as config entries and enums."""
     found = {name: parse_type(f"enum({','.join(words)})") for name, words in _ENUMS.items()}
     classes: dict[str, type] = {}
 
@@ -52,8 +62,8 @@ def schemas(read_only: Mapping[str, str]) -> dict[str, Json]:
                     elif _CHOICES.fullmatch(spec.what):
                         word = word.replace("string", f"enum({','.join(spec.what.split('`')[1::2])})")
                     properties[spec.name] = parse_type(f"{word} {spec.help}")
-                elif spec.name in read_only:
-                    schema = parse_type(f"{read_only[spec.name]} {spec.doc}")
+                elif spec.name in _READ_ONLY:
+                    schema = parse_type(f"{_READ_ONLY[spec.name]} {spec.doc}")
                     properties[spec.name] = schema | {"readOnly": True}
             found[name] = object_schema(properties, [], "")
         assert classes[name] is kind, f"two config objects are named {name}: rename one"
@@ -68,7 +78,15 @@ def schemas(read_only: Mapping[str, str]) -> dict[str, Json]:
     found["ConfigKind"] = parse_type(f"enum({','.join(names)})")
     found["ConfigEntry"] = {"oneOf": list(map(parse_type, names.values()))}
     found["ConfigEntry"]["discriminator"] = {"propertyName": "Kind", "mapping": mapping}
+    found["Proposal"] = _struct_schema(Proposal) | {"x-chapter": "config"}
     return found
+
+
+def _struct_schema(kind: type[msgspec.Struct]) -> Json:
+    fields = msgspec.structs.fields(kind)
+    properties = {field.encode_name: schema_of(field.type) for field in fields}
+    required = [field.encode_name for field in fields if field.required]
+    return object_schema(properties, required, kind.__doc__ or "")
 
 
 def _type_notation(hint: Any, inner: str) -> str:

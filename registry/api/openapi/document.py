@@ -86,12 +86,12 @@ def _schemas(operations: list[Operation], chapters: dict[str, Json]) -> dict[str
         for hint in (operation.body, *(status.answer for status in operation.all(Status))):
             for kind in typed.named_types(hint):
                 homes.setdefault(kind, operation.chapter)
-    schemas = derived.schemas(chapters["config"]["read_only"])
+    schemas = derived.schemas()
     for kind in sorted(homes, key=lambda kind: kind.__name__ != typed.name_of(kind)):
         name = typed.name_of(kind)
         earlier = schemas.get(name, {})
         assert not earlier or name != kind.__name__, f"two schemas are named {name}: rename one"
-        schema = typed.object_of(kind, is_sent=name in sent)
+        schema = typed.extend(kind, typed.object_of(kind, is_sent=name in sent), schemas)
         schemas[name] = earlier | schema | {"x-chapter": earlier.get("x-chapter", homes[kind])}
     for tag, chapter in chapters.items():
         yaml_chapters.add_schemas(tag, chapter, schemas)

@@ -46,6 +46,17 @@ def _is_inline(kind: Any) -> bool:
     return kind in getattr(sys.modules[kind.__module__], "INLINE", ())
 
 
+def extend(kind: Any, schema: Json, known: dict[str, Json]) -> Json:
+    """Adds the fields of the config entry that the module's `EXTENDS` names for this type."""
+    if not (name := getattr(sys.modules[kind.__module__], "EXTENDS", {}).get(kind)):
+        return schema
+    base = known[name]
+    return schema | {
+        "required": base["required"] + schema["required"],
+        "properties": base["properties"] | schema["properties"],
+    }
+
+
 def _fields(kind: Any) -> dict[str, Any]:
     hints = get_type_hints(kind, include_extras=True)
     hidden = (CLI_ONLY, UNLISTED)

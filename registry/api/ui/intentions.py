@@ -13,7 +13,12 @@ from ...intentions.groups import WATCH_GROUPS, expand_groups
 from ...intentions.match import WATCH_DEFAULTS, default_action, list_all
 from ..connect.intention_view import render_intention
 from ..http import can_read
+from ..http.declare import Routes
 from ..http.handling import ReadRequest, ReadResult, read_result
+from ..http.operation import INTERNAL, Sees
+from ..http.permission import PER_ROW
+
+ROUTES = Routes("config")
 
 _FIELDS = (
     *("SourceName", "SourcePeer", "SourceSamenessGroup", "DestinationName"),
@@ -21,8 +26,16 @@ _FIELDS = (
 )
 
 
+@ROUTES.add(
+    "GET /v1/internal/ui/intention-summaries",
+    PER_ROW,
+    Json,
+    Sees("those with `intention:read`"),
+    INTERNAL,
+    is_cached=True,
+)
 def summaries(reading: ReadRequest) -> ReadResult:
-    """Lists the readable intentions in short, with the default policy.
+    """List intentions in short.
 
     `Default` is null for a token that may read no intention. `MayCreate` says whether it may write any.
     `Defaults` has the action of each default-intention entry.

@@ -11,7 +11,6 @@ import orjson
 import pytest
 import schemathesis
 
-from registry.api.changes.proposal import Proposal
 from registry.api.openapi.document import CHAPTERS
 from registry.api.openapi.typed import answer_types, object_of
 from registry.api.routes import ROUTES, RouteTable
@@ -86,11 +85,6 @@ def test_released_operation_ids_are_stable():
         path = re.sub(":(.*)", r"{\1}", it.path)
         released = f"{it.method.lower()}{it.path}".replace("/", "_").replace(":", "")
         assert operations()[f"{it.method} {path}"]["operationId"] == released
-
-
-def test_apply_request_schema_has_same_fields_as_proposal_struct():
-    fields = described()["components"]["schemas"]["Proposal"]["properties"]
-    assert set(fields) == set(Proposal.__struct_encode_fields__)
 
 
 async def test_server_serves_openapi_document(client):

@@ -93,6 +93,25 @@ async def test_experiments_require_service_write() -> None:
         assert headers["X-Consul-Results-Filtered-By-ACLs"] == "true"
 
 
+async def test_right_is_judged_on_the_service_that_was_read_and_before_the_fault() -> None:
+    async with running_registry(acl=AclSettings()) as client:
+        management = await bootstrap(client)
+        token = await make(
+            client, management, "/v1/acl/token", {"ServiceIdentities": [{"ServiceName": "orders"}]}
+        )
+        for fields, expected in (
+            ({"Service": "users", "service": "orders"}, 400),
+            ({"Service": "orders", "service": "users"}, 400),
+            ({"Service": None, "service": "users"}, 403),
+            ({"Service": "users", "Fault": {"Nonsense": 1}}, 403),
+            ({"Service": None, "service": "orders"}, 200),
+        ):
+            status, _, answer = await client.call(
+                "PUT", "/v1/mesh/chaos/experiment", body(**fields), X_Consul_Token=token["SecretID"]
+            )
+            assert status == expected, (fields, answer)
+
+
 @asynccontextmanager
 async def audited(path: Path) -> AsyncIterator[Client]:
     async with running_registry(audit=AuditSettings(path)) as client:
