@@ -14,19 +14,9 @@ from .agent import routes as agent_routes
 from .catalog import coordinate, health, listings, prepared_query
 from .catalog import write as catalog_write
 from .changes import routes as change_routes
-from .connect import (
-    config,
-    discovery_chain,
-    exports,
-    gateways,
-    intentions,
-    intentions_by_id,
-    peering,
-)
+from .connect import config, discovery_chain, exports, gateways, intentions, intentions_by_id, peering
 from .http.errors import MethodNotAllowed, NotFound
-from .http.route import (
-    Route,
-)
+from .http.route import Route
 from .kv import event, keys, session, txn
 from .mesh import routes as mesh_routes
 from .mesh import topology

@@ -19,7 +19,7 @@ Json = dict[str, Any]
 
 
 class Schema(NamedTuple):
-    """Gives a field another type in OpenAPI than its annotation has, in the notation of the YAML files."""
+    """Gives a field another type in OpenAPI than its annotation has. `openapi/notation.py` has the words."""
 
     word: str
 

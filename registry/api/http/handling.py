@@ -5,7 +5,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 from msgspec import Struct
 
@@ -32,7 +32,6 @@ from ...limits.guard import Limits
 from ...limits.settings import LimitSettings
 from ...liveness.leases import LeaseTable
 from ...local_services.definitions import DefinitionFiles
-from ...local_services.fields import Fields, decode_object, read_strict
 from ...local_services.registrations import LocalServices
 from ...local_services.runner import CheckRunner
 from ...observe.aggregator import Aggregator
@@ -66,7 +65,6 @@ if TYPE_CHECKING:  # an agent does not load these
     from ...push.pusher import Pusher
     from ...rollouts.experiments.injections import Injections
 
-T = TypeVar("T")
 AGENT_NODE = "agent-node"
 """The query parameter in which an agent names its node. Any client can send it, so it grants no right."""
 
@@ -245,13 +243,6 @@ class Call(Struct, frozen=True):
         if not self.name:
             raise BadRequest(message)
         return self.name
-
-    def parse_body(self, read: Callable[[Fields], T]) -> T:
-        """Parses the JSON body with `read`, and returns the result.
-
-        Raises Undecodable unless the body is a JSON object, all of whose fields `read` consumes.
-        """
-        return read_strict(decode_object(self.body), "", read)
 
     def json(self, value: object, headers: Mapping[str, str] | None = None) -> Reply:
         return json_reply(value, pretty=self.query.flag("pretty"), headers=headers)

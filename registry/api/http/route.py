@@ -1,4 +1,4 @@
-"""`Route`, and the functions that build the rows of the route tables."""
+"""`Route`, and the options that a declaration can give it."""
 
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
@@ -58,17 +58,13 @@ class Route:
     has_query_meta: bool = False
     peer_scope: PeerScope | None = None  # None if the route refuses `?peer=`
     audited_params: tuple[str, ...] = ()  # the query parameters that the audit log records; never a secret
-    operations: tuple[Operation, ...] = ()  # what `declare` says of it; empty if a YAML file describes it
+    operations: tuple[Operation, ...] = ()  # what its declaration says for OpenAPI and the manual
     is_write: bool = field(init=False)  # the rate limits count the request as a write
     is_audited: bool = field(init=False)  # the audit log records every request, and not only denials
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "is_write", self.needs in (Requires.BODY, Requires.UPLOAD))
         object.__setattr__(self, "is_audited", self.gives_secrets or self.is_write)
-
-
-def read(path: str, handler: ReadHandler, guard: Guard, peer_scope: PeerScope | None = None) -> Route:
-    return Route("GET", path, handler, Requires.STATE, guard, peer_scope=peer_scope)
 
 
 def get_route(path: str, handler: CallHandler, guard: Guard) -> Route:
@@ -82,10 +78,6 @@ def write(method: str, path: str, handler: CallHandler, guard: Guard) -> Route:
 
 def at_leader(route: Route) -> Route:
     return replace(route, at_leader=True)
-
-
-def filterable(fields: Struct, route: Route) -> Route:
-    return replace(route, filters=fields)
 
 
 def returns_secrets(route: Route) -> Route:
@@ -122,7 +114,3 @@ def session_renewal(route: Route) -> Route:
 
 def with_meta(route: Route) -> Route:
     return replace(route, has_query_meta=True)
-
-
-def cached(route: Route, filters: Struct | None = None) -> Route:
-    return replace(route, is_cached=True, filters=filters)

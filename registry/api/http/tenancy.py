@@ -4,7 +4,6 @@ from typing import Annotated, NotRequired, TypedDict
 
 from weft.answers.marks import UNLISTED, ReadBy
 
-from ...local_services.fields import Fields
 from ...local_services.reader import read
 from .errors import BadRequest
 
@@ -26,14 +25,3 @@ Tenant = Annotated[str, ReadBy(refuse_other), UNLISTED]
 class Tenancy(TypedDict):
     Namespace: NotRequired[Tenant]
     Partition: NotRequired[Tenant]
-
-
-def require_default_tenancy(fields: Fields) -> None:
-    """Consumes the fields Namespace and Partition. Raises BadRequest."""
-    for name in "Namespace", "Partition":
-        require_default(fields, name)
-
-
-def require_default(fields: Fields, name: str, welcome: tuple[str, ...] = OURS) -> None:
-    """Consumes one field that names a namespace or a partition. Raises BadRequest."""
-    refuse_other(fields.text(name), fields.path(name), welcome)

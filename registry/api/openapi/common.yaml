@@ -1,4 +1,4 @@
-# What all chapters share. document.py explains the format.
+# The texts of the OpenAPI document that belong to no single route.
 about: |
   Servers and agents serve this API. It is Consul's API with Weft's additions. An agent answers most paths under `/v1/agent/`
   itself, and forwards the rest to a server.
@@ -50,22 +50,38 @@ codes: |
   | `ttl_expired` | No report came in time. | |
   | `other` | The `Output` only reads like that of `agent_away` or `ttl_expired`. The application wrote it. | |
 
-parameters:
-  cas: uint64 Write only if this is the `ModifyIndex`.
-  consistent: flag The leader asks a majority before it answers.
-  dc: string This cluster's datacenter. Any other gets 500.
-  filter: string An expression that rows must satisfy, such as `Meta.env == "prod"`.
-  unmatched: flag Count it as the risk `unmatched` if a new deny permission matches no gRPC method that was seen.
-  gaps: flag Also warn of settings that Envoy or proxyless gRPC cannot apply.
-  index: uint64 Block until the answer's `X-Consul-Index` is above this one.
-  max_stale: duration Like `stale`, if the server has heard from the leader within this time.
-  node: string The node's name.
-  note: string The reason, for the history and the audit log.
-  peer: string Read what this peer exports to this cluster.
-  pretty: flag Indent the JSON.
-  service: string The service's name.
-  stale: flag Any server may answer, also without a leader.
-  wait: duration How long to block, 5m by default and 10m at most.
+chapters: # in the order of the manual
+  acl:
+    title: ACLs
+    about: Tokens, policies, roles and logins, and the roles that clusters share. An update replaces the whole object. A write that would remove the last way to manage the cluster gets 409.
+  intentions:
+    title: Intentions
+    about: Which service may call which. A `service-intentions` config entry shows the same intentions by destination.
+  config:
+    title: Config entries and changes
+    about: One entry at a time, or many as one change with a plan, a history and an undo.
+  catalog:
+    title: Catalog and health
+    about: The nodes, service instances and checks of the whole cluster, and prepared queries on them.
+  agent:
+    title: Agent
+    about: The services and checks of the node that is asked, and the process there. A server answers for its own node.
+  kv:
+    title: Keys, sessions and events
+    about: The key-value store with its locks and transactions, and user events.
+  peering:
+    title: Peering
+    about: The links between clusters, and the services that cross them.
+  traffic:
+    title: Traffic
+    about: What the sidecars measure and do, canaries, and fault injection.
+  operator:
+    title: Operator
+    about: |
+      Servers, agents, the certificate authority, secrets and backups.
+
+      Servers and agents join by `/v1/join`, `/v1/join/again`, `/v1/join/server` and `/v1/join/cluster`, which are internal.
+      A join token authenticates the first three. The last shows only roots and addresses.
 
 errors:
   400: A parameter or the body is invalid.

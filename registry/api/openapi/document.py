@@ -1,6 +1,6 @@
 """Builds the OpenAPI document from the routes' declarations, and from the types that they name.
 
-A chapter's YAML file has its `title` and `about`, and `common.yaml` has the texts that all chapters share.
+`common.yaml` has the chapters' titles, and the texts that all chapters share.
 A route adds what follows from its kind: blocking, consistency, `filter`, `peer` and the usual errors.
 """
 
@@ -24,10 +24,8 @@ from ..http.operation import Header, Internal, Operation, Rights, Sees, Status, 
 from ..http.parameters import Parameter
 from ..http.permission import GuardKind, Label
 from ..http.route import Outage, Requires, Route
-from ..routes import RouteTable
-from . import derived, typed, yaml_chapters
+from . import derived, typed
 
-CHAPTERS = ("acl", "intentions", "config", "catalog", "agent", "kv", "peering", "traffic", "operator")
 _LABELS = {Label.NONE: "", Label.NAME: " on `{}`", Label.NODE: " on the node that answers"}
 _SECURITY = {
     "token": {"type": "apiKey", "in": "header", "name": "X-Consul-Token"},
@@ -35,23 +33,23 @@ _SECURITY = {
 }
 
 
+def common_texts() -> Any:
+    text = files(__package__).joinpath("common.yaml").read_text("utf-8")
+    return yaml.load(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+
+
 def document(routes: tuple[Route, ...]) -> Json:
-    common = _load_yaml("common")
-    table = RouteTable(routes)
-    chapters = {name: _load_yaml(name) for name in CHAPTERS}
+    common = common_texts()
+    chapters = common["chapters"]
     declared: list[tuple[Operation, Route | None]] = [
         (operation, route) for route in routes for operation in route.operations
     ]
     declared.append((membership.REPORT, None))
     paths = dict[str, Json]()
-    for tag, chapter in chapters.items():
-        own: list[tuple[Operation, Route | None]] = [pair for pair in declared if pair[0].chapter == tag]
-        for operation, has_route in yaml_chapters.operations(tag, chapter, common):
-            own.append((operation, table.route(operation.method, operation.path)[0] if has_route else None))
-        for operation, route in own:
-            methods = paths.setdefault(operation.path, {})
-            assert operation.method.lower() not in methods, f"{operation.path} is described twice"
-            methods[operation.method.lower()] = _build_operation(operation, route, common)
+    for operation, route in sorted(declared, key=lambda pair: list(chapters).index(pair[0].chapter)):
+        methods = paths.setdefault(operation.path, {})
+        assert operation.method.lower() not in methods, f"{operation.path} is described twice"
+        methods[operation.method.lower()] = _build_operation(operation, route, common)
     schemas = _schemas([operation for operation, _ in declared], chapters)
     return {
         "openapi": "3.0.3",
@@ -77,10 +75,10 @@ def document(routes: tuple[Route, ...]) -> Json:
     }
 
 
-def _schemas(operations: list[Operation], chapters: dict[str, Json]) -> dict[str, Json]:
+def _schemas(operations: list[Operation], chapters: Iterable[str]) -> dict[str, Json]:
     """Describes the types of `weft.answers`, and all that the operations name."""
     homes = {kind: tag for tag in chapters for kind in typed.answer_types(tag)}
-    sent = {name for chapter in chapters.values() for name in yaml_chapters.bodies(chapter)}
+    sent = set[str]()
     for operation in operations:
         sent.update(map(typed.name_of, typed.named_types(operation.body)))
         for hint in (operation.body, *(status.answer for status in operation.all(Status))):
@@ -93,14 +91,7 @@ def _schemas(operations: list[Operation], chapters: dict[str, Json]) -> dict[str
         assert not earlier or name != kind.__name__, f"two schemas are named {name}: rename one"
         schema = typed.extend(kind, typed.object_of(kind, is_sent=name in sent), schemas)
         schemas[name] = earlier | schema | {"x-chapter": earlier.get("x-chapter", homes[kind])}
-    for tag, chapter in chapters.items():
-        yaml_chapters.add_schemas(tag, chapter, schemas)
     return schemas
-
-
-def _load_yaml(name: str) -> Any:
-    text = files(__package__).joinpath(f"{name}.yaml").read_text("utf-8")
-    return yaml.load(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
 
 
 def _build_operation(operation: Operation, route: Route | None, common: Json) -> Json:

@@ -3,9 +3,4 @@
 from ..http.route import Route
 from . import catalog, intentions, metrics, sessions
 
-ROUTES: tuple[Route, ...] = (
-    *catalog.ROUTES,
-    *sessions.ROUTES,
-    *intentions.ROUTES,
-    *metrics.ROUTES,
-)
+ROUTES: tuple[Route, ...] = (*catalog.ROUTES, *sessions.ROUTES, *intentions.ROUTES, *metrics.ROUTES)

@@ -29,16 +29,12 @@ from registry.api.operator import autopilot
 from registry.api.routes import ROUTES
 from registry.catalog.state import State
 from registry.local_services.check_definition import CheckDefinitionBody, to_check_spec
-from registry.local_services.fields import Fields, decode_object, read_strict
 from registry.local_services.reader import read
 from registry.local_services.service_definition import NodeRef, ServiceDefinition, parse_service
 from weft.formats.hcl import loads
 from weft.kernel.errors import UsageError
 
 HOME = NodeRef("n1", "dc1")
-READERS: dict[str, Callable[[Fields], object]] = {}
-
-
 DECLARED = {kind: None for route in ROUTES for each in route.operations for kind in named_types(each.body)}
 TO_ROW: dict[type, Callable[[Any], object]] = {
     bodies.TokenBody: lambda body: bodies.to_token(body, State(), 0),
@@ -114,24 +110,6 @@ def refuses_or_answers(work: Callable[[], object]) -> None:
 
 def test_fuzzer_discovers_parser_field_names() -> None:
     assert {"Name", "Proxy", "ServiceIdentities", "KV", "LockDelay", "Upstreams"} <= set(NAMES)
-
-
-@pytest.mark.parametrize("name", READERS)
-@settings(max_examples=25)
-@given(body=OBJECTS)
-@pytest.mark.system
-def test_arbitrary_body_never_crashes_parser(name: str, body: dict[str, Any]) -> None:
-    refuses_or_answers(lambda: read_strict(decode_object(orjson.dumps(body)), "", READERS[name]))
-
-
-@pytest.mark.parametrize("name", READERS)
-@settings(max_examples=25)
-@given(data=st.data())
-@pytest.mark.system
-def test_arbitrary_field_value_never_crashes_parser(name: str, data: st.DataObject) -> None:
-    """Each field alone, so that none hides behind another's refusal."""
-    body = {data.draw(st.sampled_from(NAMES)): data.draw(JSON) for _ in range(2)}
-    refuses_or_answers(lambda: read_strict(body, "", READERS[name]))
 
 
 @pytest.mark.parametrize("kind", DECLARED, ids=lambda kind: kind.__name__)

@@ -11,7 +11,7 @@ import orjson
 import pytest
 import schemathesis
 
-from registry.api.openapi.document import CHAPTERS
+from registry.api.openapi.document import common_texts
 from registry.api.openapi.typed import answer_types, object_of
 from registry.api.routes import ROUTES, RouteTable
 from tests.registry.access.requests import requests
@@ -37,7 +37,7 @@ def test_every_route_is_described():
 
 def test_every_public_operation_documents_summary_permissions_and_schemas():
     for key, it in PUBLIC.items():
-        assert it["x-rights"], f"{key}: its handler checks the token, so give it `rights` or `sees`"
+        assert it["x-rights"], f"{key}: its handler checks the token, so give it `Rights` or `Sees`"
         assert "200" in it["responses"], f"{key}: give the type of its answer as `200`"
         assert all(parameter["description"] for parameter in it["parameters"]), key
     summaries = [it["summary"] for it in PUBLIC.values()]
@@ -72,12 +72,12 @@ def test_requests_need_no_field_only_because_answers_always_have_it():
         waiting += (schemas[it] for it in names)
     unmarked = [
         kind.__name__
-        for chapter in CHAPTERS
+        for chapter in common_texts()["chapters"]
         for kind in answer_types(chapter)
         if kind.__name__ in sent and (always := set(object_of(kind, is_sent=False).get("required", ())))
         if len(always) > 1 and always <= set(schemas[kind.__name__].get("required", ()))
     ]
-    assert not unmarked, "clients send these types: name them under `bodies` in their chapter"
+    assert not unmarked, "clients send these types: extend each by a `Body` type"
 
 
 def test_released_operation_ids_are_stable():

@@ -70,6 +70,11 @@ def test_duration_is_text_or_nanoseconds(sent: object, expected_s: float) -> Non
         ({"Share": "1"}, "Share must be a number"),
         ({"Meta": {"a": 1}}, "Meta.a must be a string"),
         ({"Wait": 1.5}, "Wait must be a duration such as 10s"),
+        ({"Meta": {"a": "x" * 9000}}, "Meta.a is longer than 8192 characters"),
+        ({"Meta": dict.fromkeys(map(str, range(2000)))}, "Meta has more than 1024 entries"),
+        ({"Links": [{}, {"ID": 1}]}, "Links[1].ID must be a string"),
+        ({"Links": "a"}, "Links must be a list"),
+        ({"Local": 1}, "Local must be true or false"),
         ({"Mode": "off"}, "Mode must be one of on"),
         ({"rules": ["a"]}, "Rules: not here"),
     ],
@@ -78,6 +83,11 @@ def test_refusal_names_the_field(sent: dict[str, object], message: str) -> None:
     with pytest.raises((Undecodable, InvalidDefinition)) as refused:
         read(Body, sent)
     assert str(refused.value) == message
+
+
+def test_integer_has_64_bits() -> None:
+    with pytest.raises(Undecodable, match="Count is out of range"):
+        read(int, 2**70, "Count")
 
 
 def test_lenient_object_ignores_unknown_keys() -> None:

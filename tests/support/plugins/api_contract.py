@@ -160,7 +160,7 @@ def _judge(request: Any, route: str, reply: Any, read: set[str], body: bytes) ->
         own -= operations()[key]["responses"].get("200", {}).get("headers", {}).keys()
         found += (f"the header {it} is not described" for it in own)
     for it in found:
-        faults[f"registry/api/openapi/{operations()[key]['tags'][0]}.yaml: {key}: {it}"] = None
+        faults[f"{key}: {it}"] = None
 
 
 def pytest_collection_finish() -> None:

@@ -1,2 +1,0 @@
-title: Keys, sessions and events
-about: The key-value store with its locks and transactions, and user events.

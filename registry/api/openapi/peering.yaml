@@ -1,2 +1,0 @@
-title: Peering
-about: The links between clusters, and the services that cross them.
