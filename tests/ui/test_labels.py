@@ -21,7 +21,14 @@ SHAPES = {
     "tangle": [(0, 2), (0, 3), (1, 2), (1, 3), (2, 4), (4, 2), (0, 5), (3, 5), (5, 5)],
 }
 STATES = ["degraded", "ok", "denied", "ok", "failing"]
-FIGURES = {"Requests": 9, "RequestsPerSecond": 12345, "ErrorRate": 0.0123, "P99Ms": 18.1, "Reasons": {}}
+FIGURES = {
+    "GivenUpRate": 0,
+    "Requests": 9,
+    "RequestsPerSecond": 12345,
+    "ErrorRate": 0.0123,
+    "P99Ms": 18.1,
+    "Reasons": {},
+}
 FONT_PX_MIN = 10.8
 MEASURE = """(parts) => parts.map((part) => {
   const area = (it) => ["left", "top", "right", "bottom"].map((side) => it.getBoundingClientRect()[side]);
@@ -43,7 +50,7 @@ def picture_of(dev, shape, width=None):
     found = dev.ok("GET", "/v1/mesh/picture?idle")
     pairs = [(NAMES[one], NAMES[other]) for one, other in SHAPES[shape]]
     layout = lay_out(frozenset(columns(NAMES, pairs).items()), frozenset(pairs), width)
-    box = found["Boxes"][0] | {"State": "degraded", "Instances": 120, "Passing": 119}
+    box = found["Boxes"][0] | {"State": "degraded", "Instances": 120, "Passing": 119, "Healthy": 119}
     edges = [
         {"Source": one, "Destination": other, "State": STATES[at % len(STATES)], "Why": "", **FIGURES}
         | {"Path": it.path, "LabelX": it.label[0], "LabelY": it.label[1]}

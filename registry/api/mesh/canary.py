@@ -8,10 +8,11 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from typing import Annotated, TypedDict
 
-from weft.answers import Json
+from weft.answers import Json, Schema
 from weft.answers import traffic as answers
-from weft.kernel.codes import Code
+from weft.answers.marks import MAY_BE_EMPTY
 
 from ...acl.access import Access
 from ...catalog.apply import dry_run
@@ -28,30 +29,58 @@ from ...config_entries.shadows import is_catch_all
 from ...discovery_chain.chain import Chain, RouterNode, SplitterNode
 from ...discovery_chain.validate import ROUTING
 from ...errors import CommandRefused, Conflict
-from ...local_services.fields import Fields
 from ...measurements.calls import FAILED
 from ...measurements.monitored import canary_versions
 from ...measurements.sample import Sample
 from ...replica.audit_context import clear_audited_command
 from ...rollouts.canary import transition as moves
-from ...rollouts.canary.rollback import recent_findings
-from ...rollouts.canary.runner import Canaries, has_instances, transition_command
+from ...rollouts.canary.rollback import plan_transition, recent_findings
+from ...rollouts.canary.runner import Canaries, transition_command
 from ...rollouts.canary.transition import Transition
+from ...rollouts.way_back.destinations import Destination
+from ..changes.way_back import require_destination
 from ..connect.config_permission import may_access
-from ..http.cas import require_index
+from ..http.cas import CAS, require_index
+from ..http.declare import Routes
 from ..http.errors import NotFound
-from ..http.handling import Call, CallHandler
+from ..http.handling import Call
+from ..http.operation import NOT_FOUND, Sees, Status, Text
+from ..http.parameters import NOTE
+from ..http.permission import PER_ROW, SERVICE_WRITE
 from ..http.respond import Reply
+from ..http.route import at_leader
+from .common_parameters import ONLY, SERVICE
 
 REASON_CHARS_MAX = 256
 ATTEMPTS = 3  # of one command, while others update the same canary
 Decide = Callable[[State, ServiceCanary, str, int], Transition | None]  # None: there is nothing to do
 
+ROUTES = Routes("traffic")
+_Entry = Annotated[Json, Schema("ServiceCanary")]
+_Conflict = Annotated[
+    Text, "The canary is in another phase, somebody else has changed its splitter, or `cas` does not match."
+]
+_COMMAND = (SERVICE, CAS, NOTE, NOT_FOUND, Status(409, _Conflict))
 
+
+class CanaryCommand(TypedDict):
+    Reason: Annotated[str, "For the canary's history."]
+    Force: Annotated[bool, "Roll back or abort even if the old version has no healthy instance."]
+
+
+_Body = Annotated[CanaryCommand, MAY_BE_EMPTY]
+
+
+@ROUTES.add(
+    "GET /v1/mesh/canaries", PER_ROW, list[answers.Canary], Sees("those with `service:read`"), ONLY, at_leader
+)
 async def list_all(call: Call) -> Reply:
-    """Lists canary entries. `Live` holds the measurements of a canary in progress."""
+    """List canaries.
+
+    Writing a `service-canary` entry starts one.
+    """
     state = call.parts.log.view()
-    only = call.query.text("service")
+    only = ONLY.of(call.query)
     rows = call.read_filter.filter(
         read_config_entries(state, ServiceCanary.KIND).rows,
         lambda may, row: may_access(may, ServiceCanary.KIND, row.name, Access.READ),
@@ -99,7 +128,7 @@ def _applicable_commands(state: State, canary: ServiceCanary) -> list[str]:
         "resume": _plan_resume,
         "promote": _plan_promotion,
         "abort": _plan_abort,
-        "rollback": partial(_plan_rollback, is_forced=True),
+        "rollback": _plan_rollback,
     }
     names = []
     for name, decide in plans.items():
@@ -188,30 +217,38 @@ def _render_stats(calls: Sample) -> answers.CanaryFigures:
     }
 
 
-def _command_handler(decide: Decide, done: str) -> CallHandler:
-    async def handler(call: Call) -> Reply:
-        service = call.require_name("Missing service name")
-        (reason, _) = _parse_request(call)
-        return await _commit_command(call, service, decide, reason or done)
-
-    return handler
+@ROUTES.add("PUT /v1/mesh/canary/pause/{service}", SERVICE_WRITE, _Entry, *_COMMAND)
+async def pause(call: Call, body: _Body) -> Reply:
+    """Pause a canary."""
+    return await _commit_command(call, body, _plan_pause, "paused by an operator")
 
 
-async def rollback(call: Call) -> Reply:
-    """Returns all calls to the old version, also after a promotion. Returns the canary's entry.
-
-    After a promotion, or if the canary is stuck, the old version needs a healthy instance, unless the body
-    has `"Force": true`.
-    """
-    service = call.require_name("Missing service name")
-    (reason, is_forced) = _parse_request(call)
-    decide = partial(_plan_rollback, is_forced=is_forced)
-    return await _commit_command(call, service, decide, reason or "rolled back by an operator")
+@ROUTES.add("PUT /v1/mesh/canary/resume/{service}", SERVICE_WRITE, _Entry, *_COMMAND)
+async def resume(call: Call, body: _Body) -> Reply:
+    """Resume a canary."""
+    return await _commit_command(call, body, _plan_resume, "resumed by an operator")
 
 
-def _plan_rollback(
-    state: State, canary: ServiceCanary, reason: str, now_ms: int, *, is_forced: bool
-) -> Transition | None:
+@ROUTES.add("PUT /v1/mesh/canary/promote/{service}", SERVICE_WRITE, _Entry, *_COMMAND)
+async def promote(call: Call, body: _Body) -> Reply:
+    """Send all calls to the new version."""
+    return await _commit_command(call, body, _plan_promotion, "promoted by an operator")
+
+
+@ROUTES.add("PUT /v1/mesh/canary/rollback/{service}", SERVICE_WRITE, _Entry, *_COMMAND, at_leader)
+async def rollback(call: Call, body: _Body) -> Reply:
+    """Return all calls to the old version."""
+    return await _commit_command(call, body, _plan_rollback, "rolled back by an operator")
+
+
+@ROUTES.add("PUT /v1/mesh/canary/abort/{service}", SERVICE_WRITE, _Entry, *_COMMAND)
+async def abort(call: Call, body: _Body) -> Reply:
+    """Abort a canary."""
+    return await _commit_command(call, body, _plan_abort, "aborted by an operator")
+
+
+def _plan_rollback(state: State, canary: ServiceCanary, reason: str, now_ms: int) -> Transition | None:
+    """Returns all calls to the old version, also after a promotion."""
     service = canary.name
     if canary.state.phase in (ROLLED_BACK, ABORTED):
         if (shown := _end_if_rerouted(state, canary).state).phase == ENDED:
@@ -227,18 +264,16 @@ def _plan_rollback(
             raise Conflict(
                 f"the original splitter routes to the DefaultSubset, which is {canary.subset!r} now"
             )
-        if not (is_forced or has_instances(state, old)):
-            problem = f"the old version of {service!r} has no healthy instance"
-            refusal = Conflict(f"{problem}: start one, or use --force")
-            raise refusal.with_code(Code.NEEDS_OVERRIDE, option="Force", problem=problem)
     return moves.roll_back_canary(canary, reason, now_ms, *splitter_and_resolver(state, service))
 
 
-async def _commit_command(call: Call, service: str, decide: Decide, reason: str) -> Reply:
+async def _commit_command(call: Call, body: CanaryCommand, decide: Decide, done: str) -> Reply:
     """Commits the canary transition that `decide` picks for an operator's command, and returns the canary.
 
     If the leader updates the canary in between, it calls `decide` again, a limited number of times.
     """
+    service = call.require_name("Missing service name")
+    reason = body["Reason"][:REASON_CHARS_MAX] or done
     log = call.parts.log
     writer = call.parts.writer
     for _ in range(ATTEMPTS):
@@ -254,6 +289,8 @@ async def _commit_command(call: Call, service: str, decide: Decide, reason: str)
             dry_run(state, command)
         except Conflict:
             raise _splitter_conflict(service) from None
+        if move.canary.state.phase in (ROLLED_BACK, ABORTED) and not body["Force"]:
+            await _require_old_version(call, state, canary, move)
         try:
             await writer.propose_stamped(command)
         except Conflict:
@@ -262,6 +299,16 @@ async def _commit_command(call: Call, service: str, decide: Decide, reason: str)
         else:
             return call.json(to_document(move.canary))
     raise Conflict(f"the canary of {service!r} changed {ATTEMPTS} times during this request: try again")
+
+
+async def _require_old_version(call: Call, state: State, canary: ServiceCanary, move: Transition) -> None:
+    """A canary that is under way may also be ended while neither version can serve."""
+    problem = f"the old version of {canary.name!r} has no healthy instance"
+    remedy = "use --force" if move.canary.state.phase == ROLLED_BACK else "roll back with --force"
+    _, old = canary_versions(state, canary)
+    is_settled = canary.state.phase == PROMOTED or canary.is_stuck
+    needed = [Destination(old.service, old.subset, "")] if is_settled and old.subset is not None else []
+    await require_destination(call, await plan_transition(state, move), problem, remedy, *needed)
 
 
 def _splitter_conflict(service: str) -> Conflict:
@@ -278,19 +325,7 @@ def _require_canary(state: State, service: str) -> tuple[ConfigEntry, ServiceCan
     return row, row.entry
 
 
-def _parse_request(call: Call) -> tuple[str, bool]:
-    return call.parse_body(_parse_fields) if call.body else ("", False)
-
-
-def _parse_fields(fields: Fields) -> tuple[str, bool]:
-    return fields.text("Reason")[:REASON_CHARS_MAX], fields.boolean("Force")
-
-
-def _plan_abort(state: State, canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
-    if canary.is_stuck and not has_instances(state, canary_versions(state, canary)[1]):
-        raise Conflict(
-            f"the old version of {canary.name!r} has no healthy instance: start one, or force a rollback"
-        )
+def _plan_abort(_: State, canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
     return moves.abort_canary(canary, reason, now_ms)
 
 
@@ -304,9 +339,3 @@ def _plan_resume(_: State, canary: ServiceCanary, reason: str, now_ms: int) -> T
 
 def _plan_promotion(state: State, canary: ServiceCanary, reason: str, now_ms: int) -> Transition:
     return moves.promote_canary(canary, reason, now_ms, *splitter_and_resolver(state, canary.name))
-
-
-abort = _command_handler(_plan_abort, "aborted by an operator")
-pause = _command_handler(_plan_pause, "paused by an operator")
-resume = _command_handler(_plan_resume, "resumed by an operator")
-promote = _command_handler(_plan_promotion, "promoted by an operator")

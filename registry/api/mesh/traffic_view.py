@@ -37,6 +37,7 @@ from ..http.errors import BadRequest
 from ..http.handling import Call
 from ..http.read_cache import cache_key
 from ..http.respond import JSON_TYPE, Reply, json_bytes
+from .common_parameters import AT, WINDOW
 
 WINDOW_S = 30.0  # the default of `?window=`
 
@@ -253,7 +254,8 @@ def render_coverage(call: Call, traffic: Traffic, *own_notes: str) -> Coverage:
         notes.append(f"{some} calls are left out, because reports were lost or the window was full.")
     if not_allowed and reads_all:
         notes.append(
-            f"Up to {not_allowed:,} calls are left out: sidecars report them, but the intentions forbid them."
+            f"Up to {not_allowed:,} calls in the whole mesh are left out: "
+            "sidecars report them, but the intentions forbid them."
         )
     return {
         "Since": to_rfc3339(call, max(traffic.since_s, aggregator.collecting_since_s)),
@@ -331,8 +333,8 @@ def _is_valid(cached: _CachedAnswer, reading: CachedTraffic, state: State) -> bo
 
 async def _load_traffic(call: Call) -> tuple[CachedTraffic, float, bool]:
     aggregator = call.parts.server.aggregator
-    at = call.query.text("at")
-    wanted_s = _parse_window_s(call.query.text("window"), STEP_S if at else WINDOW_S)
+    at = AT.of(call.query)
+    wanted_s = _parse_window_s(WINDOW.of(call.query), STEP_S if at else WINDOW_S)
     if at:
         now = aggregator.now()
         wanted_s = math.ceil(wanted_s / STEP_S) * STEP_S

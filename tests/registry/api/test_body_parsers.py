@@ -19,43 +19,39 @@ import registry.api
 import registry.local_services
 from registry.api.acl import bodies
 from registry.api.catalog import bodies as catalog_bodies
-from registry.api.catalog import coordinate, prepared_query
-from registry.api.connect import intentions
+from registry.api.catalog import query_bodies
+from registry.api.catalog.common_parameters import NODE_META
+from registry.api.connect import ca_configuration, intention_requests
 from registry.api.http.query import Query
 from registry.api.kv import session, txn
 from registry.api.openapi.typed import named_types
+from registry.api.operator import autopilot
 from registry.api.routes import ROUTES
 from registry.catalog.state import State
-from registry.local_services.check_definition import read_check
-from registry.local_services.fields import Fields, decode_object, read_strict
+from registry.local_services.check_definition import CheckDefinitionBody, to_check_spec
 from registry.local_services.reader import read
-from registry.local_services.service_definition import NodeRef, parse_service, read_service
+from registry.local_services.service_definition import NodeRef, ServiceDefinition, parse_service
 from weft.formats.hcl import loads
 from weft.kernel.errors import UsageError
 
 HOME = NodeRef("n1", "dc1")
-READERS: dict[str, Callable[[Fields], object]] = {
-    "service": lambda fields: read_service(fields, HOME),
-    "check": read_check,
-    "catalog node": lambda fields: catalog_bodies.parse_node(fields, "dc1"),
-    "catalog service": lambda fields: catalog_bodies.parse_service(fields, HOME),
-    "catalog check": lambda fields: catalog_bodies.parse_check(fields, "n1"),
-    "intention": lambda fields: intentions.read_body(fields, "a", "b"),
-    "session": lambda fields: session._parse_request(fields, "id", "n1"),
-    "coordinate": coordinate._parse_update,
-    "query service": prepared_query._parse_service,
-    "query template": prepared_query._parse_template,
-    "transaction": lambda fields: txn._parse_op(fields, "dc1"),
-}
-
-
 DECLARED = {kind: None for route in ROUTES for each in route.operations for kind in named_types(each.body)}
 TO_ROW: dict[type, Callable[[Any], object]] = {
     bodies.TokenBody: lambda body: bodies.to_token(body, State(), 0),
+    intention_requests.IntentionBody: lambda body: intention_requests.to_intention(body, "a", "b"),
+    ServiceDefinition: lambda body: parse_service(orjson.dumps(body | {"Name": "web"}), HOME),
+    CheckDefinitionBody: to_check_spec,
+    catalog_bodies.NodeBody: lambda body: catalog_bodies.to_node(body, body["Meta"], "dc1"),
+    catalog_bodies.ServiceBody: lambda body: catalog_bodies.to_service(body, HOME, ""),
+    catalog_bodies.HealthCheckBody: lambda body: catalog_bodies.to_check(body, "n1", ""),
     bodies.PolicyBody: bodies.to_policy,
     bodies.RoleBody: lambda body: bodies.to_role(body, State()),
     bodies.AuthMethodBody: bodies.to_auth_method,
     bodies.BindingRuleBody: bodies.to_binding_rule,
+    query_bodies.PreparedQueryBody: query_bodies.to_definition,
+    autopilot.AutopilotBody: autopilot.to_config,
+    ca_configuration.CaConfigurationBody: lambda body: ca_configuration.to_settings(body, State()),
+    session.SessionRequest: lambda body: session.to_session(body, "id", "n1"),
 }
 
 
@@ -116,24 +112,6 @@ def test_fuzzer_discovers_parser_field_names() -> None:
     assert {"Name", "Proxy", "ServiceIdentities", "KV", "LockDelay", "Upstreams"} <= set(NAMES)
 
 
-@pytest.mark.parametrize("name", READERS)
-@settings(max_examples=25)
-@given(body=OBJECTS)
-@pytest.mark.system
-def test_arbitrary_body_never_crashes_parser(name: str, body: dict[str, Any]) -> None:
-    refuses_or_answers(lambda: read_strict(decode_object(orjson.dumps(body)), "", READERS[name]))
-
-
-@pytest.mark.parametrize("name", READERS)
-@settings(max_examples=25)
-@given(data=st.data())
-@pytest.mark.system
-def test_arbitrary_field_value_never_crashes_parser(name: str, data: st.DataObject) -> None:
-    """Each field alone, so that none hides behind another's refusal."""
-    body = {data.draw(st.sampled_from(NAMES)): data.draw(JSON) for _ in range(2)}
-    refuses_or_answers(lambda: read_strict(body, "", READERS[name]))
-
-
 @pytest.mark.parametrize("kind", DECLARED, ids=lambda kind: kind.__name__)
 @settings(max_examples=15)
 @given(data=st.data())
@@ -182,7 +160,7 @@ def test_arbitrary_query_string_never_crashes_parser(
     refuses_or_answers(query.index)
     refuses_or_answers(query.wait_s)
     refuses_or_answers(query.max_stale_s)
-    refuses_or_answers(query.node_meta)
+    refuses_or_answers(lambda: NODE_META.of(query))
     refuses_or_answers(query.to_redacted_string)
     refuses_or_answers(lambda: query.unsigned("cas"))
     refuses_or_answers(lambda: query.boolean("passing"))

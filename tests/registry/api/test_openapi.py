@@ -11,8 +11,7 @@ import orjson
 import pytest
 import schemathesis
 
-from registry.api.changes.proposal import Proposal
-from registry.api.openapi.document import CHAPTERS
+from registry.api.openapi.document import common_texts
 from registry.api.openapi.typed import answer_types, object_of
 from registry.api.routes import ROUTES, RouteTable
 from tests.registry.access.requests import requests
@@ -38,7 +37,7 @@ def test_every_route_is_described():
 
 def test_every_public_operation_documents_summary_permissions_and_schemas():
     for key, it in PUBLIC.items():
-        assert it["x-rights"], f"{key}: its handler checks the token, so give it `rights` or `sees`"
+        assert it["x-rights"], f"{key}: its handler checks the token, so give it `Rights` or `Sees`"
         assert "200" in it["responses"], f"{key}: give the type of its answer as `200`"
         assert all(parameter["description"] for parameter in it["parameters"]), key
     summaries = [it["summary"] for it in PUBLIC.values()]
@@ -73,12 +72,12 @@ def test_requests_need_no_field_only_because_answers_always_have_it():
         waiting += (schemas[it] for it in names)
     unmarked = [
         kind.__name__
-        for chapter in CHAPTERS
+        for chapter in common_texts()["chapters"]
         for kind in answer_types(chapter)
         if kind.__name__ in sent and (always := set(object_of(kind, is_sent=False).get("required", ())))
         if len(always) > 1 and always <= set(schemas[kind.__name__].get("required", ()))
     ]
-    assert not unmarked, "clients send these types: name them under `bodies` in their chapter"
+    assert not unmarked, "clients send these types: extend each by a `Body` type"
 
 
 def test_released_operation_ids_are_stable():
@@ -86,11 +85,6 @@ def test_released_operation_ids_are_stable():
         path = re.sub(":(.*)", r"{\1}", it.path)
         released = f"{it.method.lower()}{it.path}".replace("/", "_").replace(":", "")
         assert operations()[f"{it.method} {path}"]["operationId"] == released
-
-
-def test_apply_request_schema_has_same_fields_as_proposal_struct():
-    fields = described()["components"]["schemas"]["Proposal"]["properties"]
-    assert set(fields) == set(Proposal.__struct_encode_fields__)
 
 
 async def test_server_serves_openapi_document(client):

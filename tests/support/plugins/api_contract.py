@@ -160,7 +160,7 @@ def _judge(request: Any, route: str, reply: Any, read: set[str], body: bytes) ->
         own -= operations()[key]["responses"].get("200", {}).get("headers", {}).keys()
         found += (f"the header {it} is not described" for it in own)
     for it in found:
-        faults[f"registry/api/openapi/{operations()[key]['tags'][0]}.yaml: {key}: {it}"] = None
+        faults[f"{key}: {it}"] = None
 
 
 def pytest_collection_finish() -> None:
@@ -178,6 +178,10 @@ def pytest_collection_finish() -> None:
 
     for it in ("flag", "text", "all", "boolean", "unsigned"):
         setattr(Query, it, noting(getattr(server.Query, it)))
+
+    parameter = sys.modules["registry.api.http.parameters"].Parameter
+    read_declared = parameter.of
+    parameter.of = lambda self, query: _read.get(set()).add(self.name) or read_declared(self, query)
 
     async def noting_body(*arguments: Any, **more: Any) -> bytes:
         bodies.get([]).append(body := await read_body(*arguments, **more))
