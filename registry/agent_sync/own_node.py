@@ -10,12 +10,11 @@ from urllib.parse import quote, unquote_plus
 
 import orjson
 
+from weft.formats.json_body import Undecodable, decode_object
 from weft.formats.json_fields import by_canonical_key
 
 from ..api.http.handling import AGENT_NODE
 from ..catalog.tables.checks import NODE_ALIVE_ID
-from ..local_services.errors import Undecodable
-from ..local_services.fields import decode_object
 from .anti_entropy import AntiEntropy
 from .server_client import ServerClient
 

@@ -9,7 +9,9 @@ import orjson
 
 from weft.answers.catalog import Probe
 from weft.answers.marks import UNLISTED, Reading
+from weft.formats.json_body import Undecodable
 from weft.formats.json_fields import require_type
+from weft.formats.reader import either, seconds
 from weft.kernel.addresses import split_host_port
 from weft.protocol.check_kinds import ALIAS, DIALLED, POLLED, PROBED, TTL
 
@@ -22,9 +24,8 @@ from ..catalog.tables.checks import (
     Check,
     CheckDefinition,
 )
-from .errors import InvalidDefinition, Undecodable
+from .errors import InvalidDefinition
 from .os_service import UNIT
-from .reader import either, seconds
 
 INTERVAL_MIN_S = 0.1  # a shorter interval would only add load
 DURATION_MAX_S = 30 * 24 * 3600.0

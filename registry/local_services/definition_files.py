@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 import orjson
 
 from weft.formats.hcl import loads
+from weft.formats.reader import read
 from weft.kernel.errors import UsageError
 from weft.kernel.limits import SIDECAR_PORTS
 
@@ -28,7 +29,6 @@ from .definition_shapes import (
     to_api_bodies,
 )
 from .errors import InvalidDefinition
-from .reader import read
 from .service_definition import NodeRef, ServiceSpec, parse_service
 from .sidecar_service import LOOPBACK, expand_sidecar
 from .validation import check_service

@@ -2,7 +2,6 @@
 
 AgentError              expected
 ├── InvalidDefinition   the body of a registration
-├── Undecodable         the body is not what JSON and the field list allow
 ├── UnknownService      no such service on this node
 ├── UnknownCheck        no such check on this node
 ├── NotTtl              a status was reported for a check that the agent runs itself
@@ -21,10 +20,6 @@ class AgentError(WeftError):
 
 class InvalidDefinition(AgentError, UsageError):
     """Expected. A definition is well-formed but invalid. The message names the field and the fix."""
-
-
-class Undecodable(AgentError, UsageError):
-    """Expected. Not JSON, a wrong type, or a field that does not exist."""
 
 
 class UnknownService(AgentError):

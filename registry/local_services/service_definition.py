@@ -9,6 +9,8 @@ import orjson
 
 from weft.answers import catalog as answers
 from weft.answers.marks import UNLISTED, ReadBy, Reading
+from weft.formats.json_body import decode_object
+from weft.formats.reader import either, read
 from weft.kernel.addresses import is_loopback_ip
 from weft.protocol.transparent import TRANSPARENT
 
@@ -20,8 +22,6 @@ from ..catalog.tables.services import CONNECT_PROXY, GATEWAY_KINDS, Proxy, Servi
 from ..config_entries.peer_name import PEER_NAME, PEER_NAME_HINT
 from .check_definition import CheckDefinitionBody, CheckSpec, clamp_durations, to_check_spec
 from .errors import InvalidDefinition
-from .fields import decode_object
-from .reader import either, read
 
 META_PAIRS_MAX = 64  # Consul's documented bounds of service metadata
 META_KEY = re.compile(r"[A-Za-z0-9_-]{1,128}")

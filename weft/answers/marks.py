@@ -1,6 +1,6 @@
 """Sans-IO. What a declaration says about a request beyond its types: marks for `Annotated`, and `Reading`.
 
-`registry/local_services/reader.py` obeys them, and `registry/api/openapi/typed.py` describes them.
+`weft/formats/reader.py` obeys them, and `registry/api/openapi/typed.py` describes them.
 """
 
 from collections.abc import Callable, Iterable, Mapping

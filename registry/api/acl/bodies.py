@@ -10,6 +10,8 @@ import orjson
 from weft.answers import Duration
 from weft.answers import acl as answers
 from weft.answers.marks import UNLISTED, Reading
+from weft.formats.json_body import Undecodable
+from weft.formats.reader import read, seconds
 from weft.kernel.timestamps import parse_rfc3339_ms
 
 from ...acl.limits import CONFIG_BYTES_MAX
@@ -29,8 +31,6 @@ from ...catalog.tables.acl_roles import (
 )
 from ...catalog.tables.acl_tokens import Token
 from ...identity.login_rules import normalize_config
-from ...local_services.errors import Undecodable
-from ...local_services.reader import read, seconds
 from ..http.errors import BadRequest
 from ..http.tenancy import Tenancy
 

@@ -7,6 +7,7 @@ from typing import Annotated, NotRequired, TypedDict
 from weft.answers import Duration
 from weft.answers import acl as answers
 from weft.answers.marks import NEEDED
+from weft.formats.reader import seconds
 from weft.kernel.durations import format_duration
 from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.catalog.v1.acl_pb2 import ShareRoles
@@ -35,7 +36,6 @@ from ...catalog.tables.shared_roles import (
     share_roles,
 )
 from ...identity.imported_tokens import ceiling_policy
-from ...local_services.reader import seconds
 from ...peering.limits import SHARED_TOKENS_MAX
 from ...peering.links import PeerState
 from ...peering.role_outbox import export_role

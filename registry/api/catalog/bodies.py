@@ -5,6 +5,8 @@ from typing import Annotated, NotRequired, TypedDict
 
 from weft.answers import catalog as answers
 from weft.answers.marks import UNLISTED, Reading
+from weft.formats.json_body import Undecodable
+from weft.formats.reader import either
 from weft.protocol.check_outputs import CODED_TYPES, code_to_store
 
 from ...catalog.tables.checks import CRITICAL, NO_DEFINITION, Check
@@ -12,8 +14,6 @@ from ...catalog.tables.nodes import Node
 from ...catalog.tables.services import Proxy, Service
 from ...local_services import service_definition
 from ...local_services.check_definition import CheckDefinitionBody, to_check_spec, to_definition
-from ...local_services.errors import Undecodable
-from ...local_services.reader import either
 from ...local_services.service_definition import DefaultTenancy, NodeRef, listed_checks
 from ..http.errors import NoSuchDatacenter
 

@@ -7,8 +7,8 @@ import orjson
 from weft.answers import Json
 from weft.answers import catalog as answers
 from weft.answers.marks import NEEDED, UNLISTED, ReadBy, Reading
+from weft.formats.reader import read
 
-from ...local_services.reader import read
 from ..http.errors import BadRequest
 from ..http.tenancy import OURS
 

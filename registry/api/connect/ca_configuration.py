@@ -12,6 +12,7 @@ from weft.answers import Duration
 from weft.answers import operator as answers
 from weft.answers.marks import Default, ReadBy, Reading
 from weft.answers.operator import CA_KEY_BITS, CA_KEY_TYPE, CA_PROVIDER
+from weft.formats.reader import seconds
 from weft.kernel.durations import InvalidDuration, format_duration, parse_duration_s
 from weft.kernel.timestamps import rfc3339, rfc3339_ms
 from weft.protocol.warning_header import warning_header
@@ -28,7 +29,6 @@ from ...catalog.tables.authority import (
     rotation_state,
 )
 from ...errors import Conflict
-from ...local_services.reader import seconds
 from ...replica.attempts import rely_on
 from .. import impact
 from ..http import parameters

@@ -6,13 +6,13 @@ from typing import Annotated, TypedDict
 from weft.answers import Duration, Json
 from weft.answers import config as answers
 from weft.answers.marks import MAY_BE_EMPTY
+from weft.formats.reader import seconds
 
 from ...catalog.tables.config_entries import get_config, watch_config_entry
 from ...config_entries.service_defaults import PROTOCOLS
 from ...discovery_chain.compile import compile_chain
 from ...discovery_chain.json_view import chain_to_json
 from ...intentions.groups import WATCH_GROUPS
-from ...local_services.reader import seconds
 from ...mesh.exports import sameness_groups
 from ..http import parameters
 from ..http.declare import Routes

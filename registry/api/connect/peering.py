@@ -7,6 +7,7 @@ import structlog
 from weft.answers import Duration
 from weft.answers import peering as answers
 from weft.answers.marks import NEEDED, UNLISTED, Limit, ReadBy, Reading
+from weft.formats.reader import read, seconds
 from weft.kernel.codes import Code
 from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.catalog.v1.peering_pb2 import DeletePeering
@@ -27,7 +28,6 @@ from ...catalog.tables.roots import active_root
 from ...catalog.tables.shared_roles import FORMER_EXPORTS, ROLE_EXPORTS, shares_roles
 from ...catalog.upgrade_gate import is_upgraded
 from ...errors import Conflict
-from ...local_services.reader import read, seconds
 from ...mesh.exports import export_problems, exported_names
 from ...peering import joining, limits
 from ...peering.admission import clock_problem

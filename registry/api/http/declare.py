@@ -16,8 +16,8 @@ from typing import Any, TypeVar
 from msgspec import structs
 
 from weft.answers.marks import ReadLater, find, unwrap
+from weft.formats.reader import read_body
 
-from ...local_services.reader import read_body
 from .operation import Fact, Operation, Status
 from .permission import Guard
 from .route import Requires, Route, get_route, write

@@ -9,6 +9,7 @@ import structlog
 from msgspec import Struct
 
 from ca.errors import CsrRefused, IssueRefused
+from weft.formats.json_body import Undecodable
 from weft.identity.spiffe import InvalidSpiffeId
 from weft.kernel import codes
 from weft.kernel.errors import UsageError, WeftError
@@ -33,14 +34,7 @@ from ...errors import NotFound as RowNotFound
 from ...filter.errors import InvalidFilter
 from ...identity.errors import CutOff, ProviderFailed, SignRateExceeded, TokenUnknown, Unauthenticated
 from ...limits.errors import RateExceeded, TooManySignIns, TooManyWatches, TooSlow
-from ...local_services.errors import (
-    InvalidDefinition,
-    NoPortLeft,
-    NotTtl,
-    Undecodable,
-    UnknownCheck,
-    UnknownService,
-)
+from ...local_services.errors import InvalidDefinition, NoPortLeft, NotTtl, UnknownCheck, UnknownService
 from ...observe.taps import TooManyTaps
 from ...raft.errors import ChangeRefused
 from ...ui.prometheus import PrometheusUnavailable

@@ -3,8 +3,8 @@
 from typing import Annotated, NotRequired, TypedDict
 
 from weft.answers.marks import UNLISTED, ReadBy
+from weft.formats.reader import read
 
-from ...local_services.reader import read
 from .errors import BadRequest
 
 OURS = ("", "default")

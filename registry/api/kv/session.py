@@ -8,6 +8,8 @@ from weft.answers import Duration, Schema
 from weft.answers import kv as answers
 from weft.answers.intentions import Created
 from weft.answers.marks import MAY_BE_EMPTY, Default, ReadBy, Reading
+from weft.formats.json_body import Undecodable
+from weft.formats.reader import read, seconds
 from weft.kernel.durations import InvalidDuration, parse_duration_ns
 
 from ...acl.access import Access
@@ -28,8 +30,6 @@ from ...catalog.tables.sessions import (
     read_sessions,
 )
 from ...errors import SessionRefused
-from ...local_services.errors import Undecodable
-from ...local_services.reader import read, seconds
 from ..acl.context import generate_id
 from ..catalog.common_parameters import NODE
 from ..http import parameters

@@ -9,6 +9,8 @@ from msgspec.structs import replace
 from weft.answers import Base64
 from weft.answers.kv import TxnError, TxnOutcome, TxnResult
 from weft.answers.marks import NEEDED, Limit, ReadBy, Reading, ReadLater
+from weft.formats.json_body import Undecodable, decode_json
+from weft.formats.reader import RefusedField, read
 from weft.kernel.errors import ConfigError
 from weft.kernel.text import decode_base64
 from weft.pb.catalog.v1 import kv_pb2
@@ -29,9 +31,7 @@ from ...catalog.tables.nodes import NODES, node_from_pb, node_to_pb
 from ...catalog.tables.services import SERVICES, service_from_pb, service_to_pb
 from ...errors import NotReady, TransactionRefused
 from ...local_services.authorization import authorize_register
-from ...local_services.errors import InvalidDefinition, Undecodable
-from ...local_services.fields import decode_json
-from ...local_services.reader import read
+from ...local_services.errors import InvalidDefinition
 from ...local_services.registrar import Registrar
 from ...local_services.service_definition import NodeRef
 from ...local_services.validation import check_node, check_rows
@@ -285,7 +285,7 @@ def _parse_txn(body: bytes, datacenter: str) -> pb.Txn:
             raise LimitExceeded(f"Transaction contains too many operations ({len(items)} > {TXN_OPS_MAX})")
         operations = read(list[TxnOperation], items)
         ops = [_to_op(operation, datacenter, f"[{at}].") for at, operation in enumerate(operations)]
-    except (ConfigError, Undecodable, InvalidDefinition) as error:
+    except (ConfigError, Undecodable, RefusedField, InvalidDefinition) as error:
         raise BadRequest(f"Failed to parse body: {error}") from None
     return pb.Txn(ops=ops)
 

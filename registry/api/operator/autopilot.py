@@ -4,6 +4,8 @@ from typing import Annotated, cast
 
 from weft.answers import operator as answers
 from weft.answers.marks import Default, Reading
+from weft.formats.json_body import Undecodable
+from weft.formats.reader import seconds
 from weft.kernel.durations import format_duration
 from weft.kernel.timestamps import rfc3339_ms
 
@@ -11,8 +13,6 @@ from ...catalog.tables.autopilot import AUTOPILOT, AUTOPILOT_DEFAULT, AutopilotC
 from ...cluster import autopilot
 from ...cluster.autopilot import Health
 from ...errors import Conflict
-from ...local_services.errors import Undecodable
-from ...local_services.reader import seconds
 from ..http import parameters
 from ..http.declare import Routes
 from ..http.errors import BadRequest, CasInvalid

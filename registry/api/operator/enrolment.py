@@ -8,6 +8,8 @@ from google.protobuf import json_format
 from weft.answers import Duration, Json, Schema
 from weft.answers import operator as answers
 from weft.answers.marks import MAY_BE_EMPTY, Default
+from weft.formats.json_body import Undecodable
+from weft.formats.reader import seconds
 from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.agent.v1.agent_pb2 import JoinRequest
 
@@ -16,8 +18,6 @@ from ...catalog.tables.join_tokens import WATCH_JOIN_TOKENS, JoinToken, delete_j
 from ...catalog.tables.leaves import leaves_of
 from ...catalog.tables.members import MEMBERS, WATCH_MEMBERS, Member, agent_leaf_key, has_left, remove_agent
 from ...identity.join_secrets import live_tokens
-from ...local_services.errors import Undecodable
-from ...local_services.reader import seconds
 from ..catalog.common_parameters import NODE
 from ..http import parameters
 from ..http.declare import Routes

@@ -8,9 +8,9 @@ from google.protobuf.message import Message
 
 from weft import __version__
 from weft.answers import Json, Schema
+from weft.formats.json_body import Undecodable
 from weft.pb.agent.v1.agent_pb2 import ClusterResponse, RejoinRequest
 
-from ...local_services.errors import Undecodable
 from ..http.declare import Routes
 from ..http.errors import BodyTooLarge
 from ..http.handling import Call

@@ -16,7 +16,6 @@ from google.protobuf.descriptor import FieldDescriptor
 
 from registry.api.http.body import BODY_BYTES_MAX
 from registry.api.server import HEADER_BYTES_MAX
-from registry.local_services.fields import VALUES_MAX
 from registry.rpc.server import REQUEST_BYTES_MAX
 from tests.registry.access.asking import answer
 from tests.registry.access.grpc_requests import REQUESTS, TOKEN_KEY
@@ -24,6 +23,7 @@ from tests.registry.access.judge import Judge
 from tests.registry.access.populated_registry import filled
 from tests.registry.access.requests import Ask, requests
 from tests.support.control_plane.grpc_calls import call
+from weft.formats.json_body import VALUES_MAX
 
 CALLS_MAX = {"anonymous": 40_000, "identity of a service": 250_000}
 """The second may register amber, so a definition of amber that takes the id of cobalt is read whole."""

@@ -29,9 +29,9 @@ from registry.api.operator import autopilot
 from registry.api.routes import ROUTES
 from registry.catalog.state import State
 from registry.local_services.check_definition import CheckDefinitionBody, to_check_spec
-from registry.local_services.reader import read
 from registry.local_services.service_definition import NodeRef, ServiceDefinition, parse_service
 from weft.formats.hcl import loads
+from weft.formats.reader import read
 from weft.kernel.errors import UsageError
 
 HOME = NodeRef("n1", "dc1")

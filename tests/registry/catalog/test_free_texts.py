@@ -12,9 +12,9 @@ from registry.catalog.tables.services import MESH_GATEWAY, SERVICES, Service, Ta
 from registry.catalog.upgrade_gate import fit_to_servers
 from registry.errors import InvalidCommand, ServerTooOld
 from registry.local_services.check_definition import CheckDefinitionBody, to_check_spec
-from registry.local_services.reader import read
 from registry.mesh.endpoints import build_endpoints
 from tests.support.control_plane.catalog import MemoryCatalog, node, stamp
+from weft.formats.reader import read
 
 NODE = node("vm1")
 PLAIN = Service(NODE.name, "a", "orders", NODE.datacenter, port=1)

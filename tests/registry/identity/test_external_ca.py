@@ -16,12 +16,12 @@ from ca.rotation import Phase
 from registry.audit.settings import AuditSettings
 from registry.catalog.tables.authority import read_authority
 from registry.identity.external_ca import TRUSTED_ROOTS_MAX
-from registry.local_services.fields import TEXT_CHARS_MAX
 from registry.processes.server import Registry
 from registry.processes.settings import ServerSettings
 from tests.support.control_plane.registry import running_registry
 from tests.support.identity.external_ca import ExternalAuthority, named, new_key, openssl_refusal, pem
 from tests.support.waiting import until
+from weft.formats.json_body import TEXT_CHARS_MAX
 from weft.identity.spiffe import SpiffeId
 
 CA = "/v1/connect/ca"

@@ -5,8 +5,9 @@ from typing import Any
 import orjson
 import pytest
 
-from registry.local_services.errors import InvalidDefinition, Undecodable
+from registry.local_services.errors import InvalidDefinition
 from registry.local_services.service_definition import NodeRef, parse_service
+from weft.formats.json_body import Undecodable
 
 HOME = NodeRef("n1", "dc1")
 

@@ -3,10 +3,10 @@
 import pytest
 
 from registry.local_services.consul_keys import flatten
-from registry.local_services.errors import Undecodable
 from registry.local_services.service_definition import NodeRef, parse_service
 from tests.support.control_plane.definitions import read_definitions
 from weft.formats.hcl import loads
+from weft.formats.json_body import Undecodable
 
 HOME = NodeRef("n1", "dc1")
 

@@ -1,7 +1,6 @@
 import pytest
 
-from registry.local_services.errors import Undecodable
-from registry.local_services.fields import decode_object
+from weft.formats.json_body import Undecodable, decode_object
 
 
 @pytest.mark.parametrize(

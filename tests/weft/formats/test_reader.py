@@ -4,10 +4,10 @@ from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
 import pytest
 
-from registry.local_services.errors import InvalidDefinition, Undecodable
-from registry.local_services.reader import either, read, read_body, seconds
 from weft.answers import Duration
 from weft.answers.marks import MAY_BE_EMPTY, MAY_BE_TINY, Between, Default, Limit, ReadBy, Reading
+from weft.formats.json_body import Undecodable
+from weft.formats.reader import RefusedField, either, read, read_body, seconds
 
 
 class Link(TypedDict):
@@ -80,7 +80,7 @@ def test_duration_is_text_or_nanoseconds(sent: object, expected_s: float) -> Non
     ],
 )
 def test_refusal_names_the_field(sent: dict[str, object], message: str) -> None:
-    with pytest.raises((Undecodable, InvalidDefinition)) as refused:
+    with pytest.raises((Undecodable, RefusedField)) as refused:
         read(Body, sent)
     assert str(refused.value) == message
 

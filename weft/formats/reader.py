@@ -1,4 +1,4 @@
-"""Reads JSON into the type that declares it: a `TypedDict`, with the marks of `weft.answers.marks`.
+"""Sans-IO. Reads JSON into the type that declares it: a `TypedDict`, with `weft.answers.marks`.
 
 As in Consul, `ServiceName`, `servicename` and `service_name` are the same field, null is absence, and an
 absent field is its type's zero. Only a `NotRequired` field stays absent. An unknown key is refused, so a
@@ -10,8 +10,8 @@ from functools import cache, cached_property, partial
 from types import NoneType, UnionType
 from typing import Any, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints, is_typeddict
 
-from weft.answers import Duration, Schema
-from weft.answers.marks import (
+from ..answers import Duration, Schema
+from ..answers.marks import (
     MAY_BE_EMPTY,
     MAY_BE_TINY,
     Between,
@@ -22,11 +22,10 @@ from weft.answers.marks import (
     find,
     unwrap,
 )
-from weft.formats.json_fields import by_canonical_key, canonical_key, require_type
-from weft.kernel.durations import InvalidDuration, check_unitless, parse_duration_s
-
-from .errors import InvalidDefinition, Undecodable
-from .fields import INTEGER_MAX, LIST_ITEMS_MAX, TEXT_CHARS_MAX, decode_json, decode_object
+from ..kernel.durations import InvalidDuration, check_unitless, parse_duration_s
+from ..kernel.errors import UsageError
+from .json_body import INTEGER_MAX, LIST_ITEMS_MAX, TEXT_CHARS_MAX, Undecodable, decode_json, decode_object
+from .json_fields import by_canonical_key, canonical_key, require_type
 
 T = TypeVar("T")
 Reader = Callable[[Any, str], Any]
@@ -36,8 +35,12 @@ _MUTABLE = (list, dict)
 _ANY_INTEGER = Between(-INTEGER_MAX, INTEGER_MAX)
 
 
+class RefusedField(UsageError):
+    """Expected. A key that `Reading.refuses` names has a value."""
+
+
 def read(kind: type[T], raw: object, path: str = "") -> T:
-    """Raises Undecodable, InvalidDefinition, and the errors of a `ReadBy`."""
+    """Raises Undecodable, RefusedField, and the errors of a `ReadBy`."""
     return cast(T, _reader(cast(Any, kind))(raw, path))
 
 
@@ -126,7 +129,7 @@ class _ObjectReader:
             if key in self._refused:
                 if value:
                     name = self._refused[key]
-                    raise InvalidDefinition(f"{prefix}{name}: {self._options.refuses[name]}")
+                    raise RefusedField(f"{prefix}{name}: {self._options.refuses[name]}")
             elif key in self._ignored:
                 continue
             elif name := self._names.get(key, ""):

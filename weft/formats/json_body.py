@@ -1,13 +1,11 @@
-"""Decodes the JSON of a request's body, within limits. `reader.py` then reads its fields."""
+"""Sans-IO. Decodes the JSON of a request's body, within limits."""
 
 from itertools import chain
 
 import orjson
 
-from weft.kernel.errors import ConfigError
-from weft.kernel.text import body_as_utf8
-
-from .errors import Undecodable
+from ..kernel.errors import ConfigError, UsageError
+from ..kernel.text import body_as_utf8
 
 DEPTH_MAX = 16  # the deepest nesting of objects and lists; service definitions need 5
 LIST_ITEMS_MAX = 1024  # items in one list, such as the checks or upstreams of a service
@@ -15,6 +13,10 @@ TEXT_CHARS_MAX = 8192  # per string, such as a URL or a header value; the catalo
 VALUES_MAX = 32_768  # JSON values in one body; a transaction of 128 large services has 20,000
 _PARENTS = (dict, list)
 INTEGER_MAX = 2**63 - 1
+
+
+class Undecodable(UsageError):
+    """Expected. Not JSON, a wrong type, or a field that does not exist."""
 
 
 def decode_object(body: bytes) -> dict[str, object]:
