@@ -4,6 +4,7 @@ A paused follower learns of it when it asks the leader. A follower that is cut o
 `tests/e2e/cluster/test_revocation.py` tries a few of these requests on real processes.
 """
 
+import math
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -69,7 +70,9 @@ async def behind(directory, *, is_cut_off: bool) -> AsyncIterator[Follower]:
         follower = Follower(world)
         await follower.miss_a_deletion()
         follower.is_cut_off = is_cut_off
-        with patch.object(follower.log, "read_index", follower.read_index):
+        # Its real log still has a leader, so in a long test it would take itself for slow, not for cut off.
+        never_behind = patch.object(admission, "BEHIND_S", math.inf)
+        with patch.object(follower.log, "read_index", follower.read_index), never_behind:
             yield follower
 
 
