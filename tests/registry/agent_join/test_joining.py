@@ -22,6 +22,7 @@ from registry.agent_join.joining import Joiner, pinned_endpoint
 from registry.agent_join.lookup import Endpoint, look_up_cluster
 from registry.catalog.tables.members import remove_agent
 from registry.identity.join_text import JoinText, public_key_pin
+from registry.replica.attempts import preparing
 from registry.replica.writer import Writer
 from tests.support.control_plane.enrolment import join_text, joined
 from tests.support.control_plane.registry import Client, running_registry
@@ -168,11 +169,12 @@ async def test_registration_that_commits_after_the_agents_removal_leaves_no_node
     await client.put("/v1/catalog/register", body)
 
     async def remove_first(writer, build, propose=Writer.propose):
-        await propose(writer, lambda stamp: remove_agent(stamp, "vm-1"))
+        with preparing():  # as another request, which does not share the registration's conditions
+            await propose(writer, lambda stamp: remove_agent(stamp, "vm-1"))
         return await propose(writer, build)
 
     with patch.object(Writer, "propose", remove_first):
-        assert (await client.call("PUT", "/v1/catalog/register", body))[0] == 403
+        assert (await client.call("PUT", "/v1/catalog/register", body, X_Weft_Sync="1"))[0] == 403
     assert await client.get("/v1/catalog/node/vm-1") is None
 
 
