@@ -116,14 +116,16 @@ async def test_fake_success_reports_from_one_caller_do_not_promote_failing_canar
 
 
 @pytest.mark.system
-async def test_reported_calls_from_unauthorized_caller_are_ignored(sidecars: Sidecars) -> None:
+async def test_reported_calls_from_unauthorized_caller_count_for_nothing(sidecars: Sidecars) -> None:
     """Neither as a caller, nor by the word of the called side about it."""
     await sidecars.tell("stranger", made(good=1000))
     await sidecars.tell("orders", answered("stranger", good=1000), version="v2")
     await sidecars.canary(Patience="2s")
     status = await ended(sidecars.client, "rolled-back")
     assert "0 of 10 calls that are needed" in status["History"][-1]["Reason"]
-    assert (await sidecars.client.get("/v1/mesh/graph"))["Edges"] == []
+    graph = await sidecars.client.get("/v1/mesh/graph")
+    assert [(edge["Source"], edge["State"]) for edge in graph["Edges"]] == [("stranger", "forbidden")]
+    assert not any(service["Requests"] for service in graph["Services"])
 
 
 async def test_denied_calls_appear_in_graph(sidecars: Sidecars) -> None:
