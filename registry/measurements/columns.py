@@ -78,7 +78,8 @@ class Sum:
         self._gauges: dict[str, dict[int, int]] = {name: {} for name in _GAUGES}
         self._reasons: dict[int, Counter[str]] = {}
         self._rerouted: dict[int, tuple[Counter[str], Counter[str]]] = {}  # requests and denials, by service
-        self._latest: dict[str, dict[int, Any]] = {"onset_s": {}, "dead_ends": {}, "rule": {}}
+        self._latest: dict[str, dict[int, Any]] = {"onset_s": {}, "dead_ends": {}}
+        self._rules: dict[int, dict[str, Sequence[Any]]] = {}  # the latest for each reason
 
     def next_span(self) -> None:
         """Starts the next time span. Resets the gauges, because the sum shows only their last values."""
@@ -114,6 +115,8 @@ class Sum:
             latest.update(nonzero(name))
         for place, reasons in nonzero("reasons"):
             self._reasons.setdefault(place, Counter()).update(reasons)
+        for place, rules in nonzero("rules"):
+            self._rules.setdefault(place, {}).update(rules)
         for place, arrivals in nonzero("rerouted"):
             requests, denials = self._rerouted.setdefault(place, (Counter(), Counter()))
             for service, calls, denied in arrivals:
@@ -145,8 +148,8 @@ class Sum:
         reasons = (self._reasons[at].items() if at in self._reasons else () for at in places)
         columns["reasons"] = [{reason: min(calls, TOTAL_MAX) for reason, calls in own} for own in reasons]
         columns["onset_s"] = list(map(self._latest["onset_s"].get, places))
-        for name in "dead_ends", "rule":
-            columns[name] = [self._latest[name].get(place, ()) for place in places]
+        columns["dead_ends"] = [self._latest["dead_ends"].get(place, ()) for place in places]
+        columns["rules"] = [self._rules.get(place, {}) for place in places]
         return columns | {name: [levels.get(at, 0) for at in places] for name, levels in self._gauges.items()}
 
 

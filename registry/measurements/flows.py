@@ -4,7 +4,7 @@ import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from weft.protocol.instance_states import State
 
@@ -94,7 +94,7 @@ class Flow(NamedTuple):
     by_caller: bool = True
     onset_s: float | None = None  # when this flow's failures began
     dead_ends: Sequence[str] = ()  # destinations outside the mesh; only flows from the history have this
-    rule: Sequence[str] = ()  # the fields of the `Cause` of its state; only flows from the history have this
+    rules: Mapping[str, Sequence[Any]] = {}  # likewise: by reason, the fields of its `Cause`
 
     @property
     def arrivals(self) -> Sequence[Arrival]:

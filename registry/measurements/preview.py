@@ -66,8 +66,14 @@ def _action_after(before: State, after: State, pair: Pair, default_allow: bool) 
     """Returns the pair's action after the change, or "" if the change does not affect the pair."""
     if not intentions_apply(before, *pair):
         return ""
-    old, new = (action_for(state, *pair, default_allow) for state in (before, after))
+    old, new = (_decision(state, pair, default_allow) for state in (before, after))
     return "" if new == old else new[0]
+
+
+def _decision(state: State, pair: Pair, default_allow: bool) -> tuple[str, bytes]:
+    """Returns the action and the permissions. No call notices which intention has them."""
+    action, row = action_for(state, *pair, default_allow)
+    return action, row.permissions_json if row else b""
 
 
 def summary(results: Sequence[Effect]) -> str:

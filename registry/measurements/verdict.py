@@ -44,11 +44,15 @@ class Health(IntEnum):
         return self.name.lower()
 
 
-_KINDS_OF_RULES = {
-    Health.FAILING: (ServiceFaults.KIND,),
-    Health.DEGRADED: (ServiceFaults.KIND,),
-    Health.REFUSED: (ServiceRateLimits.KIND,),
-    Health.DENIED: ("intention", "default"),
+RULED_REASONS = DENIED, RATE_LIMITED, FAULT
+"""The reasons for which a rule makes a sidecar answer a call itself."""
+
+# Each state's own reason comes first. A window can have calls of all three kinds.
+_REASONS_BY_HEALTH = {
+    Health.FAILING: (FAULT, DENIED, RATE_LIMITED),
+    Health.DEGRADED: (FAULT, DENIED, RATE_LIMITED),
+    Health.REFUSED: (RATE_LIMITED, DENIED),
+    Health.DENIED: (DENIED,),
 }
 
 
@@ -61,6 +65,7 @@ class Cause(NamedTuple):
     action: str = ""
     source: str = ""  # of an intention
     destination: str = ""  # likewise
+    last_change: int = 0  # of a past rule: the number of the newest change of any entry at its time
 
     def __str__(self) -> str:
         if self.kind == "default":
@@ -112,23 +117,26 @@ class HealthEvaluator:
         is_failure = health in (Health.FAILING, Health.DEGRADED)
         if is_failure and (experiment := self._find_experiment(flow.source, flow.arrivals[0][0])):
             return experiment
-        if not self._past_ms:
-            return self.find_rule(flow, health)
-        kept = Cause(*flow.rule) if flow.rule else None
-        return kept if kept and kept.kind in _KINDS_OF_RULES.get(health, ()) else None
+        reasons = [reason for reason in _REASONS_BY_HEALTH.get(health, ()) if reason in flow.figures.reasons]
+        if self._past_ms:
+            return next((Cause(*flow.rules[reason]) for reason in reasons if reason in flow.rules), None)
+        if is_failure or (health is Health.REFUSED and "unauthenticated" not in flow.figures.reasons):
+            return next(filter(None, (self.rule_behind(flow, reason) for reason in reasons)), None)
+        return self._find_intention(flow, denies=health in (Health.DENIED, Health.FORBIDDEN))
 
-    def find_rule(self, flow: Flow, health: Health) -> Cause | None:
-        """Returns the intention or config entry that explains the health in the present catalog."""
+    def rule_behind(self, flow: Flow, reason: str) -> Cause | None:
+        """Returns the intention or config entry of this catalog that can cause one of RULED_REASONS."""
+        if reason == DENIED:
+            return self._find_intention(flow, denies=True)
+        kind = ServiceFaults.KIND if reason == FAULT else ServiceRateLimits.KIND
+        return self._find_entry(kind, flow.arrivals[0][0])
+
+    def _find_intention(self, flow: Flow, *, denies: bool) -> Cause | None:
         service = flow.arrivals[0][0]
-        reasons = flow.figures.reasons
-        if health in (Health.FAILING, Health.DEGRADED):
-            return self._find_entry(ServiceFaults.KIND, service) if FAULT in reasons else None
-        if health is Health.REFUSED and "unauthenticated" not in reasons:
-            return self._find_entry(ServiceRateLimits.KIND, service) if RATE_LIMITED in reasons else None
         if not intentions_apply(self._state, flow.source, service):
             return None
         action, row, _ = self._rules.decide(self._state, flow.source, service)
-        if action == ("allow" if health in (Health.DENIED, Health.FORBIDDEN) else "deny"):
+        if action == ("allow" if denies else "deny"):
             return None  # the current intention was not the one in force during these calls
         if row is None:
             return Cause("default", f"default {action}", service, action)
@@ -147,16 +155,6 @@ class HealthEvaluator:
             if ran and (not sources or source in sources):
                 return Cause("experiment", row.name, service)
         return None
-
-
-def with_causes(state: State, rules: CatalogCache, flow: Flow) -> Flow:
-    """Returns the flow for the history, with the `dead_ends` and the `rule` that explain it now."""
-    if not flow.figures.reasons:
-        return flow
-    health = health_of(flow.figures)
-    judge = HealthEvaluator(state, rules, FailedChecks(state, {}))
-    rule = judge.find_rule(flow, health) if health < Health.OK else None
-    return flow._replace(dead_ends=judge.dead_ends(flow), rule=tuple(rule or ()))
 
 
 def intentions_apply(state: State, source: str, service: str) -> bool:

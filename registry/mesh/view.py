@@ -102,8 +102,11 @@ def _no_proxy_reason(state: State, service: str, instance: str, reads: Callable[
     if any(get_config(state, kind, service) for kind in GATEWAY_KINDS):
         return f"gateway {name} has no {replica}; start one with `weft gateway`"
     which = f"instance {instance[:128]!r} of service" if instance else "service"
-    is_plain = not instance and any(reads(row.node) for row in state[SERVICES_BY_NAME].prefix((service,)))
-    or_link = ", or list it in a terminating-gateway entry" if is_plain else ""
+    if not any(
+        instance in ("", row.id) and reads(row.node) for row in state[SERVICES_BY_NAME].prefix((service,))
+    ):
+        return f"{which} {name} is not registered, or the token may not read its node"
+    or_link = "" if instance else ", or list it in a terminating-gateway entry"
     return f"{which} {name} has no sidecar; register it with Connect.SidecarService{or_link}"
 
 

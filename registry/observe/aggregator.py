@@ -21,14 +21,13 @@ from ..catalog.state import State
 from ..cluster.forward import LeaderClient
 from ..identity.server_proof import ServerProof
 from ..measurements.coverage import Coverage
-from ..measurements.flows import Flow
 from ..measurements.gauges import Sample
 from ..measurements.graph import routed_service, service_and_subset
 from ..measurements.lateness import Gap, Gaps, ReportDates
 from ..measurements.meter import Meter
+from ..measurements.past_rules import PastRules
 from ..measurements.reporter import CatalogCache, Report
 from ..measurements.tally import INSTANCE, METHOD, Edge, Part, Tally
-from ..measurements.verdict import with_causes
 from ..measurements.window import SPAN_S, Batch, Window
 from ..measurements.wire import (
     NOT_ALLOWED,
@@ -127,6 +126,7 @@ class Aggregator:
         lag_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
         self.rules = CatalogCache(default_allow)
+        self._past_rules = PastRules(default_allow)
         self.meters: tuple[Meter, ...] = ()  # separate counters for canaries, whose steps outlast the window
         self.on_own: Listener = lambda _: None  # gets the calls that this server's sidecars report
         self.on_any: Listener = lambda _: None  # also gets those that followers forward
@@ -150,7 +150,7 @@ class Aggregator:
         self.leads = leads
         self._started_s = self._active_s = self._now()
         self.complete_since_s = self._started_s + RECONNECT_S  # all sidecars report from this time on
-        self.store = TrafficStore(self._started_s, self._with_causes)
+        self.store = TrafficStore(self._started_s, self._past_rules.with_causes)
         self._reconnected_s = self.complete_since_s
         self._gaps = Gaps()
         self._dates = ReportDates()
@@ -191,9 +191,6 @@ class Aggregator:
     def reconnected_s(self) -> float:
         """When all sidecars had found this leader."""
         return max(self._started_s, min(self._reconnected_s, self.complete_since_s))
-
-    def _with_causes(self, flow: Flow) -> Flow:
-        return with_causes(self._view(), self.rules, flow)
 
     @property
     def window(self) -> Window[Edge]:
@@ -366,6 +363,7 @@ class Aggregator:
         self.store.expire(now)
         self._answers.expire(now)
         self._dates.expire(now)
+        self._past_rules.observe(now, self._view())
         self.rules.method_callers.expire(now)
         self._connected = {name: at for name, at in self._connected.items() if now - at < SPAN_S}
         if self._to_leader is not None and not self.leads:

@@ -57,7 +57,7 @@ class CachedTraffic:
 class TrafficStore:
     """Holds recent reports and the hour's history. Times are monotonic seconds.
 
-    `with_causes` adds to a flow what the catalog says of it now, because that may differ when it is read.
+    `with_causes` adds to a flow the rules behind it, because they may have changed when it is read.
     """
 
     def __init__(self, now_s: float, with_causes: Callable[[Flow], Flow]) -> None:
@@ -110,7 +110,12 @@ class TrafficStore:
         yield from self._onsets[0].record(step.flows, step.since_s, began)
         yield from self._onsets[1].record(step.instances, step.since_s, began, step.ejected)
         yield from self._usual_latency.record(step.flows, until_s)
-        step = replace(step, flows=[self._with_causes(flow) for flow in step.flows])
+        explained = []
+        for flow in step.flows:
+            explained.append(self._with_causes(flow))
+            if flow.figures.reasons:
+                yield
+        step = replace(step, flows=explained)
         yield from self.history.record(self._with_onsets(step, began))
         span = step.since_s, until_s
         yield from self.last_calls.record(self.window.batches(*span), self.parts.batches(*span), until_s)

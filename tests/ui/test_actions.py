@@ -146,6 +146,8 @@ def test_editor_follows_the_undo_of_a_watch(tab, shop, enter):
     expect(tab.locator("#toasts")).to_contain_text("its watch may still undo it")
     expect(tab.locator("#page .notice")).to_contain_text("was undone by its watch")
     expect(editor).to_have_value(before)
+    tab.get_by_role("table", name="History").get_by_role("button").first.click()
+    expect(tab.get_by_role("dialog")).to_contain_text("which its watch undid for doing harm")
     assert_accessible(tab)
     all_get(shop, "web", "catalog", 200)
 
@@ -170,6 +172,18 @@ def test_deleted_entry_keeps_its_history_and_only_a_possible_undo_is_offered(tab
     submit(tab, "Undo")
     expect(tab.get_by_label("Entry as HCL or JSON")).to_have_value(re.compile("last"))
     all_get(shop, "orders", "payments", 200)
+
+
+def test_deletion_that_must_fail_is_not_offered(tab, shop, enter):
+    splits = [{"Weight": 100, "ServiceSubset": "v1"}]
+    shop.api("PUT", "config", {"Kind": "service-splitter", "Name": "orders", "Splits": splits})
+    enter("config?kind=service-resolver&name=orders")
+    expect(tab.locator("main")).to_contain_text("It cannot be deleted")
+    expect(button(tab, "Delete")).to_have_count(0)
+    shop.api("DELETE", "config/service-splitter/orders")
+    visit(tab, shop.ui + f"access?id={shop.api('GET', 'acl/token/self')['AccessorID']}")
+    expect(tab.locator("main")).to_contain_text("It cannot be deleted")
+    expect(button(tab, "Delete")).to_have_count(0)
 
 
 def test_matrix_names_the_folder_and_a_cell_opens_as_it_decides(tab, shop, enter):

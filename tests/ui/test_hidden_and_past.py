@@ -12,7 +12,7 @@ from playwright.sync_api import expect
 
 from tests.registry.api.mesh.reporting import by, told
 from tests.support.waiting import eventually
-from tests.ui.browser import assert_accessible, button, sign_in, visit
+from tests.ui.browser import assert_accessible, button, sign_in, submit, visit
 from tests.ui.shop import CALLS
 from weft.pb.mesh.v1.mesh_pb2_grpc import MeshStub
 from weft.pb.mesh.v1.observe_pb2 import Observation
@@ -90,6 +90,9 @@ def test_owner_sees_the_failing_calls_of_hidden_callers(tab, shop, enter):
     expect(tab.get_by_label("Details")).to_contain_text("experiment outage-drill")
     box(tab, re.compile(r"^\(hidden upstreams\):")).click()
     expect(tab.get_by_label("Details")).to_contain_text("all services that the token may not read")
+    visit(tab, shop.ui + "mesh?select=payments&table=true")
+    expect(tab.get_by_label("Details")).to_contain_text("The selected service or edge is not in this picture")
+    expect(tab.get_by_role("row", name="orders → (hidden upstreams)")).to_contain_text("not visible")
 
 
 def test_misspelt_service_has_no_page_and_no_experiment(tab, enter):
@@ -120,6 +123,7 @@ def test_link_to_the_past_tells_the_same_story_after_the_repair(tab, shop, enter
     details = tab.get_by_label("Details")
     expect(details).to_contain_text("calls were denied; intention orders => shipping denies")
     expect(tab.locator(".graph")).not_to_contain_text("healthy")
+    expect(tab.get_by_role("img", name=re.compile("^Refused: at most"))).to_be_visible()
     details.get_by_role("link", name="Show only its neighbours").click()
     expect(tab).to_have_url(
         re.compile(f"(?=.*focus=shipping)(?=.*select=shipping)(?=.*at={at})(?=.*window=10s)")
@@ -129,6 +133,10 @@ def test_link_to_the_past_tells_the_same_story_after_the_repair(tab, shop, enter
     expect(stat(tab, "Healthy instances now")).to_be_visible()
     expect(tab.locator("#moment")).to_contain_text(re.compile(r"This page shows \d\d:\d\d:\d\d\."))
     assert_accessible(tab)
+    tab.get_by_role("button", name=re.compile(r"^intention orders → shipping, as of change \d+")).click()
+    change = tab.get_by_role("dialog").get_by_role("row", name="Sources.orders.Action")
+    expect(change).to_contain_text('"allow""deny"')
+    submit(tab, "Close")
     tab.get_by_role("link", name="Routing").click()
     expect(tab.locator("#moment")).to_contain_text("This page shows the present, not")
     tab.locator("#menu").get_by_role("link", name="Services").click()

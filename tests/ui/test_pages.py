@@ -173,6 +173,7 @@ def test_chart_shows_data_gaps_and_slider_announces_each_step(tab, dev, ui):
         50: good,
     }
     history = {"StepSeconds": 10, "Points": [it | {"Time": moment(at)} for at, it in steps.items()]}
+    history["Marks"] = [{"Time": moment(at), "Kind": "change", "Text": "a change"} for at in (10, 40)]
     graph = dev.ok("GET", "/v1/mesh/graph?service=a") | {
         "HistorySince": moment(0),
         "HistoryUntil": moment(60),
@@ -181,6 +182,8 @@ def test_chart_shows_data_gaps_and_slider_announces_each_step(tab, dev, ui):
     tab.route("**/v1/mesh/graph*", lambda route: route.fulfill(json=graph))
     visit(tab, ui + "service?name=a")
     expect(tab.get_by_text("in the last 60 s; reports are missing for shaded times")).to_be_visible()
+    tab.evaluate("new Promise((drawn) => requestAnimationFrame(() => requestAnimationFrame(drawn)))")
+    assert tab.get_by_role("group", name="Events").get_by_role("button").count() == 2, "before the next poll"
     failures = tab.get_by_role("img", name="Failures: at most 40%")
     spans = "(shapes) => shapes.map((it) => [it.getBBox().x, it.getBBox().width])"
     assert failures.locator(".gap").evaluate_all(spans) == [[20, 20]]

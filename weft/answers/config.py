@@ -281,6 +281,7 @@ class Change(TypedDict):
     Watch: ChangeWatch | None
     MayUndo: NotRequired[Annotated[bool, "Whether the token may undo it."]]
     UndoRefusal: NotRequired[Annotated[str, "Why an undo would fail or change nothing, despite `MayUndo`."]]
+    UndoPlan: NotRequired[Annotated[Forecast, "With `plan`, what an undo would do."]]
 
 
 INLINE = (

@@ -71,6 +71,7 @@ class Coverage(TypedDict):
 
 class IntentionPreview(Coverage):
     Summary: str
+    Warnings: Annotated[list[str], "The denies and guards that the change would remove."]
     WouldDeny: Annotated[int, "Calls."]
     WouldAllow: Annotated[int, "Calls."]
     Undecided: Annotated[int, "Calls that are left to permissions."]

@@ -43,6 +43,7 @@ class Window(Coverage):
     Window: Duration
     Live: Annotated[bool, "The window ends now."]
     Measured: Annotated[bool, "The leader has most reports of the window, so what has no calls was idle."]
+    Incomplete: Annotated[bool, "Reports of the window may be missing, as after a server stood still."]
     HistorySince: Annotated[Time | None, "The range for `at`."]
     HistoryUntil: Annotated[Time | None, "The range for `at`."]
     ReportSeconds: Annotated[float, "How often the sidecars report."]
@@ -86,6 +87,7 @@ class DecidingRule(TypedDict):
     Source: str
     Destination: str
     Action: str
+    Change: NotRequired[Annotated[int, "For a past time, the change that had last written its entry."]]
 
 
 class Verdict(TypedDict):

@@ -13,6 +13,7 @@ from weft.answers.traffic import Experiment, Graph, Stopped
 from weft.kernel.errors import WeftError
 from weft.kernel.grpc_status import STATUSES
 from weft.protocol.stop_conditions import QUIET_SPAN_S, REQUESTS_MIN
+from weft.protocol.warning_header import WARNINGS
 
 from ..client import name_completion
 from ..client.api import ApiClient, api_options
@@ -118,7 +119,8 @@ def start(
         "Fault": _build_fault(**params),
     }
     experiment: Experiment = api.write("PUT", EXPERIMENT, body=body)
-    warn_unknown_services(api, service, *params["sources"], *services_in_conditions(conditions))
+    unchecked = None if WARNINGS in api.response_headers else service  # the server names an unknown one
+    warn_unknown_services(api, unchecked, *params["sources"], *services_in_conditions(conditions))
     note_blind_conditions(api, service, conditions, f"the experiment ends if that lasts {QUIET_SPAN_S} s")
     text = f"Started the experiment {experiment['Name']} on {service}. It ends at {experiment['EndsAt']}."
     hint = f"Stop it with: weft chaos stop {experiment['Name']}{api.cluster_flag}"

@@ -2,6 +2,8 @@
 
 from functools import partial
 
+from weft.pb.catalog.v1.command_pb2 import Command
+
 from ...catalog.acl_rules import Mode
 from ...catalog.apply import dry_run
 from ...catalog.command import Builder
@@ -75,6 +77,17 @@ def has_configured_token(call: Call) -> bool:
     return bool(require_acls(call).management) or any(meta.get(TOKEN_META) for meta in servers)
 
 
+def require_manager_after(call: Call, command: Command) -> None:
+    """Raises Conflict if the command would leave no stored way to manage the cluster."""
+    before = latest_state(call)
+    now_ms = call.parts.writer.now_ms()
+    if loses_last_manager(before, dry_run(before, command), now_ms, call.caller.accessor_id):
+        raise Conflict(
+            "this could leave nobody who can manage the cluster; first create a management token that "
+            "does not expire: weft acl token create --policy global-management"
+        )
+
+
 async def _propose_keeping_manager(call: Call, build: Builder) -> Result:
     """Proposes a change. Raises Conflict if it would remove the last way to manage the cluster."""
     writer = call.parts.writer
@@ -82,10 +95,5 @@ async def _propose_keeping_manager(call: Call, build: Builder) -> Result:
         return await writer.propose(build)
     async with require_acls(call).change_lock:
         command = writer.build_command(build)
-        before = latest_state(call)
-        if loses_last_manager(before, dry_run(before, command), writer.now_ms(), call.caller.accessor_id):
-            raise Conflict(
-                "this could leave nobody who can manage the cluster; first create a management token that "
-                "does not expire: weft acl token create --policy global-management"
-            )
+        require_manager_after(call, command)
         return await writer.propose_stamped(command)

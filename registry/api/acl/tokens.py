@@ -259,7 +259,7 @@ async def update(call: Call, body: bodies.TokenBody) -> Reply:
         auth_method=old.auth_method,
     )
     if GLOBAL_MANAGEMENT_ID in old.grants.policies and GLOBAL_MANAGEMENT_ID not in row.grants.policies:
-        _reject_if_configured(call, accessor)
+        reject_if_configured(call, accessor)
     mode = Mode.ANY if accessor == ANONYMOUS_ACCESSOR else Mode.UPDATE
     await store(call, row, mode)
     return call.json(_render_token(call, accessor, _visible_secret(call, old)))
@@ -297,7 +297,7 @@ async def delete(call: Call) -> Reply:
     accessor = call.require_name("Missing token AccessorID")
     if accessor == ANONYMOUS_ACCESSOR:
         raise BadRequest("Delete operation not permitted on the anonymous token")
-    _reject_if_configured(call, accessor)
+    reject_if_configured(call, accessor)
     revokes = _CREDENTIALS.of(call.query) == "revoke"
     state = latest_state(call)
     shared = get_imported(state, TOKEN, accessor)
@@ -320,7 +320,7 @@ async def delete(call: Call) -> Reply:
     return call.json(True, {**headers, **warning_header([lost] if lost else [])})
 
 
-def _reject_if_configured(call: Call, accessor: str) -> None:
+def reject_if_configured(call: Call, accessor: str) -> None:
     """Raises Conflict for the token in the servers' file. It has all rights, whatever its row says."""
     management = require_acls(call).management
     if management and management.accessor_id == accessor:

@@ -11,9 +11,11 @@ from weft.formats import hcl_writer
 from weft.host.assets import asset_folder
 
 from ...acl.access import Access
+from ...catalog.cross_table.entry_sets import Write
 from ...catalog.cross_table.entry_versions import encode_version, stored_keys
 from ...catalog.state import State
 from ...catalog.tables.changes import HISTORY_HEAD, owner_of
+from ...changes.plan import build_plan
 from ...config_entries.kinds import KINDS
 from ...config_entries.schema import fields_of
 from ...discovery_chain.chain import EntryKey
@@ -28,10 +30,11 @@ from ..http.handling import Call
 from ..http.operation import INTERNAL, Rights
 from ..http.permission import IN_HANDLER, PER_ROW
 from ..http.respond import Reply
-from .proposal import HCL_BYTES_MAX
+from .proposal import HCL_BYTES_MAX, redact_refusal
 
 ROUTES = Routes("config")
 _OWNER = parameters.text("owner", "Only the entries of this owner.")
+_DELETION = parameters.flag("deletion", "Add `DeleteRefusal`: why the entry cannot be deleted, if so.")
 
 
 @ROUTES.add("GET /v1/mesh/entries", PER_ROW, list[EntryJson], SEES_READABLE, _OWNER)
@@ -75,6 +78,7 @@ def _to_file_form(body: bytes) -> Json:
     Json,
     Rights("those of a read"),
     KIND_AND_NAME,
+    _DELETION,
     INTERNAL,
 )
 async def get_editor_text(call: Call) -> Reply:
@@ -100,4 +104,14 @@ async def get_editor_text(call: Call) -> Reply:
             hcl_writer.dumps(entry) if is_small else orjson.dumps(entry, option=orjson.OPT_INDENT_2).decode()
         )
     owner = owner_of(state, (kind, name))
-    return call.json({"Text": source, "Owner": owner, "Since": state[HISTORY_HEAD].last})
+    shown: dict[str, Any] = {"Text": source, "Owner": owner, "Since": state[HISTORY_HEAD].last}
+    if name and _DELETION.of(call.query):
+        require_access(call.caller, kind, name, Access.WRITE)
+        shown["DeleteRefusal"] = await _delete_refusal(call, state, (kind, name))
+    return call.json(shown)
+
+
+async def _delete_refusal(call: Call, state: State, key: EntryKey) -> str:
+    # Like an undo, a deletion skips the rules for new input.
+    plan = await compute_in_slices(build_plan(state, [Write(key)], is_undo=True))
+    return str(redact_refusal(call, plan.refusals[0]).error) if plan.refusals else ""

@@ -84,14 +84,15 @@ async def measure_impact(call: Call, plan: Plan) -> tuple[RecentTraffic, Impact]
     return recent, impact
 
 
-async def forecast(call: Call, plan: Plan, proposal: Proposal) -> config.Forecast:
+async def forecast(call: Call, plan: Plan, proposal: Proposal | None) -> config.Forecast:
+    """An undo has no `proposal`."""
     if not plan.revisions:
         return {"Warnings": [], "Traffic": [], "Notes": []}
     recent, reach = await measure_impact(call, plan)
     others = await xds_proxies(call)
     states = States(plan.before, plan.after)
     access = await plan_findings(call, plan, recent.hour)
-    warnings = await overwrite_risks(call, plan, proposal)
+    warnings = await overwrite_risks(call, plan, proposal) if proposal else []
     warnings += await edit_risks(call, plan, access, await unmeasured_services(call, reach.scope))
     warnings += [{"Text": text} for text in format_findings(access, Level.STRICTER)]
     warnings += await compute_in_slices(_collect_warnings(call, plan, reach, recent))

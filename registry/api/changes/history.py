@@ -15,6 +15,7 @@ from ...acl.authorizer import Authorizer
 from ...acl.caller import PermissionDenied
 from ...catalog.cross_table.entry_sets import apply_entries
 from ...catalog.state import State
+from ...catalog.tables.change_watches import CHANGE_WATCHES, Outcome
 from ...catalog.tables.changes import CHANGES, REVISIONS, Change, Revision
 from ...changes.plan import Plan
 from ...errors import CommandRefused, Conflict
@@ -36,6 +37,7 @@ from ..http.query import Query
 from ..http.respond import Reply
 from ..http.route import at_leader
 from . import views
+from .forecast import forecast
 from .proposal import redact_refusal
 from .way_back import require_destination
 
@@ -44,6 +46,7 @@ LIMIT_DEFAULT = 100
 _LIMIT = Parameter("limit", f"The most changes to list, {LIMIT_DEFAULT} by default.", int, Query.text)
 _NUMBER = Parameter("number", "The change's `Number`.", int, Query.text)
 _BRIEF = parameters.flag("brief", "Leave out the diff.")
+_PLAN = parameters.flag("plan", "Add `UndoPlan`.")
 _UndoConflict = Annotated[
     Text,
     "An entry has changed since, the old entries are no longer valid, or their destination cannot serve.",
@@ -103,6 +106,7 @@ def _readable_revisions(call: Call, state: State, number: int) -> Steps[list[Rev
     SEES_READABLE,
     _NUMBER,
     _BRIEF,
+    _PLAN,
     NOT_FOUND,
     at_leader,
 )
@@ -116,17 +120,31 @@ async def get_change(call: Call) -> Reply:
     if not _BRIEF.of(call.query):
         shown["Entries"] = await compute_in_slices(views.render_diffs(revisions))
         shown["MayUndo"] = await compute_in_slices(_may_undo(call.caller.may, state, change))
-        if shown["MayUndo"] and (why := await _undo_refusal(call, state, change)):
-            shown["UndoRefusal"] = why
+        if shown["MayUndo"]:
+            await _describe_undo(call, state, change, shown)
     return call.json(shown)
 
 
-async def _undo_refusal(call: Call, state: State, change: Change) -> str:
+async def _describe_undo(call: Call, state: State, change: Change, shown: answers.Change) -> None:
     try:
         plan = await _plan_undo(call, state, change)
     except (CommandRefused, PermissionDenied) as refusal:
-        return str(refusal)
-    return "" if plan.revisions else "there is nothing left to restore"
+        shown["UndoRefusal"] = str(refusal)
+        return
+    if not plan.revisions:
+        shown["UndoRefusal"] = "there is nothing left to restore"
+    elif _PLAN.of(call.query):
+        expected = await forecast(call, plan, None)
+        expected["Warnings"][:0] = ({"Text": text} for text in _harm_warnings(state, change))
+        shown["UndoPlan"] = expected
+
+
+def _harm_warnings(state: State, change: Change) -> list[str]:
+    """Warns if `change` is a watch's undo, whose own undo brings the harm back."""
+    watch = state[CHANGE_WATCHES].get((change.undoes,))
+    if watch is None or watch.verdict.outcome != Outcome.UNDONE:
+        return []
+    return [f"this brings back change {change.undoes}, which its watch undid for doing harm"]
 
 
 async def _plan_undo(call: Call, state: State, change: Change) -> Plan:
@@ -175,7 +193,8 @@ async def undo(call: Call, body: Annotated[UndoOptions, MAY_BE_EMPTY]) -> Reply:
         done = await call.parts.writer.propose(partial(apply_entries, body=command))
         number = int(done.value or 0)
     kept = [views.render_entry(revision) for revision in revisions if is_irreversible(state, revision)]
-    return call.json(answers.Undone(Number=number, Kept=kept), await warnings.plan_warnings(call, plan))
+    header = await warnings.plan_warnings(call, plan, _harm_warnings(state, change) if number else [])
+    return call.json(answers.Undone(Number=number, Kept=kept), header)
 
 
 def _may_undo(rights: Authorizer, state: State, change: Change) -> Steps[bool]:

@@ -1,5 +1,7 @@
 """Reports whether a chaos experiment has injected any faults and, if it has not, the likely reason."""
 
+from functools import partial
+
 from weft.protocol.features import METHOD_REPORTS
 
 from ...catalog.tables.experiments import Experiment, decode_fault
@@ -9,11 +11,17 @@ from ...changes.methods.warnings import explain_unmatched
 from ...mesh.gateways.egress_links import find_egress_link
 from ...observe.traffic import compute_in_slices
 from ..changes.methods import visible_evidence
+from ..http import can_read
 from ..http.handling import Call
+from .known_services import is_in_catalog, similar_service
 
 
 async def start_warnings(call: Call, row: Experiment) -> list[str]:
     state = call.parts.log.view()
+    if not is_in_catalog(state, row.service):  # no error, because the service may register later
+        similar = similar_service(state, partial(can_read.mesh_service, call.caller.may), row.service)
+        hint = f"; did you mean {similar}?" if similar else ""
+        return [f"no service {row.service} is registered{hint}"]
     text = await _unmatched_path(visible_evidence(call, state, state), row)
     return [text] if text else []
 

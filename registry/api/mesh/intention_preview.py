@@ -83,11 +83,11 @@ async def preview(call: Call) -> Reply:
     if not call.caller.may.allows_all("service", Access.READ):
         coverage["Notes"].append("This counts only the services that the token may read.")
     access = await visible_findings(call, States(state, after), [(SERVICE_INTENTIONS, change.destination)])
-    coverage["Notes"][:0] = (f"Warning: {text}." for text in format_findings(access, Level.WARNING))
     coverage["Notes"] += BLIND_NOTES
     shown: answers.IntentionPreview = {
         **coverage,
         "Summary": summary(visible) + f" {NO_CUTS}." * stay,
+        "Warnings": list(format_findings(access, Level.WARNING)),
         "WouldDeny": _count_requests(visible, "deny"),
         "WouldAllow": _count_requests(visible, "allow"),
         "Undecided": _count_requests(visible, "permissions"),

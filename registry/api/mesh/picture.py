@@ -181,7 +181,7 @@ def _render_arrow(
     flows = [flow for edge in edges.values() for flow in edge.flows]
     rendered = render_edge(view, ends, ShownEdge(flows, worst.health))
     if ends != pair:
-        rendered["Why"] = f"{pair[0]} to {pair[1]}: {rendered['Why']}"
+        rendered["Why"] = f"{pair[0]} to {pair[1]}: {render_edge(view, pair, worst)['Why']}"
     return {
         **rendered,
         "Path": curve.path,

@@ -32,7 +32,6 @@ from ..http.route import at_leader
 from .common_parameters import AT, SEES_EDGES, SERVICE, WINDOW
 from .known_services import is_known_service, similar_service
 from .service_states import (
-    MISSING_REPORTS,
     ServiceState,
     count_by_state,
     evaluate_health,
@@ -41,6 +40,7 @@ from .service_states import (
     render_failures,
 )
 from .traffic_view import TrafficView, cached_reply, require_readable
+from .verdicts import MISSING_REPORTS, render_verdict
 
 ROUTES = Routes("traffic")
 _SOURCE = parameters.text("source", "Count only this service's sidecars in `CallerStates`.")
@@ -91,7 +91,7 @@ def _build_response(view: TrafficView) -> Steps[answers.ServiceTraffic]:
         **coverage,
         "Name": name,
         "Known": is_known,
-        "Similar": "" if is_known else similar_service(view, name),
+        "Similar": "" if is_known else similar_service(view.state, view.may_read, name),
         "State": state.health.label,
         "Why": state.reason(view),
         **render_failures(view, (state,)),
@@ -133,7 +133,7 @@ def _instance_rows(
         health, reason = _instance_health(
             flow.figures, status if view.is_live else "", count_by_state(states) or {}
         )
-        if health is Health.IDLE and view.without_calls is Health.UNKNOWN:
+        if (view.without_calls if health is Health.IDLE else view.unless_missed(health)) is Health.UNKNOWN:
             health = Health.UNKNOWN
             reason = MISSING_REPORTS
         row: answers.InstanceTraffic = {
@@ -185,13 +185,13 @@ def _route_rows(
     rows = []
     for shown, edges in sorted(by_shown.items()):
         if (figures := to_figures(Tally.merge(tallies[edge] for edge in edges))) != NO_FIGURES:
-            worst = min((_route_flow(edge, tallies[edge]) for edge in edges), key=view.judge.health)
-            health = view.judge.health(worst)
+            flows = sorted((_route_flow(edge, tallies[edge]) for edge in edges), key=view.judge.health)
+            health = view.judge.health(flows[0])
             row: answers.RouteTraffic = {
                 "Source": shown.source,
                 "Route": shown.route,
                 "Target": shown.target,
-                "Why": view.render_health(worst, health)["Why"],
+                "Why": render_verdict(view, flows, figures, health)["Why"],
                 "State": health.label,
                 **view.rates(figures),
             }

@@ -21,9 +21,9 @@ from ...mesh.gateways.egress_links import find_egress_link
 from ...rollouts.judge.culprits import does_worse, failing_operations
 from ..http import can_read
 from .traffic_view import TrafficView
+from .verdicts import MISSING_REPORTS, render_verdict
 
 SICK_INSTANCES_MAX = 20  # a response lists at most this many failing instances per service
-MISSING_REPORTS = "reports are missing for this time"
 
 
 @dataclass(slots=True)
@@ -74,7 +74,11 @@ class ServiceState:
         )
 
     def _explain_flow(self, view: TrafficView, flow: Flow) -> str:
-        return f"from {view.shown_caller(flow.source)}: {view.render_health(flow, self.health)['Why']}"
+        caller = view.shown_caller(flow.source)
+        others = (other for other in self.inbound if other is not flow)
+        flows = [flow, *(other for other in others if view.shown_caller(other.source) == caller)]
+        verdict = render_verdict(view, flows, view.traffic.total(flows), self.health)
+        return f"from {caller}: {verdict['Why']}"
 
     def _explain_checks(self) -> str:
         facts = []
@@ -179,7 +183,7 @@ def evaluate_health(
         caller = services.get(flow.source)
         called = services.get(flow.destination)
         if caller:
-            caller.health = min(caller.health, Health.OK)
+            caller.health = min(caller.health, view.unless_missed(Health.OK))
         if caller or called:
             health = calls[flow.source, flow.destination] = view.health(flow)
             yield

@@ -8,6 +8,7 @@ from weft.answers import traffic as answers
 from ...measurements.flows import Flow, Pair
 from ...measurements.verdict import Health
 from .traffic_view import TrafficView
+from .verdicts import render_verdict
 
 
 class ShownEdge(NamedTuple):
@@ -30,10 +31,11 @@ def shown_edges(
 
 
 def render_edge(view: TrafficView, pair: Pair, edge: ShownEdge) -> answers.Edge:
+    total = view.traffic.total(edge.flows)
     return {
         "Source": pair[0],
         "Destination": pair[1],
-        **view.rates(view.traffic.total(edge.flows)),
-        **view.render_health(edge.flows[0], edge.health),
+        **view.rates(total),
+        **render_verdict(view, edge.flows, total, edge.health),
         "Forbidden": sum(map(view.forbidden, edge.flows)),
     }

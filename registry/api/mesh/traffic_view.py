@@ -28,7 +28,7 @@ from ...measurements.lateness import Gap
 from ...measurements.origin import failure_origins
 from ...measurements.reasons import OVERLOADED
 from ...measurements.report_interval import period_s
-from ...measurements.verdict import Cause, Health, HealthEvaluator, explain_health
+from ...measurements.verdict import Health, HealthEvaluator
 from ...observe.aggregator import Aggregator
 from ...observe.traffic import CachedTraffic, compute_in_slices
 from ..http import can_read
@@ -46,6 +46,7 @@ ANSWERS_MAX = 64
 ANSWER_BYTES_MAX = 16 * 1024 * 1024
 
 _UNIX_DIGITS_MAX = 11
+_MID_SECOND_S = 0.5  # a time keeps its second on the way to the monotonic clock and back
 QUANTILES_NOTE = (
     "The history keeps no histograms: p99 is the highest p99 of any edge in any 10 s, "
     "and p50 is the geometric mean of their medians, weighted by calls."
@@ -54,20 +55,21 @@ PRESENT_NOTE = "The history keeps only calls. The registered instances and their
 
 
 class TrafficView:
-    """The traffic that one token may see. If `is_live` is true, the window ends now."""
+    """The traffic that one token may see. The window ends at `at_s`, or now if that is None."""
 
-    def __init__(self, call: Call, traffic: Traffic | None, wanted_s: float, is_live: bool) -> None:
+    def __init__(self, call: Call, traffic: Traffic | None, wanted_s: float, at_s: float | None) -> None:
         self.call = call
         self.state = call.parts.log.view()
         self._aggregator = call.parts.server.aggregator
         self._wanted_s = wanted_s
-        self.is_live = is_live
+        self.is_live = at_s is None
         self.is_known = traffic is not None
-        now = self._aggregator.now()
-        self.traffic = traffic or Traffic(now, now, STEP_S, LeftOut())
+        until_s = self._aggregator.now() if at_s is None else at_s
+        self.traffic = traffic or Traffic(until_s - wanted_s, until_s, wanted_s, LeftOut())
         span_ms = _unix_ms(call, self.traffic.since_s), _unix_ms(call, self.traffic.until_s)
         checks = FailedChecks(self.state, self.traffic.states)
-        self.judge = HealthEvaluator(self.state, self._aggregator.rules, checks, None if is_live else span_ms)
+        past_ms = None if self.is_live else span_ms
+        self.judge = HealthEvaluator(self.state, self._aggregator.rules, checks, past_ms)
         self.may_read = cache(partial(can_read.mesh_service, call.caller.may))
 
     def flows(self, service: str = "") -> list[Flow]:
@@ -93,7 +95,16 @@ class TrafficView:
 
     def health(self, flow: Flow) -> Health:
         health = self.judge.health(flow)
-        return min(health, Health.FORBIDDEN) if self.forbidden(flow) else health
+        return min(health, Health.FORBIDDEN) if self.forbidden(flow) else self.unless_missed(health)
+
+    def unless_missed(self, health: Health) -> Health:
+        """The few good calls that were reported during a gap say nothing of that time."""
+        return Health.UNKNOWN if health is Health.OK and self._is_in_past_gap else health
+
+    @cached_property
+    def _is_in_past_gap(self) -> bool:
+        gaps = self._aggregator.gaps(self.traffic.since_s, self.traffic.until_s)
+        return not self.is_live and 2 * sum(gap.until_s - gap.since_s for gap in gaps) > self.traffic.span_s
 
     @cached_property
     def without_calls(self) -> Health:
@@ -151,49 +162,17 @@ class TrafficView:
             "Shed": figures.reasons.get(OVERLOADED, 0),
         }
 
-    def render_health(self, flow: Flow, health: Health) -> answers.Verdict:
-        rule = self.judge.find_cause(flow, health)
-        is_allowed = rule is not None and rule.action == "allow"
-        if rule is not None and not self._may_read_rule(rule, flow):
-            rule = None
-        missing = filter(self.may_read, self.judge.dead_ends(flow))
-        details = [
-            f"{service} has no instance: its last one has left, or none has registered" for service in missing
-        ]
-        if self.judge.fails_checks(flow):
-            details.append("every instance fails the caller's health check")
-        target = flow.arrivals[0][0]
-        if health is Health.DENIED and target != flow.destination and self.may_read(target):
-            details.append(f"a route leads to {target}")
-        why = explain_health(
-            flow.figures, health, rule, is_allowed=is_allowed, forbidden=self.forbidden(flow)
-        )
-        return {
-            "State": health.label,
-            "Why": "; ".join((why, *details)),
-            "Rule": _render_rule(rule) if rule else None,
-        }
-
-    def _may_read_rule(self, rule: Cause, flow: Flow) -> bool:
-        """Whether the token may see the intention or other policy that decided a call. As in
-        `intentions/match`, the right to read a service's intentions covers matching wildcard intentions.
-        The intention of a hidden caller would tell who calls."""
-        may = self.call.caller.may
-        if rule.action and not self.may_read(flow.source):
-            return False
-        return self.may_read(rule.service) and (
-            not rule.action or may.allows_intention(rule.service, Access.READ)
-        )
-
     def coverage(self) -> answers.Window:
         steps = self._aggregator.store.history.steps
         call = self.call
-        is_summed = self.traffic.reports is None and self.traffic.span_s > STEP_S
+        gaps = self._aggregator.gaps(self.traffic.since_s, self.traffic.until_s)
+        is_summed = self.is_known and self.traffic.reports is None and self.traffic.span_s > STEP_S
         notes = self._span_note(), QUANTILES_NOTE if is_summed else "", "" if self.is_live else PRESENT_NOTE
         return {
             "Window": f"{self._wanted_s:g}s",
             "Live": self.is_live,
             "Measured": self.without_calls is Health.IDLE,
+            "Incomplete": self.traffic.left_out.lost > 0 or bool(gaps),
             "HistorySince": to_rfc3339(call, steps[0].since_s) if steps else None,
             "HistoryUntil": to_rfc3339(call, steps[-1].until_s) if steps else None,
             "ReportSeconds": period_s(self.state),
@@ -248,7 +227,10 @@ def render_coverage(call: Call, traffic: Traffic, *own_notes: str) -> Coverage:
         notes.append("This server is not the leader, so it sees only its own sidecars' calls.")
     if gaps := aggregator.gaps(traffic.since_s, traffic.until_s):
         times = f"{to_rfc3339(call, gaps[0].since_s)} and {to_rfc3339(call, gaps[-1].until_s)}"
-        notes.append(f"Calls between {times} may be missing, because a server stood still or was cut off.")
+        notes.append(
+            f"Calls between {times} may be missing, because a server stood still or was cut off. "
+            "So rates may be too low, and failures and whole services may not show."
+        )
     if lost:
         some = f"Up to {lost:,}" if reads_all else "Some"
         notes.append(f"{some} calls are left out, because reports were lost or the window was full.")
@@ -257,21 +239,13 @@ def render_coverage(call: Call, traffic: Traffic, *own_notes: str) -> Coverage:
             f"Up to {not_allowed:,} calls in the whole mesh are left out: "
             "sidecars report them, but the intentions forbid them."
         )
+    start_s = aggregator.collecting_since_s
+    since_s = start_s if traffic.since_s < start_s <= traffic.until_s else traffic.since_s
     return {
-        "Since": to_rfc3339(call, max(traffic.since_s, aggregator.collecting_since_s)),
+        "Since": to_rfc3339(call, since_s),
         "Until": to_rfc3339(call, traffic.until_s),
         "LeftOut": lost + not_allowed if reads_all else 0,
         "Notes": notes,
-    }
-
-
-def _render_rule(rule: Cause) -> answers.DecidingRule:
-    return {
-        "Kind": rule.kind,
-        "Name": rule.name,
-        "Source": rule.source,
-        "Destination": rule.destination if rule.action else rule.service,
-        "Action": rule.action,
     }
 
 
@@ -303,13 +277,13 @@ async def cached_reply(call: Call, document: Callable[[TrafficView], Steps[answe
     caller gets a response that was filtered for other rights."""
     if not call.caller.may.allows_any("service", Access.READ):
         raise call.caller.denied_error("service:read")
-    reading, wanted_s, is_live = await _load_traffic(call)
+    reading, wanted_s, at_s = await _load_traffic(call)
     key = cache_key(document.__module__, call.name, call.query, call.caller.may)
     answers = reading.answers
     async with reading.answering:
         cached: _CachedAnswer | None = answers.pop(key, None)
         if cached is None or not _is_valid(cached, reading, call.parts.log.view()):
-            view = TrafficView(call, reading.traffic, wanted_s, is_live)
+            view = TrafficView(call, reading.traffic, wanted_s, at_s)
             body = json_bytes(await compute_in_slices(document(view)), pretty=call.query.flag("pretty"))
             cached = _CachedAnswer(CompressibleBody(body), call.read_filter.has_filtered, view.state)
         answers[key] = cached
@@ -331,7 +305,7 @@ def _is_valid(cached: _CachedAnswer, reading: CachedTraffic, state: State) -> bo
     return has_same_rules and cached.state[EXPERIMENTS] is state[EXPERIMENTS]
 
 
-async def _load_traffic(call: Call) -> tuple[CachedTraffic, float, bool]:
+async def _load_traffic(call: Call) -> tuple[CachedTraffic, float, float | None]:
     aggregator = call.parts.server.aggregator
     at = AT.of(call.query)
     wanted_s = _parse_window_s(WINDOW.of(call.query), STEP_S if at else WINDOW_S)
@@ -340,10 +314,10 @@ async def _load_traffic(call: Call) -> tuple[CachedTraffic, float, bool]:
         wanted_s = math.ceil(wanted_s / STEP_S) * STEP_S
         # Responses round the start of a history interval down to whole seconds. Add 1 s, so that such a time,
         # sent back as `?at=`, falls inside its interval.
-        at_s = _parse_unix_s(at) + 1 - _clock_offset_s(call)
-        return await aggregator.store.query_past(now, at_s, wanted_s), wanted_s, False
+        at_s = max(HOUR_S, min(_parse_unix_s(at), 10**_UNIX_DIGITS_MAX)) - _clock_offset_s(call)
+        return await aggregator.store.query_past(now, at_s + 1, wanted_s), wanted_s, at_s + _MID_SECOND_S
     period = period_s(call.parts.log.view())
-    return await aggregator.recent_traffic(wanted_s, period, is_dated=True), wanted_s, True
+    return await aggregator.recent_traffic(wanted_s, period, is_dated=True), wanted_s, None
 
 
 def _parse_window_s(text: str, default_s: float) -> float:

@@ -131,6 +131,7 @@ ACL = (
     get("/v1/acl/holdings?subject=ada", "acl:read"),
     get("/v1/acl/holdings?accessor=<imported>", "acl:read"),
     get("/v1/acl/holdings?orphaned", "acl:read"),
+    get("/v1/internal/ui/acl-deletion?role=none", "acl:write"),
     get("/v1/impact/policy/<~-policy>", "acl:read"),
     put("/v1/acl/export/east?role=~-role", "acl:write"),
     delete("/v1/acl/export/east?role=~-role", "acl:write"),

@@ -92,7 +92,7 @@ def test_view_covers_one_instance_and_tracks_its_dependencies(world: MemoryCatal
     assert (found.instance_key, found.others) == (f"{KEY}-sidecar-proxy", (f"{KEY}-sidecar-proxy",))
     assert found.resources.keys() >= {"proxy", "intentions", "upstream/orders", f"target/{ORDERS}"}
     for service, instance in (("nobody", ""), ("web", "web-7")):
-        with pytest.raises(NotFound, match="has no sidecar"):
+        with pytest.raises(NotFound, match="is not registered"):
             shown(world, service, instance)
 
 

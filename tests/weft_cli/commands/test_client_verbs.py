@@ -175,7 +175,7 @@ def test_intention_commands_mention_l7_permissions_and_jwt_requirements(dev: Dev
     assert "removed the description 'harmless'" in warnings("create", "--replace", "a")
     assert "the ports are not checked" in warnings("update", "--deny", "--on-port", "admn", "a")
     preview = "/v1/mesh/intention-preview?source=b&destination=safe&action=delete"
-    assert "removes the deny of b => safe" in dev.ok("GET", preview)["Notes"][0]
+    assert "removes the deny of b => safe" in dev.ok("GET", preview)["Warnings"][0]
     lost, remaining = warnings("delete", "a").splitlines()
     assert lost == "warning: this removes the deny of a => safe for a → safe:admn"
     assert remaining.endswith("run: weft intention create --deny --replace a safe")

@@ -162,7 +162,7 @@ def test_json_format_gives_structured_explanation(weft: Weft) -> None:
 
 def test_unexplainable_request_fails_with_fix_hint(weft: Weft) -> None:
     assert "web has no upstream payments: add it to Proxy.Upstreams" in weft("web", "payments", code=1)
-    assert "has no sidecar; register it with Connect.SidecarService" in weft("nobody", "orders", code=1)
+    assert "service 'nobody' is not registered" in weft("nobody", "orders", code=1)
     assert "must be NAME=VALUE" in weft("web", "orders", "--header", "x", code=2)
     assert "the request is not valid HTTP" in weft("web", "orders", "--path", "x y", code=2)
 
@@ -216,7 +216,7 @@ def test_api_explanation_matches_cli(weft: Weft, dev: Dev, path: str) -> None:
     ("change", "status", "message"),
     [
         ({"Source": ""}, 400, "Source and Destination are required"),
-        ({"Source": "nobody"}, 404, "has no sidecar"),
+        ({"Source": "nobody"}, 404, "is not registered"),
         ({"Source": "web@east"}, 400, "no established peering east"),
         ({"Destination": "nobody"}, 400, "has no upstream nobody"),
         ({"Headers": {"a b": "c"}}, 400, "is not valid HTTP"),

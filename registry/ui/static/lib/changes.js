@@ -12,13 +12,12 @@ import { facts, notice, time, toast } from "./widgets.js";
 /** @typedef {{Path: string, Before: unknown, After: unknown}} Field */
 /** @typedef {{Kind: string, Name: string, Action: string, Fields?: Field[], Owner?: Omit<Field, "Path">}} Diff */
 /**
- * @typedef {object} Plan
- * @property {Diff[]} Entries
+ * @typedef {object} Forecast
  * @property {{Text: string}[]} Warnings
  * @property {{Text: string, Effect: string}[]} Traffic
  * @property {string[]} Notes
- * @property {number} Since
  */
+/** @typedef {Forecast & {Entries: Diff[], Since: number}} Plan */
 
 const ENTRIES_SHOWN = 50;
 
@@ -50,9 +49,11 @@ function diff(entries) {
 }
 
 /** @param {Plan} plan */
-export function planView({ Entries, Warnings, Traffic, Notes }) {
+export const planView = (plan) => [diff(plan.Entries), forecastView(plan)];
+
+/** @param {Forecast} forecast */
+function forecastView({ Warnings, Traffic, Notes }) {
   return [
-    diff(Entries),
     Warnings.map((warning) => notice("warn", warning.Text)),
     h("h3", {}, "Calls of the last hour"),
     Traffic.length
@@ -76,11 +77,11 @@ export function ownerNotice(owner) {
 }
 
 /**
- * Shows a change of the history, and offers its undo.
+ * Shows a change of the history, and offers its undo with a plan.
  * @param {number} number
  */
 export async function openChange(number) {
-  const change = await get(`mesh/change/${number}`);
+  const change = await get(`mesh/change/${number}`, { plan: true });
   const body = [
     facts([
       ["When", time(change.Time)],
@@ -90,6 +91,7 @@ export async function openChange(number) {
       ["Watch", change.Watch && [change.Watch.Outcome, change.Watch.Reason].filter(Boolean).join(": ")],
     ]),
     diff(change.Entries),
+    change.UndoPlan && [h("h3", {}, "If you undo it, without a watch"), forecastView(change.UndoPlan)],
     change.UndoRefusal && notice("info", `This change cannot be undone: ${change.UndoRefusal}.`),
   ];
   const title = `Change ${number}`;

@@ -7,7 +7,7 @@ import { markButtons } from "./marks.js";
 
 /** @import { Coverage } from "./traffic.js" */
 
-/** @typedef {"Requests" | "Errors" | "GivenUp" | "P99Ms" | "Open" | "Waiting" | "Ejections"} Figure */
+/** @typedef {"Requests" | "Errors" | "GivenUp" | "Refused" | "P99Ms" | "Open" | "Waiting" | "Ejections"} Figure */
 /** @typedef {Record<Figure, number> & {Time: string, Incomplete: boolean}} Point */
 /** @typedef {Point & {start: number, end: number, perSecond: number}} Step Times are Unix seconds. */
 /**
@@ -17,7 +17,7 @@ import { markButtons } from "./marks.js";
  * @property {(step: Step) => number | null} value Null if the step has no value.
  * @property {(value: number) => string} format
  * @property {number} scale The y-axis reaches at least this value, so that small values look small.
- * @property {boolean} [optional] Show the chart only if it has a value in a step without finished calls.
+ * @property {(step: Step) => boolean} [isNeeded] If given, the chart shows only if some step needs it.
  */
 
 const STEP_S = 10;
@@ -40,9 +40,31 @@ const SERIES = [
     format: percent,
     scale: 0.05,
   },
+  {
+    title: "Refused",
+    tone: "denied",
+    value: (step) => (step.Requests ? step.Refused / step.Requests : null),
+    format: percent,
+    scale: 0.05,
+    isNeeded: (step) => step.Refused > 0,
+  },
   { title: "p99", tone: "idle", value: (step) => step.P99Ms || null, format: millis, scale: 1 },
-  { title: "Open", tone: "info", value: (step) => step.Open, format: count, scale: 1, optional: true },
-  { title: "Waiting", tone: "warn", value: (step) => step.Waiting, format: count, scale: 1, optional: true },
+  {
+    title: "Open",
+    tone: "info",
+    value: (step) => step.Open,
+    format: count,
+    scale: 1,
+    isNeeded: (step) => !step.Requests && step.Open > 0,
+  },
+  {
+    title: "Waiting",
+    tone: "warn",
+    value: (step) => step.Waiting,
+    format: count,
+    scale: 1,
+    isNeeded: (step) => !step.Requests && step.Waiting > 0,
+  },
 ];
 
 /** @param {string | null} moment */
@@ -93,6 +115,8 @@ export function historyChart(pick) {
       markButton.style.left = markButton.dataset.left ?? "";
   }
 
+  new ResizeObserver(drawMarks).observe(events); // it has no width until the page shows it
+
   /** @param {number} [hovered] */
   function draw(hovered) {
     const at = hovered ?? Number(chosen || until);
@@ -100,9 +124,7 @@ export function historyChart(pick) {
       (candidate) => candidate.start <= at && at < candidate.end + Number(candidate.end >= until - 1),
     );
     const shown = steps ?? [];
-    const series = SERIES.filter(
-      (measure) => !measure.optional || shown.some((one) => !one.Requests && measure.value(one)),
-    );
+    const series = SERIES.filter(({ isNeeded }) => !isNeeded || shown.some(isNeeded));
     const values = series.map((measure) => reading(measure, step));
     const pointer = {
       onpointermove: (/** @type {MouseEvent} */ event) => draw(momentAt(event)),

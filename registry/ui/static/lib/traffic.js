@@ -2,9 +2,9 @@
 
 import { h } from "./dom.js";
 import { bytes, clock, count, millis, percent, rate, withLocalTimes } from "./format.js";
-import { present } from "./moment.js";
+import { moment, present } from "./moment.js";
 import { link } from "./router.js";
-import { badge, notice } from "./widgets.js";
+import { badge, button, notice } from "./widgets.js";
 
 /** @import { Column } from "./table.js" */
 /** @import { Tone } from "./widgets.js" */
@@ -30,7 +30,7 @@ import { badge, notice } from "./widgets.js";
  * @property {number} Ejections
  * @property {Record<string, number>} Reasons
  */
-/** @typedef {{Kind: string, Name: string, Source: string, Destination: string, Action: string}} Rule */
+/** @typedef {{Kind: string, Name: string, Source: string, Destination: string, Action: string, Change?: number}} Rule */
 /** @typedef {{State: string, Why: string}} Verdict */
 /** @typedef {Figures & Verdict & {Source: string, Destination: string, Rule: Rule | null, Forbidden: number}} Edge */
 /** @typedef {{Origin?: boolean, FailingOperation?: string, FailingSince?: string | null}} Onset */
@@ -39,7 +39,7 @@ import { badge, notice } from "./widgets.js";
 /** @typedef {Figures & Verdict & Onset & Census & {Name: string}} Service */
 /**
  * @typedef {Record<"Window" | "Since" | "Until", string> & Record<"HistorySince" | "HistoryUntil", string | null> &
- * {Notes: string[], Live: boolean, Measured: boolean}} Coverage
+ * {Notes: string[], Live: boolean, Measured: boolean, Incomplete: boolean}} Coverage
  */
 /** @typedef {Coverage & {Services: Service[], Edges: Edge[]}} Graph */
 
@@ -106,17 +106,20 @@ export const stateBadge = (subject) => badge(TONES[subject.State], subject.State
 
 /**
  * The server's notes about gaps in its figures.
- * @param {{Notes: string[]} | null} response
+ * @param {{Notes: string[], Incomplete?: boolean} | null} response
  */
 export const notes = (response) =>
   Boolean(response?.Notes.length) &&
   notice(
-    "info",
+    response?.Incomplete ? "warn" : "info",
     response?.Notes.map((note) => h("div", {}, withLocalTimes(note))),
   );
 
 /** @param {string} name Plaintext callers and hidden services have a name in brackets, and no page. */
 export const isService = (name) => !/^\((plaintext|hidden )/.test(name);
+
+/** @param {string} name */
+const isHidden = (name) => name.startsWith("(hidden ");
 
 /** @param {string} name */
 export const serviceLink = (name) => (isService(name) ? link("service", { name }, name) : name);
@@ -186,21 +189,27 @@ export function figurePairs(figures) {
 }
 
 /**
- * The rule behind an edge's state, as a link to its page.
+ * The rule behind an edge's state, as a link to its page. That page may differ from a past rule, so such a rule leads
+ * to the change that wrote it.
  * @param {Edge} edge
  */
 export function ruleLink({ Rule: rule, Source, Destination }) {
-  if (!rule) return null;
-  const title = `${rule.Kind} ${rule.Name.replace("=>", "→")}`;
+  if (!rule) return [Source, Destination].some(isHidden) && h("span", { class: "muted" }, "not visible");
+  const title =
+    rule.Kind === "default"
+      ? `default policy: ${rule.Action}`
+      : `${rule.Kind} ${rule.Name.replace("=>", "→")}`;
+  if (moment().at && rule.Kind !== "experiment") {
+    const number = rule.Change;
+    if (!number) return title;
+    const open = async () => (await import("./changes.js")).openChange(number);
+    return button(`${title}, as of change ${number}`, open, "link");
+  }
   switch (rule.Kind) {
     case "intention":
       return link("intentions", { source: rule.Source, destination: rule.Destination }, title);
     case "default":
-      return link(
-        "intentions",
-        { source: Source, destination: Destination },
-        `default policy: ${rule.Action}`,
-      );
+      return link("intentions", { source: Source, destination: Destination }, title);
     case "experiment":
       return link("service", { name: rule.Destination || Destination, tab: "experiments" }, title);
     default:

@@ -1,6 +1,6 @@
 /** Access control: a list of tokens, policies or roles, and with `?id=` one of them. */
 
-import { get, path, send } from "../lib/api.js";
+import { get, path, send, unless } from "../lib/api.js";
 import { announce } from "../lib/confirmations.js";
 import { dialog } from "../lib/dialog.js";
 import { h, redraw } from "../lib/dom.js";
@@ -74,9 +74,11 @@ async function showOne(page, kind, mayWrite) {
   const body = h("div", { class: "stack" });
   await page.poll(async () => {
     const row = await get(routeOf(kind, id));
+    const isDeletable = mayWrite && !row.Home && !isBuiltIn;
+    const refusal = isDeletable && (await deleteRefusal(kind, idOf(row)));
     const actions = mayWrite &&
       !row.Home && [
-        !isBuiltIn && button("Delete", () => remove(kind, id), "danger"),
+        isDeletable && !refusal && button("Delete", () => remove(kind, id), "danger"),
         !(isBuiltIn && kind === KINDS.policies) && button("Edit", () => edit(page, kind, id), "primary"),
       ];
     const parent = link("access", { tab: kind.tab }, `All ${kind.tab}`);
@@ -84,10 +86,17 @@ async function showOne(page, kind, mayWrite) {
       body,
       heading(nameOf(row), { parent, actions }),
       row.Home && (await homeNotice(row.Home)),
+      refusal && notice("info", `It cannot be deleted: ${refusal}`),
       card(null, kind.details(row)),
     );
   }, POLL_MS);
   page.show(body);
+}
+
+/** @type {(kind: Kind, id: string) => Promise<string | undefined>} */
+async function deleteRefusal(kind, id) {
+  const answer = await unless([404], get("internal/ui/acl-deletion", { [kind.noun]: id }));
+  return answer?.Refusal;
 }
 
 /** @param {string} home */

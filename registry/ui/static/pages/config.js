@@ -9,7 +9,7 @@ import { field, form, valuesOf } from "../lib/form.js";
 import { go, link } from "../lib/router.js";
 import { table } from "../lib/table.js";
 import { button, card, code, heading, notice } from "../lib/widgets.js";
-import { historyCard, recentChanges, watchNotice } from "./config/history.js";
+import { historyCard, isUndoByWatch, recentChanges, watchNotice } from "./config/history.js";
 
 /** @import { Page } from "../lib/router.js" */
 /** @typedef {{Kind: string, OnlyName: string, MayCreate: boolean, Entries: {Name: string, MayWrite: boolean}[]}} Kind */
@@ -88,6 +88,21 @@ async function showEntry(page, { Kind }) {
   /** @type {{from: Version, form: HTMLFormElement} | undefined} */
   let draft;
 
+  /** Why the entry cannot be deleted. A change of any other entry may alter that. */
+  let refusal = { asOf: -1, text: "" };
+
+  async function deleteRefusal() {
+    const asOf = (await get("mesh/changes", { limit: 1 }))[0]?.Number ?? 0;
+    if (refusal.asOf !== asOf) {
+      const answer = await unless(
+        [404],
+        get(path`internal/ui/config-text/${Kind}/${name}`, { deletion: true }),
+      );
+      refusal = { asOf, text: answer?.DeleteRefusal ?? "" };
+    }
+    return refusal.text;
+  }
+
   /**
    * The editor follows the stored entry, unless the user has typed in it.
    * @param {Version} latest
@@ -110,7 +125,8 @@ async function showEntry(page, { Kind }) {
     const { entry, source, mayWrite } = stored;
     const exists = entry && source;
     if (!exists && !changes.length) throw new ApiError(404, `There is no ${Kind} named ${name}.`);
-    const actions = mayWrite && button("Delete", () => remove(page, entry, number), "danger");
+    const whyKept = mayWrite && (await deleteRefusal());
+    const actions = mayWrite && !whyKept && button("Delete", () => remove(page, entry, number), "danger");
     redraw(
       body,
       heading(name, { about: Kind, parent: link("config", {}, "Config entries"), actions }),
@@ -118,11 +134,17 @@ async function showEntry(page, { Kind }) {
         "div",
         { class: "stack", role: "status", "data-key": "notices" },
         watchNotice(changes),
-        !exists && notice("info", "This entry is deleted. Undo its last change to restore it."),
+        !exists &&
+          notice(
+            "info",
+            "This entry is deleted.",
+            !isUndoByWatch(changes) && " Undo its last change to restore it.",
+          ),
         entry?.Status?.Conditions?.map(condition),
         ownerNotice(source?.Owner),
       ),
       exists && card(null, mayWrite ? editorFor(stored) : code(source.Text)),
+      whyKept && h("p", { class: "muted" }, `It cannot be deleted while others depend on it: ${whyKept}`),
       historyCard(page, "History", changes),
     );
   });

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from registry.processes.settings import AclSettings
-from tests.support.control_plane.acl_registry import Guarded, bootstrap, guarded_registry
+from tests.support.control_plane.acl_registry import MANAGEMENT, Guarded, bootstrap, guarded_registry
 from tests.support.control_plane.registry import running_registry
 from tests.support.identity.tokens import public_pem, token
 
@@ -52,6 +52,31 @@ async def test_the_last_lasting_token_stays(operator):
     assert await operator.status("PUT", own, {"Description": "no policies"}) == 409
     assert await operator.status("PUT", own, MANAGES | {"Description": "harmless"}) == 200
     await operator.change_token(await operator.make("token", MANAGES))
+
+
+async def deletion_refusal(operator, path):
+    route = f"/v1/internal/ui/acl-deletion?{path.replace('/', '=')}"
+    return (await operator.api.told("GET", route, None, operator.secret))["Refusal"]
+
+
+async def test_ui_learns_what_the_last_manager_depends_on(operator):
+    assert "leave nobody" in await deletion_refusal(operator, await operator.own_path())
+    policy = await operator.make("policy", {"Name": "admin", "Rules": 'acl = "write"'})
+    role = await operator.make("role", {"Name": "admin", "Policies": [{"Name": "admin"}]})
+    heir = await operator.make("token", {"Roles": [{"Name": "admin"}]})
+    paths = f"policy/{policy['ID']}", f"role/{role['ID']}"
+    for path in *paths, await operator.own_path():
+        assert await deletion_refusal(operator, path) == ""
+    await operator.change_token(heir)
+    for path in paths:
+        assert "leave nobody" in await deletion_refusal(operator, path)
+        assert await operator.status("DELETE", path) == 409
+
+
+async def test_ui_learns_that_the_configured_token_stays():
+    async with guarded_registry() as guarded:
+        operator = Operator(guarded.client, MANAGEMENT)
+        assert "servers' own file" in await deletion_refusal(operator, await operator.own_path())
 
 
 async def test_of_two_managers_that_leave_at_once_one_stays(operator):

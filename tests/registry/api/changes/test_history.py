@@ -10,6 +10,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from registry.catalog.tables.changes import REVISIONS
 from registry.catalog.tables.config_entries import get_config
+from tests.support.control_plane.acl_registry import MANAGEMENT
 from tests.support.control_plane.canaries import CANARY, RESOLVER
 from tests.support.control_plane.changes import intentions, router
 
@@ -70,6 +71,36 @@ async def test_undo_of_one_intention_leaves_other_sources_alone(shop):
     ]
     assert [(await shop.told("PUT", f"/v1/mesh/undo/{it}"))["Number"] for it in (2, 3, 2)] == [5, 6, 0]
     assert await shop.get("entries") == [intentions(jobs="allow", stock="deny", web="allow")]
+
+
+async def test_undo_has_a_plan_and_warns_if_it_brings_back_what_a_watch_undid(shop):
+    await shop.run(31, lambda: shop.both({200: 10}))
+    harmful = await shop.apply(router(NumRetries=1), Watch="15s")
+    assert "brings back" not in str((await shop.get(f"change/{harmful}?plan"))["UndoPlan"])
+    await shop.run(12, lambda: shop.both({503: 10}))
+    plan = (await shop.get(f"change/{harmful + 1}?plan"))["UndoPlan"]
+    warning = plan["Warnings"][0]["Text"]
+    assert warning.startswith(f"this brings back change {harmful}, which its watch undid")
+    assert [(row["Source"], row["Effect"]) for row in plan["Traffic"]] == [("web", "touched")]
+    _, headers, _ = await shop.client.call("PUT", f"/v1/mesh/undo/{harmful + 1}", X_Consul_Token=MANAGEMENT)
+    assert warning in json.loads(headers["X-Weft-Warnings"])
+
+
+async def test_editor_learns_which_deletion_must_fail_but_no_hidden_name(shop):
+    await shop.apply(RESOLVER, router("stock", Service="orders", ServiceSubset="v2"))
+    team = (await shop.token('service "orders" { policy = "write" }'))["SecretID"]
+
+    async def refusal(token):
+        path = "/v1/internal/ui/config-text/service-resolver/orders?deletion"
+        return (await shop.told("GET", path, token=token))["DeleteRefusal"]
+
+    assert "v2" in await refusal(MANAGEMENT)
+    assert "a service that the token may not read" in await refusal(team)
+    status, text = await shop.call("DELETE", "/v1/config/service-resolver/orders", token=team)
+    assert status >= 400 and "stock" not in text
+    await shop.told("DELETE", "/v1/config/service-router/stock")
+    assert await refusal(team) == ""
+    await shop.told("DELETE", "/v1/config/service-resolver/orders", token=team)
 
 
 async def test_matrix_follows_the_owner_of_intentions(shop):

@@ -36,6 +36,15 @@ async def test_experiment_can_be_started_listed_and_stopped(client: Client) -> N
     assert (status, answer) == (404, b"no experiment 'exp1' is running; see: weft chaos list")
 
 
+async def test_start_warns_of_a_name_that_nothing_has(client: Client) -> None:
+    await client.register({"Name": "orders", "Port": 80})
+    warning = "no service Orders is registered; did you mean orders?"
+    for service, expected in ("orders", []), ("Orders", [warning]):
+        request = body(f"exp{len(expected)}", Service=service)
+        status, headers, _ = await client.call("PUT", "/v1/mesh/chaos/experiment", request)
+        assert (status, json.loads(headers.get("X-Weft-Warnings", "[]"))) == (200, expected)
+
+
 async def test_duration_defaults_to_five_minutes(client: Client) -> None:
     await start(client)
     row = client.registry.log.view()[EXPERIMENTS].get(("exp1",))

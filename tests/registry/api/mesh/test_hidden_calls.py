@@ -71,7 +71,7 @@ async def test_hidden_callers_and_upstreams_form_one_edge_each(owner, incident, 
 async def test_service_has_its_own_totals_now_and_in_its_history(owner, incident):
     found = await owner.get("service/shop")
     assert pick(found, "State", "Requests", "Errors", "Origin") == ("failing", 100, 30, False)
-    assert found["Why"] == "from (hidden callers): 30 of 30 calls failed"
+    assert found["Why"] == "from (hidden callers): 30 of 100 calls failed"
     assert [pick(route, "Source", "Requests") for route in found["Routes"]] == [("(hidden callers)", 100)]
     assert [service["Name"] for service in (await owner.get("graph"))["Services"]] == ["shop"]
     await owner.mesh.passes(10)
@@ -105,3 +105,21 @@ async def test_hidden_instances_are_called_hidden_and_count_for_the_state(owner,
     (shop,) = (await owner.get("graph?service=shop"))["Services"]
     assert pick(shop, "State", "Instances", "InstancesHidden") == (state, 0, True)
     assert shop["Why"].endswith("hidden, because the token lacks node:read")
+
+
+@pytest.mark.parametrize("is_past", [False, True])
+async def test_words_count_no_single_hidden_service(owner, is_past):
+    await owner.arrange("/v1/connect/intentions/exact?source=shop&destination=vault", {"Action": "deny"})
+    owner.mesh.calls("alpha", "shop", {200: 37, 503: 3})
+    owner.mesh.calls("zulu", "shop", {200: 40})
+    owner.mesh.calls("shop", "vault", {200: 16, 403: 24}, denied=24)
+    owner.mesh.calls("shop", "zulu", {200: 40})
+    await owner.mesh.passes(10)
+    query = f"?at={(await owner.get('history'))['Points'][-1]['Time']}&window=30s" if is_past else ""
+    inbound = "3 of 80 calls failed; the state is that of the worst hidden service"
+    for path in "graph", "picture":
+        edges = (await owner.get(path + query))["Edges"]
+        assert [edge["Why"] for edge in edges] == [inbound, "24 of 80 calls were denied"]
+    found = await owner.get(f"service/shop{query}")
+    assert found["Why"] == f"from (hidden callers): {inbound}"
+    assert [route["Why"] for route in found["Routes"]] == ([] if is_past else [inbound])

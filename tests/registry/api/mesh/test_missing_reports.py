@@ -173,3 +173,60 @@ async def test_name_is_known_by_an_instance_an_entry_or_a_call(mesh):
     names = "payments", "virtual", "gone", "Payments", "zzz"
     found = [pick(await mesh.get(f"service/{name}"), "Known", "Similar") for name in names]
     assert found == [(True, ""), (True, ""), (True, ""), (False, "payments"), (False, "")]
+
+
+async def test_step_that_holds_the_repair_names_the_rules_and_their_changes(mesh):
+    limits = {
+        "Kind": "service-rate-limits",
+        "Name": "stock",
+        "Limits": [{"Name": "few", "RequestsPerSecond": 1}],
+    }
+    await mesh.intend("job", "orders", "deny")
+    await mesh.client.put("/v1/config", limits)
+    await mesh.intend("bot", "orders", "allow")
+    await mesh.runs(13)
+    mesh.calls("job", "orders", {403: 24, 200: 16}, denied=24)
+    mesh.calls("web", "stock", {429: 31, 200: 9}, rate_limited=31)
+    await mesh.intend("job", "orders", "allow")
+    assert (await mesh.client.call("DELETE", "/v1/config/service-rate-limits/stock"))[0] == 200
+    await mesh.runs(10)
+    mesh.calls("job", "orders", {503: 1, 200: 39})
+    mesh.calls("web", "stock", {503: 1, 200: 39})
+    await mesh.runs(10)
+    _, repair, later = (point["Time"] for point in (await mesh.get("history"))["Points"])
+    for query, states in (
+        (f"at={repair}", ["denied", "refused"]),
+        (f"at={later}&window=30s", ["degraded"] * 2),
+    ):
+        edges = (await mesh.get(f"graph?{query}"))["Edges"]
+        assert [edge["State"] for edge in edges] == states
+        assert [pick(edge["Rule"], "Name", "Action", "Change") for edge in edges] == [
+            ("job => orders", "deny", 2),
+            ("stock", "", 3),
+        ]
+
+
+async def test_few_good_calls_in_a_gap_do_not_make_it_ok(mesh):
+    web = await mesh.sidecar("web")
+    await mesh.sidecar("orders")
+    await mesh.runs(20, (web, STEADY))
+    stand_still(mesh, mesh.aggregator, 22)
+    await mesh.runs(6)
+    await mesh.runs(22, (web, STEADY))
+    points = (await mesh.get("history"))["Points"]
+    for point, state in (points[4], "unknown"), (points[6], "ok"):
+        found = await mesh.get(f"graph?at={point['Time']}")
+        assert [row["State"] for row in (*found["Edges"], *found["Services"])] == [state] * 3
+        assert found["Incomplete"] is (state == "unknown")
+
+
+@pytest.mark.parametrize("day", ["2020-01-01", "2999-01-01"])
+async def test_answer_for_a_time_outside_the_history_is_about_that_time(mesh, day):
+    found = await mesh.get(f"graph?at={day}T04:33:20Z")
+    assert (found["Since"][:19], found["Until"][:19]) == (f"{day}T04:33:10", f"{day}T04:33:20")
+    assert not found["Measured"]
+
+
+@pytest.mark.parametrize("at", ["0", "0001-01-01T00:00:00Z", "9999-12-31T23:59:59Z"])
+async def test_ends_of_the_calendar_are_outside_the_history(mesh, at):
+    assert (await mesh.get(f"picture?at={at}&window=1h"))["Empty"] == "no-history"

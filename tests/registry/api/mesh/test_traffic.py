@@ -136,7 +136,7 @@ async def test_intention_preview_respects_precedence_and_routing(mesh):
     await mesh.intend("job", "orders", "allow")
     await mesh.intend("bot", "orders", "deny")
     mesh.calls("web", "orders", {200: 300})
-    mesh.calls("job", "orders", {200: 50})
+    mesh.calls("job", "orders", {200: 50, 403: 7}, denied=7)
     mesh.calls("bot", "orders", {403: 1}, denied=1)
     mesh.calls("web@east", "orders", {200: 9})
     for _ in range(4):
@@ -148,6 +148,7 @@ async def test_intention_preview_respects_precedence_and_routing(mesh):
         ("*@east", "deny", "denied 9 requests from web@east"),
         ("bot", "delete", "allowed 1 request from bot"),
         ("job", "delete", "changed no request"),
+        ("job", "allow", "changed no request"),
     ):
         found = await mesh.get(f"intention-preview?source={source}&destination=orders&action={action}")
         assert found["Summary"] == f"This would have {said}."

@@ -60,7 +60,7 @@ export const KINDS = {
       !row.AccessorID &&
         field("Lifetime", "ttl", {
           api: "ExpirationTTL",
-          hint: "Such as 8h. Without one, the token never expires.",
+          hint: "From 1m to 24h, such as 8h. Without one, the token never expires.",
         }),
       await grantFields(row, ["Policies", "Roles"]),
     ],

@@ -40,6 +40,13 @@ const VERDICTS = {
 export const recentChanges = (kind, name) => get("mesh/changes", { kind, name, limit: SHOWN_MAX });
 
 /**
+ * Whether a watch has made the last change, to take back one that did harm.
+ * @param {Change[]} changes
+ */
+export const isUndoByWatch = (changes) =>
+  changes.some((change) => change.Number === changes[0].Undoes && change.Watch?.Outcome === "undone");
+
+/**
  * The outcome of the watch over an entry's last change, or over the change that the last one has undone.
  * @param {Change[]} changes
  */

@@ -17,7 +17,7 @@ import { actionBadge, actionOf, decider, ownerOf, pairName, sourceOf } from "./r
 /** @typedef {{source: string, destination: string}} Pair */
 /** @typedef {{Action: string, Permissions?: object[]}} Draft What the form begins with. */
 /** @typedef {{Source: string, Destination: string, Requests: number, Open?: number, Effect: string}} Effect */
-/** @typedef {{Summary: string, Since: string, WouldDeny: number, Notes: string[], Edges: Effect[]}} Preview */
+/** @typedef {{Summary: string, Since: string, WouldDeny: number, Warnings?: string[], Notes: string[], Edges: Effect[]}} Preview */
 
 const EXACT = "connect/intentions/exact";
 const SUMMARIES = "internal/ui/intention-summaries";
@@ -177,6 +177,7 @@ async function preview(query) {
   });
   const cuts = impact.Edges.some((edge) => edge.Open);
   return [
+    impact.Warnings?.map((text) => notice("warn", `Warning: ${text}.`)),
     notice(
       impact.WouldDeny || cuts ? "warn" : "info",
       h("strong", {}, impact.Summary),

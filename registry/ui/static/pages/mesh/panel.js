@@ -29,6 +29,9 @@ import { find, isFolded } from "./picture.js";
 
 const LISTED_MAX = 30;
 const BRIEF_MAX = 5; // rows in each list of slowest edges, instances or routes
+const NOT_DRAWN =
+  "The selected service or edge is not in this picture. It has no calls in this time, is folded or filtered out, " +
+  "or your token may not read it. ";
 
 /**
  * @param {Page} page
@@ -183,7 +186,14 @@ export function panel(page, select) {
     if (!part) {
       const stuck = page.param("at") ? [] : await stuckCanaries();
       if (find(picture, page.param("select"))) return; // the user chose one meanwhile
-      return redraw(element, attention(picture, stuck), slowest(picture));
+      const lost =
+        page.param("select") &&
+        notice(
+          "info",
+          NOT_DRAWN,
+          button("Clear the selection", () => select(""), "link"),
+        );
+      return redraw(element, lost, attention(picture, stuck), slowest(picture));
     }
     const details = "from" in part ? await edgeDetails(part) : await boxDetails(part, picture);
     if (part.ID !== page.param("select")) return; // the user chose another meanwhile
@@ -228,6 +238,8 @@ async function stuckCanaries() {
  */
 function calm(picture) {
   const edge = isPartial(picture) ? "edge that your token may read" : "edge";
+  if (picture.Edges.length && picture.Incomplete)
+    return notice("idle", "Reports may be missing for this time, so failures may not show.");
   if (picture.Edges.length) return notice("good", `No ${edge} is failing or denied.`);
   return notice(
     "idle",

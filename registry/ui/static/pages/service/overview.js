@@ -94,7 +94,7 @@ export default async function overview({ page, name, body, rights }) {
     redraw(jump, at && link("mesh", { focus: name, select: name }, "Show the mesh at this time"));
     redraw(
       body,
-      notes({ Notes: [...new Set([...graph.Notes, ...(detail?.Notes ?? [])])] }),
+      notes({ ...graph, Notes: [...new Set([...graph.Notes, ...(detail?.Notes ?? [])])] }),
       defaults?.[0]?.MutualTLSMode === "permissive" &&
         notice(
           "warn",
