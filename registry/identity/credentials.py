@@ -19,9 +19,9 @@ from ..catalog.state import State
 from ..catalog.tables.credentials import CredentialRecord, mint_credential, read_credential, revoke_credential
 from ..catalog.tables.holders import login_of
 from ..catalog.tables.registrants import owns_access
-from ..catalog.tables.services import get_instance, split_instance_key
+from ..catalog.tables.services import SERVICES, get_instance, split_instance_key
 from ..catalog.tables.suspended_credentials import get_suspended
-from ..replica.attempts import rely_on_rights, run_attempts
+from ..replica.attempts import rely_on, rely_on_rights, run_attempts
 from ..replica.writer import Entropy, Writer
 from .errors import TokenUnknown, Unauthenticated
 
@@ -58,7 +58,10 @@ class Credentials:
 
     async def _store(self, instance_key: str, secret: str, accessor_id: str) -> None:
         state = self._writer.view()
-        if not owns_access(state, *split_instance_key(instance_key)[1:]):
+        place = split_instance_key(instance_key)[1:]
+        if get_instance(state, instance_key) is None:
+            rely_on(SERVICES, *place)  # the log refuses it, and says that the instance has gone
+        elif not owns_access(state, *place):
             holder = self._by_accessor(state, accessor_id)
             if holder is None:
                 raise TokenUnknown("ACL not found")

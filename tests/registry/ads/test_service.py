@@ -1,5 +1,6 @@
 """Who gets a stream, for how long, and with which secrets."""
 
+import os
 import re
 
 import pytest
@@ -8,6 +9,8 @@ from ca.bundle import chain_to_pem
 from registry.ads import service, stream
 from registry.ads.credentials import FOLDER, CredentialStore
 from registry.ads.secrets import build_secrets
+from registry.errors import NotFound
+from registry.identity.credentials import Credentials
 from registry.xds.contract import PROXY_KEY
 from registry.xds.names import CLUSTER, LISTENER, PUBLIC_LISTENER, ROUTE, SECRET
 from tests.registry.ads.streams import connected, ending, next_leaf
@@ -109,6 +112,13 @@ async def test_credential_is_persisted_until_proxy_is_deregistered(site, token, 
         await site.told("PUT", "/v1/agent/service/deregister/web")
         assert (await ending(call))[0] == "NOT_FOUND"
     await until(lambda: not file.exists(), "the file is deleted")
+
+
+async def test_credential_for_deregistered_proxy_is_refused_as_not_found(site):
+    """The node has forgotten the proxy's token by then."""
+    credentials = Credentials(site.client.registry._writer, os.urandom, str, lambda _: (), lambda *_: None)
+    with pytest.raises(NotFound):
+        await credentials.mint("dc1/n1/gone", "")
 
 
 async def test_proxy_follows_the_servers_and_its_credential_keeps_them(site, token, tmp_path):
