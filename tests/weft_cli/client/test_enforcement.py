@@ -363,7 +363,7 @@ def test_a_required_confirmation_waits_for_an_agent_to_show_as_cut_off(fake, cap
     )
     monkeypatch.setattr(enforcement, "time", clock)
     monkeypatch.setattr(enforcement, "REQUIRED_WAIT_S", 3)
-    fake.answers({"ID": "1", "Name": "team"}, "/v1/acl/policy/name/team")
+    fake.answers({"ID": "1", "Name": "team", "ModifyIndex": 7}, "/v1/acl/policy/name/team")
     fake.answers([])
     fake.answers(ENFORCED | {"HasAgents": True}, "/v1/mesh/enforcement")
     assert run(["acl", "policy", "delete", "team"]) == 6
