@@ -9,6 +9,7 @@ from weft.formats.json_body import Undecodable
 from weft.formats.reader import either
 from weft.protocol.check_outputs import CODED_TYPES, code_to_store
 
+from ...catalog.rules import check_port
 from ...catalog.tables.checks import CRITICAL, NO_DEFINITION, Check
 from ...catalog.tables.nodes import Node
 from ...catalog.tables.services import Proxy, Service
@@ -79,7 +80,8 @@ def to_service(body: ServiceBody, home: NodeRef, prefix: str) -> Service:
 
 
 def to_check(body: HealthCheckBody, node_name: str, prefix: str) -> Check:
-    """Raises Undecodable, InvalidDefinition."""
+    """Raises Undecodable, InvalidDefinition, InvalidCommand."""
+    check_port("ExposedPort", body["ExposedPort"])  # a command cannot hold every integer
     probe = body["Definition"]
     return Check(
         node=body["Node"] or node_name,

@@ -27,6 +27,7 @@ from ...catalog.tables.authority import (
     peers_blocking_rotation,
     read_authority,
     rotation_state,
+    validate_ca_settings,
 )
 from ...errors import Conflict
 from ...replica.attempts import rely_on
@@ -148,6 +149,7 @@ async def update_config(call: Call, body: CaConfigurationBody) -> Reply:
             "a rotation would drop the CA's external chain; renew it with `weft ca csr` and "
             "`weft ca install-chain`, or drop it with `weft ca rotate --self-signed`"
         )
+    validate_ca_settings(settings)  # their impact has no meaning out of range
     impact.check_ca_settings(state, settings, call.parts.writer.now_ms())
     texts = list(impact.of_ca_settings(state, settings))
     await call.parts.writer.propose(

@@ -121,7 +121,7 @@ async def delete(call: Call) -> Reply:
     """Delete a config entry."""
     # The path with one parameter keeps its operationId for older generated clients.
     kind, name = parse_kind_name(call.name)
-    if not name:
+    if not kind or not name:
         raise NotFound(KIND_OR_BOTH)
     require_access(call.caller, kind, name, Access.WRITE)
     expected = _CAS.of(call.query)

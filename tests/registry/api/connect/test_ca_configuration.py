@@ -72,6 +72,8 @@ async def test_stale_or_invalid_cas_is_rejected(client: Client) -> None:
         ({"Config": {"CSRMaxPerSecond": 0.5}}, "whole number"),
         ({"Config": {"CSRMaxPerSecond": 10**9}}, "CSRMaxPerSecond"),
         ({"Config": {"LeafCertTTL": "1s"}}, "LeafCertTTL 1s: use 10s to"),
+        ({"Config": {"LeafCertTTL": "-2s"}}, "LeafCertTTL -2s: use 10s to"),
+        ({"Config": {"CSRMaxPerSecond": 2**63}}, "use 0 (no limit) to"),
         ({"Config": {"LeafCertTTL": "soon"}}, "Request decode failed"),
         ({"Config": {"LeafTTL": "1h"}}, "unknown field"),
         ({"Config": {"RootCertTTL": "2h"}}, "RootCertTTL"),

@@ -142,6 +142,22 @@ async def test_undecodable_body_returns_400(client: Client, body: bytes) -> None
     assert text.startswith(b"Request decode failed: ")
 
 
+@pytest.mark.parametrize("port", [-1, 2**32])
+async def test_exposed_port_out_of_range_returns_400(client: Client, port: int) -> None:
+    check = {"Node": "vm1", "Name": "up", "ExposedPort": port}
+    for path, body in (
+        ("/v1/catalog/register", {"Node": "vm1", "Address": "127.0.0.1", "Check": check}),
+        ("/v1/txn", [{"Check": {"Verb": "set", "Check": check}}]),
+    ):
+        status, _, text = await client.call("PUT", path, body)
+        assert (status, text.decode()) == (400, f"ExposedPort {port}: must be from 0 to 65535")
+
+
+async def test_deleting_an_entry_without_its_kind_returns_404(client: Client) -> None:
+    status, _, _ = await client.call("DELETE", "/v1/config//web")
+    assert status == 404
+
+
 async def test_oversized_body_returns_413_and_registers_nothing(client: Client) -> None:
     status, _, _ = await client.call("PUT", "/v1/agent/service/register", b" " * 600_000)
     assert status == 413
