@@ -194,7 +194,8 @@ def _resolve_role_id(link: answers.Link, state: State) -> str:
 def _to_templated(policies: list[answers.TemplatedPolicy]) -> Iterator[TemplatedPolicy]:
     for at, policy in enumerate(policies):
         path = f"TemplatedPolicies[{at}].TemplateVariables"
-        name = read(TemplateVariables, policy.get("TemplateVariables"), path)["Name"]
+        given = {key: value for key, value in policy.get("TemplateVariables", {}).items() if value}
+        name = read(TemplateVariables, given, path)["Name"]
         yield TemplatedPolicy(policy["TemplateName"], name, tuple(policy.get("Datacenters", ())))
 
 

@@ -88,6 +88,13 @@ async def test_read_modify_write_by_generated_client_loses_no_field(api):
     assert await status(api, "PUT", path, read) == 400
 
 
+@pytest.mark.parametrize("unset", [None, ""])
+async def test_template_variable_may_be_unset_in_its_other_spelling(api, unset):
+    template = {"TemplateName": "builtin/service", "TemplateVariables": {"Name": unset, "name": "web"}}
+    made = await api.told("PUT", "/v1/acl/token", {"TemplatedPolicies": [template]})
+    assert made["TemplatedPolicies"][0]["TemplateVariables"] == {"Name": "web", "name": "web"}
+
+
 async def test_login_token_records_verified_subject(api):
     rule = await api.told("PUT", "/v1/acl/binding-rule", RULE)
     ada, _ = [await api.told("POST", "/v1/acl/login", login(sub=it)) for it in ("ada", "bob")]
