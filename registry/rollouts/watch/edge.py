@@ -57,7 +57,7 @@ class WatchedEdge:
         reports = {witness._replace(inbound=False): calls for witness, calls in sample.reports.items()}
         return Sample(reports, Trust.BOTH_SIDES, sample.span_s)
 
-    def judge_calls(self, new: Sample, standard: Standard, *, lacks_successes: bool) -> Iterator[Finding]:
+    def judge_calls(self, new: Sample, standard: Standard) -> Iterator[Finding]:
         """The baseline may have counted failures for an hour, and all else for a minute."""
         old = self.old
         failed = Calls(max(old.calls, self.profile.was_open), old.failed)
@@ -68,8 +68,7 @@ class WatchedEdge:
         for before, measures in (failed, (FAILED, HUNG._replace(usual=old.waiting))), (answered, (REJECTED,)):
             for finding in judge(new, Sample.of(before), standard._replace(measures=measures)).findings:
                 is_slow = finding.kind == Kind.SLOW
-                is_added = self._may_be_outside(finding) and not (is_slow or lacks_successes)
-                doubt = Doubt.TRAFFIC if is_added else finding.doubt
+                doubt = Doubt.TRAFFIC if self._may_be_outside(finding) and not is_slow else finding.doubt
                 if not (is_slow and doubt == Doubt.CHANCE):  # latency differs much between two minutes
                     yield finding._replace(doubt=doubt, statuses=self.meter.statuses)
 

@@ -212,7 +212,6 @@ class ChangeEvaluator:
         if self._operations:
             yield from self._operations.load(state)
         found = list(self._find_losses(rates, now_s))
-        short = {pair for pair, loss in found if loss.doubt != Doubt.FEW_CALLS}
         standard = Standard(slowdown=SLOWER if self.watch.undoes_doubt else FAR_SLOWER, tests=len(rates))
         for pair, own in rates.items():
             if not (edge := self._edges.get(pair)):
@@ -222,11 +221,11 @@ class ChangeEvaluator:
             earlier = self._operations.of_edge(state, pair) if self._operations else None
             findings = [
                 *edge.judge_operations(now_s, whole, earlier, timed),
-                *edge.judge_calls(whole, timed, lacks_successes=pair in short),
+                *edge.judge_calls(whole, timed),
                 *(edge.judge_abandoned(whole, earlier.whole, standard) if earlier else ()),
             ]
             for rate in own[1:]:
-                findings += edge.judge_calls(rate.new, standard, lacks_successes=pair in short)
+                findings += edge.judge_calls(rate.new, standard)
             found += ((pair, finding) for finding in findings)
             yield
         return list(_corroborate(found))
