@@ -233,7 +233,7 @@ fuzz: setup      ## fuzz each of Weft's parsers for ten minutes; needs clang (ON
 	@$(INSTALL) '.[fuzz]'
 	@$(PY) -m tests.fuzz --only '$(ONLY)' $(if $(MINUTES),--minutes $(MINUTES))
 
-sim-canary: setup  ## judge 19,200 simulated canaries, and print how they ended (ARGS='--runs 100')
+sim-canary: setup  ## judge 22,800 simulated canaries, and print how they ended (ARGS='--runs 100')
 	@$(PY) -m tests.registry.rollouts.canary.simulation $(ARGS)
 
 sim-traffic: setup  ## send 1,000 seeds of generated traffic through Weft and directly, then with a request limit; check two properties (ARGS='--seed 7': one timeline)
