@@ -2,7 +2,7 @@
 #   docker build -t weft .
 #   docker run --rm weft dev --help
 # The full image has the C compiler for the sidecar's hot path.
-FROM python:3.11 AS build
+FROM python:3.14 AS build
 WORKDIR /src
 COPY . .
 ARG PIP_NO_INDEX=
@@ -14,7 +14,7 @@ RUN if [ -d wheels ]; then export PIP_NO_INDEX=1; fi \
  && /opt/weft/bin/pip install --requirement release/build-requirements.txt --target /tools \
  && PYTHONPATH=/tools /opt/weft/bin/pip install --no-deps --no-build-isolation .
 
-FROM python:3.11-slim
+FROM python:3.14-slim
 COPY --from=build /opt/weft /opt/weft
 # A user of its own; state, if any is wanted, goes to /var/lib/weft (mount a volume there). /mesh is for a volume in which
 # a registry shares what services need: a new volume belongs to the owner of the directory that it covers.

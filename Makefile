@@ -14,16 +14,16 @@ export WEFT_BUILD_CACHE ?= $(abspath $(VENV))/extensions
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix simulations scenes soak plain sim-tests pages lowest latest check-scripts fuzz sim sim-mesh sim-canary sim-traffic sim-against sim-changes proving proving-tests proving-runs proving-members proving-sites proving-company states faults grpc-differential bench check fmt proto lock dist docs clean
+.PHONY: help setup demo demo-clusters test test-system system-heavy system-light test-long matrix simulations scenes soak plain sim-tests pages latest check-scripts fuzz sim sim-mesh sim-canary sim-traffic sim-against sim-changes proving proving-tests proving-runs proving-members proving-sites proving-company states faults grpc-differential bench check fmt proto lock dist docs clean
 
 help:
 	@sed -nE 's/^##@ (.*)/\n\1/p; s/^([a-z-]+):[^#]*## (.*)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
 
 $(STAMP): pyproject.toml constraints.txt
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
-	  { echo "$(PYTHON) is too old: Weft needs Python 3.11 (make PYTHON=python3.11 ...)"; exit 1; }
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14))' || \
+	  { echo "$(PYTHON) is too old: Weft needs Python 3.14 (make PYTHON=python3.14 ...)"; exit 1; }
 	@test -x $(PY) || $(PYTHON) -m venv $(VENV) || \
-	  { rm -rf $(VENV); echo "no venv: apt-get install python3-venv"; exit 1; }
+	  { rm -rf $(VENV); echo "$(PYTHON) lacks its module venv"; exit 1; }
 	@echo "installing into $(VENV) (first time: two to three minutes)"
 	@$(INSTALL) '.[dev]'
 	@touch $@
@@ -61,7 +61,7 @@ system-heavy:
 system-light:
 	@$(SYSTEM) -m 'not (heavy or alone)' $(BY_FILE) $(MAY_BE_EMPTY)
 
-test-long:       ## simulations, soaks, and every Python, library and form; takes hours, and needs root
+test-long:       ## simulations, soaks, and the latest libraries; takes hours, and needs root
 	@$(MAKE) --no-print-directory --keep-going matrix simulations proving-tests scenes soak
 
 ##@ Edit
@@ -102,9 +102,8 @@ clean:           ## remove .venv and caches
 
 ##@ Search for faults (the Makefile also describes the parts of the long tier)
 
-# `make test` with each Python, the oldest and the latest libraries, and plain on Debian 12.
-matrix: lowest latest python-3.12 python-3.14 plain
-	@$(MAKE) --no-print-directory python-3.13 ARGS='tests/sidecar tests/fuzz' # CI has the rest, but plain
+# `make test` with the latest libraries, the data path as plain Python, and the README on Debian 12.
+matrix: latest plain
 	@DEBIAN=12 .ci/minimal
 
 # The simulations of consensus, of watched changes and of traffic, and two minutes of each fuzzer.
@@ -124,14 +123,6 @@ plain: $(BENCH)
 	@WEFT_PLAIN=1 $(SYSTEM) $(BY_FILE) $(DATA_PATH)
 	@WEFT_PLAIN=1 $(PY) -m pytest tests/e2e/test_soak.py tests/e2e/test_abuse.py
 
-# Quick tests with the oldest libraries that pyproject.toml allows.
-lowest: setup
-	@$(PY) -m tools.lowest > $(VENV)/lowest.txt
-	@$(PYTHON) -m venv $(VENV)/lowest
-	@$(VENV)/lowest/bin/python -m pip install --quiet --disable-pip-version-check -c $(VENV)/lowest.txt -e '.[dev]'
-	@$(VENV)/lowest/bin/python -m pytest $(QUICK) $(ARGS) \
-	  tests/weft tests/weft_cli tests/ca tests/registry/acl tests/registry/identity tests/registry/api tests/sidecar/policy
-
 # pytest makes warnings errors only in its own process.
 LATEST := PYTHONWARNINGS=error::DeprecationWarning $(VENV)/latest/bin/python -m pytest
 WITH_GRPC_GO := tests/interop/test_grpc_go.py tests/e2e/connect/test_grpc.py tests/e2e/data_planes/test_matrix.py
@@ -141,11 +132,6 @@ latest: setup
 	@$(VENV)/latest/bin/python -m pip install --quiet --disable-pip-version-check -e '.[dev,bench]'
 	@$(LATEST) $(QUICK) --ignore tests/tidy $(ARGS)
 	@go=$$(tests/interop/build-latest-grpc-go) && PATH="$$go:$$PATH" $(LATEST) $(WITH_GRPC_GO)
-
-# Quick tests with another Python, as in `make python-3.14`; needs micromamba.
-python-%: setup
-	@tools=$$(.ci/install-tools python=$*) && $(MAKE) --no-print-directory VENV=$(VENV)/$@ PYTHON="$$tools/python" setup
-	@$(VENV)/$@/bin/python -m pytest $(QUICK) $(ARGS)
 
 sim: setup       ## simulate Raft under faults, and servers under an operator (SEEDS=n); a failure prints how to replay it
 	@$(PY) -m tests.simulation --seeds $(SEEDS) $(ARGS)

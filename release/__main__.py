@@ -21,11 +21,10 @@ def main() -> None:
     compiled = wheels.build(DIST)
     if compiled == plain:
         sys.exit(
-            "the compiled wheel and the package need a compiler: install build-essential and python3-dev"
+            "the compiled wheel and the package need a compiler: install build-essential"
         )
     if deb.lack():
         sys.exit(deb.lack())
-    deb.build(compiled)
     for processor in PROCESSORS:
         if lack := standalone.lack(processor):
             print(f"skipped for {processor.debian}: {lack}", file=sys.stderr)

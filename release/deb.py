@@ -1,4 +1,4 @@
-"""The Debian packages: one for the builder's Python, and one of the standalone build.
+"""The Debian package of the standalone build.
 
 dpkg deletes a version's files at an upgrade, while its processes still import from them. So the package holds
 the program in /usr/lib/weft, and `debian/postinst` copies that to the version's own directory.
@@ -6,7 +6,6 @@ the program in /usr/lib/weft, and `debian/postinst` copies that to the version's
 
 import hashlib
 import os
-import platform
 import shutil
 import subprocess
 import sys
@@ -16,9 +15,7 @@ from pathlib import Path
 from .processors import NATIVE, Processor
 from .standalone import GLIBC
 from .version import PROJECT
-from .wheels import LOCK, pip
 
-PYTHON = f"python3.{sys.version_info.minor}"
 TEMPLATES = Path(__file__).with_name("debian")
 COMPLETIONS = {
     "bash": "bash-completion/completions/weft",
@@ -29,68 +26,30 @@ COMPLETIONS = {
 
 def lack() -> str:
     """Returns why this machine cannot build the package, or "" if it can."""
-    if not shutil.which("dpkg-deb"):
-        return "the Debian package needs dpkg-deb: build it on Debian"
-    if not Path("/usr/bin", PYTHON).exists():
-        return (
-            f"the Debian package needs /usr/bin/{PYTHON}; run: make clean; make dist PYTHON=/usr/bin/python3"
-        )
-    return ""
+    return "" if shutil.which("dpkg-deb") else "the Debian package needs dpkg-deb: build it on Debian"
 
 
-def build(wheel: Path, home: Path | None = None, processor: Processor = NATIVE) -> Path:
-    """Writes a package beside the wheel. Without the standalone build's `home`, the package fits only this
-    machine's release of Debian. Both have the name `weft`, so that one upgrades the other. `processor` is
-    that of `home`."""
+def build(wheel: Path, home: Path, processor: Processor = NATIVE) -> Path:
+    """Writes a package of the standalone build `home` beside the wheel."""
     version = wheel.name.split("-")[1]
     debian_version = version.replace(".dev", "~dev")  # a tilde sorts before the release
-    if home:
-        architecture = processor.debian
-        name = "weft-standalone"
-        suffix = "+standalone"
-        depends = "libc6 (>= {}.{})".format(*GLIBC)
-    else:
-        architecture = subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip()
-        name = "weft"
-        suffix = ""
-        depends = f"{PYTHON}, libc6 (>= {platform.libc_ver()[1]}), libstdc++6"
     values = {
-        "VERSION": version + suffix,
-        "DEBIAN_VERSION": debian_version + suffix,
-        "ARCHITECTURE": architecture,
-        "DEPENDS": depends,
+        "VERSION": f"{version}+standalone",
+        "DEBIAN_VERSION": f"{debian_version}+standalone",
+        "ARCHITECTURE": processor.debian,
+        "DEPENDS": "libc6 (>= {}.{})".format(*GLIBC),
     }
-    package = wheel.with_name(f"{name}_{debian_version}_{architecture}.deb")
+    package = wheel.with_name(f"weft-standalone_{debian_version}_{processor.debian}.deb")
     with tempfile.TemporaryDirectory() as temporary:
         root = Path(temporary)
-        if home:
-            shutil.copytree(home, root / "usr/lib/weft", symlinks=True)
-        else:
-            _add_environment(root / "usr/lib/weft", wheel, values)
-        is_foreign = home and not processor.is_native
-        _add_shared_files(
-            root / "usr", Path(sys.executable) if is_foreign else root / "usr/lib/weft/bin/python"
-        )
+        shutil.copytree(home, root / "usr/lib/weft", symlinks=True)
+        python = root / "usr/lib/weft/bin/python" if processor.is_native else Path(sys.executable)
+        _add_shared_files(root / "usr", python)
         _add_control_files(root, values)
         subprocess.run(["chmod", "-R", "u=rwX,go=rX", root], check=True)
-        compression = ["-Zgzip", "-z6"] if home else ["-Zzstd", "-z9"]  # Debian 11 lacks zstd
+        compression = ["-Zgzip", "-z6"]  # Debian 11 lacks zstd
         subprocess.check_output(["dpkg-deb", "--root-owner-group", *compression, "--build", root, package])
     return package
-
-
-def _add_environment(home: Path, wheel: Path, values: dict[str, str]) -> None:
-    libraries = home / "lib" / PYTHON / "site-packages"
-    for wanted in (wheel, f"--requirement={LOCK}"):
-        pip("install", "--no-compile", "--target", libraries, wanted)
-        shutil.rmtree(libraries / "bin")  # its scripts name this machine's Python
-    next(libraries.glob("weft-*/direct_url.json")).unlink()  # it names the folder of this build
-    _fill("weft", home / "bin", values)
-    (home / "bin/python").symlink_to(f"/usr/bin/{PYTHON}")
-    (home / "pyvenv.cfg").write_text("home = /usr/bin\ninclude-system-site-packages = false\n")
-    # The units' users cannot write bytecode, and would compile every module at each start.
-    subprocess.run(
-        [home / "bin/python", "-I", "-m", "compileall", "-qf", "-j0", "-s", home, libraries], check=True
-    )
 
 
 def _add_shared_files(usr: Path, python: Path) -> None:

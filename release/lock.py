@@ -5,12 +5,12 @@ import sys
 import tomllib
 
 from .version import PROJECT
-from .wheels import BUILD_LOCK, LOCK
+from .wheels import BUILD_LOCK, LOCK, PYTHON
 
 _OPTIONS = (
     "--quiet",
     "--universal",
-    "--python-version=3.11",
+    f"--python-version={PYTHON}",
     "--generate-hashes",
     "--no-annotate",
     "--no-header",

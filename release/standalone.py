@@ -17,10 +17,9 @@ from typing import Any
 
 from .processors import NATIVE, Processor
 from .version import PROJECT
-from .wheels import BUILD_LOCK, LOCK, pip
+from .wheels import BUILD_LOCK, LOCK, PYTHON, pip
 
 GLIBC = (2, 28)
-PYTHON = "3.13"  # with 3.14, a service takes a tenth more memory
 _STDLIB = f"lib/python{PYTHON}"
 _LIBRARIES = f"{_STDLIB}/site-packages"
 # OpenSSL reads its configuration below the prefix that is written into it. So only root may write there.
@@ -29,7 +28,7 @@ _OF_GLIBC = re.compile(r"(lib(c|m|dl|rt|util|pthread)|ld-linux-(x86-64|aarch64))
 _UNUSED = shutil.ignore_patterns(
     *("__pycache__", "config-3*", "ensurepip", "idlelib", "pydoc_data", "test", "turtle*"),
     *("_test*.so", "*_test.*.so", "*xx*.so", "*tkinter*", "*curses*", "*sqlite3*"),
-    *("_uuid.*.so", "readline.*.so", "site-packages"),
+    *("_uuid.*.so", "_zstd.*.so", "readline.*.so", "site-packages"),
 )
 _NOTICE = f"""Each folder here has the licence of one bundled program, and the recipe that names its sources.
 Each Python library has its licence in its .dist-info directory in {_LIBRARIES}.

@@ -12,7 +12,7 @@ from .version import PROJECT
 
 LOCK = PROJECT / "release/requirements.txt"
 BUILD_LOCK = PROJECT / "release/build-requirements.txt"
-IMAGE_PYTHON = "3.11"  # as in the Dockerfile
+PYTHON = (PROJECT / ".python-version").read_text().strip()  # also that of the Dockerfile
 
 
 def build(folder: Path, target: str = "wheel", *, is_plain: bool = False, source: Path = PROJECT) -> Path:
@@ -41,7 +41,7 @@ def image_context(sdist: Path) -> Path:
         tarfile.open(sdist) as sources,
         tarfile.open(context, "w", format=tarfile.GNU_FORMAT) as archive,  # Docker mistakes PAX for text
     ):
-        pip("download", f"--python-version={IMAGE_PYTHON}", "--dest", wheels, "-r", LOCK, "-r", BUILD_LOCK)
+        pip("download", f"--python-version={PYTHON}", "--dest", wheels, "-r", LOCK, "-r", BUILD_LOCK)
         archive.add(wheels, "wheels")
         for member in sources:
             member.name = member.name.partition("/")[2]

@@ -9,7 +9,7 @@ services:
     restart: unless-stopped
 
   api:
-    image: python:3.11-slim
+    image: python:3.14-slim
     command: python /srv/api.py 0.0.0.0
     volumes: ["./api.py:/srv/api.py:ro"]
     networks: [frontend, backend]

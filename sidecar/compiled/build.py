@@ -67,7 +67,7 @@ def _compiler_command(stage: Path, headers: str) -> list[str]:
         lack = "is not installed" if isinstance(error, OSError) else "fails on Python.h"
         raise NoCompiler(
             f"weft: the C compiler {named[0]} {lack}, so sidecars run as plain Python and need more CPU; "
-            "install build-essential and python3-dev, then install Weft again"
+            "install build-essential and Python's headers, then install Weft again"
         ) from None
     return command + shlex.split(os.environ.get("CFLAGS", ""))
 

@@ -242,9 +242,9 @@ class Downstream(Connection, asyncio.Protocol):
     def schedule_resume(self) -> None:
         if self.delay_resume:
             self.delay_resume = False
-            asyncio.get_running_loop().call_later(SLOW_S, self.resume)
+            asyncio.get_running_loop().call_later(SLOW_S, _resume, self)
         elif self.flood_guard.throttled:
-            asyncio.get_running_loop().call_later(self.outbox.throttle_delay_s(), self.resume)
+            asyncio.get_running_loop().call_later(self.outbox.throttle_delay_s(), _resume, self)
         else:
             super().schedule_resume()
 
@@ -567,3 +567,8 @@ def _refuse_unparsed(conn: Connection, sid: int, how: LocalReply) -> None:
 
 
 _DRAIN_PING = b"weftGOAW"
+
+
+def _resume(conn: Downstream) -> None:
+    """Cython makes wrong C of an inherited method that is used as a value."""
+    conn.resume()

@@ -25,7 +25,7 @@ def weft_tree(request: pytest.FixtureRequest) -> Iterator[Path]:
     """What `Booted` boots. As after an install from a wheel, the units are the operator's own copies."""
     nspawn_container.require()
     with image.folder() as folder:
-        link_tree(with_weft(base_tree(request.param), request.param), tree := folder / "tree")
+        link_tree(with_weft(base_tree(request.param)), tree := folder / "tree")
         run_in(tree, "rm -rf /usr/lib/weft && mv /usr/lib/systemd/system/weft-* /etc/systemd/system")
         yield tree
 

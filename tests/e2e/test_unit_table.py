@@ -28,7 +28,7 @@ BOOT_NOISE = 3 * CALLS_PER_S  # two boots of a machine differ by seconds
 
 def todays_tree():
     nspawn_container.require()
-    return with_weft(with_packages(base_tree(13), ["curl"]), 13)
+    return with_weft(with_packages(base_tree(13), ["curl"]))
 
 
 @pytest.fixture(scope="module")

@@ -92,7 +92,7 @@ def _debian(scenes: Sequence[Scene] = ()) -> Path:
 
 
 def _debian_13() -> Path:
-    return with_weft(with_packages(base_tree(13), ["curl"]), 13)
+    return with_weft(with_packages(base_tree(13), ["curl"]))
 
 
 def _venv(debian: Path, scene: Scene) -> Path:
@@ -126,5 +126,5 @@ def _go_program(sources: Path) -> Path:
 
 if __name__ == "__main__":  # fills the cache, so that no test waits for it
     with ThreadPoolExecutor(2) as pool:
-        trees = (lambda: with_weft(_debian()), _debian_13, lambda: with_weft(base_tree(13), 13))
+        trees = (lambda: with_weft(_debian()), _debian_13, lambda: with_weft(base_tree(13)))
         list(pool.map(call, (*trees, go_programs)))

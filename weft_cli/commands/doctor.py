@@ -180,7 +180,7 @@ def _check_hot_path() -> Finding:
     mend = (
         "unset it"
         if compiled.is_plain_forced()
-        else "install Weft again with build-essential and python3-dev"
+        else "install Weft again with build-essential and Python's headers"
     )
     return note(f"{text}; to save CPU, {mend}")
 

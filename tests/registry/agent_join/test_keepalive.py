@@ -88,9 +88,9 @@ async def test_graceful_agent_restart_keeps_node_passing(tmp_path: Path, between
     """One that is killed later is found out earlier."""
     async with running_registry(agent_timeouts=AgentTimeouts(lost_after_s=0.2, leader_grace_s=0)) as client:
         members = []
-        for node in ("vm-1", "vm-2"):
-            (tmp_path / node).mkdir()
-            members.append(await joined(client, tmp_path / node, node))
+        for name in ("vm-1", "vm-2"):
+            (tmp_path / name).mkdir()
+            members.append(await joined(client, tmp_path / name, name))
         async with channel(client, members[1].key_pem, members[1].chain_pem) as line:
             killed = agents(line).Lease()
             await killed.write(hello(2))

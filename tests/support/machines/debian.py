@@ -12,6 +12,7 @@ from release import deb, standalone, wheels
 from release.version import build_version
 from tests.support.machines.cache import CACHE, cached
 from tests.support.real_processes.released import released_source
+from tests.support.sources import PROJECT
 
 PACKAGES = "systemd,systemd-sysv,systemd-resolved,dbus,python3,python3-venv,ca-certificates,iproute2,nftables"
 RELEASES = {11: "bullseye", 12: "bookworm", 13: "trixie"}
@@ -74,10 +75,31 @@ def _add_packages(tree: Path, packages: Sequence[str]) -> None:
     assert done.returncode == 0, done.stdout[-2000:] + done.stderr[-2000:]
 
 
+def with_python(base: Path) -> Path:
+    """With the project's Python as `python` and `python3`, as in the official image."""
+
+    def build(tree: Path) -> None:
+        link_tree(base, tree)
+        subprocess.run([PROJECT / ".ci/add-python", tree], check=True)
+
+    return cached("python", (base.name, wheels.PYTHON), build)
+
+
+def _debians_python() -> Path:
+    """This machine's, with pip and hatchling. It builds wheels for a tree of Debian 12."""
+
+    def build(folder: Path) -> None:
+        subprocess.run(["/usr/bin/python3", "-m", "venv", folder], check=True)
+        install = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "hatchling"]
+        subprocess.run([folder / "bin/python", *install], check=True)
+
+    return cached("builder", (), build) / "bin/python"
+
+
 def add_venv(tree: Path, inside: str, requirements: Sequence[str]) -> None:
     """With exactly these packages of PyPI, on top of Debian's. They name all that they depend on."""
     folder = f"{inside}-wheels"
-    pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "--disable-pip-version-check", "--no-deps"]
+    pip = [_debians_python(), "-m", "pip", "wheel", "--quiet", "--disable-pip-version-check", "--no-deps"]
     subprocess.run([*pip, "-w", f"{tree}{folder}", *requirements], check=True)
     make = f"python3 -m venv --system-site-packages {inside}"
     install = f"{inside}/bin/pip install --quiet --no-index --ignore-installed {folder}/*.whl"
@@ -96,7 +118,7 @@ def _of_today(name: str, inputs: object, build: Callable[[Path], object]) -> Pat
 
 
 def _wheel() -> Path:
-    return next(_of_today("wheel", deb.PYTHON, wheels.build).iterdir())
+    return next(_of_today("wheel", sys.version, wheels.build).iterdir())
 
 
 def standalone_home() -> Path:
@@ -104,14 +126,14 @@ def standalone_home() -> Path:
     return _of_today("standalone", (), lambda it: standalone.build(_wheel(), it))
 
 
-def package(*, is_standalone: bool = True) -> Path:
+def package() -> Path:
     assert not deb.lack(), deb.lack()
 
     def build(folder: Path) -> None:
         folder.mkdir()
-        deb.build(Path(shutil.copy(_wheel(), folder)), standalone_home() if is_standalone else None)
+        deb.build(Path(shutil.copy(_wheel(), folder)), standalone_home())
 
-    return next(_of_today("package", is_standalone or deb.PYTHON, build).glob("*.deb"))
+    return next(_of_today("package", (), build).glob("*.deb"))
 
 
 def archive() -> Path:
@@ -139,19 +161,18 @@ def _pack(home: Path, version: str, folder: Path) -> None:
 
 
 def released_package(commit: str) -> Path:
-    """Built by that release's own code."""
+    """Built by that release's own code, for Debian's Python."""
 
     def build(folder: Path) -> None:
         folder.mkdir()
         code = "from release import deb, wheels; deb.build(wheels.build(deb.PROJECT.parent, is_plain=True))"
-        subprocess.run([sys.executable, "-c", code], cwd=released_source(folder, commit, ()), check=True)
+        subprocess.run([_debians_python(), "-c", code], cwd=released_source(folder, commit, ()), check=True)
 
     return next(cached("package", commit, build).glob("*.deb"))
 
 
-def with_weft(base: Path, release: int = 12) -> Path:
-    """Debian 12 gets the package for its Python, and other releases the standalone one."""
-    return _of_today("tree", base.name, lambda it: _install(base, package(is_standalone=release != 12), it))
+def with_weft(base: Path) -> Path:
+    return _of_today("tree", base.name, lambda tree: _install(base, package(), tree))
 
 
 def with_release(base: Path, commit: str) -> Path:

@@ -13,15 +13,15 @@ from pathlib import Path
 import pytest
 
 from release import wheels
-from tests.support.machines.debian import base_tree, with_packages
+from tests.support.machines.debian import base_tree, with_packages, with_python
 from tests.support.plugins import external_programs
 from tests.support.plugins.own_network import outside
 from tests.support.processes import Child
 from tests.support.sources import PROJECT
 from tests.support.waiting import eventually
 
-BASE, BUILD_BASE = "python:3.11-slim", "python:3.11"
-PYTHON = (3, 11)
+BUILD_BASE = f"python:{wheels.PYTHON}"
+BASE = f"{BUILD_BASE}-slim"
 PATIENCE_S = 60.0
 
 
@@ -31,8 +31,6 @@ def require() -> None:
         external_programs.require(program)
     if os.geteuid() != 0:
         pytest.skip("an engine of one's own needs root")
-    if sys.version_info[:2] != PYTHON:
-        pytest.skip(f"lends its wheels to Debian 12's Python {PYTHON}; this is {sys.version_info[:2]}")
 
 
 class Engine:
@@ -127,8 +125,10 @@ def add_application_images(engine: Engine) -> None:
 
 
 def add_base(engine: Engine) -> None:
-    """Debian's Python stands for the official image."""
-    _import(engine, base_tree(), BASE)
+    """Debian with conda-forge's Python stands for the official image."""
+    with outside():
+        tree = with_python(base_tree())
+    _import(engine, tree, BASE)
 
 
 def _import(engine: Engine, tree: Path, name: str, *flags: str) -> None:
@@ -146,8 +146,10 @@ def build(engine: Engine, folder: Path, tag: str, *, with_compiler: bool) -> Non
     The compiler takes minutes, although it does not optimise. Without it, the image runs as plain Python.
     """
     if with_compiler:
-        tree = with_packages(base_tree(), ["gcc", "libc6-dev", "python3-dev"])
-        _import(engine, tree, BUILD_BASE, "--change=ENV CFLAGS=-O0", "--change=ENV PATH=/usr/bin")
+        with outside():
+            tree = with_python(with_packages(base_tree(), ["gcc", "libc6-dev"]))
+        path = "--change=ENV PATH=/usr/local/bin:/usr/bin"
+        _import(engine, tree, BUILD_BASE, "--change=ENV CFLAGS=-O0", path)
     else:
         engine.ask("tag", BASE, BUILD_BASE)
     with outside():

@@ -15,7 +15,6 @@ from tests.support.plugins import external_programs
 from tests.support.processes import Child, children
 from tests.support.waiting import eventually
 
-PYTHON = (3, 11)  # of bookworm; it gets the wheels that fit this one
 # With `xino`, a directory keeps its inode number, as on a disk. An agent with a new one may be a clone.
 _MOUNT = """
 rm -rf "$1/work" && mkdir -p "$1/upper" "$1/work" "$1/root"
@@ -31,8 +30,6 @@ def require() -> None:
         external_programs.require(program)
     if os.geteuid() != 0:
         pytest.skip("booting a container needs root")
-    if sys.version_info[:2] != PYTHON:
-        pytest.skip(f"gets wheels for Debian 12's Python {PYTHON}; this is {sys.version_info[:2]}")
     if deb.lack():
         pytest.skip(deb.lack())
     if standalone.lack():
